@@ -11,11 +11,11 @@ import pytest
 
 from agentworld_core.errors import AgentWorldError, NotAvailable
 from agentworld_node.supervisor.client import ControlClient
+from agentworld_node.supervisor.control_server import MAX_BODY_BYTES, ControlServer
 from agentworld_node.supervisor.desired import Applied, Outcome
 from agentworld_node.supervisor.lockfile import SupervisorRecord
 from agentworld_node.supervisor.manifests import Given, RefusedManifests, parse_documents
 from agentworld_node.supervisor.status import WorldState
-from agentworld_node.supervisor.supervisor import MAX_BODY_BYTES, ControlServer
 from tests.integration.worlds import key, world
 
 STATE = WorldState(world="aurora", world_id="aurora", genesis_hash="ab" * 32, gateway="", data="/data")

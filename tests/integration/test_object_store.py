@@ -15,7 +15,7 @@ from agentworld_core.hashing import content_id
 from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.manifests.delivery_spec import SecretName
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
-from agentworld_node.supervisor.processes import free_port
+from agentworld_node.supervisor.ports import free_port
 from tests.integration.buckets import KEY, KEY_ID, RECIPIENT, SECRET, object_store, serving
 from tests.integration.worlds import LocalWorld, agents, moves, registrations, until, world
 

@@ -13,7 +13,8 @@ import pytest
 
 from agentworld_client.keys import generate, save
 from agentworld_node.supervisor.lockfile import is_running
-from agentworld_node.supervisor.processes import LOOPBACK, start_time
+from agentworld_node.supervisor.ports import LOOPBACK
+from agentworld_node.supervisor.processes import start_time
 from agentworld_node.supervisor.status import WorldState
 from tests.integration.worlds import (
     LocalWorld,

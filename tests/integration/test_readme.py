@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from agentworld_node.cli.commands.dev import dev_world_dir
-from agentworld_node.supervisor.processes import LOOPBACK
+from agentworld_node.supervisor.ports import LOOPBACK
 from agentworld_node.supervisor.world_dir import WorldFolder
 from tests import readme
 from tests.integration.worlds import SECONDS, until

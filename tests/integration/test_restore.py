@@ -21,7 +21,7 @@ from agentworld_core.hashing import content_id
 from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.resources import parse_manifest
 from agentworld_core.planning.topology import plan_world
-from agentworld_node.supervisor.processes import free_port
+from agentworld_node.supervisor.ports import free_port
 from agentworld_node.supervisor.status import WorldState
 from agentworld_operator.reconcile.bucket import read_restore_point
 from agentworld_operator.resources.objects import data_of

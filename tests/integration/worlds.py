@@ -22,7 +22,8 @@ from agentworld_core.errors import NotAvailable
 from agentworld_core.messages import ActionEnvelope
 from agentworld_node.supervisor.client import ControlClient
 from agentworld_node.supervisor.lockfile import find_supervisor
-from agentworld_node.supervisor.processes import LOOPBACK, start_time
+from agentworld_node.supervisor.ports import LOOPBACK
+from agentworld_node.supervisor.processes import start_time
 from agentworld_node.supervisor.status import WorldState
 
 T = TypeVar("T")

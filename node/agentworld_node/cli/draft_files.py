@@ -19,7 +19,8 @@ from agentworld_node.cli.app import Answer
 from agentworld_node.cli.local_worlds import local_worlds
 from agentworld_node.cli.output import console, print_pairs
 from agentworld_node.cli.signing_prompt import print_risks
-from agentworld_node.supervisor.world_dir import UNSIGNED, locked
+from agentworld_node.supervisor.files import locked
+from agentworld_node.supervisor.world_dir import UNSIGNED
 
 SAME_GENESIS_NOTE = "All parties must use exactly this genesis. A copy that other parties complete has another hash."
 

@@ -28,9 +28,10 @@ from agentworld_core.planning.genesis import check_shared
 from agentworld_core.planning.topology import Topology
 from agentworld_node.cli.local_worlds import default_base_dir, local_worlds, record_world, world_arguments
 from agentworld_node.supervisor.desired import DesiredState, declare
+from agentworld_node.supervisor.files import write_file
 from agentworld_node.supervisor.lockfile import Lock
 from agentworld_node.supervisor.manifests import parse_documents
-from agentworld_node.supervisor.world_dir import EDITABLE, WorldFolder, write_file
+from agentworld_node.supervisor.world_dir import EDITABLE, WorldFolder
 
 
 @dataclass(frozen=True)

@@ -13,7 +13,8 @@ from agentworld_core.messages import Directory
 from agentworld_core.planning.node_config import NodeConfig
 from agentworld_core.planning.topology import NodePlan, Topology, live_settings, node_settings, peers_elsewhere
 from agentworld_node.network.interface import split_address
-from agentworld_node.supervisor.processes import LOOPBACK, NodeProcess, bound_log, end_leftover, free_port, is_free
+from agentworld_node.supervisor.ports import LOOPBACK, free_port, is_free
+from agentworld_node.supervisor.processes import NodeProcess, bound_log, end_leftover
 from agentworld_node.supervisor.world_dir import WorldFolder
 
 _EVERYWHERE = "0.0.0.0"  # noqa: S104 - for a validator that other parties are to reach

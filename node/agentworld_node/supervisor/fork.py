@@ -16,8 +16,10 @@ from agentworld_core.codec import encode
 from agentworld_core.ledger.fork_state import FirstState
 from agentworld_core.manifests.resources import World
 from agentworld_core.world.modules.sandbox import Sandbox
-from agentworld_node.supervisor.manifests import STATE_SUFFIX, Complaint, Reading, RefusedManifests, find_modules
-from agentworld_node.supervisor.world_dir import EDITABLE, ORIGIN, WorldFolder, write_file
+from agentworld_node.supervisor.files import write_file
+from agentworld_node.supervisor.genesis_modules import STATE_SUFFIX, find_modules
+from agentworld_node.supervisor.manifests import Complaint, Reading, RefusedManifests
+from agentworld_node.supervisor.world_dir import EDITABLE, ORIGIN, WorldFolder
 
 
 def genesis_spec(first: FirstState, modules: Sequence[Mapping[str, Any]]) -> dict[str, Any]:

@@ -17,8 +17,8 @@ from typing import ClassVar
 from agentworld_client.util.os_errors import system_refused
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, NotAvailable
+from agentworld_node.supervisor.files import write_file
 from agentworld_node.supervisor.status import known_fields
-from agentworld_node.supervisor.world_dir import write_file
 
 RECORD = "supervisor.json"
 LOCK = "lock"

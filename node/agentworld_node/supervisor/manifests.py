@@ -18,16 +18,12 @@ from agentworld_core.manifests.crd_rules import beyond_definition
 from agentworld_core.manifests.fields import InvalidManifest
 from agentworld_core.manifests.resources import GROUP, KINDS, Resource, World, parse_manifest
 from agentworld_core.manifests.world_spec import GenesisSpec
-from agentworld_core.messages import GENESIS_LIMIT, GenesisModule
 from agentworld_core.planning.genesis import (
     ARTIFACT_LABEL,
     Source,
-    artifacts_of,
     named_config_maps,
     names_blobs,
-    resolve_modules,
 )
-from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_node.util.input_files import STANDARD_INPUT, read_file, source_name
 from agentworld_node.util.yaml_documents import read_documents
 
@@ -85,6 +81,15 @@ class Given:
 
     def __str__(self) -> str:
         return "{} {}".format(*self.identity)
+
+
+@dataclass(frozen=True)
+class ConfigMap:
+    """A ConfigMap that was given among the manifests; blobs of a genesis are looked for in one with the label."""
+
+    name: str
+    has_label: bool
+    source: Source
 
 
 @dataclass(frozen=True)
@@ -256,26 +261,6 @@ def _name_of(document: Any) -> str:
     return f"{document.get('kind') or 'an object'} {name or ''}".strip()
 
 
-# Genesis modules on one machine: from ConfigMaps among the manifests, or files beside them.
-#
-# A folder beside the World's manifest stands for the ConfigMap of its name, as ``kubectl create configmap NAME --from-
-# file=FOLDER`` would make it. A blob is looked for by its content id in the folder of the World's manifest, in the
-# folders there, and in ConfigMaps that carry the label which an operator asks for.
-
-MAX_CODE_FILES = 256
-STATE_SUFFIX = ".state"
-_SUFFIXES = (".wasm", ".json", STATE_SUFFIX)
-
-
-@dataclass(frozen=True)
-class ConfigMap:
-    """A ConfigMap that was given among the manifests; blobs of a genesis are looked for in one with the label."""
-
-    name: str
-    has_label: bool
-    source: Source
-
-
 def is_wanted(document: Mapping[str, Any], specs: Iterable[GenesisSpec]) -> bool:
     """True for a ConfigMap that one of these names, or in which the blobs of one are looked for."""
     metadata = document.get("metadata")
@@ -316,54 +301,3 @@ def _decoded(value: str, field: str) -> bytes:
         return base64.b64decode("".join(value.split()), validate=True)
     except ValueError as error:
         raise InvalidField("is not base64", field=field, value=value[:64]) from error
-
-
-def first_modules(world: Given, config_maps: Iterable[ConfigMap]) -> tuple[GenesisModule, ...]:
-    """Returns the modules and the state that a new world is to begin with; RefusedManifests says why not."""
-    genesis = world.resource.spec.genesis if isinstance(world.resource, World) else GenesisSpec()
-    if not (genesis.modules or genesis.state):
-        return ()
-    from agentworld_sandbox import WasmSandbox  # the engine is loaded only where there is code to check
-
-    modules, problems = find_modules(genesis, config_maps, Path(world.source).parent, sandbox=WasmSandbox())
-    if problems:
-        raise RefusedManifests([Complaint(world.source, str(world), problem) for problem in problems])
-    return modules
-
-
-def find_modules(
-    genesis: GenesisSpec, config_maps: Iterable[ConfigMap], folder: Path, *, sandbox: Sandbox
-) -> tuple[tuple[GenesisModule, ...], tuple[InvalidField, ...]]:
-    """Returns the modules and the state that a genesis names, and everything that is wrong with them.
-
-    ``folder`` is that of the World's manifest. Raises InvalidField for a file that cannot be read.
-    """
-    given = list(config_maps)
-    sources = {item.name: item.source for item in given}
-    references = [artifact.config_map_key_ref for artifact in artifacts_of(genesis)]
-    for reference in [item for item in references if item and item.name not in sources]:
-        if (folder / reference.name).is_dir():
-            sources[reference.name] = _folder(folder / reference.name, reference.key)
-    others = []
-    if names_blobs(genesis):
-        others.append(_folder(folder))
-        others += [_folder(path) for path in sorted(folder.iterdir())[:MAX_CODE_FILES] if path.is_dir()]
-    named = {name: sources[name] for name in named_config_maps(genesis) if name in sources}
-    labelled = [item.source for item in given if item.has_label and item.name not in named]
-    found = resolve_modules(genesis, config_maps=named, others=[*labelled, *others], sandbox=sandbox)
-    return found.modules, found.problems
-
-
-def _folder(folder: Path, key: str = "") -> Source:
-    """Returns the modules and manifests of a folder, and the file that is named by its key."""
-    files: dict[str, bytes] = {}
-    try:
-        inside = sorted(folder.iterdir(), key=lambda path: (path.name != key, path.name))
-        paths = [path for path in inside if (path.suffix in _SUFFIXES or path.name == key) and path.is_file()]
-        for path in paths[:MAX_CODE_FILES]:
-            with path.open("rb") as file:
-                # One byte more than is allowed is enough to be refused as too large.
-                files[path.name] = file.read((GENESIS_LIMIT if path.suffix == STATE_SUFFIX else MAX_FILE_BYTES) + 1)
-    except OSError as error:
-        raise InvalidField(f"cannot be read: {error.strerror}", field="spec.genesis.modules", value=folder) from error
-    return Source(f"folder {folder}", files)

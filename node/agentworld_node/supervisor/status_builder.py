@@ -17,7 +17,7 @@ from agentworld_core.membership.parties import address_of, party_of
 from agentworld_core.membership.rotation import Done, Rotation, Wait, is_idle
 from agentworld_core.planning.topology import NodePlan
 from agentworld_node.supervisor.fleet import Fleet
-from agentworld_node.supervisor.processes import LOOPBACK
+from agentworld_node.supervisor.ports import LOOPBACK
 from agentworld_node.supervisor.reconciler import Fault, ObservedLocalWorld, ReconcileResult, has_left
 from agentworld_node.supervisor.status import MembershipKeyState, MemberState, NodeState, RevocationState, WorldState
 from agentworld_node.supervisor.status_poller import StatusPoller

@@ -12,7 +12,7 @@ from agentworld_client.startup import Startup
 from agentworld_client.status import NodeStatus
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.planning.node_config import NodeConfig
-from agentworld_node.supervisor.processes import LOOPBACK
+from agentworld_node.supervisor.ports import LOOPBACK
 
 REQUEST_SECONDS = 3.0
 

@@ -5,17 +5,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import dataclasses
-import hmac
 import logging
 import os
-import secrets
 import shlex
 import time
 from collections.abc import Callable, Sequence
 from importlib import metadata
 from pathlib import Path
-
-from aiohttp import web
 
 from agentworld_client.governance import subscription_warnings
 from agentworld_client.util.clock import unix_ms
@@ -25,7 +21,7 @@ from agentworld_control import conditions as reasons
 from agentworld_control.conditions import serialize_conditions, true
 from agentworld_control.health import mark_unobserved
 from agentworld_control.health_checks import check_manifests, describe_unknown_keys
-from agentworld_core.errors import InvalidField, Unauthorized
+from agentworld_core.errors import InvalidField
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.manifests.resources import MembershipKey, World
 from agentworld_core.membership.directory import is_shared
@@ -35,10 +31,10 @@ from agentworld_core.messages import Directory, Genesis, GenesisModule, Member, 
 from agentworld_core.planning.genesis import check_shared
 from agentworld_core.planning.membership import plan_revocations
 from agentworld_core.planning.topology import Topology
-from agentworld_node.api.limits import server_log
-from agentworld_node.api.requests import Handler, errors_as_json, json_of
+from agentworld_node.supervisor.control_server import ControlServer
 from agentworld_node.supervisor.desired import Applied, DesiredState, Outcome, declare, unsupported_fields
 from agentworld_node.supervisor.fleet import Fleet
+from agentworld_node.supervisor.genesis_modules import first_modules
 from agentworld_node.supervisor.lockfile import (
     Lock,
     SupervisorRecord,
@@ -47,8 +43,9 @@ from agentworld_node.supervisor.lockfile import (
     running_copies,
     write_record,
 )
-from agentworld_node.supervisor.manifests import ConfigMap, Given, RefusedManifests, first_modules, parse_documents
-from agentworld_node.supervisor.processes import LOOPBACK, bound_log, end_supervisors, is_free
+from agentworld_node.supervisor.manifests import ConfigMap, Given, RefusedManifests, parse_documents
+from agentworld_node.supervisor.ports import is_free
+from agentworld_node.supervisor.processes import bound_log, end_supervisors
 from agentworld_node.supervisor.reconciler import WorldDriver
 from agentworld_node.supervisor.share_links import Invitations, Wish
 from agentworld_node.supervisor.shared_genesis import pinned_genesis
@@ -57,14 +54,12 @@ from agentworld_node.supervisor.status_builder import summarize, with_findings
 from agentworld_node.supervisor.status_poller import StatusPoller
 from agentworld_node.supervisor.time_control import TimeKeeper
 from agentworld_node.supervisor.world_dir import WorldFolder, last_port
-from agentworld_node.util.yaml_documents import MAX_VALUES
 
 log = logging.getLogger(__name__)
 
 PASS_SECONDS = 1.0
 BUSY_PASS_SECONDS = 0.25
 COPIES_SECONDS = 30.0
-MAX_BODY_BYTES = 16 * 1024 * 1024
 OUT = "supervisor.out"
 """Where a supervisor in the background prints to."""
 
@@ -412,107 +407,3 @@ def _expected(directory: Directory, topology: Topology) -> Directory:
     ]
     fault_model = topology.world.spec.consensus.fault_model
     return dataclasses.replace(directory, members=tuple(members), fault_model=fault_model)
-
-
-class ControlServer:
-    """Control endpoint of one supervisor: answers ``apply``, ``world``, ``time``, ``share`` and ``stop``."""
-
-    def __init__(self, supervisor: Supervisor):
-        self.token = secrets.token_urlsafe(32)
-        self._supervisor = supervisor
-        self._runner: web.AppRunner | None = None
-
-    async def start(self) -> str:
-        """Listens on a free port of the loopback address, unless it does already, and returns the URL."""
-        if self._runner is not None:
-            return f"http://{LOOPBACK}:{self._runner.addresses[0][1]}"
-        app = web.Application(middlewares=[errors_as_json, self._guard], client_max_size=MAX_BODY_BYTES)
-        app.add_routes(
-            [
-                web.get("/v1/world", self._world),
-                web.post("/v1/apply", self._apply),
-                web.post("/v1/time", self._time),
-                web.post("/v1/share", self._share),
-                web.post("/v1/stop", self._stop),
-            ]
-        )
-        app.on_response_prepare.append(self._let_page_read)
-        self._runner = web.AppRunner(app, access_log=None, logger=server_log(), shutdown_timeout=2)
-        await self._runner.setup()
-        await web.TCPSite(self._runner, LOOPBACK, 0).start()
-        return f"http://{LOOPBACK}:{self._runner.addresses[0][1]}"
-
-    async def stop(self) -> None:
-        """Closes the endpoint."""
-        if self._runner is not None:
-            await self._runner.cleanup()
-
-    @web.middleware
-    async def _guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        given = request.headers.get("Authorization", "").removeprefix("Bearer ")
-        has_token = hmac.compare_digest(given.encode(errors="surrogateescape"), self.token.encode())
-        if not has_token and not self._is_of_page(request):
-            raise Unauthorized("the token is missing or wrong", remedy="use the one in supervisor.json")
-        return await handler(request)
-
-    def _is_of_page(self, request: web.Request) -> bool:
-        """True when the world's own page wants to hold time, in a browser of this machine.
-
-        No other site can make a browser name this origin. And who comes to the gateway from elsewhere, by a shared link
-        or a proxy, does not come to this port.
-        """
-        if request.path != "/v1/time":
-            return False
-        gateway = self._supervisor.state.gateway.removesuffix(":80")
-        return bool(gateway) and request.headers.get("Origin") in (gateway, gateway.replace(LOOPBACK, "localhost"))
-
-    async def _let_page_read(self, request: web.Request, response: web.StreamResponse) -> None:
-        if self._is_of_page(request):
-            response.headers["Access-Control-Allow-Origin"] = request.headers["Origin"]
-
-    async def _time(self, request: web.Request) -> web.Response:
-        wish = json_of(await request.read())
-        if wish and self._supervisor.state.party:
-            raise InvalidField(
-                "no party holds the time of a shared world", remedy="`agentworld fork` makes one of your own"
-            )
-        return web.json_response(await self._supervisor.time.change(wish, self._supervisor.state.gateway))
-
-    async def _world(self, _request: web.Request) -> web.Response:
-        return web.json_response(dataclasses.asdict(self._supervisor.state))
-
-    async def _apply(self, request: web.Request) -> web.Response:
-        documents, dry_run = _read_request(json_of(await request.read(), most=MAX_VALUES))
-        reading = parse_documents(documents)
-        applied = self._supervisor.apply(reading.given, dry_run=dry_run)
-        return web.json_response(dataclasses.asdict(applied) | {"notices": [*reading.notices, *applied.notices]})
-
-    async def _share(self, request: web.Request) -> web.Response:
-        body, kinds = json_of(await request.read()), {name: type(item) for name, item in vars(Wish()).items()}
-        if not isinstance(body, dict) or any(type(item) is not kinds.get(name) for name, item in body.items()):
-            raise InvalidField("must have the texts at and public, and the flags renew and off", field="body")
-        await self._supervisor.share(Wish(**body))
-        return web.json_response(self._supervisor.state.shared)
-
-    async def _stop(self, _request: web.Request) -> web.Response:
-        log.info("asked to stop")
-        self._supervisor.stop()
-        return web.json_response({"status": "stopping"}, status=202)
-
-
-def _read_request(body: object) -> tuple[list[tuple[str, object]], bool]:
-    """Returns the documents with their sources, and whether they are only to be tried."""
-    if not isinstance(body, dict):
-        raise InvalidField("must be an object", field="body", value=body)
-    for name in body:
-        if name not in ("documents", "dry_run"):
-            raise InvalidField("is not a field", field=name, remedy="use documents and dry_run")
-    documents, dry_run = body.get("documents"), body.get("dry_run", False)
-    if not isinstance(documents, list):
-        raise InvalidField("must be a list", field="documents", value=documents)
-    if not isinstance(dry_run, bool):
-        raise InvalidField("must be true or false", field="dry_run", value=dry_run)
-    for index, item in enumerate(documents):
-        if not isinstance(item, dict) or set(item) != {"source", "manifest"} or not isinstance(item["source"], str):
-            raise InvalidField("must be an object of source and manifest", field=f"documents[{index}]", value=item)
-    return [(item["source"], item["manifest"]) for item in documents], dry_run

@@ -11,7 +11,7 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.util.clock import monotonic_ms
 from agentworld_client.util.os_errors import system_refused
 from agentworld_core.errors import InvalidField, TimedOut
-from agentworld_node.supervisor.world_dir import write_file
+from agentworld_node.supervisor.files import write_file
 from agentworld_node.time_control import HOLD_FILE, LOOK_SECONDS, Hold, encoded
 
 WISHES = ("pause", "step", "run")

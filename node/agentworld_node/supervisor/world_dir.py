@@ -33,21 +33,17 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
-import errno
-import fcntl
 import json
 import logging
 import os
 import re
-import secrets
 import shlex
 import shutil
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
 from agentworld_client import keys as key_files
-from agentworld_client.util.files import write_atomically
 from agentworld_client.util.os_errors import reason_of, remedy_of, system_refused
 from agentworld_control.backend import SignedDocuments, key_reuse_error
 from agentworld_control.restore.key_backup import BackedUpKey, KeyBackup
@@ -70,6 +66,7 @@ from agentworld_core.planning.node_config import (
 )
 from agentworld_core.planning.topology import Topology
 from agentworld_core.signing import Ed25519Signer, key_id_of
+from agentworld_node.supervisor.files import check_links, locked, write_file
 
 log = logging.getLogger(__name__)
 
@@ -582,64 +579,3 @@ def last_port(folder: Path, world: str) -> int | None:
         with contextlib.suppress(OSError, ValueError, LookupError, TypeError):
             return int(json.loads(path.read_text())[field])
     return None
-
-
-# File helpers, and the check that a disk can hold a world.
-
-
-def write_file(path: Path, data: bytes, *, within: Path | None = None) -> bool:
-    """Makes a file hold these bytes, whole or not at all, for its owner alone; True when it did not before.
-
-    Folders on the way to it are made, but not ``within``: when that is gone, FileNotFoundError is raised.
-    """
-    if _holds(path, data):
-        return False
-    if not path.parent.exists():
-        if within is not None:
-            os.stat(within)
-        path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-    write_atomically(path, data, mode=0o600)
-    return True
-
-
-def _holds(path: Path, data: bytes) -> bool:
-    try:
-        return path.read_bytes() == data
-    except IsADirectoryError:
-        os.replace(path, path.with_name(f"{path.name}.unusable"))
-        return False
-    except (FileNotFoundError, PermissionError):
-        return False  # ours takes the place of another user's
-
-
-def check_links(folder: Path) -> None:
-    """Raises InvalidField for a disk without symbolic or hard links: the writer lease and new keys are made of them."""
-    probe = folder / f".links.{secrets.token_hex(4)}"
-    links = [probe.with_suffix(".hard"), probe.with_suffix(".symbolic")]
-    try:
-        probe.touch(mode=0o600)
-        os.link(probe, links[0])
-        os.symlink("a text", links[1])
-    except OSError as error:
-        if error.errno not in (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS):
-            raise
-        raise InvalidField(
-            "is on a disk that has no links, which a world is kept with",
-            field="--data",
-            value=folder,
-            remedy="name a folder on a disk of Linux, such as ext4, xfs or btrfs",
-        ) from error
-    finally:
-        for path in (probe, *links):
-            path.unlink(missing_ok=True)
-
-
-@contextlib.contextmanager
-def locked(folder: Path) -> Iterator[None]:
-    """Waits until nobody else has a folder locked, and keeps it so; raises OSError."""
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX)
-        yield
-    finally:
-        os.close(descriptor)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_node.supervisor.processes import free_port
+from agentworld_node.supervisor.ports import free_port
 from localcluster.kubernetes_tools import Toolset
 from tests.chart.api_server import running, wait_until
 from tests.chart.helm import CHART, Helm

@@ -30,7 +30,7 @@ from agentworld_node.network.libp2p import channels, gossip, kademlia
 from agentworld_node.network.libp2p.adapter import Session
 from agentworld_node.network.libp2p.swarm import tcp
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
-from agentworld_node.supervisor.processes import free_port
+from agentworld_node.supervisor.ports import free_port
 from tests.integration.network.support import (
     PATIENCE,
     TOPIC,

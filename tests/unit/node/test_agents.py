@@ -16,7 +16,7 @@ from agentworld_client.errors import ActionNotTaken, OutcomeUnknown
 from agentworld_client.keys import load, save
 from agentworld_core.errors import InvalidField, NotFound, Unauthorized
 from agentworld_core.messages import Genesis
-from agentworld_node.supervisor.processes import free_port
+from agentworld_node.supervisor.ports import free_port
 from tests.unit.client.scripted import hang_up, scripted
 from tests.unit.core.world.agents import signer
 from tests.unit.node.running import MemoryWorld, RunningNode, eventually

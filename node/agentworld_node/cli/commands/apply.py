@@ -15,9 +15,10 @@ from agentworld_node.cli.apply_results import applied_answer
 from agentworld_node.cli.formats import Output
 from agentworld_node.cli.options import MANIFEST_FILES, Data, OutputOption
 from agentworld_node.cli.world_choice import check_project, choose_from_manifests, default_manifest_files, store_secrets
-from agentworld_node.supervisor.client import ControlClient, until_settled
+from agentworld_node.supervisor.client import ControlClient
 from agentworld_node.supervisor.desired import Applied
 from agentworld_node.supervisor.lockfile import running_supervisor
+from agentworld_node.supervisor.waiting import until_settled
 
 
 @command(app)

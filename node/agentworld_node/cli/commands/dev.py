@@ -76,7 +76,7 @@ from agentworld_node.cli.world_choice import minimal_manifests
 from agentworld_node.supervisor.file_watcher import Saves
 from agentworld_node.supervisor.lockfile import is_running
 from agentworld_node.supervisor.manifests import Reading
-from agentworld_node.supervisor.processes import is_free
+from agentworld_node.supervisor.ports import is_free
 from agentworld_node.supervisor.supervisor import Supervisor
 from agentworld_node.supervisor.world_dir import WorldFolder, last_port
 from agentworld_node.util.interpreter import check_interpreter

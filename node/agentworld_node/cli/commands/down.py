@@ -11,8 +11,8 @@ from agentworld_node.cli.app import Answer, app, command
 from agentworld_node.cli.formats import print_line
 from agentworld_node.cli.local_worlds import only_running_world_dir, world_arguments, world_dir_by_name
 from agentworld_node.cli.options import Data
-from agentworld_node.supervisor.client import stop_world
 from agentworld_node.supervisor.processes import last_line
+from agentworld_node.supervisor.waiting import stop_world
 
 
 @command(app)

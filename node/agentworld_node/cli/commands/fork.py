@@ -35,7 +35,7 @@ from agentworld_node.cli.world_sources import open_source
 from agentworld_node.supervisor.atomic_dir import new_folder
 from agentworld_node.supervisor.fork import fill, genesis_spec
 from agentworld_node.supervisor.manifests import documents_in
-from agentworld_node.supervisor.processes import is_free
+from agentworld_node.supervisor.ports import is_free
 from agentworld_node.supervisor.world_dir import EDITABLE
 
 

@@ -30,7 +30,8 @@ from agentworld_node.cli.founding import check_founder, create_wait_reporter, pr
 from agentworld_node.cli.local_party import empty_world_manifest, open_party
 from agentworld_node.cli.local_worlds import local_worlds
 from agentworld_node.cli.options import CardArgument, Data, Detach, OutputOption, Port, Threshold
-from agentworld_node.supervisor.manifests import first_modules, parse_documents, read_manifests
+from agentworld_node.supervisor.genesis_modules import first_modules
+from agentworld_node.supervisor.manifests import parse_documents, read_manifests
 from agentworld_node.supervisor.shared_genesis import MAX_DRAFT_BYTES, meeting
 from agentworld_node.supervisor.world_dir import WorldFolder
 

@@ -25,10 +25,10 @@ from agentworld_node.cli.formats import Output
 from agentworld_node.cli.founding import check_founder, create_wait_reporter, print_genesis, print_note
 from agentworld_node.cli.local_party import Party, find_party_dir, open_party
 from agentworld_node.cli.options import Addresses, Data, Detach, OutputOption, Port
+from agentworld_node.supervisor.files import write_file
 from agentworld_node.supervisor.genesis_replacement import set_aside_genesis_data
 from agentworld_node.supervisor.lockfile import Lock
 from agentworld_node.supervisor.shared_genesis import meeting
-from agentworld_node.supervisor.world_dir import write_file
 
 ReplaceGenesis = Annotated[
     bool,

@@ -17,8 +17,8 @@ from agentworld_node.cli.options import DEFAULT_GATEWAY, Data
 from agentworld_node.cli.output import errors
 from agentworld_node.cli.supervision import clear_world
 from agentworld_node.cli.world_choice import choose_world
-from agentworld_node.supervisor.client import stop_world
 from agentworld_node.supervisor.lockfile import is_running
+from agentworld_node.supervisor.waiting import stop_world
 from agentworld_node.supervisor.world_dir import WorldFolder
 
 

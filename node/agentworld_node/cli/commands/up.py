@@ -39,11 +39,12 @@ from agentworld_node.cli.supervision import log_to_file, migration_notices
 from agentworld_node.cli.world_choice import WorldChoice, check_project, choose_world, store_secrets
 from agentworld_node.cli.world_view import JsonView, LiveView, PlainView, observe_command, print_links
 from agentworld_node.config_files import read_settings
-from agentworld_node.supervisor.client import ControlClient, until_running
+from agentworld_node.supervisor.client import ControlClient
 from agentworld_node.supervisor.desired import Applied, check_installed
 from agentworld_node.supervisor.lockfile import is_running, running_supervisor
 from agentworld_node.supervisor.status import WorldState
 from agentworld_node.supervisor.supervisor import OUT, Supervisor
+from agentworld_node.supervisor.waiting import until_running
 from agentworld_node.supervisor.world_dir import WorldFolder
 from agentworld_node.util.input_files import STANDARD_INPUT, read_file
 from agentworld_node.util.interpreter import check_interpreter

@@ -31,8 +31,8 @@ from agentworld_node.cli.local_worlds import (
 from agentworld_node.cli.options import DEFAULT_GATEWAY
 from agentworld_node.cli.world_choice import WorldChoice, choose_world, conflicting_project, minimal_manifests
 from agentworld_node.cli.world_view import observe_command
-from agentworld_node.supervisor.client import _ended
 from agentworld_node.supervisor.status import WorldState
+from agentworld_node.supervisor.waiting import _ended
 from agentworld_node.supervisor.world_dir import WorldFolder
 
 

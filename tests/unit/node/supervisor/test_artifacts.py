@@ -12,7 +12,8 @@ import pytest
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import GenesisModule, genesis_module
-from agentworld_node.supervisor.manifests import Reading, RefusedManifests, find_modules, read_manifests
+from agentworld_node.supervisor.genesis_modules import find_modules
+from agentworld_node.supervisor.manifests import Reading, RefusedManifests, read_manifests
 from agentworld_sandbox import WasmSandbox
 
 EXAMPLE = Path(__file__).parents[4] / "examples" / "modules" / "counter"

@@ -16,8 +16,9 @@ from agentworld_core.messages import Genesis
 from agentworld_core.signing import Ed25519Signer
 from agentworld_node.cli.draft_files import write_draft
 from agentworld_node.supervisor.desired import DesiredState
+from agentworld_node.supervisor.files import write_file
 from agentworld_node.supervisor.reconciler import WorldDriver
-from agentworld_node.supervisor.world_dir import WorldFolder, write_file
+from agentworld_node.supervisor.world_dir import WorldFolder
 from tests.effort import few_of
 from tests.unit.node.supervisor.fakes import Chain, FakeFleet, FakePoller, OneMachine, declared, governance, world
 from tests.unit.node.supervisor.test_reconciler import Killed, kill_at_write

@@ -21,8 +21,9 @@ from agentworld_core.planning.node_config import SETTINGS_FILE
 from agentworld_node.config_files import read_settings
 from agentworld_node.supervisor import reconciler
 from agentworld_node.supervisor import world_dir as home_module
+from agentworld_node.supervisor.files import write_file
 from agentworld_node.supervisor.status import WorldState
-from agentworld_node.supervisor.world_dir import WorldFolder, write_file
+from agentworld_node.supervisor.world_dir import WorldFolder
 from tests.effort import few_of
 from tests.unit.node.supervisor.fakes import Chain, OneMachine, declared, governance, key, resource, world
 

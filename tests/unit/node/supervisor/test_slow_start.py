@@ -13,7 +13,7 @@ from aiohttp import web
 
 from agentworld_client.startup import Startup
 from agentworld_core.errors import TimedOut
-from agentworld_node.supervisor import client as control
+from agentworld_node.supervisor import waiting
 from agentworld_node.supervisor.status import NodeState, WorldState, differences
 from agentworld_node.supervisor.status_poller import StatusPoller
 from tests.unit.client.scripted import scripted
@@ -45,15 +45,15 @@ def scripted_supervisor(monkeypatch: pytest.MonkeyPatch, states: Iterable[WorldS
         pass
 
     client, loop = SimpleNamespace(world=next_state), SimpleNamespace(time=lambda: clock.now)
-    monkeypatch.setattr(control, "asyncio", SimpleNamespace(get_running_loop=lambda: loop, sleep=sleep))
-    monkeypatch.setattr(control, "find_supervisor", lambda _folder: object())
-    monkeypatch.setattr(control, "ControlClient", lambda _record: client)
+    monkeypatch.setattr(waiting, "asyncio", SimpleNamespace(get_running_loop=lambda: loop, sleep=sleep))
+    monkeypatch.setattr(waiting, "find_supervisor", lambda _folder: object())
+    monkeypatch.setattr(waiting, "ControlClient", lambda _record: client)
     return client
 
 
 async def up(monkeypatch: pytest.MonkeyPatch, states: Iterable[WorldState], **options: object) -> WorldState:
     scripted_supervisor(monkeypatch, states)
-    return await control.until_running(Path("world"), SimpleNamespace(poll=lambda: None), Path("out"), **options)
+    return await waiting.until_running(Path("world"), SimpleNamespace(poll=lambda: None), Path("out"), **options)
 
 
 async def test_up_waits_for_a_node_that_is_loading_and_shows_its_progress(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -83,7 +83,7 @@ async def test_up_gives_up_on_a_node_without_progress(monkeypatch: pytest.Monkey
 
 async def test_apply_waits_for_a_node_that_is_loading(monkeypatch: pytest.MonkeyPatch) -> None:
     client = scripted_supervisor(monkeypatch, [state_with(is_loading=True, message=REBUILDING)] * 20)
-    assert await control.until_settled(client) == RUNNING
+    assert await waiting.until_settled(client) == RUNNING
 
 
 async def test_the_answer_of_a_starting_node_is_read_and_forgotten() -> None:

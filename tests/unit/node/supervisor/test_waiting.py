@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from agentworld_core.errors import NotAvailable
-from agentworld_node.supervisor import client, processes
+from agentworld_node.supervisor import processes, waiting
 from agentworld_node.supervisor.lockfile import is_running
 
 HOLDER = """
@@ -29,11 +29,11 @@ async def test_a_supervisor_without_room_for_its_record_is_told_of_and_can_be_st
     with subprocess.Popen([sys.executable, "-c", HOLDER, str(tmp_path)], stdout=subprocess.PIPE) as holder:  # noqa: ASYNC220 - it is the supervisor
         assert holder.stdout is not None
         assert holder.stdout.readline() == b"held\n"
-        monkeypatch.setattr(client, "PROBLEM_SECONDS", 0.0)
+        monkeypatch.setattr(waiting, "PROBLEM_SECONDS", 0.0)
         monkeypatch.setattr(processes, "MIN_FREE_BYTES", 1 << 62)
-        with pytest.raises(client.WorldFailed, match=f"no room on the disk of {tmp_path}.*agentworld down --data"):
-            await client.until_running(tmp_path, holder, tmp_path / "out")
-        assert await client.stop_world(tmp_path)
+        with pytest.raises(waiting.WorldFailed, match=f"no room on the disk of {tmp_path}.*agentworld down --data"):
+            await waiting.until_running(tmp_path, holder, tmp_path / "out")
+        assert await waiting.stop_world(tmp_path)
         assert not is_running(tmp_path)
 
 
@@ -41,4 +41,4 @@ async def test_a_world_that_is_reset_while_it_starts_names_no_log_that_is_gone(t
     with subprocess.Popen(["true"]) as supervisor:  # noqa: ASYNC220 - it ends at once
         supervisor.wait()
     with pytest.raises(NotAvailable, match=r"^the world was reset while it started; start it again$"):
-        await client.until_running(tmp_path, supervisor, tmp_path / "out")
+        await waiting.until_running(tmp_path, supervisor, tmp_path / "out")

@@ -16,6 +16,7 @@ import pytest
 from agentworld_client import keys as key_files
 from agentworld_client.util.os_errors import SystemRefused
 from agentworld_core.errors import InvalidField, NewerFormat, NotAvailable
+from agentworld_node.supervisor.files import write_file
 from agentworld_node.supervisor.lockfile import (
     AlreadyRuns,
     FolderGone,
@@ -29,8 +30,9 @@ from agentworld_node.supervisor.lockfile import (
     running_supervisor,
     write_record,
 )
-from agentworld_node.supervisor.processes import free_port, is_free, last_line, start_time
-from agentworld_node.supervisor.world_dir import WorldFolder, write_file
+from agentworld_node.supervisor.ports import free_port, is_free
+from agentworld_node.supervisor.processes import last_line, start_time
+from agentworld_node.supervisor.world_dir import WorldFolder
 from tests.prerequisites import needs_linux
 from tests.unit.node.supervisor.fakes import OneMachine, declared, key, world
 
@@ -267,7 +269,7 @@ def test_free_ports_lie_below_those_of_outgoing_connections() -> None:
 
 
 def test_a_machine_without_the_address_of_the_nodes_is_told_so(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("agentworld_node.supervisor.processes.LOOPBACK", "192.0.2.1")
+    monkeypatch.setattr("agentworld_node.supervisor.ports.LOOPBACK", "192.0.2.1")
     with pytest.raises(NotAvailable, match=r"no address 192\.0\.2\.1") as caught:
         free_port()
     assert caught.value.remedy

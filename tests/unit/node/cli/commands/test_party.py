@@ -24,7 +24,7 @@ from agentworld_core.membership.party_cards import Invitation, read_card, read_i
 from agentworld_node.cli.app import FAILED, NO_ANSWER, app
 from agentworld_node.cli.card_files import load_card
 from agentworld_node.supervisor import shared_genesis
-from agentworld_node.supervisor.processes import free_port
+from agentworld_node.supervisor.ports import free_port
 from tests.unit.control.parties import Party, Shared, SharedChain, party
 
 

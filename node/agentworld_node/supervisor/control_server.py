@@ -1,0 +1,150 @@
+"""HTTP control endpoint of the supervisor."""
+
+from __future__ import annotations
+
+import dataclasses
+import hmac
+import logging
+import secrets
+from collections.abc import Sequence
+from typing import Protocol
+
+from aiohttp import web
+
+from agentworld_core.errors import InvalidField, Unauthorized
+from agentworld_node.api.limits import server_log
+from agentworld_node.api.requests import Handler, errors_as_json, json_of
+from agentworld_node.supervisor.desired import Applied
+from agentworld_node.supervisor.manifests import Given, parse_documents
+from agentworld_node.supervisor.ports import LOOPBACK
+from agentworld_node.supervisor.share_links import Wish
+from agentworld_node.supervisor.status import WorldState
+from agentworld_node.supervisor.time_control import TimeKeeper
+from agentworld_node.util.yaml_documents import MAX_VALUES
+
+log = logging.getLogger(__name__)
+
+MAX_BODY_BYTES = 16 * 1024 * 1024
+
+
+class Controllable(Protocol):
+    """The part of the supervisor that its control endpoint uses."""
+
+    state: WorldState
+    time: TimeKeeper
+
+    def apply(self, given: Sequence[Given], *, dry_run: bool = False) -> Applied:
+        """Merge manifests into the desired state, or only validate them if ``dry_run`` is true."""
+        ...
+
+    async def share(self, wish: Wish) -> None:
+        """Start, change or stop sharing the world with guests."""
+        ...
+
+    def stop(self) -> None:
+        """Request a graceful shutdown."""
+        ...
+
+
+class ControlServer:
+    """Control endpoint of one supervisor: answers ``apply``, ``world``, ``time``, ``share`` and ``stop``."""
+
+    def __init__(self, supervisor: Controllable):
+        self.token = secrets.token_urlsafe(32)
+        self._supervisor = supervisor
+        self._runner: web.AppRunner | None = None
+
+    async def start(self) -> str:
+        """Listens on a free port of the loopback address, unless it does already, and returns the URL."""
+        if self._runner is not None:
+            return f"http://{LOOPBACK}:{self._runner.addresses[0][1]}"
+        app = web.Application(middlewares=[errors_as_json, self._guard], client_max_size=MAX_BODY_BYTES)
+        app.add_routes(
+            [
+                web.get("/v1/world", self._world),
+                web.post("/v1/apply", self._apply),
+                web.post("/v1/time", self._time),
+                web.post("/v1/share", self._share),
+                web.post("/v1/stop", self._stop),
+            ]
+        )
+        app.on_response_prepare.append(self._let_page_read)
+        self._runner = web.AppRunner(app, access_log=None, logger=server_log(), shutdown_timeout=2)
+        await self._runner.setup()
+        await web.TCPSite(self._runner, LOOPBACK, 0).start()
+        return f"http://{LOOPBACK}:{self._runner.addresses[0][1]}"
+
+    async def stop(self) -> None:
+        """Closes the endpoint."""
+        if self._runner is not None:
+            await self._runner.cleanup()
+
+    @web.middleware
+    async def _guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        given = request.headers.get("Authorization", "").removeprefix("Bearer ")
+        has_token = hmac.compare_digest(given.encode(errors="surrogateescape"), self.token.encode())
+        if not has_token and not self._is_of_page(request):
+            raise Unauthorized("the token is missing or wrong", remedy="use the one in supervisor.json")
+        return await handler(request)
+
+    def _is_of_page(self, request: web.Request) -> bool:
+        """True when the world's own page wants to hold time, in a browser of this machine.
+
+        No other site can make a browser name this origin. And who comes to the gateway from elsewhere, by a shared link
+        or a proxy, does not come to this port.
+        """
+        if request.path != "/v1/time":
+            return False
+        gateway = self._supervisor.state.gateway.removesuffix(":80")
+        return bool(gateway) and request.headers.get("Origin") in (gateway, gateway.replace(LOOPBACK, "localhost"))
+
+    async def _let_page_read(self, request: web.Request, response: web.StreamResponse) -> None:
+        if self._is_of_page(request):
+            response.headers["Access-Control-Allow-Origin"] = request.headers["Origin"]
+
+    async def _time(self, request: web.Request) -> web.Response:
+        wish = json_of(await request.read())
+        if wish and self._supervisor.state.party:
+            raise InvalidField(
+                "no party holds the time of a shared world", remedy="`agentworld fork` makes one of your own"
+            )
+        return web.json_response(await self._supervisor.time.change(wish, self._supervisor.state.gateway))
+
+    async def _world(self, _request: web.Request) -> web.Response:
+        return web.json_response(dataclasses.asdict(self._supervisor.state))
+
+    async def _apply(self, request: web.Request) -> web.Response:
+        documents, dry_run = _read_request(json_of(await request.read(), most=MAX_VALUES))
+        reading = parse_documents(documents)
+        applied = self._supervisor.apply(reading.given, dry_run=dry_run)
+        return web.json_response(dataclasses.asdict(applied) | {"notices": [*reading.notices, *applied.notices]})
+
+    async def _share(self, request: web.Request) -> web.Response:
+        body, kinds = json_of(await request.read()), {name: type(item) for name, item in vars(Wish()).items()}
+        if not isinstance(body, dict) or any(type(item) is not kinds.get(name) for name, item in body.items()):
+            raise InvalidField("must have the texts at and public, and the flags renew and off", field="body")
+        await self._supervisor.share(Wish(**body))
+        return web.json_response(self._supervisor.state.shared)
+
+    async def _stop(self, _request: web.Request) -> web.Response:
+        log.info("asked to stop")
+        self._supervisor.stop()
+        return web.json_response({"status": "stopping"}, status=202)
+
+
+def _read_request(body: object) -> tuple[list[tuple[str, object]], bool]:
+    """Returns the documents with their sources, and whether they are only to be tried."""
+    if not isinstance(body, dict):
+        raise InvalidField("must be an object", field="body", value=body)
+    for name in body:
+        if name not in ("documents", "dry_run"):
+            raise InvalidField("is not a field", field=name, remedy="use documents and dry_run")
+    documents, dry_run = body.get("documents"), body.get("dry_run", False)
+    if not isinstance(documents, list):
+        raise InvalidField("must be a list", field="documents", value=documents)
+    if not isinstance(dry_run, bool):
+        raise InvalidField("must be true or false", field="dry_run", value=dry_run)
+    for index, item in enumerate(documents):
+        if not isinstance(item, dict) or set(item) != {"source", "manifest"} or not isinstance(item["source"], str):
+            raise InvalidField("must be an object of source and manifest", field=f"documents[{index}]", value=item)
+    return [(item["source"], item["manifest"]) for item in documents], dry_run

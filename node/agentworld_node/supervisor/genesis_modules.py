@@ -1,0 +1,75 @@
+"""Find the modules of a genesis."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from pathlib import Path
+
+from agentworld_core.errors import InvalidField
+from agentworld_core.manifests.resources import World
+from agentworld_core.manifests.world_spec import GenesisSpec
+from agentworld_core.messages import GENESIS_LIMIT, GenesisModule
+from agentworld_core.planning.genesis import (
+    Source,
+    artifacts_of,
+    named_config_maps,
+    names_blobs,
+    resolve_modules,
+)
+from agentworld_core.world.modules.sandbox import Sandbox
+from agentworld_node.supervisor.manifests import MAX_FILE_BYTES, Complaint, ConfigMap, Given, RefusedManifests
+
+MAX_CODE_FILES = 256
+STATE_SUFFIX = ".state"
+_SUFFIXES = (".wasm", ".json", STATE_SUFFIX)
+
+
+def first_modules(world: Given, config_maps: Iterable[ConfigMap]) -> tuple[GenesisModule, ...]:
+    """Returns the modules and the state that a new world is to begin with; RefusedManifests says why not."""
+    genesis = world.resource.spec.genesis if isinstance(world.resource, World) else GenesisSpec()
+    if not (genesis.modules or genesis.state):
+        return ()
+    from agentworld_sandbox import WasmSandbox  # the engine is loaded only where there is code to check
+
+    modules, problems = find_modules(genesis, config_maps, Path(world.source).parent, sandbox=WasmSandbox())
+    if problems:
+        raise RefusedManifests([Complaint(world.source, str(world), problem) for problem in problems])
+    return modules
+
+
+def find_modules(
+    genesis: GenesisSpec, config_maps: Iterable[ConfigMap], folder: Path, *, sandbox: Sandbox
+) -> tuple[tuple[GenesisModule, ...], tuple[InvalidField, ...]]:
+    """Returns the modules and the state that a genesis names, and everything that is wrong with them.
+
+    ``folder`` is that of the World's manifest. Raises InvalidField for a file that cannot be read.
+    """
+    given = list(config_maps)
+    sources = {item.name: item.source for item in given}
+    references = [artifact.config_map_key_ref for artifact in artifacts_of(genesis)]
+    for reference in [item for item in references if item and item.name not in sources]:
+        if (folder / reference.name).is_dir():
+            sources[reference.name] = _folder(folder / reference.name, reference.key)
+    others = []
+    if names_blobs(genesis):
+        others.append(_folder(folder))
+        others += [_folder(path) for path in sorted(folder.iterdir())[:MAX_CODE_FILES] if path.is_dir()]
+    named = {name: sources[name] for name in named_config_maps(genesis) if name in sources}
+    labelled = [item.source for item in given if item.has_label and item.name not in named]
+    found = resolve_modules(genesis, config_maps=named, others=[*labelled, *others], sandbox=sandbox)
+    return found.modules, found.problems
+
+
+def _folder(folder: Path, key: str = "") -> Source:
+    """Returns the modules and manifests of a folder, and the file that is named by its key."""
+    files: dict[str, bytes] = {}
+    try:
+        inside = sorted(folder.iterdir(), key=lambda path: (path.name != key, path.name))
+        paths = [path for path in inside if (path.suffix in _SUFFIXES or path.name == key) and path.is_file()]
+        for path in paths[:MAX_CODE_FILES]:
+            with path.open("rb") as file:
+                # One byte more than is allowed is enough to be refused as too large.
+                files[path.name] = file.read((GENESIS_LIMIT if path.suffix == STATE_SUFFIX else MAX_FILE_BYTES) + 1)
+    except OSError as error:
+        raise InvalidField(f"cannot be read: {error.strerror}", field="spec.genesis.modules", value=folder) from error
+    return Source(f"folder {folder}", files)
