@@ -76,7 +76,11 @@ def check_contents(request: GetContents, response: Contents) -> dict[str, bytes]
     Raises MalformedEncoding if it has more entries than requested, HashMismatch for wrong data, and NotFound if it has
     neither data nor piece ids. This is the only place that verifies the hashes of fetched content.
     """
-    if len(response.data) + bool(response.pieces) > len(request.ids) or (response.pieces and request.whole is not None):
+    entry_count = len(response.data)
+    if response.pieces:
+        entry_count += 1  # the list of pieces answers one more id
+    is_piece_of_piece = response.pieces and request.whole is not None
+    if entry_count > len(request.ids) or is_piece_of_piece:
         raise MalformedEncoding("is more than was asked for", field="data")
     data_by_id: dict[str, bytes] = {}
     for requested_id, data in zip(request.ids, response.data, strict=False):

@@ -90,8 +90,11 @@ class PeerScores:
         After a backoff, the latency estimate restarts from this measurement.
         """
         score = self._touch(peer_id)
-        previous = None if score.backoff is not None else score.latencies.get(subject)
-        score.latencies[subject] = Latency(took_ms, took_ms // 2) if previous is None else previous.updated(took_ms)
+        previous = score.latencies.get(subject)
+        if previous is None or score.backoff is not None:
+            score.latencies[subject] = Latency(took_ms, took_ms // 2)
+        else:
+            score.latencies[subject] = previous.updated(took_ms)
         score.backoff = None
 
     def is_banned(self, peer_id: str, subject: str, now_ms: int) -> bool:
@@ -131,11 +134,9 @@ class PeerScores:
         score = self._peers.pop(peer_id) if peer_id in self._peers else PeerScore()
         self._peers[peer_id] = score
         if len(self._peers) > MAX_SCORED_PEERS:
-            del self._peers[
-                next(
-                    (candidate for candidate in self._peers if candidate not in self.protected), next(iter(self._peers))
-                )
-            ]
+            oldest = next(iter(self._peers))
+            unprotected = (candidate for candidate in self._peers if candidate not in self.protected)
+            del self._peers[next(unprotected, oldest)]
         return score
 
 

@@ -282,10 +282,11 @@ def read_private_key(data: bytes, *, field: str, file: str = "FILE") -> bytes:
         key = load(encoded, None)
     except TypeError:
         decrypted_file = f"{file}.open"
-        ssh_command = (
-            f'cp {file} {decrypted_file} && ssh-keygen -p -N "" -f {decrypted_file}' if format_name == _OPENSSH else ""
-        )
-        remedy = f"write a copy without it: {ssh_command or f'openssl pkey -in {file} -out {decrypted_file}'}"
+        if format_name == _OPENSSH:
+            command = f'cp {file} {decrypted_file} && ssh-keygen -p -N "" -f {decrypted_file}'
+        else:
+            command = f"openssl pkey -in {file} -out {decrypted_file}"
+        remedy = f"write a copy without it: {command}"
         raise InvalidField("is protected by a passphrase", field=field, remedy=remedy) from None
     except (ValueError, exceptions.UnsupportedAlgorithm, exceptions.InternalError) as error:
         remedy = "restore it from a copy"

@@ -25,8 +25,8 @@ _OTHER_FORMATS = (
     (re.compile(r"\s*<(!doctype )?html", re.IGNORECASE), "is a web page", "download the file itself, the raw one"),
 )
 _MISTAKES = tuple(
-    (re.compile(pattern), says, remedy)
-    for pattern, says, remedy in (
+    (re.compile(pattern), problem, remedy)
+    for pattern, problem, remedy in (
         (r"\s*\Z", "the document ends too early", "close what is open: a bracket, a brace, or a quote"),
         (r"(?<=[0-9],)[0-9]", "a number has no comma in it", "write a decimal point, or a whole number"),
         ("```", "this is a fence of Markdown, no JSON", "remove the lines with ```"),
@@ -68,7 +68,8 @@ def decode_text(data: bytes, *, field: str) -> str:
             problem = "is not text, but binary data or cut off"
             raise InvalidField(problem, field=field, remedy="give a text file in UTF-8") from None
         before = data[: error.start].decode("utf-8-sig")
-        problem = f"is not text in UTF-8: {format_position(before, len(before))}: another encoding, such as Windows-1252, begins here"
+        position = format_position(before, len(before))
+        problem = f"is not text in UTF-8: {position}: another encoding, such as Windows-1252, begins here"
         excerpt = before.rpartition("\n")[2][-_MAX_EXCERPT_LENGTH:] + "\N{REPLACEMENT CHARACTER}"
         raise InvalidField(problem, field=field, value=excerpt, remedy="save the file as UTF-8") from None
     for pattern, problem, remedy in _OTHER_FORMATS:
@@ -109,7 +110,8 @@ def parse_json_stream(
     start = _skip_space(text, 0)
     line, counted_to = 1, 0
     while start < len(text):
-        line, counted_to = line + text.count("\n", counted_to, start), start
+        line += text.count("\n", counted_to, start)
+        counted_to = start
         value, end = _read_value(text, start, field, parse_float)
         yield line, value
         start = _skip_space(text, end)
@@ -129,13 +131,12 @@ def _read_value(text: str, start: int, field: str, parse_float: FloatParser | No
     except RecursionError:
         raise InvalidField("is nested too deep", field=field) from None
     except ValueError:
-        raise _find_unsupported(text, start, len(text), parse_float, field) or InvalidField(
-            "is not JSON", field=field
-        ) from None
-    if _SURROGATE_ESCAPE.search(text, start, end) and (
-        unsupported := _find_unsupported(text, start, end, parse_float, field)
-    ):
-        raise unsupported
+        unsupported = _find_unsupported(text, start, len(text), parse_float, field)
+        raise unsupported or InvalidField("is not JSON", field=field) from None
+    if _SURROGATE_ESCAPE.search(text, start, end):
+        unsupported = _find_unsupported(text, start, end, parse_float, field)
+        if unsupported is not None:
+            raise unsupported
     return value, end
 
 
@@ -187,13 +188,8 @@ def _find_unsupported(
             keys.pop()
         elif word == ":":
             if (key := json.loads(previous_word)) in keys[-1]:
-                return _error_at(
-                    text,
-                    previous_offset,
-                    ("this key stands twice in one object", "keep one of them"),
-                    field,
-                    previous_word,
-                )
+                problem = "this key stands twice in one object"
+                return _error_at(text, previous_offset, (problem, "keep one of them"), field, previous_word)
             keys[-1].add(key)
         elif word[0] == '"':
             if _SURROGATE_ESCAPE.search(word) and not is_unicode(json.loads(word)):
@@ -214,7 +210,7 @@ def _number_problem(word: str, parse_float: FloatParser | None) -> tuple[str, st
             whole = re.fullmatch(r"(-?[0-9]+)\.0+", word)
             default_remedy = "use whole numbers, of a smaller unit where needed, or text"
             return "must be a whole number", f"write {whole[1]}" if whole else default_remedy
-        elif word[-1] in "Ny":
+        elif word[-1] in "Ny":  # NaN, Infinity or -Infinity
             return "JSON has no such number", "leave it out, or write null"
         else:
             parse_float(word)
@@ -247,8 +243,11 @@ def _error_at(
     ``excerpt`` is the offending token. Without it, the problem is reported as a syntax error, with the rest of the
     line.
     """
-    prefix = "is not JSON: " if excerpt is None else ""
-    excerpt = (text[offset:].partition("\n")[0].rstrip(" ") if excerpt is None else excerpt)[:_MAX_EXCERPT_LENGTH]
+    prefix = ""
+    if excerpt is None:
+        prefix = "is not JSON: "
+        excerpt = text[offset:].partition("\n")[0].rstrip(" ")
+    excerpt = excerpt[:_MAX_EXCERPT_LENGTH]
     return InvalidField(
         f"{prefix}{format_position(text, offset)}: {diagnosis[0]}",
         field=field,

@@ -49,8 +49,8 @@ class RedeliveryPolicy:
 def latest_record(first: RedeliveryRecord, second: RedeliveryRecord, *, now_ms: int) -> RedeliveryRecord:
     """Return the record with the more recent run.
 
-    A record dated in the future comes from a wrong clock. It is ignored so that it cannot block redelivery, and if both
-    are, the result is an empty record.
+    A record dated in the future comes from a wrong clock, and is ignored so that it cannot block redelivery. If both
+    records are ignored, the result is an empty record.
     """
     plausible = [record for record in (first, second) if record.last_ms <= now_ms]
     return max(plausible, key=lambda record: record.last_ms, default=RedeliveryRecord())
@@ -77,17 +77,23 @@ def choose_letters(
     """
     chosen: list[_T] = []
     exhausted, evicted = list(reversed(retry_limit)), list(reversed(capacity))
-    streak, prefer_evicted, evicted_taken = 0, prefer_capacity_evicted, False
+    streak = 0
+    prefer_evicted = prefer_capacity_evicted
+    evicted_taken = False
     while len(chosen) < policy.max_per_run and (exhausted or evicted):
         # Take an evicted letter if the last run owed it a turn, if no others are left, or after a streak of others.
         if evicted and (prefer_evicted or not exhausted or streak >= policy.max_streak):
             chosen.append(evicted.pop())
-            streak, prefer_evicted, evicted_taken = 0, False, True
+            streak = 0
+            prefer_evicted = False
+            evicted_taken = True
         else:
             chosen.append(exhausted.pop())
             streak += 1
-    # If this run took no letters, the preference carries over to the next run.
-    return chosen, (bool(evicted) and not evicted_taken) if chosen else prefer_evicted
+    if not chosen:
+        # This run took no letters, so the preference carries over to the next run.
+        return chosen, prefer_evicted
+    return chosen, bool(evicted) and not evicted_taken
 
 
 # Adaptive tuning. The policy follows the backlog and the failure rate in small steps. If many deliveries fail, it
@@ -118,13 +124,14 @@ def advise(advice: Advice, counters: Counters, *, limit: int, now_ms: int) -> Ad
     The policy changes at most once per ``COOLDOWN_MS``. ``limit`` caps the number of letters per run.
     """
     seen, run_size, streak = advice.seen, advice.active.max_per_run, advice.active.max_streak
-    attempted, failed, died = (
-        counters.attempted - seen.attempted,
-        counters.failed - seen.failed,
-        counters.died - seen.died,
-    )
-    failure_rate, death_rate = (part * 1000 // attempted if attempted else 0 for part in (failed, died))  # per mille
-    backlog, healthy = counters.waiting + counters.dead, attempted >= 4 and not failed and not died
+    attempted = counters.attempted - seen.attempted
+    failed = counters.failed - seen.failed
+    died = counters.died - seen.died
+    # Both rates are per thousand attempts.
+    failure_rate = failed * 1000 // attempted if attempted else 0
+    death_rate = died * 1000 // attempted if attempted else 0
+    backlog = counters.waiting + counters.dead
+    healthy = attempted >= 4 and not failed and not died
     stable = advice.active if healthy and backlog <= run_size else advice.stable
     advice = dataclasses.replace(advice, stable=stable, seen=counters)
     if 0 <= now_ms - advice.changed_ms < COOLDOWN_MS:

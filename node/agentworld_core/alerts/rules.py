@@ -126,15 +126,14 @@ def raise_alerts(
         is_worse = _SEVERITY_ORDER.index(finding.severity) > _SEVERITY_ORDER.index(previous.alert.severity)
         found_again = finding.found_ms != previous.found_ms
         lasted_ms = min(previous.alert.raised_ms - previous.alert.started_ms, MAX_REPEAT_INTERVAL_MS)
-        interval_ms = window_ms and max(window_ms, lasted_ms)
-        if is_worse or (
-            (found_again or previous.suppressed) and _has_elapsed(previous.alert.raised_ms, now_ms, interval_ms)
-        ):
+        interval_ms = max(window_ms, lasted_ms) if window_ms else 0
+        has_unreported = found_again or previous.suppressed
+        if is_worse or (has_unreported and _has_elapsed(previous.alert.raised_ms, now_ms, interval_ms)):
             # 2. Report a higher severity immediately. Repeat an alert after one window, then at doubling intervals.
             still_open[subject] = emit(finding, started_ms=previous.alert.started_ms, suppressed=previous.suppressed)
         else:
             # 3. Otherwise only count the detection.
-            suppressed = previous.suppressed + found_again
+            suppressed = previous.suppressed + 1 if found_again else previous.suppressed
             still_open[subject] = dataclasses.replace(
                 previous, found_ms=finding.found_ms, seen_ms=now_ms, suppressed=suppressed, quiet=False
             )

@@ -7,10 +7,12 @@ World's list of sinks has been reordered or edited.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from itertools import count
+from itertools import chain, count
 
 SinkSlot = tuple[str, str]
 """A sink's position among the sinks of its kind (such as ``webhook-2``; empty if it was removed), and its address."""
+
+_POSITION, _ADDRESS = 0, 1  # indexes into a SinkSlot
 
 # Remember the names of this many removed sinks, in case they are configured again.
 MAX_REMOVED_SINKS = 64
@@ -28,18 +30,17 @@ def assign_sink_names(addresses: Mapping[str, str], previous: Mapping[str, SinkS
     """
     names: dict[str, str] = {}
     unmatched = dict(previous)
-    for part in (1, 0):
+    for part in (_ADDRESS, _POSITION):  # rules 1 and 2
         for slot in addresses.items():
             matching_name = next((name for name, old in unmatched.items() if old[part] == slot[part]), None)
-            if slot[0] not in names and matching_name is not None:
-                names[slot[0]] = matching_name
+            if slot[_POSITION] not in names and matching_name is not None:
+                names[slot[_POSITION]] = matching_name
                 del unmatched[matching_name]
     for position in addresses:
         if position not in names:
-            kind, taken = position.partition("-")[0], {*previous, *names.values()}
-            numbered_names = (f"{kind}-{number}" for number in count(2))
-            names[position] = (
-                position if position not in taken else next(name for name in numbered_names if name not in taken)
-            )
+            kind = position.partition("-")[0]
+            taken = {*previous, *names.values()}
+            candidates = chain([position], (f"{kind}-{number}" for number in count(2)))
+            names[position] = next(name for name in candidates if name not in taken)
     removed = {name: ("", address) for name, (_, address) in list(unmatched.items())[:MAX_REMOVED_SINKS]}
     return {**{names[position]: (position, address) for position, address in addresses.items()}, **removed}

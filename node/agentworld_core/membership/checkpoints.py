@@ -68,11 +68,11 @@ class Checkpoints:
         if stored is None:
             return True
         latest_plausible_ms = now_ms + MAX_CLOCK_SKEW_MS
-        is_ahead, was_ahead = (
-            checkpoint.announced_at_ms > latest_plausible_ms,
-            stored.announced_at_ms > latest_plausible_ms,
-        )
-        return was_ahead if is_ahead != was_ahead else checkpoint.announced_at_ms > stored.announced_at_ms
+        is_ahead = checkpoint.announced_at_ms > latest_plausible_ms
+        stored_is_ahead = stored.announced_at_ms > latest_plausible_ms
+        if is_ahead != stored_is_ahead:
+            return stored_is_ahead
+        return checkpoint.announced_at_ms > stored.announced_at_ms
 
     def add(self, checkpoint: RevocationCheckpoint) -> None:
         """Store a verified checkpoint, replacing the previous one of its member."""

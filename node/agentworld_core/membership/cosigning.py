@@ -65,7 +65,9 @@ class MembershipHistory:
         owners = dict(self.owners)
         for member in directory.members:
             party = party_of(member)
-            for key_id in (governance_of(member), *(key.key_id for key in member.keys)) if party else ():
+            if not party:
+                continue
+            for key_id in (governance_of(member), *(key.key_id for key in member.keys)):
                 owners[key_id] = party if owners.get(key_id, party) == party else ""
         is_unchanged = before is not None and voting_config(before) == voting_config(directory)
         return MembershipHistory(owners, self.seats_since if is_unchanged else directory.epoch)
@@ -91,15 +93,15 @@ class Cosigner:
 
     def draft(self, document: Directory | Revocation, copies: Sequence[Draft] = ()) -> Draft:
         """Build the draft of a document against the active directory, with the signatures from matching ``copies``."""
-        names = (key_names(document) if isinstance(document, Directory) else {}) | key_names(self.current)
-        names = {
-            key_id: party for key_id, party in self.history.owners.items() if key_id == _revoked_key_id(document)
-        } | names
+        proposed_names = key_names(document) if isinstance(document, Directory) else {}
+        revoked_key_id = _revoked_key_id(document)
+        owner_names = {key_id: party for key_id, party in self.history.owners.items() if key_id == revoked_key_id}
+        names = owner_names | proposed_names | key_names(self.current)
         draft = Draft(document=document, current=self.current, revoked=tuple(sorted(self.revoked)), names=names)
         unsigned_document = unsigned(document)
-        return functools.reduce(
-            Draft.merged, [draft, *(copy for copy in copies if unsigned(copy.document) == unsigned_document)], draft
-        )
+        matching = [copy for copy in copies if unsigned(copy.document) == unsigned_document]
+        # Merging the draft with itself drops its invalid signatures, even if there are no copies.
+        return functools.reduce(Draft.merged, [draft, *matching], draft)
 
     def waiting(self, stored: Sequence[Draft], gossiped: Sequence[Directory | Revocation]) -> list[Draft]:
         """Return the drafts that can still take effect, with this party's signature added where the policy allows.
@@ -163,11 +165,10 @@ class Cosigner:
             for candidate, original in zip(retimed, our_proposals, strict=True)
             if candidate == unsigned(original) and self.is_acceptable(candidate)
         ]
-        document = (
-            matching[0]
-            if matching
-            else dataclasses.replace(desired, expires_at_ms=desired.issued_at_ms + DRAFT_LIFETIME_MS)
-        )
+        if matching:
+            document = matching[0]
+        else:
+            document = dataclasses.replace(desired, expires_at_ms=desired.issued_at_ms + DRAFT_LIFETIME_MS)
         check_proposal(self.current, document)
         return self.signed(self.draft(document, copies))
 
@@ -182,8 +183,12 @@ class Cosigner:
         We gossip only drafts that we have signed, and resend them on every reconcile. The exception is another party's
         self-service change: that party resends it, so we send our version only if the nodes do not have it yet.
         """
-        is_ours = self.party in (self.self_service_parties(draft) or [self.party])
-        return self._is_signed_by_us(draft) and (is_ours or draft.document not in gossiped)
+        owners = self.self_service_parties(draft)
+        if not self._is_signed_by_us(draft):
+            return False
+        if owners and self.party not in owners:
+            return draft.document not in gossiped
+        return True
 
     def is_acceptable(self, document: Directory | Revocation | Genesis) -> bool:
         """Return whether a document can still take effect, and gives no party too much power.
@@ -196,10 +201,8 @@ class Cosigner:
             return is_new and document.world_id == self.current.world_id
         if isinstance(document, Genesis) or is_expired(document, self.now_ms) or not document.activation_delay:
             return False
-        if (
-            document.expires_at_ms is None
-            or document.expires_at_ms > self.now_ms + DRAFT_LIFETIME_MS + _MAX_CLOCK_SKEW_MS
-        ):
+        latest_expiry_ms = self.now_ms + DRAFT_LIFETIME_MS + _MAX_CLOCK_SKEW_MS
+        if document.expires_at_ms is None or document.expires_at_ms > latest_expiry_ms:
             return False
         try:
             check_proposal(self.current, document)
@@ -213,7 +216,8 @@ class Cosigner:
 
         An empty result means that the draft needs manual approval.
         """
-        document, signer_ids = draft.document, [item.key_id for item in draft.document.signatures]
+        document = draft.document
+        signer_ids = [item.key_id for item in document.signatures]
         keys = governance_keys(self.current)
         signers = [party for party, key_id in keys.items() if key_id in signer_ids and key_id not in self.revoked]
         if isinstance(document, Directory):
@@ -225,10 +229,9 @@ class Cosigner:
         return [party for party in signers if is_routine and self.history.owners.get(key_id) == party]
 
     def _changes_only(self, party: str, proposed: Directory) -> bool:
-        """Return whether ``proposed`` changes only this party's members and governance key, plus verified
-        revocations.
-        """
-        if any(item.key_id not in self.revoked for item in proposed.revoked):  # includes the active directory's
+        """Return whether ``proposed`` changes only the members and key of ``party``, and adds verified revocations."""
+        # ``self.revoked`` includes the revocations that the active directory already lists.
+        if any(item.key_id not in self.revoked for item in proposed.revoked):
             return False
         before, after = governance_keys(self.current)[party], governance_keys(proposed).get(party)
         changes = DirectoryChanges(
@@ -242,9 +245,9 @@ class Cosigner:
             ],
             revoked=proposed.revoked,
         )
-        return voting_config(proposed) == voting_config(self.current) and _build_successor(
-            proposed, self.current, changes
-        ) == unsigned(proposed)
+        if voting_config(proposed) != voting_config(self.current):
+            return False
+        return _build_successor(proposed, self.current, changes) == unsigned(proposed)
 
     def _admits_us(self, draft: Draft) -> bool:
         """Return whether the draft is a directory that adds this party, with only its own keys and peer ids."""
@@ -265,16 +268,12 @@ class Cosigner:
                 continue
             if isinstance(document, Revocation) or base.epoch == self.current.epoch:
                 current_draft = self.draft(document)
-                if not current_draft.lacks() or (
-                    self._is_signed_by_us(current_draft) and not self.self_service_parties(current_draft)
-                ):
+                if not current_draft.lacks() or self._is_manually_approved(current_draft):
                     yield document
-            elif (
-                base.epoch < self.current.epoch
-                and (rebased := self._rebase_approved(draft))
-                and self.is_acceptable(rebased)
-            ):
-                yield cast("Directory", self.signed(self.draft(rebased)).document)
+            elif base.epoch < self.current.epoch:
+                rebased = self._rebase_approved(draft)
+                if rebased is not None and self.is_acceptable(rebased):
+                    yield cast("Directory", self.signed(self.draft(rebased)).document)
 
     def _rebase_approved(self, draft: Draft) -> Directory | None:
         """Return a directory that our administrator has signed, rebased onto the active directory.
@@ -296,6 +295,10 @@ class Cosigner:
     def _is_signed_by_us(self, draft: Draft) -> bool:
         return any(item.key_id in self.key_ids for item in draft.document.signatures)
 
+    def _is_manually_approved(self, draft: Draft) -> bool:
+        """Return whether we have signed the draft although it is not a self-service change."""
+        return self._is_signed_by_us(draft) and not self.self_service_parties(draft)
+
     def _removed_parties(self, draft: Draft) -> list[str]:
         """Return the parties that the draft removes, or whose governance key it replaces without their consent."""
         document = draft.document
@@ -309,7 +312,8 @@ class Cosigner:
 
 def _parties_with_replaced_key(before: Directory, after: Directory) -> list[str]:
     """Return the parties whose governance key ``after`` replaces without a signature by the old key."""
-    signer_ids, new_keys = [item.key_id for item in after.signatures], governance_keys(after)
+    signer_ids = [item.key_id for item in after.signatures]
+    new_keys = governance_keys(after)
     return [
         party
         for party, key in governance_keys(before).items()
@@ -330,7 +334,8 @@ def _rebase(document: Directory, old_base: Directory, new_base: Directory) -> Di
     """
 
     def rebase_onto(base: Directory) -> Directory:
-        base_keys, base_members = governance_keys(base), {member.member_id: member for member in base.members}
+        base_keys = governance_keys(base)
+        base_members = {member.member_id: member for member in base.members}
 
         def rebase_member(member: Member) -> Member:
             party = party_of(member)
@@ -348,16 +353,15 @@ def _rebase(document: Directory, old_base: Directory, new_base: Directory) -> Di
         changes = DirectoryChanges(members=members, governance=keys.values(), governance_threshold=threshold)
         return _build_successor(document, base, changes)
 
-    needs_approval = voting_config(document) != voting_config(old_base) or _parties_with_replaced_key(
-        old_base, document
-    )
-    return (
-        rebase_onto(new_base)
-        if needs_approval
-        and voting_config(old_base) == voting_config(new_base)
-        and rebase_onto(old_base) == unsigned(document)
-        else None
-    )
+    changes_voting = voting_config(document) != voting_config(old_base)
+    if not changes_voting and not _parties_with_replaced_key(old_base, document):
+        return None
+    if voting_config(old_base) != voting_config(new_base):
+        return None
+    # Rebasing onto the original base must reproduce the document. Otherwise it has changes that we would lose.
+    if rebase_onto(old_base) != unsigned(document):
+        return None
+    return rebase_onto(new_base)
 
 
 def _build_successor(document: Directory, base: Directory, changes: DirectoryChanges) -> Directory:

@@ -116,10 +116,10 @@ class Draft:
         """Return a human-readable list of the signers that are still needed, or "" if the document is fully signed."""
         if self.is_shared:
             return self._missing_parties()
-        groups = [
-            f"{shortfall.count} more of {', '.join(self.name_of(key.key_id) for key in shortfall.keys) or 'no usable key'}"
-            for shortfall in self.lacks()
-        ]
+        groups = []
+        for shortfall in self.lacks():
+            names = ", ".join(self.name_of(key.key_id) for key in shortfall.keys) or "no usable key"
+            groups.append(f"{shortfall.count} more of {names}")
         return " and ".join(dict.fromkeys(groups))
 
     def may_sign(self, key_id: str) -> bool:
@@ -275,15 +275,16 @@ def _simplify_shortfalls(shortfalls: Sequence[Shortfall]) -> list[Shortfall]:
     required_keys = [shortfall.keys[0] for shortfall in shortfalls if len(shortfall.keys) == 1]
     simplified: list[Shortfall] = []
     for shortfall in shortfalls:
-        remaining_keys = (
-            shortfall.keys
-            if len(shortfall.keys) == 1
-            else tuple(key for key in shortfall.keys if key not in required_keys)
-        )
+        remaining_keys = shortfall.keys
+        if len(shortfall.keys) != 1:
+            remaining_keys = tuple(key for key in shortfall.keys if key not in required_keys)
         count = shortfall.count - len(shortfall.keys) + len(remaining_keys)
-        if count > 0 and not any(
+        if count <= 0:
+            continue
+        is_implied = any(
             earlier.count >= count and all(key in remaining_keys for key in earlier.keys) for earlier in simplified
-        ):
+        )
+        if not is_implied:
             simplified.append(Shortfall(count, remaining_keys))
     return simplified
 

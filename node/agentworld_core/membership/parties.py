@@ -66,7 +66,9 @@ def with_party_labels(member: Member, *, governance: str, address: str) -> Membe
 def members_by_party(directory: Directory) -> dict[str, tuple[Member, ...]]:
     """Group the members by party name, in directory order. The result is empty if the world is not shared."""
     by_party: dict[str, tuple[Member, ...]] = {}
-    for member in directory.members if is_shared(directory) else ():
+    if not is_shared(directory):
+        return by_party
+    for member in directory.members:
         by_party[party_of(member)] = (*by_party.get(party_of(member), ()), member)
     return by_party
 
@@ -110,10 +112,8 @@ def check_party_limits(directory: Directory) -> None:
     listed_key_ids = [
         key.key_id for key in (*directory.governance, *(key for m in directory.members for key in m.keys))
     ]
-    governance_key_ids, revoked = (
-        [key.key_id for key in directory.governance],
-        [item.key_id for item in directory.revoked],
-    )
+    governance_key_ids = [key.key_id for key in directory.governance]
+    revoked = [item.key_id for item in directory.revoked]
     if (
         len(listed_key_ids) != len(trusted_key_ids(directory))
         or any(governance_of(member) != keys[party] for party, members in by_party.items() for member in members)
@@ -192,9 +192,8 @@ def removal_changes(current: Directory, names: Collection[str]) -> DirectoryChan
             valid_names = ", ".join([*members_by_party(current), *(member.member_id for member in current.members)])
             raise NotFound("is no party and no member", field="NAME", value=name, remedy=f"use one of {valid_names}")
     members = [item for item in current.members if item.member_id not in names and party_of(item) not in names]
-    removed_key_ids = {governance_of(member) for member in current.members} - {
-        governance_of(member) for member in members
-    }
+    remaining_key_ids = {governance_of(member) for member in members}
+    removed_key_ids = {governance_of(member) for member in current.members} - remaining_key_ids
     return DirectoryChanges(
         members=members, governance=[key for key in current.governance if key.key_id not in removed_key_ids]
     )
