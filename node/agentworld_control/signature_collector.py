@@ -183,18 +183,18 @@ class PartySignatureCollector(SignatureCollector):
                 log.warning("the documents that wait at node %s: %s", name, error)
             else:
                 offered = self._gossiped
-        self._external_drafts = self._cosigner_with(revoked).waiting(self._stored_drafts, offered)
+        self._external_drafts = self._cosigner_with(revoked).pending_drafts(self._stored_drafts, offered)
         self._known_drafts += self._external_drafts
         return self._external_drafts
 
     def waiting(self, document: Directory | Revocation, revoked: Collection[str]) -> Draft | None:
         """Return a draft of the document if it still needs signatures, or None if it is fully signed."""
-        draft = self._cosigner_with(revoked).draft(document)
+        draft = self._cosigner_with(revoked).build_draft(document)
         return draft if draft.lacks() else None
 
     def directory(self, unsigned: Directory, revoked: Collection[str]) -> Directory:
         """Sign the next membership directory as this party's proposal, and return it with all known signatures."""
-        return cast("Directory", self._cosigner_with(revoked).proposal(unsigned, self._known_drafts).document)
+        return cast("Directory", self._cosigner_with(revoked).propose(unsigned, self._known_drafts).document)
 
     async def keep(self, waiting: Sequence[Draft], statements: Mapping[str, Revocation]) -> None:
         """Store the drafts for the local key holders, and gossip the ones that this party has signed.

@@ -1,7 +1,7 @@
 """Signed commands that make a node redeliver or drop its dead letters, or test its alert sinks.
 
 A command must be signed with one of the target node's own keys. It can therefore come from the operator, the
-supervisor, or any user who can read the node's keys from its directory.
+supervisor, or a user with read access to the node's key directory.
 """
 
 from __future__ import annotations

@@ -37,9 +37,7 @@ class AuditChain:
         self.hash = genesis_hash
 
     def add(self, facts: Mapping[str, Any]) -> dict[str, Any]:
-        """Create the next entry from ``facts`` by adding the sequence number and hashes, and advance the chain to
-        it.
-        """
+        """Append an entry to the chain and return it: ``facts`` plus the sequence number and the hashes."""
         entry = {"sequence": self.sequence + 1, **facts, "previous_hash": self.hash}
         entry["hash"] = content_id(encode_value(entry))
         self.sequence, self.hash = entry["sequence"], entry["hash"]

@@ -91,7 +91,7 @@ class Cosigner:
     peer_ids: Collection[str]
     now_ms: int
 
-    def draft(self, document: Directory | Revocation, copies: Sequence[Draft] = ()) -> Draft:
+    def build_draft(self, document: Directory | Revocation, copies: Sequence[Draft] = ()) -> Draft:
         """Build the draft of a document against the active directory, with the signatures from matching ``copies``."""
         proposed_names = key_names(document) if isinstance(document, Directory) else {}
         revoked_key_id = _revoked_key_id(document)
@@ -103,7 +103,7 @@ class Cosigner:
         # Merging the draft with itself drops its invalid signatures, even if there are no copies.
         return functools.reduce(Draft.merged, [draft, *matching], draft)
 
-    def waiting(self, stored: Sequence[Draft], gossiped: Sequence[Directory | Revocation]) -> list[Draft]:
+    def pending_drafts(self, stored: Sequence[Draft], gossiped: Sequence[Directory | Revocation]) -> list[Draft]:
         """Return the drafts that can still take effect, with this party's signature added where the policy allows.
 
         ``stored`` are this party's saved drafts, and ``gossiped`` the documents received from its nodes. A stored draft
@@ -111,7 +111,7 @@ class Cosigner:
         therefore cannot fill our storage with documents.
         """
         copies = [*stored, *(Draft(document=document) for document in gossiped)]
-        drafts = [self.draft(document, copies) for document in (*gossiped, *self._retained_documents(stored))]
+        drafts = [self.build_draft(document, copies) for document in (*gossiped, *self._retained_documents(stored))]
         acceptable = {
             draft.file_name: draft
             for draft in drafts
@@ -130,7 +130,7 @@ class Cosigner:
             owners = self.self_service_parties(draft)
             return self._admits_us(draft) or (bool(owners) and leaving.isdisjoint(owners))
 
-        return [self.signed(draft) if should_sign(draft) else draft for _, draft in sorted(acceptable.items())]
+        return [self.sign(draft) if should_sign(draft) else draft for _, draft in sorted(acceptable.items())]
 
     def approved_changes(self, drafts: Sequence[Draft]) -> list[Draft]:
         """Return the newest draft of each change that our administrator has signed and that may still take effect.
@@ -145,7 +145,7 @@ class Cosigner:
                 newest.setdefault((str(voting_config(rebased)), rebased.issued_at_ms), draft)
         return list(newest.values())
 
-    def proposal(self, desired: Directory, copies: Sequence[Draft]) -> Draft:
+    def propose(self, desired: Directory, copies: Sequence[Draft]) -> Draft:
         """Return a draft of ``desired`` as the next directory, signed by this party.
 
         If ``copies`` has the same proposal with our signature, we reuse its timestamps so that the collected signatures
@@ -170,9 +170,9 @@ class Cosigner:
         else:
             document = dataclasses.replace(desired, expires_at_ms=desired.issued_at_ms + DRAFT_LIFETIME_MS)
         check_proposal(self.current, document)
-        return self.signed(self.draft(document, copies))
+        return self.sign(self.build_draft(document, copies))
 
-    def signed(self, draft: Draft) -> Draft:
+    def sign(self, draft: Draft) -> Draft:
         """Return the draft with the signatures of all of this party's keys that may sign it."""
         signers = [signer for signer in self.signers if draft.may_sign(signer.key_id)]
         return functools.reduce(Draft.signed, signers, draft)
@@ -267,13 +267,13 @@ class Cosigner:
             if isinstance(document, Genesis) or base is None:
                 continue
             if isinstance(document, Revocation) or base.epoch == self.current.epoch:
-                current_draft = self.draft(document)
+                current_draft = self.build_draft(document)
                 if not current_draft.lacks() or self._is_manually_approved(current_draft):
                     yield document
             elif base.epoch < self.current.epoch:
                 rebased = self._rebase_approved(draft)
                 if rebased is not None and self.is_acceptable(rebased):
-                    yield cast("Directory", self.signed(self.draft(rebased)).document)
+                    yield cast("Directory", self.sign(self.build_draft(rebased)).document)
 
     def _rebase_approved(self, draft: Draft) -> Directory | None:
         """Return a directory that our administrator has signed, rebased onto the active directory.

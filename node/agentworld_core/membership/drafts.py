@@ -25,7 +25,7 @@ from agentworld_core.signing import Signer, add_signature, signed_bytes, unsigne
 from agentworld_core.terminal import printable
 
 DRAFT_LIFETIME_MS = 14 * 24 * 3_600_000
-"""How long a document of a shared world waits for signatures. Expiry is the only way to withdraw one."""
+"""The time that a document of a shared world has to collect signatures. Expiry is the only way to withdraw one."""
 
 _T = TypeVar("_T", bound=Directory | Revocation | Genesis)
 _SignerGroup = tuple[Sequence[KeyEntry], int]
