@@ -40,7 +40,8 @@ def read_documents(data: bytes, *, field: str) -> list[Any]:
         # The loader is a SafeLoader: it makes plain data only.
         documents = [document for document in yaml.load_all(text, Loader=_Loader) if document is not None]
     except yaml.reader.ReaderError as error:
-        says = f"is not YAML: {format_position(text, error.position)}: the character U+{error.character:04X} is not allowed"
+        position = format_position(text, error.position)
+        says = f"is not YAML: {position}: the character U+{error.character:04X} is not allowed"
         raise InvalidField(says, field=field, remedy="remove it") from None
     except yaml.MarkedYAMLError as error:
         problem, mark = str(error.problem), error.problem_mark or error.context_mark
