@@ -1,1 +1,1 @@
-"""The validator: drives the consensus engine, builds and checks blocks, and takes changes of the membership."""
+"""The I/O side of consensus: drive the consensus engine, and build and validate blocks."""

@@ -1,4 +1,4 @@
-"""Timer of a validator for the next beat of the world."""
+"""The validator's timer for the beat, the periodic timer event that modules can subscribe to."""
 
 from __future__ import annotations
 
@@ -15,43 +15,52 @@ from agentworld_node.time_control import HeldTime
 
 
 class BeatTimer:
-    """Says when time alone makes the next block.
+    """Signals when the next beat (periodic timer event) is due, so that a block is built even without actions.
 
-    It waits by how long it is from the last block to the beat, and not until a time of day. So validators whose clocks
-    differ agree when a beat is due, and a clock that is set back does not stop the time of the world.
+    The timer measures the interval from the last block to the beat on the monotonic clock, rather than waiting for a
+    wall-clock time. Validators whose clocks differ therefore agree on when a beat is due, and setting a clock back does
+    not stop the world's time. In a local world, the timer also follows the time control (pause, step and speed).
     """
 
     def __init__(self, held: HeldTime | None = None) -> None:
         self.due_ms = 0
-        """Time of the beat that the next block is to have; 0 while none is due."""
+        """The world time of the beat that is due now, which the next block must reach; 0 while no beat is due."""
         self._held = held or HeldTime()
         self._held.on_change = self._hold_changed
         self._timer: asyncio.TimerHandle | None = None
         self._last: BeatRecord | None = None
-        self._at_ms = 0  # by the monotonic clock
-        self._retry_at_ms: int | None = None  # by the monotonic clock, while the beat is postponed
+        self._at_ms = 0  # when the next beat is due, on the monotonic clock
+        self._retry_at_ms: int | None = None  # when to retry a postponed beat, on the monotonic clock
         self._on_due: Callable[[], None] = lambda: None
 
     @property
     def is_postponed(self) -> bool:
-        """Whether a proposer has postponed the next beat."""
+        """Whether a proposer has postponed the next beat because it could not execute it."""
         return self._retry_at_ms is not None
 
     def postpone(self) -> None:
-        """Stop waiting for the next beat until it is tried again. Until then, new blocks get a time before the beat."""
+        """Delay the next beat by ``BEAT_RETRY_MS``. Until the retry, new blocks get a timestamp before the beat."""
         if self._last is not None:
             self._retry_at_ms = monotonic_ms() + BEAT_RETRY_MS
             self._set()
             self._on_due()
 
     def start(self, chain: ChainState, on_due: Callable[[], None], *, passed_ms: int = 0) -> None:
-        """Waits for the beat after the newest block, which is ``passed_ms`` old, if a module asks for beats."""
+        """Schedule the beat that follows the newest block, unless no module subscribes to beats.
+
+        ``on_due`` is called when the beat becomes due or its schedule changes. ``passed_ms`` is the age of the newest
+        block.
+        """
         before, last, speed = self._last, last_beat(chain.tree), self._held.now.speed
         if last is not None:
             at_ms = monotonic_ms() + max(last.due_ms - chain.time_ms - passed_ms, 0) // speed
-            if last == before:  # blocks that are ahead of the clock all have one time, and must not put the beat off
+            if last == before:
+                # This is still the same beat. While the world's time is ahead of the clock, all blocks have the same
+                # timestamp, and restarting the interval at each of them could delay the beat forever.
                 at_ms = min(at_ms, self._at_ms)
-            elif before is not None and speed > 1:  # the time that its block took is part of a beat
+            elif before is not None and speed > 1:
+                # At increased speed, measure from the previous beat, so that the time spent on its block counts toward
+                # the interval.
                 at_ms = min(at_ms, max(self._at_ms + last.every_ms // speed, monotonic_ms()))
             self._at_ms = at_ms
         if last != before:
@@ -60,22 +69,32 @@ class BeatTimer:
         self._set()
 
     def block_ms(self, chain: ChainState) -> int:
-        """Returns the time of a block that is made now: in a pause it moves by the beats of steps alone."""
+        """Return the timestamp in milliseconds for a block that is built now.
+
+        This is normally the current world time. It is at least the time of a beat that is due, and stays before a
+        postponed beat. While the world is paused, only the beats of a single step advance it.
+        """
         time_ms = max(chain.time_ms if self._held.now.paused else world_ms(chain), self.due_ms)
         return time_before_beat(chain, time_ms) if self.is_postponed and not self.due_ms else time_ms
 
     @property
     def accepted_ms(self) -> int:
-        """Time up to which a block may be ahead of the clock for its beat; nodes of one machine trust each other's."""
+        """The latest beat time that a proposed block may have, even if it is far ahead of this node's clock.
+
+        This is the time of the beat that is due on this node, or 0. The nodes of a local world share one machine and
+        trust each other's timers, so they accept the next beat even before it is due.
+        """
         return self._last.due_ms if self._held.is_local and self._last is not None else self.due_ms
 
     def _hold_changed(self) -> None:
+        """Reschedule the beat after the world has been paused, resumed or stepped, or its speed has changed."""
         if self._last is not None:
             self._at_ms = min(self._at_ms, monotonic_ms() + self._last.every_ms // self._held.now.speed)
             self._set()
             self._on_due()
 
     def _set(self) -> None:
+        """Clear the due beat and restart the timer. A paused world gets a timer only for the beats of a step."""
         if self._timer is not None:
             self._timer.cancel()
         self.due_ms, self._timer, last, hold = 0, None, self._last, self._held.now
@@ -85,6 +104,7 @@ class BeatTimer:
             self._timer = asyncio.get_running_loop().call_later(seconds, self._fire, last.due_ms)
 
     def _fire(self, due_ms: int) -> None:
+        # If the time control has just changed, its callback has already rescheduled the timer.
         if not self._held.look():
             self.due_ms = due_ms
             self._on_due()

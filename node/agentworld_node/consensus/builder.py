@@ -1,4 +1,9 @@
-"""Block builder: run block assembly for a proposer, and remember its outcome from one block to the next."""
+"""Build a proposer's blocks, and adapt each block to the outcome of the previous ones.
+
+Block assembly itself is in ``agentworld_core.ledger.assembly``. This module keeps the state between blocks: the
+adaptive limit on the number of actions, the actions that were set aside because executing them crashed or timed out,
+and whether the proposer has been so slow that it should step down.
+"""
 
 from __future__ import annotations
 
@@ -29,31 +34,31 @@ CLOCK = Clock(wall_ms=monotonic_ms, cpu_ms=lambda: time.thread_time_ns() // 1_00
 
 @dataclass(frozen=True, kw_only=True)
 class BlockPlan:
-    """The inputs of the next block, as chosen before its execution."""
+    """The inputs of the next block, chosen before it is executed. ``directory`` is a membership change to include."""
 
     header: HeaderInput
     actions: Sequence[ActionEnvelope]
     directory: Directory | None
-    #: the number of actions that were ready, including the ones that must wait for a later block
+    #: the number of actions that were ready, including any that do not fit into this block
     waiting: int
-    #: the actions that were left out because they had been set aside before
+    #: the actions that were left out because they failed in an earlier block and are still set aside
     skipped: Sequence[Omission]
 
 
 @dataclass(frozen=True, kw_only=True)
 class BuiltBlock:
-    """A signed block with its batch and execution, and the actions or the beat that were left out of it."""
+    """A signed block with its batch and execution result, and the actions or beat that had to be left out of it."""
 
     block: WorldBlock
     batch: ActionBatch
     execution: Execution
     omissions: tuple[Omission, ...]
-    #: the proposer has been too slow for a while, and should hand over the lease
+    #: the proposer has been too slow for a while, and should release the sequencer lease
     should_step_down: bool = False
 
 
 class BlockBuilder:
-    """Build the blocks of one proposer. ``build`` may run in a worker thread. Calls must not overlap."""
+    """Builds the blocks of one proposer. ``build`` may run in a worker thread, but calls must not overlap."""
 
     def __init__(self) -> None:
         self._sizer = BlockSizer()
@@ -65,9 +70,10 @@ class BlockBuilder:
     def plan(
         self, chain: ChainState, header: HeaderInput, waiting: Sequence[ActionEnvelope], directory: Directory | None
     ) -> BlockPlan:
-        """Choose the time and the actions to try for the next block, without executing anything."""
+        """Choose the timestamp and the candidate actions for the next block, without executing anything."""
         if self._actions_first and waiting:
-            # The last beat left no room for actions. If it is already due again, actions would wait for ever.
+            # The last beat left no time for actions. If the next beat is already due, actions could starve, so this
+            # block gets a timestamp before the beat.
             header = dataclasses.replace(header, timestamp_ms=time_before_beat(chain, header.timestamp_ms))
         waiting, skipped = self._skip_set_aside(waiting, monotonic_ms())
         actions = waiting[: self._sizer.limit]
@@ -80,9 +86,9 @@ class BlockBuilder:
         )
 
     def build(self, chain: ChainState, plan: BlockPlan, signer: Ed25519Signer) -> BuiltBlock:
-        """Return the next block, with as many of the planned actions as it can hold."""
+        """Execute and sign the next block, with as many of the planned actions as fit into it."""
         if chain.sandbox is not None:
-            warm_up(chain.tree, chain.sandbox)  # compiling a module must not count as the time of an action
+            warm_up(chain.tree, chain.sandbox)  # otherwise compiling a module would count toward an action's deadline
         started_ms, started_cpu = monotonic_ms(), time.process_time()
         assembly = _assemble(chain, plan.actions, plan.header, signer, plan.directory)
         now_ms = monotonic_ms()
@@ -104,9 +110,10 @@ class BlockBuilder:
     def reissue_slow_block(
         self, header: HeaderInput, directory: Directory | None, signer: Ed25519Signer
     ) -> BuiltBlock | None:
-        """Return the last block for this round, if it was slow to build and is still undecided.
+        """Sign the last built block again for a new round, if it was slow to build and is still undecided.
 
-        The block has probably missed its round. Building it again would take as long, and could miss every round.
+        Such a block has probably missed its round. Building it again would take just as long, and could miss every
+        round. Return None if there is no such block, or if the signing key or the membership change differs.
         """
         slow = self._slow_block
         if slow is None or (slow.block.height, slow.block.key_id) != (header.height, header.key_id):
@@ -119,10 +126,10 @@ class BlockBuilder:
     def _skip_set_aside(
         self, actions: Sequence[ActionEnvelope], now_ms: int
     ) -> tuple[Sequence[ActionEnvelope], list[Omission]]:
-        """Return the actions that may be executed, and the omissions of the others.
+        """Split actions into the ones to execute and the omission records of the ones that were recently set aside.
 
-        An action comes back if its sender submits it again, or if its gateway has missed the notice. It is then
-        reported again without being executed.
+        An action that was set aside returns to the mempool if its sender submits it again, or if its gateway has missed
+        the omission notice. It is then reported again without being executed.
         """
         if not self._set_aside:
             return actions, []
@@ -134,6 +141,7 @@ class BlockBuilder:
         return [action for action in actions if action.action_id not in set_aside], skipped
 
     def _record_failures(self, assembly: Assembly, now_ms: int) -> list[Omission]:
+        """Log the actions and the beat that failed during assembly, set the actions aside, and return the omissions."""
         omissions = []
         for failure in assembly.failures:
             omission = omission_of(failure)
@@ -156,7 +164,7 @@ def _assemble(
     signer: Ed25519Signer,
     directory: Directory | None,
 ) -> Assembly:
-    """Assemble a block, without the directory change if the chain refuses it."""
+    """Assemble a block. If that fails with a membership change, retry without it, unless it is a mandatory rekey."""
     try:
         return assemble_block(chain, actions, header, signer, directory=directory, clock=CLOCK)
     except AgentWorldError as error:

@@ -1,4 +1,8 @@
-"""Large proposals between validators: what to gossip of them, and the fetching of their batches."""
+"""Send and receive compact proposals, which are called offers on the wire.
+
+A large proposal is gossiped without its batch of actions. Each receiver then fetches the batch by its content id from a
+member that has it. The bookkeeping is in ``agentworld_core.consensus.compact_proposals``; this module does the I/O.
+"""
 
 from __future__ import annotations
 
@@ -30,17 +34,23 @@ from agentworld_node.util.aio import Spawner
 log = logging.getLogger(__name__)
 
 BATCH = "batch"
-"""What peers are marked for here. The history comes by the same request, but it is slower and may wait."""
+"""The subject under which peers are scored for batch requests.
+
+History is fetched with the same request type, but is slower and less urgent, so it is scored separately.
+"""
 BATCH_SECONDS = 30.0
-"""Time for a whole batch on a slow line. A peer that is silent costs less, since others are asked beside it."""
+"""The timeout for fetching a whole batch, long enough for a slow link.
+
+An unresponsive peer delays the fetch by less than this, because other peers are asked in parallel.
+"""
 
 
 @dataclass(kw_only=True, eq=False)
 class OfferExchange:
-    """Offers of large proposals, and requests for their batches.
+    """Converts large proposals to compact ones (offers), serves their batches, and fetches the batches of peers.
 
-    ``admits`` says which peers are members. ``take`` gets every complete proposal with the peer that gave its batch, as
-    if that peer had gossiped it whole.
+    ``is_member`` returns whether a peer is a member. ``deliver`` receives the id of the peer that supplied a batch and
+    the encoded full proposal, as if that peer had gossiped it.
     """
 
     content: Content
@@ -54,15 +64,16 @@ class OfferExchange:
         self._older = OlderNodes(self.content.world_id, self.content.asker.network, self._batches, self.metrics)
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
-        """Serves batches, and fetches until the task group ends."""
+        """Start to serve batches to peers. Fetches run as tasks in ``tasks``."""
         self._spawner.open(tasks)
         self._older.start()
         self.content.undecided = self._read
 
     def offer_of(self, body: ProposalBody, *, size: int) -> bytes | None:
-        """Returns the offer to gossip for a proposal of this size, and serves its batch.
+        """Return the encoded compact form of a proposal, and start to serve its batch to peers.
 
-        Returns None for a proposal that is to be gossiped whole: a small one, or one that no offer can describe.
+        ``size`` is the length of the encoded full proposal. Return None if the full proposal must be gossiped instead,
+        because it is small or exceeds the limits of the compact form.
         """
         if size <= MAX_FULL_PROPOSAL_BYTES:
             return None
@@ -73,7 +84,11 @@ class OfferExchange:
         return offer if len(offer) <= MAX_OFFER_BYTES else None
 
     def offered(self, peer_id: str, offer: ProposalOffer) -> None:
-        """Fetches the batch of a verified offer; raises HashMismatch when the peer is banned."""
+        """Fetch the batch of a verified compact proposal in the background, and then deliver the full proposal.
+
+        A batch that this node already has is delivered immediately. Raises HashMismatch if the peer is banned for
+        sending invalid batches.
+        """
         asker = self.content.asker
         if asker.scores.is_banned(peer_id, BATCH, monotonic_ms()):
             raise HashMismatch("is by a peer whose batches were wrong", field="offer", value=peer_id)
@@ -81,14 +96,15 @@ class OfferExchange:
         if batch is not None:
             self.take(peer_id, encode_full_proposal(offer, batch.data))
             return
-        # Others than those that offered the batch may have it as well, for gossip comes from further away.
+        # Gossip is relayed, so the offer's author may not be connected to this node. Other members may have fetched the
+        # batch already, so they are asked too.
         members = filter(self.admits, asker.network.connected())
         fetch = self._batches.add_offer(peer_id, offer, members=members)
         if fetch is not None:
             self._spawner.spawn(self._fetch(fetch, len(offer.parts)), name="fetch-batch")
 
     def decided(self, height: int) -> None:
-        """Stops fetching for a height that is decided."""
+        """Cancel the batch fetches for all heights up to this decided one."""
         self._batches.note_decided(height)
 
     async def _fetch(self, fetch: BatchFetch, parts: int) -> None:
@@ -128,6 +144,9 @@ class OfferExchange:
             self.take(giver, proposal)
 
     def _read(self, content_id: str) -> bytes | None:
+        """Return the encoded batch with this content id for a peer's request, or None if this node does not serve
+        it.
+        """
         batch = self._batches.served.get(content_id)
         if batch is None:
             return None

@@ -1,6 +1,7 @@
-"""Exchange undecided batches in parts of 64 KiB, for nodes of 0.1.0 that support only protocol version 0.
+"""Transfer the batches of compact proposals in 64 KiB parts, for compatibility with release 0.1.0.
 
-When no such node takes part in any world, this module can go, and with it what an offer says of parts.
+Nodes of that release support only protocol version 0, and can neither serve nor fetch an undecided batch as a whole.
+Once no such node takes part in any world, this module can be deleted, along with the ``parts`` of a compact proposal.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ ANSWER_BYTES = PART_BYTES + 16
 
 @message(34, "get_part")
 class GetPart:
-    """Asks for a part of a batch by its content id."""
+    """A request for one 64 KiB part of a proposal's batch, by the content id of the part."""
 
     world_id: Id
     part: Hash  #: content id
@@ -35,7 +36,7 @@ class GetPart:
 
 @message(35, "part")
 class Part:
-    """The answer to GetPart: bytes whose content id is the one that was asked for."""
+    """The response to GetPart: the bytes that have the requested content id."""
 
     data: Annotated[bytes, bytes_up_to(PART_BYTES)]  #: piece of the encoded batch
 
@@ -45,7 +46,7 @@ _NOTHING = encode(Contents((b"",), ()))
 
 @dataclass(frozen=True)
 class OlderNodes:
-    """Gives older nodes the parts of batches that this node serves, and lets them answer for whole batches."""
+    """Serves parts of batches to legacy nodes, and assembles whole batches from the parts that legacy nodes serve."""
 
     world_id: str
     network: Network
@@ -53,15 +54,17 @@ class OlderNodes:
     metrics: Metrics
 
     def start(self) -> None:
-        """Serves parts."""
+        """Register the handler for GetPart requests."""
         self.network.serve(GET_PART, self._serve)
 
     async def request(
         self, offers: Mapping[str, ProposalOffer], peer_id: str, _subject: str, question: bytes, **timeout: float
     ) -> bytes:
-        """Returns the answer of a peer to the question for one batch; one that is older gives the parts of its offer.
+        """Request one batch from a peer, and return the encoded ``Contents`` response.
 
-        The list of parts is the peer's own, so a wrong batch is the fault of that peer.
+        If the peer does not serve the batch as a whole but has offered it (``offers`` is keyed by peer id), fetch the
+        parts that its offer lists and join them. The list comes from that same peer, so it is to blame if the result is
+        invalid.
         """
         try:
             answer = await self.network.request(peer_id, GET_CONTENT, question, **timeout)
@@ -74,7 +77,7 @@ class OlderNodes:
         try:
             batch = b"".join(decode(Part, one, limit=ANSWER_BYTES).data for one in answers)
         except AgentWorldError:
-            return b""  # which is no answer to the question either
+            return b""  # not a valid response either, so the caller rejects it
         return encode(Contents((batch,), ()))
 
     async def _serve(self, _peer_id: str, payload: bytes) -> bytes:

@@ -1,7 +1,11 @@
-"""Exchange of omission notices: tell all nodes which actions a proposer has set aside, and that it postponed the beat.
+"""Gossip omission notices, in which a proposer reports the actions and the beat that it left out of its block.
 
-A notice takes effect only when its author's block is committed at the height that it names, and only once for that
-height. A validator that cannot get a block committed can therefore not remove actions from the mempools of others.
+A proposer sets an action aside, or postpones the beat (the periodic timer event), if executing it crashes or times out.
+On a notice, all nodes drop those actions from their mempools, report the reason to the senders, and postpone the beat
+too.
+
+A notice takes effect only when its author's block is committed at the height that it names, and only once per height. A
+validator that cannot get a block committed therefore cannot remove actions from the mempools of other nodes.
 """
 
 from __future__ import annotations
@@ -34,14 +38,14 @@ log = logging.getLogger(__name__)
 
 NOTICE_LIMIT = 16 * 1024
 HEIGHT_TOLERANCE = 16
-"""A notice is accepted this many blocks before or after its height. Gossip and blocks travel separately."""
+"""A notice is accepted up to this many blocks before or after its height, as gossip and blocks travel separately."""
 REPORTED_MS = 300_000
-"""For this long the status and the alerts report the last action that was set aside."""
+"""How long the node's status and alerts report the last action that was set aside."""
 
 
 @dataclass(kw_only=True, eq=False)
 class OmissionExchange:
-    """Publish this node's omissions and apply the omissions of committed blocks."""
+    """Publishes this proposer's omission notices, and applies all notices once their blocks are committed."""
 
     node_id: str
     ledger: Ledger
@@ -56,27 +60,27 @@ class OmissionExchange:
 
     @property
     def beat_problem(self) -> str:
-        """The reason why the beat is postponed, with its remedy; empty if it is not."""
+        """The reason why the beat is postponed, with a remedy, or an empty string if it is not postponed."""
         return self._beat_problem if self.beat.is_postponed else ""
 
     @property
     def action_problem(self) -> str:
-        """The reason why an action was set aside in the last five minutes, with its remedy; empty if none was."""
+        """The reason why an action was set aside in the last five minutes, with a remedy, or an empty string."""
         if self._last_action is None or monotonic_ms() - self._last_action[0] > REPORTED_MS:
             return ""
         return self._last_action[1]
 
     def start(self) -> None:
-        """Subscribe to the notices of other nodes."""
+        """Subscribe to the omission notices of other nodes."""
         self.network.subscribe(self._topic, self._receive)
 
     async def announce(self, height: int, omissions: Sequence[Omission]) -> None:
-        """Publish the omissions of a block that this node is about to propose."""
+        """Gossip a notice of the actions and the beat that were left out of the block that this node will propose."""
         notice = self._pending[height, self.node_id] = Omissions(height, tuple(omissions))
         await publish(self.network, self._topic, encode(notice))
 
     def apply_committed(self) -> None:
-        """Apply the notices whose height is committed, if their author proposed that block."""
+        """Apply each pending omission notice whose height is committed, if its author proposed that block."""
         for height, author_id in sorted(key for key in self._pending if key[0] <= self.ledger.height):
             notice = self._pending.pop((height, author_id))
             block = self.ledger.block(height)
@@ -105,6 +109,7 @@ class OmissionExchange:
         return True
 
     def _apply(self, omission: Omission, block: WorldBlock) -> None:
+        """Postpone the beat or drop the action that a committed block has left out, and record the reason."""
         proposer_id = block.proposer_id
         problem = f"{describe_omission(omission, proposer_id)}; {remedy_for(omission, proposer_id)}"
         if omission.action_id is None:
@@ -117,7 +122,7 @@ class OmissionExchange:
             self.drop_action(omission.action_id, SetAside(omission, proposer_id))
             metric = "agentworld_actions_set_aside_total"
         if proposer_id == self.node_id:
-            # Only the proposer counts, so that the sum over all nodes is the number of omissions.
+            # Only the proposer increments the metric, so that its sum over all nodes is the number of omissions.
             self.metrics.count(metric, module=omission.module_id or "", cause=cause_of(omission))
         else:
             log.info("block %d: %s", block.height, problem)

@@ -1,4 +1,9 @@
-"""Execution of the block that a proposer has previewed, while the proposer is still executing it."""
+"""Speculative execution of a block from its preview, while the proposer is still executing it.
+
+A preview lists the ids of the actions that the proposer is about to execute. This node looks them up among its pending
+actions and executes them in a worker thread. If the proposal then has the same actions and timestamp, its validation
+reuses the result. See ``agentworld_core.ledger.preview``.
+"""
 
 from __future__ import annotations
 
@@ -23,12 +28,15 @@ log = logging.getLogger(__name__)
 
 MISSING_ACTION_RETRIES = 5
 MISSING_ACTION_SECONDS = 0.01
-"""The gossip with the last actions of a preview may still be under way. After these retries the preview is ignored."""
+"""The delay between lookups of a previewed action whose gossip has not arrived yet.
+
+The preview is ignored after ``MISSING_ACTION_RETRIES`` retries in total.
+"""
 
 
 @dataclass(eq=False)
 class _Attempt:
-    """One preview, and the state of its execution."""
+    """A block preview and the state of its speculative execution."""
 
     preview: BlockPreview
     outcome: PreviewOutcome = dataclasses.field(default_factory=PreviewOutcome)
@@ -39,7 +47,7 @@ class _Attempt:
 
 @dataclass(kw_only=True, eq=False)
 class PreviewRunner:
-    """Execute at most one preview for each round, and hand the result to the validation of the proposal."""
+    """Speculatively executes at most one block preview per round, and supplies the result to proposal validation."""
 
     find_action: Callable[[str], ActionEnvelope | None]
     verifier: ActionVerifier
@@ -49,7 +57,10 @@ class PreviewRunner:
     _last_round: tuple[int, Round] | None = None
 
     def start(self, chain: ChainState, round_: Round, preview: BlockPreview, spawner: Spawner) -> None:
-        """Start to execute the preview of a round's proposer, unless the round has had a preview or a proposal."""
+        """Start to execute the proposer's block preview in the background, replacing any earlier one.
+
+        Do nothing if this round or a later one has already had a preview or a proposal.
+        """
         if self._last_round is not None and (preview.height, round_) <= self._last_round:
             return
         self.discard()
@@ -58,14 +69,18 @@ class PreviewRunner:
         spawner.spawn(self._run(chain, self._attempt), name="execute-preview")
 
     def discard(self) -> None:
-        """Cancel the current preview, if there is one. Its thread stops after the current action."""
+        """Cancel the execution of the current block preview, if any. Its thread stops after the current action."""
         if self._attempt is not None:
             self._attempt.outcome.is_cancelled = True
             self._attempt = None
             self.metrics.count("agentworld_block_previews_total", outcome="discarded")
 
     async def result_for(self, body: ProposalBody) -> EarlyExecution | None:
-        """Wait for the early execution of a proposed block and return it. Return None if the block has none."""
+        """Wait for the speculative execution of a proposed block, and return its result.
+
+        Return None if no matching preview has started to execute, or if its execution failed. The current preview is
+        consumed either way.
+        """
         block, attempt = body.block, self._attempt
         proposed_in = block.height, Round(body.proposal.term, body.proposal.attempt)
         self._last_round = max(proposed_in, self._last_round or proposed_in)
@@ -105,7 +120,7 @@ class PreviewRunner:
             attempt.finished.set()
 
     async def _find_actions(self, attempt: _Attempt) -> list[ActionEnvelope] | None:
-        """Return the actions of a preview, or None if this node lacks one of them."""
+        """Look up the actions that a preview lists. Return None if one does not arrive in time, or on cancellation."""
         actions: list[ActionEnvelope] = []
         retries = MISSING_ACTION_RETRIES
         for action_id in attempt.preview.action_ids:

@@ -1,8 +1,8 @@
-"""Priority of block execution over new actions, on a node that is short of CPU.
+"""Give block execution priority over the admission of new actions when the node is short of CPU.
 
 Blocks are executed in a worker thread, which shares the CPU with the event loop. Clients that submit as fast as they
-get answers would take most of a small CPU limit, and the block that they all wait for would take several times as long.
-On a node with enough CPU nothing ever waits here.
+get responses would use most of a small CPU limit, and the block that they are all waiting for would take several times
+as long. On a node with enough CPU, no action is ever delayed.
 """
 
 from __future__ import annotations
@@ -18,18 +18,19 @@ from agentworld_core.ledger.pacing import is_starved
 
 PROCESS_CLOCK = Clock(wall_ms=monotonic_ms, cpu_ms=lambda: time.process_time_ns() // 1_000_000)
 MAX_WAIT_SECONDS = 2.0
-"""New actions wait at most this long, so that clients do not run into their timeouts."""
+"""The longest time for which new actions are held back, so that clients do not run into their timeouts."""
 
 
 class ExecutionPriority:
-    """Track the running block executions, and hold back new actions while one of them is starved of CPU.
+    """Tracks the running block executions, and holds back new actions while one of them is starved of CPU.
 
-    Callers continue in the order of their arrival. If a later action of an agent overtook a waiting one, it could be
-    committed first, and the earlier action would be refused for its nonce.
+    Waiting callers resume in arrival order. If an agent's later action overtook a waiting one, it could be committed
+    first, and the earlier action would then be refused because of its nonce.
     """
 
     def __init__(self, clock: Clock = PROCESS_CLOCK) -> None:
         self._clock = clock
+        # The wall-clock and CPU time at the start of each running execution.
         self._started_at: list[tuple[int, int]] = []
         self._hold_timer: asyncio.TimerHandle | None = None  # set while actions are held back
         self._released = asyncio.Event()
@@ -42,7 +43,7 @@ class ExecutionPriority:
 
     @contextlib.contextmanager
     def executing(self) -> Iterator[None]:
-        """Mark the time in which a block is built or validated."""
+        """Return a context manager that marks a block as being built or validated. Its exit releases held actions."""
         started_at = self._clock.wall_ms(), self._clock.cpu_ms()
         self._started_at.append(started_at)
         try:
@@ -52,7 +53,7 @@ class ExecutionPriority:
             self._release()
 
     async def wait_for_starved_executions(self) -> None:
-        """If an execution is starved of CPU, wait until one finishes, but for at most ``MAX_WAIT_SECONDS``."""
+        """If a block execution is starved of CPU, wait until one finishes, but for at most ``MAX_WAIT_SECONDS``."""
         if self._hold_timer is None and self._is_starved():
             self._released.clear()
             self._hold_timer = asyncio.get_running_loop().call_later(MAX_WAIT_SECONDS, self._release)
@@ -61,7 +62,7 @@ class ExecutionPriority:
         self._waiting += 1
         try:
             if self._hold_timer is None:
-                await asyncio.sleep(0)  # earlier callers have been released, but have not continued yet
+                await asyncio.sleep(0)  # earlier callers have been released, and must resume first
             else:
                 await self._released.wait()
         finally:

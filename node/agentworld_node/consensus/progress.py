@@ -1,4 +1,4 @@
-"""Progress of a world as one node sees it: whether there is something to decide, since when, and what it waits for."""
+"""Track whether consensus is making progress, and collect the facts that explain a stall."""
 
 from __future__ import annotations
 
@@ -22,7 +22,11 @@ LOOK_SECONDS = 1.0
 
 @dataclass(kw_only=True, eq=False)
 class Progress:
-    """What a node knows of the next block, with since when there is something to decide, and the last commit."""
+    """Tracks how long this node has been waiting for the next block, and reports why consensus is stalled.
+
+    ``failure`` returns the node's fatal error, and ``abstention`` the reason why it does not vote. Both return None if
+    there is none.
+    """
 
     node_id: str
     engine: ConsensusEngine
@@ -38,21 +42,24 @@ class Progress:
     _active_since: int | None = None
 
     def committed(self) -> None:
-        """Notes that a block was committed now."""
+        """Record the current time as the time of the last block commit."""
         self._committed_at = monotonic_ms()
 
     async def run(self) -> None:
-        """Looks once a second whether there is something to decide, until it is cancelled."""
+        """Check once a second whether a block is pending, to measure how long it has been waiting.
+
+        Run until canceled.
+        """
         while True:
             self._look(self._view())
             await rest(LOOK_SECONDS)
 
     def verdict(self) -> ProgressVerdict:
-        """Returns why the world moves or does not move, as far as this node can tell."""
+        """Return this node's diagnosis of why the world is or is not committing blocks."""
         return verdict(self.snapshot())
 
     def snapshot(self) -> ConsensusSnapshot:
-        """Returns all that the verdict is made of."""
+        """Return the current state of consensus, peers, lease and storage, from which a stall is diagnosed."""
         view = self._view()
         self._look(view)
         chain = self.ledger.chain
@@ -77,24 +84,30 @@ class Progress:
         )
 
     def since_commit_ms(self) -> int | None:
-        """Returns how long ago the last block was committed, None for none since the start."""
+        """Return the milliseconds since the last block commit, or None if there was none since this node started."""
         return None if self._committed_at is None else monotonic_ms() - self._committed_at
 
     def _view(self) -> HeightView | None:
-        """Returns what the engine says; of work that comes while this node may not vote, it hears only later."""
+        """Return the engine's view of the current height, or None if the engine has not started one.
+
+        While this node may not vote, the engine is not notified of new work. The view is therefore also marked as
+        active if the executor has work.
+        """
         view = self.engine.view()
         if view is None or view.active or view.decided or not self.executor.has_work():
             return view
         return dataclasses.replace(view, active=True)
 
     def _look(self, view: HeightView | None) -> None:
-        # Without a quorum, a node that was started again has no view.
+        """Record the time at which a block became pending, or clear it if none is pending."""
+        # A restarted node has no view until it reaches a quorum, so ask the executor instead.
         if not (self.executor.has_work() if view is None else view.active):
             self._active_since = None
         elif self._active_since is None:
             self._active_since = monotonic_ms()
 
     def _waited_ms(self) -> int:
+        """Return how long the pending block has been waiting since the last commit, or 0 if none is pending."""
         if self._active_since is None:
             return 0
         return monotonic_ms() - max(self._active_since, self._committed_at or 0)

@@ -1,6 +1,8 @@
-"""Exchange of vote reports: a starting validator asks its peers for its own votes, and every node answers.
+"""Exchange vote reports, from which a starting validator learns which votes it has already cast.
 
-This module only carries the reports. ``agentworld_core.consensus.recovery`` decides when the validator may sign.
+A validator that has lost part of its vote database could contradict its earlier votes. It therefore asks its peers for
+the votes that they have received from it, and every node that executes blocks responds. This module only transports the
+reports. ``agentworld_core.consensus.recovery`` decides when the validator may sign.
 """
 
 from __future__ import annotations
@@ -34,15 +36,16 @@ GET_VOTES = protocol("get_votes")
 QUESTION_BYTES = 1024
 REQUEST_SECONDS = 5.0
 GRACE_MS = 2000
-"""How long a connected peer that does not answer can delay a validator whose vote record is complete."""
+"""How long a connected but unresponsive peer can delay a validator whose vote record is complete."""
 MIN_POLL_SECONDS, MAX_POLL_SECONDS = 0.01, 0.5
 CATCH_UP_SECONDS = 30.0
+# The maximum number of members that a status message lists by name.
 MAX_NAMES = 4
 
 
 @dataclass(kw_only=True, eq=False)
 class VoteReportExchange:
-    """Serves vote reports, and requests them until the engine has finished its vote recovery."""
+    """Serves vote reports to peers, and requests this validator's own until its vote recovery has finished."""
 
     engine: ConsensusEngine
     ledger: Ledger
@@ -58,23 +61,24 @@ class VoteReportExchange:
         self._spawner = Spawner()
         self._requesting: set[str] = set()
         self._answered: set[str] = set()
-        self._skipped: set[str] = set()  # failed once, and are asked again only if they turn out to be members
+        self._skipped: set[str] = set()  # failed once, and are retried only if they turn out to be members
         self._wake = asyncio.Event()
         remove_waiver(self.data_folder)
         if self.ledger.executes:
-            # Before the network starts: a peer would take an unknown request for the sign of an older release.
+            # Register the handler before the network starts. A peer whose request is unknown here would conclude that
+            # this node runs an older release.
             self.network.serve(GET_VOTES, self._serve)
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
-        """Start to request reports if this node is a validator."""
+        """Start to request vote reports from peers, if this node is a validator."""
         self._spawner.open(tasks)
         if self.engine.recovery is not None:
             tasks.create_task(self._recover(), name="recover-votes")
 
     def blocker(self) -> str | None:
-        """Return why this validator cannot vote even if the others need it, or None.
+        """Return the reason why vote recovery keeps this validator from voting at all, or None if it does not.
 
-        The few milliseconds in which an ordinary restart asks its peers do not count.
+        The few milliseconds in which a validator queries its peers after an ordinary restart are not reported.
         """
         recovery = self.engine.recovery
         if recovery is None or recovery.state is not RecoveryState.WAITING:
@@ -95,7 +99,10 @@ class VoteReportExchange:
         )
 
     def abstention(self) -> str | None:
-        """Return why this validator does not vote at the current height because of its vote record, or None."""
+        """Return the reason why vote recovery keeps this validator from voting at the current height, or None.
+
+        Unlike ``blocker``, this includes standby, in which the validator votes only if the others need it for a quorum.
+        """
         if self.engine.recovery_state is RecoveryState.STANDBY:
             return "it may have signed at this height before it lost its votes, so it votes only if the others need it"
         return self.blocker()
@@ -104,14 +111,19 @@ class VoteReportExchange:
         question = question_of(GetVotes, payload, world_id=self.ledger.genesis.world_id, limit=QUESTION_BYTES)
         head = self.ledger.certificate(self.ledger.height)
         report = self.engine.vote_report(question.validator_id, head, self.early_messages())
-        # The peer's last votes before its crash may still wait in the inbox, and the report would omit them.
-        # Other nodes than validators answer anyway, because they are asked only once.
+        # The peer's last votes before its crash may still be in the inbox, and the report would omit them. A validator
+        # therefore asks the peer to retry. Other nodes respond anyway, because they are asked only once.
         has_backlog = not self.revocations_synced.is_set() or self.has_unread_messages(peer_id)
         if report is None or (has_backlog and self.engine.is_validator):
             raise Busy("this node has not processed all votes that it has received")
         return encode(report)
 
     async def _recover(self) -> None:
+        """Request vote reports from the connected peers until the engine has finished its vote recovery.
+
+        Also notify the engine when all reachable peers have been asked, and when an administrator waives the missing
+        reports.
+        """
         started_ms = monotonic_ms()
         deadline_ms: int | None = None
         is_asked = is_waived = False
@@ -123,7 +135,7 @@ class VoteReportExchange:
                 if peer_id not in self._requesting:
                     self._requesting.add(peer_id)
                     self._spawner.spawn(self._request(peer_id, started_ms), name="get-votes")
-            # The comparison of revocations needs a quorum, so most peers are connected once it has finished.
+            # Syncing revocations needs a quorum, so most peers are connected once it has finished.
             if not is_asked and self.revocations_synced.is_set() and self.sync.behind() is None:
                 deadline_ms = deadline_ms or monotonic_ms() + GRACE_MS
                 is_asked = not pending or monotonic_ms() >= deadline_ms
@@ -143,7 +155,7 @@ class VoteReportExchange:
                 continue
 
     async def _request(self, peer_id: str, started_ms: int) -> None:
-        """Ask one peer once. ``_recover`` asks it again while it is pending."""
+        """Request a vote report from one peer, and pass it to the engine. ``_recover`` retries after a failure."""
         try:
             event = await self._fetch_report(peer_id)
         except AgentWorldError as error:
@@ -161,20 +173,22 @@ class VoteReportExchange:
             self._wake.set()
 
     async def _fetch_report(self, peer_id: str) -> VoteReportReceived | None:
-        """Return the peer's verified report, or None if this node has not reached the peer's height in time."""
+        """Fetch and verify a peer's vote report. Return None if this node does not reach the peer's height in time."""
         own_id = self.engine.settings.validator_id or ""
         question = encode(GetVotes(self.ledger.genesis.world_id, own_id))
         try:
             answer = await self.network.request(peer_id, GET_VOTES, question, timeout=REQUEST_SECONDS)
         except ProtocolUnavailable:
-            # An older release. Its height is the best guess for the heights at which it may hold our votes.
+            # The peer runs an older release. Its height is the best estimate of the heights at which it may hold this
+            # validator's votes.
             if not (self._is_member(peer_id) and self.sync.in_touch and self.sync.behind() is None):
                 raise
             height = self.sync.network_height + 1
             report = VoteReport(height=height, has_voted_before=height > 1, votes=(), proposals=())
             return VoteReportReceived(peer_id=peer_id, report=report, is_supported=False)
         report = decode(VoteReport, answer, limit=REPORT_BYTES)
-        # Until then, this node may not know the directories under which it signed the reported votes.
+        # Catch up to the peer's height first. Until then, this node may not know the membership directories under which
+        # it signed the reported votes.
         self.sync.notice(peer_id, report.height - 1)
         if not await self.ledger.wait_height(report.height - 1, seconds=CATCH_UP_SECONDS):
             return None
@@ -183,11 +197,15 @@ class VoteReportExchange:
         return VoteReportReceived(peer_id=peer_id, report=report, revoked_key_ids=revoked)
 
     def _directory_at(self, height: int) -> Directory:
-        """Return the directory that verifies votes of this height. Raise NotFound if nodes keep no such votes."""
+        """Return the membership directory that verifies votes of a height.
+
+        Raises NotFound if the height is so far ahead that no node would keep votes for it.
+        """
         chain = self.ledger.chain
         return chain.directory_at(chain.horizon if height == chain.next_height + 1 else height)
 
     def _is_pending(self, peer_id: str) -> bool:
+        """Return whether a peer still has to be asked for its vote report."""
         return peer_id not in self._answered and (peer_id not in self._skipped or self._is_member(peer_id))
 
     def _is_member(self, peer_id: str) -> bool:
@@ -197,5 +215,8 @@ class VoteReportExchange:
 
 
 def _poll_seconds(started_ms: int) -> float:
-    """Return a twentieth of the time spent so far, so that a short recovery is quick and a long one is cheap."""
+    """Return the poll interval: a twentieth of the time since ``started_ms``, within fixed bounds.
+
+    A short recovery thus finishes quickly, and a long one uses little CPU.
+    """
     return min(max(MIN_POLL_SECONDS, (monotonic_ms() - started_ms) / 20_000), MAX_POLL_SECONDS)
