@@ -22,14 +22,14 @@ class BeatTimer:
     not stop the world's time. In a local world, the timer also follows the time control (pause, step and speed).
     """
 
-    def __init__(self, held: HeldTime | None = None) -> None:
+    def __init__(self, time_control: HeldTime | None = None) -> None:
         self.due_ms = 0
         """The world time of the beat that is due now, which the next block must reach; 0 while no beat is due."""
-        self._held = held or HeldTime()
-        self._held.on_change = self._hold_changed
+        self._time_control = time_control or HeldTime()
+        self._time_control.on_change = self._on_time_control_change
         self._timer: asyncio.TimerHandle | None = None
-        self._last: BeatRecord | None = None
-        self._at_ms = 0  # when the next beat is due, on the monotonic clock
+        self._last_beat: BeatRecord | None = None
+        self._fire_at_ms = 0  # when the next beat is due, on the monotonic clock
         self._retry_at_ms: int | None = None  # when to retry a postponed beat, on the monotonic clock
         self._on_due: Callable[[], None] = lambda: None
 
@@ -40,9 +40,9 @@ class BeatTimer:
 
     def postpone(self) -> None:
         """Delay the next beat by ``BEAT_RETRY_MS``. Until the retry, new blocks get a timestamp before the beat."""
-        if self._last is not None:
+        if self._last_beat is not None:
             self._retry_at_ms = monotonic_ms() + BEAT_RETRY_MS
-            self._set()
+            self._reschedule()
             self._on_due()
 
     def start(self, chain: ChainState, on_due: Callable[[], None], *, passed_ms: int = 0) -> None:
@@ -51,60 +51,62 @@ class BeatTimer:
         ``on_due`` is called when the beat becomes due or its schedule changes. ``passed_ms`` is the age of the newest
         block.
         """
-        before, last, speed = self._last, last_beat(chain.tree), self._held.now.speed
-        if last is not None:
-            at_ms = monotonic_ms() + max(last.due_ms - chain.time_ms - passed_ms, 0) // speed
-            if last == before:
+        previous, beat, speed = self._last_beat, last_beat(chain.tree), self._time_control.now.speed
+        if beat is not None:
+            fire_at_ms = monotonic_ms() + max(beat.due_ms - chain.time_ms - passed_ms, 0) // speed
+            if beat == previous:
                 # This is still the same beat. While the world's time is ahead of the clock, all blocks have the same
                 # timestamp, and restarting the interval at each of them could delay the beat forever.
-                at_ms = min(at_ms, self._at_ms)
-            elif before is not None and speed > 1:
+                fire_at_ms = min(fire_at_ms, self._fire_at_ms)
+            elif previous is not None and speed > 1:
                 # At increased speed, measure from the previous beat, so that the time spent on its block counts toward
                 # the interval.
-                at_ms = min(at_ms, max(self._at_ms + last.every_ms // speed, monotonic_ms()))
-            self._at_ms = at_ms
-        if last != before:
+                fire_at_ms = min(fire_at_ms, max(self._fire_at_ms + beat.every_ms // speed, monotonic_ms()))
+            self._fire_at_ms = fire_at_ms
+        if beat != previous:
             self._retry_at_ms = None
-        self._last, self._on_due = last, on_due
-        self._set()
+        self._last_beat, self._on_due = beat, on_due
+        self._reschedule()
 
-    def block_ms(self, chain: ChainState) -> int:
+    def block_timestamp_ms(self, chain: ChainState) -> int:
         """Return the timestamp in milliseconds for a block that is built now.
 
         This is normally the current world time. It is at least the time of a beat that is due, and stays before a
         postponed beat. While the world is paused, only the beats of a single step advance it.
         """
-        time_ms = max(chain.time_ms if self._held.now.paused else world_ms(chain), self.due_ms)
+        time_ms = max(chain.time_ms if self._time_control.now.paused else world_ms(chain), self.due_ms)
         return time_before_beat(chain, time_ms) if self.is_postponed and not self.due_ms else time_ms
 
     @property
-    def accepted_ms(self) -> int:
+    def max_accepted_ms(self) -> int:
         """The latest beat time that a proposed block may have, even if it is far ahead of this node's clock.
 
         This is the time of the beat that is due on this node, or 0. The nodes of a local world share one machine and
         trust each other's timers, so they accept the next beat even before it is due.
         """
-        return self._last.due_ms if self._held.is_local and self._last is not None else self.due_ms
+        return self._last_beat.due_ms if self._time_control.is_local and self._last_beat is not None else self.due_ms
 
-    def _hold_changed(self) -> None:
+    def _on_time_control_change(self) -> None:
         """Reschedule the beat after the world has been paused, resumed or stepped, or its speed has changed."""
-        if self._last is not None:
-            self._at_ms = min(self._at_ms, monotonic_ms() + self._last.every_ms // self._held.now.speed)
-            self._set()
+        if self._last_beat is not None:
+            self._fire_at_ms = min(
+                self._fire_at_ms, monotonic_ms() + self._last_beat.every_ms // self._time_control.now.speed
+            )
+            self._reschedule()
             self._on_due()
 
-    def _set(self) -> None:
+    def _reschedule(self) -> None:
         """Clear the due beat and restart the timer. A paused world gets a timer only for the beats of a step."""
         if self._timer is not None:
             self._timer.cancel()
-        self.due_ms, self._timer, last, hold = 0, None, self._last, self._held.now
-        if last is not None and (not hold.paused or last.beat < hold.beat):
-            at_ms = max(hold.open_ms if hold.paused else self._at_ms, self._retry_at_ms or 0)
-            seconds = max(at_ms - monotonic_ms(), 0) / 1000
-            self._timer = asyncio.get_running_loop().call_later(seconds, self._fire, last.due_ms)
+        self.due_ms, self._timer, beat, control = 0, None, self._last_beat, self._time_control.now
+        if beat is not None and (not control.paused or beat.beat < control.beat):
+            fire_at_ms = max(control.open_ms if control.paused else self._fire_at_ms, self._retry_at_ms or 0)
+            seconds = max(fire_at_ms - monotonic_ms(), 0) / 1000
+            self._timer = asyncio.get_running_loop().call_later(seconds, self._fire, beat.due_ms)
 
     def _fire(self, due_ms: int) -> None:
         # If the time control has just changed, its callback has already rescheduled the timer.
-        if not self._held.look():
+        if not self._time_control.look():
             self.due_ms = due_ms
             self._on_due()

@@ -28,7 +28,7 @@ from agentworld_core.world.modules.loading import warm_up
 
 log = logging.getLogger(__name__)
 
-SET_ASIDE_KEPT = 4096
+MAX_SET_ASIDE = 4096
 CLOCK = Clock(wall_ms=monotonic_ms, cpu_ms=lambda: time.thread_time_ns() // 1_000_000)
 
 
@@ -63,7 +63,7 @@ class BlockBuilder:
     def __init__(self) -> None:
         self._sizer = BlockSizer()
         self._detector = SlowLeaderDetector()
-        self._set_aside: BoundedDict[str, tuple[int, Omission]] = BoundedDict(max_size=SET_ASIDE_KEPT)
+        self._set_aside: BoundedDict[str, tuple[int, Omission]] = BoundedDict(max_size=MAX_SET_ASIDE)
         self._slow_block: BuiltBlock | None = None
         self._actions_first = False
 

@@ -26,19 +26,19 @@ from agentworld_core.consensus.compact_proposals import (
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, HashMismatch, MalformedEncoding, NotFound
 from agentworld_core.messages import ProposalBody
-from agentworld_node.consensus.legacy_parts import OlderNodes
+from agentworld_node.consensus.legacy_parts import LegacyPartExchange
 from agentworld_node.metrics import Metrics
 from agentworld_node.sync.blobs import Content
 from agentworld_node.util.aio import Spawner
 
 log = logging.getLogger(__name__)
 
-BATCH = "batch"
+BATCH_SUBJECT = "batch"
 """The subject under which peers are scored for batch requests.
 
 History is fetched with the same request type, but is slower and less urgent, so it is scored separately.
 """
-BATCH_SECONDS = 30.0
+BATCH_TIMEOUT_SECONDS = 30.0
 """The timeout for fetching a whole batch, long enough for a slow link.
 
 An unresponsive peer delays the fetch by less than this, because other peers are asked in parallel.
@@ -55,21 +55,23 @@ class OfferExchange:
 
     content: Content
     metrics: Metrics
-    admits: Callable[[str], bool]
-    take: Callable[[str, bytes], object]
+    is_member: Callable[[str], bool]
+    deliver: Callable[[str, bytes], object]
 
     def __post_init__(self) -> None:
         self._batches = OfferedBatches()
         self._spawner = Spawner()
-        self._older = OlderNodes(self.content.world_id, self.content.asker.network, self._batches, self.metrics)
+        self._legacy = LegacyPartExchange(
+            self.content.world_id, self.content.asker.network, self._batches, self.metrics
+        )
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
         """Start to serve batches to peers. Fetches run as tasks in ``tasks``."""
         self._spawner.open(tasks)
-        self._older.start()
-        self.content.undecided = self._read
+        self._legacy.start()
+        self.content.undecided = self._read_batch
 
-    def offer_of(self, body: ProposalBody, *, size: int) -> bytes | None:
+    def create_offer(self, body: ProposalBody, *, size: int) -> bytes | None:
         """Return the encoded compact form of a proposal, and start to serve its batch to peers.
 
         ``size`` is the length of the encoded full proposal. Return None if the full proposal must be gossiped instead,
@@ -83,67 +85,67 @@ class OfferExchange:
         offer = encode(ProposalOffer(body.proposal, body.block, len(batch.data), batch.parts))
         return offer if len(offer) <= MAX_OFFER_BYTES else None
 
-    def offered(self, peer_id: str, offer: ProposalOffer) -> None:
+    def receive_offer(self, peer_id: str, offer: ProposalOffer) -> None:
         """Fetch the batch of a verified compact proposal in the background, and then deliver the full proposal.
 
         A batch that this node already has is delivered immediately. Raises HashMismatch if the peer is banned for
         sending invalid batches.
         """
         asker = self.content.asker
-        if asker.scores.is_banned(peer_id, BATCH, monotonic_ms()):
+        if asker.scores.is_banned(peer_id, BATCH_SUBJECT, monotonic_ms()):
             raise HashMismatch("is by a peer whose batches were wrong", field="offer", value=peer_id)
         batch = self._batches.served.get(offer.block.action_root)
         if batch is not None:
-            self.take(peer_id, encode_full_proposal(offer, batch.data))
+            self.deliver(peer_id, encode_full_proposal(offer, batch.data))
             return
         # Gossip is relayed, so the offer's author may not be connected to this node. Other members may have fetched the
         # batch already, so they are asked too.
-        members = filter(self.admits, asker.network.connected())
+        members = filter(self.is_member, asker.network.connected())
         fetch = self._batches.add_offer(peer_id, offer, members=members)
         if fetch is not None:
             self._spawner.spawn(self._fetch(fetch, len(offer.parts)), name="fetch-batch")
 
-    def decided(self, height: int) -> None:
+    def note_decided(self, height: int) -> None:
         """Cancel the batch fetches for all heights up to this decided one."""
         self._batches.note_decided(height)
 
-    async def _fetch(self, fetch: BatchFetch, parts: int) -> None:
+    async def _fetch(self, fetch: BatchFetch, part_count: int) -> None:
         root = fetch.block.action_root
-        question = GetContents(self.content.world_id, (root,), None)
-        count = partial(self.metrics.count, "agentworld_parts_total", parts)
+        request = GetContents(self.content.world_id, (root,), None)
+        count_parts = partial(self.metrics.count, "agentworld_parts_total", part_count)
 
-        async def take(peer_id: str, answer: bytes) -> tuple[str, bytes]:
+        async def parse_response(peer_id: str, response: bytes) -> tuple[str, bytes]:
             try:
-                contents = decode(Contents, answer, limit=MAX_BLOB_RESPONSE_BYTES)
+                contents = decode(Contents, response, limit=MAX_BLOB_RESPONSE_BYTES)
                 if contents.pieces:
                     raise MalformedEncoding("is more than a proposal may have", field="pieces")
-                return peer_id, check_contents(question, contents)[root]
+                return peer_id, check_contents(request, contents)[root]
             except AgentWorldError as error:
                 if not isinstance(error, NotFound):
-                    count(outcome="wrong")
+                    count_parts(outcome="wrong")
                 raise
 
         try:
-            giver, batch = await self.content.asker.ask(
-                BATCH,
-                encode(question),
-                take,
+            supplier_id, batch = await self.content.asker.ask(
+                BATCH_SUBJECT,
+                encode(request),
+                parse_response,
                 peers=fetch.members,
                 likely=fetch.offers,
                 lacking=fetch.lacking,
-                seconds=BATCH_SECONDS,
-                send=partial(self._older.request, fetch.offers),
+                seconds=BATCH_TIMEOUT_SECONDS,
+                send=partial(self._legacy.request, fetch.offers),
             )
         except AgentWorldError as error:
             log.debug("nobody gives the batch %s: %s", root, error)
-            count(outcome="refused")
+            count_parts(outcome="refused")
             self._batches.finish_fetch(fetch, None)
             return
-        count(outcome="fetched")
+        count_parts(outcome="fetched")
         for proposal in self._batches.finish_fetch(fetch, batch):
-            self.take(giver, proposal)
+            self.deliver(supplier_id, proposal)
 
-    def _read(self, content_id: str) -> bytes | None:
+    def _read_batch(self, content_id: str) -> bytes | None:
         """Return the encoded batch with this content id for a peer's request, or None if this node does not serve
         it.
         """

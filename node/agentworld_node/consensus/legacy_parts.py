@@ -22,8 +22,8 @@ from agentworld_node.sync.blobs import GET_CONTENT
 from agentworld_node.sync.peer_requests import question_of
 
 GET_PART = protocol("get_part")
-QUESTION_BYTES = 256
-ANSWER_BYTES = PART_BYTES + 16
+MAX_REQUEST_BYTES = 256
+MAX_RESPONSE_BYTES = PART_BYTES + 16
 
 
 @message(34, "get_part")
@@ -41,11 +41,11 @@ class Part:
     data: Annotated[bytes, bytes_up_to(PART_BYTES)]  #: piece of the encoded batch
 
 
-_NOTHING = encode(Contents((b"",), ()))
+_EMPTY_RESPONSE = encode(Contents((b"",), ()))
 
 
 @dataclass(frozen=True)
-class OlderNodes:
+class LegacyPartExchange:
     """Serves parts of batches to legacy nodes, and assembles whole batches from the parts that legacy nodes serve."""
 
     world_id: str
@@ -58,7 +58,7 @@ class OlderNodes:
         self.network.serve(GET_PART, self._serve)
 
     async def request(
-        self, offers: Mapping[str, ProposalOffer], peer_id: str, _subject: str, question: bytes, **timeout: float
+        self, offers: Mapping[str, ProposalOffer], peer_id: str, _subject: str, request: bytes, **timeout: float
     ) -> bytes:
         """Request one batch from a peer, and return the encoded ``Contents`` response.
 
@@ -67,24 +67,26 @@ class OlderNodes:
         invalid.
         """
         try:
-            answer = await self.network.request(peer_id, GET_CONTENT, question, **timeout)
+            response = await self.network.request(peer_id, GET_CONTENT, request, **timeout)
         except ProtocolUnavailable:
-            answer = _NOTHING
-        if answer != _NOTHING or peer_id not in offers:
-            return answer
-        questions = [encode(GetPart(self.world_id, part)) for part in offers[peer_id].parts]
-        answers = await asyncio.gather(*(self.network.request(peer_id, GET_PART, one, **timeout) for one in questions))
+            response = _EMPTY_RESPONSE
+        if response != _EMPTY_RESPONSE or peer_id not in offers:
+            return response
+        part_requests = [encode(GetPart(self.world_id, part)) for part in offers[peer_id].parts]
+        part_responses = await asyncio.gather(
+            *(self.network.request(peer_id, GET_PART, data, **timeout) for data in part_requests)
+        )
         try:
-            batch = b"".join(decode(Part, one, limit=ANSWER_BYTES).data for one in answers)
+            batch = b"".join(decode(Part, data, limit=MAX_RESPONSE_BYTES).data for data in part_responses)
         except AgentWorldError:
             return b""  # not a valid response either, so the caller rejects it
         return encode(Contents((batch,), ()))
 
     async def _serve(self, _peer_id: str, payload: bytes) -> bytes:
-        question = question_of(GetPart, payload, world_id=self.world_id, limit=QUESTION_BYTES)
+        request = question_of(GetPart, payload, world_id=self.world_id, limit=MAX_REQUEST_BYTES)
         for batch in self.batches.served.values():
-            if question.part in batch.parts:
-                start = batch.parts.index(question.part) * PART_BYTES
+            if request.part in batch.parts:
+                start = batch.parts.index(request.part) * PART_BYTES
                 self.metrics.count("agentworld_parts_total", outcome="served")
                 return encode(Part(batch.data[start : start + PART_BYTES]))
-        raise NotFound("is no part of a proposal that is here", field="part", value=question.part)
+        raise NotFound("is no part of a proposal that is here", field="part", value=request.part)

@@ -39,7 +39,7 @@ log = logging.getLogger(__name__)
 NOTICE_LIMIT = 16 * 1024
 HEIGHT_TOLERANCE = 16
 """A notice is accepted up to this many blocks before or after its height, as gossip and blocks travel separately."""
-REPORTED_MS = 300_000
+REPORT_DURATION_MS = 300_000
 """How long the node's status and alerts report the last action that was set aside."""
 
 
@@ -55,7 +55,7 @@ class OmissionExchange:
     drop_action: Callable[[str, AgentWorldError], None]
     _pending: dict[tuple[int, str], Omissions] = dataclasses.field(default_factory=dict)
     _applied_height: int = 0
-    _last_action: tuple[int, str] | None = None
+    _last_action_problem: tuple[int, str] | None = None
     _beat_problem: str = ""
 
     @property
@@ -66,9 +66,9 @@ class OmissionExchange:
     @property
     def action_problem(self) -> str:
         """The reason why an action was set aside in the last five minutes, with a remedy, or an empty string."""
-        if self._last_action is None or monotonic_ms() - self._last_action[0] > REPORTED_MS:
+        if self._last_action_problem is None or monotonic_ms() - self._last_action_problem[0] > REPORT_DURATION_MS:
             return ""
-        return self._last_action[1]
+        return self._last_action_problem[1]
 
     def start(self) -> None:
         """Subscribe to the omission notices of other nodes."""
@@ -118,7 +118,7 @@ class OmissionExchange:
                 self.beat.postpone()
             metric = "agentworld_beats_postponed_total"
         else:
-            self._last_action = monotonic_ms(), problem.replace("the action", f"action {omission.action_id}", 1)
+            self._last_action_problem = monotonic_ms(), problem.replace("the action", f"action {omission.action_id}", 1)
             self.drop_action(omission.action_id, SetAside(omission, proposer_id))
             metric = "agentworld_actions_set_aside_total"
         if proposer_id == self.node_id:

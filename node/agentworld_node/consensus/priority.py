@@ -34,7 +34,7 @@ class ExecutionPriority:
         self._started_at: list[tuple[int, int]] = []
         self._hold_timer: asyncio.TimerHandle | None = None  # set while actions are held back
         self._released = asyncio.Event()
-        self._waiting = 0
+        self._waiter_count = 0
 
     @property
     def is_executing(self) -> bool:
@@ -57,16 +57,16 @@ class ExecutionPriority:
         if self._hold_timer is None and self._is_starved():
             self._released.clear()
             self._hold_timer = asyncio.get_running_loop().call_later(MAX_WAIT_SECONDS, self._release)
-        if self._hold_timer is None and not self._waiting:
+        if self._hold_timer is None and not self._waiter_count:
             return
-        self._waiting += 1
+        self._waiter_count += 1
         try:
             if self._hold_timer is None:
                 await asyncio.sleep(0)  # earlier callers have been released, and must resume first
             else:
                 await self._released.wait()
         finally:
-            self._waiting -= 1
+            self._waiter_count -= 1
 
     def _is_starved(self) -> bool:
         return any(

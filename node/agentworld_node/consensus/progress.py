@@ -17,7 +17,7 @@ from agentworld_node.network.interface import Network
 from agentworld_node.sync.block_sync import Synchronizer
 from agentworld_node.util.aio import rest
 
-LOOK_SECONDS = 1.0
+POLL_SECONDS = 1.0
 
 
 @dataclass(kw_only=True, eq=False)
@@ -51,8 +51,8 @@ class Progress:
         Run until canceled.
         """
         while True:
-            self._look(self._view())
-            await rest(LOOK_SECONDS)
+            self._update_active_since(self._view())
+            await rest(POLL_SECONDS)
 
     def verdict(self) -> ProgressVerdict:
         """Return this node's diagnosis of why the world is or is not committing blocks."""
@@ -61,7 +61,7 @@ class Progress:
     def snapshot(self) -> ConsensusSnapshot:
         """Return the current state of consensus, peers, lease and storage, from which a stall is diagnosed."""
         view = self._view()
-        self._look(view)
+        self._update_active_since(view)
         chain = self.ledger.chain
         peers = self.network.connected()
         members = chain.directory_at(chain.next_height).members
@@ -79,7 +79,7 @@ class Progress:
             write_problem=self.ledger.write_problem,
             abstention=self.abstention(),
             behind=self.sync.behind(),
-            ahead=self.executor.ahead,
+            ahead=self.executor.proposer_ahead,
             paused=self.executor.held.now.paused,
         )
 
@@ -98,7 +98,7 @@ class Progress:
             return view
         return dataclasses.replace(view, active=True)
 
-    def _look(self, view: HeightView | None) -> None:
+    def _update_active_since(self, view: HeightView | None) -> None:
         """Record the time at which a block became pending, or clear it if none is pending."""
         # A restarted node has no view until it reaches a quorum, so ask the executor instead.
         if not (self.executor.has_work() if view is None else view.active):

@@ -33,12 +33,12 @@ from agentworld_node.util.aio import Spawner
 log = logging.getLogger(__name__)
 
 GET_VOTES = protocol("get_votes")
-QUESTION_BYTES = 1024
-REQUEST_SECONDS = 5.0
+MAX_REQUEST_BYTES = 1024
+REQUEST_TIMEOUT_SECONDS = 5.0
 GRACE_MS = 2000
 """How long a connected but unresponsive peer can delay a validator whose vote record is complete."""
 MIN_POLL_SECONDS, MAX_POLL_SECONDS = 0.01, 0.5
-CATCH_UP_SECONDS = 30.0
+CATCH_UP_TIMEOUT_SECONDS = 30.0
 # The maximum number of members that a status message lists by name.
 MAX_NAMES = 4
 
@@ -55,7 +55,7 @@ class VoteReportExchange:
     data_folder: Path
     put_event: Callable[[Event], None]
     has_unread_messages: Callable[[str], bool]
-    early_messages: Callable[[], list[Vote | Proposal]]
+    buffered_messages: Callable[[], list[Vote | Proposal]]
 
     def __post_init__(self) -> None:
         self._spawner = Spawner()
@@ -108,9 +108,9 @@ class VoteReportExchange:
         return self.blocker()
 
     async def _serve(self, peer_id: str, payload: bytes) -> bytes:
-        question = question_of(GetVotes, payload, world_id=self.ledger.genesis.world_id, limit=QUESTION_BYTES)
+        request = question_of(GetVotes, payload, world_id=self.ledger.genesis.world_id, limit=MAX_REQUEST_BYTES)
         head = self.ledger.certificate(self.ledger.height)
-        report = self.engine.vote_report(question.validator_id, head, self.early_messages())
+        report = self.engine.vote_report(request.validator_id, head, self.buffered_messages())
         # The peer's last votes before its crash may still be in the inbox, and the report would omit them. A validator
         # therefore asks the peer to retry. Other nodes respond anyway, because they are asked only once.
         has_backlog = not self.revocations_synced.is_set() or self.has_unread_messages(peer_id)
@@ -126,8 +126,8 @@ class VoteReportExchange:
         """
         started_ms = monotonic_ms()
         deadline_ms: int | None = None
-        is_asked = is_waived = False
-        logged: str | None = None
+        peers_asked = is_waived = False
+        logged_blocker: str | None = None
         while self.engine.recovery_state is not RecoveryState.DONE:
             self._wake.clear()
             pending = [peer_id for peer_id in self.network.connected() if self._is_pending(peer_id)]
@@ -136,17 +136,17 @@ class VoteReportExchange:
                     self._requesting.add(peer_id)
                     self._spawner.spawn(self._request(peer_id, started_ms), name="get-votes")
             # Syncing revocations needs a quorum, so most peers are connected once it has finished.
-            if not is_asked and self.revocations_synced.is_set() and self.sync.behind() is None:
+            if not peers_asked and self.revocations_synced.is_set() and self.sync.behind() is None:
                 deadline_ms = deadline_ms or monotonic_ms() + GRACE_MS
-                is_asked = not pending or monotonic_ms() >= deadline_ms
-                if is_asked:
+                peers_asked = not pending or monotonic_ms() >= deadline_ms
+                if peers_asked:
                     self.put_event(PeersAsked())
             if not is_waived and has_waiver(self.data_folder):
                 is_waived = True
                 log.warning("an administrator lets this validator vote without the reports of all members")
                 self.put_event(MissingReportsWaived())
-            if is_asked and monotonic_ms() - started_ms > GRACE_MS and (blocker := self.blocker()) != logged:
-                logged = blocker
+            if peers_asked and monotonic_ms() - started_ms > GRACE_MS and (blocker := self.blocker()) != logged_blocker:
+                logged_blocker = blocker
                 log.warning("vote recovery: %s", blocker or "this validator has the reports that it needs")
             try:
                 async with asyncio.timeout(_poll_seconds(started_ms)):
@@ -175,9 +175,9 @@ class VoteReportExchange:
     async def _fetch_report(self, peer_id: str) -> VoteReportReceived | None:
         """Fetch and verify a peer's vote report. Return None if this node does not reach the peer's height in time."""
         own_id = self.engine.settings.validator_id or ""
-        question = encode(GetVotes(self.ledger.genesis.world_id, own_id))
+        request = encode(GetVotes(self.ledger.genesis.world_id, own_id))
         try:
-            answer = await self.network.request(peer_id, GET_VOTES, question, timeout=REQUEST_SECONDS)
+            response = await self.network.request(peer_id, GET_VOTES, request, timeout=REQUEST_TIMEOUT_SECONDS)
         except ProtocolUnavailable:
             # The peer runs an older release. Its height is the best estimate of the heights at which it may hold this
             # validator's votes.
@@ -186,11 +186,11 @@ class VoteReportExchange:
             height = self.sync.network_height + 1
             report = VoteReport(height=height, has_voted_before=height > 1, votes=(), proposals=())
             return VoteReportReceived(peer_id=peer_id, report=report, is_supported=False)
-        report = decode(VoteReport, answer, limit=REPORT_BYTES)
+        report = decode(VoteReport, response, limit=REPORT_BYTES)
         # Catch up to the peer's height first. Until then, this node may not know the membership directories under which
         # it signed the reported votes.
         self.sync.notice(peer_id, report.height - 1)
-        if not await self.ledger.wait_height(report.height - 1, seconds=CATCH_UP_SECONDS):
+        if not await self.ledger.wait_height(report.height - 1, seconds=CATCH_UP_TIMEOUT_SECONDS):
             return None
         verify_report(report, own_id, self._directory_at)
         revoked = frozenset(self.ledger.revocations.key_ids)

@@ -219,7 +219,7 @@ class MembershipRole:
             remedy = f"sign it for longer; it is {now_ms} in this world"
             ended = proposed.expires_at_ms
             raise InvalidField("has expired", field="expires_at_ms", value=ended, remedy=remedy, reason=EXPIRED)
-        if not self.waiting.is_signed(proposed):
+        if not self.waiting.has_enough_signers(proposed):
             raise KeyRevoked("are by governance keys that have been revoked", field="signatures")
         # 3. The first one of an epoch stays, so that governance learns of two that exclude each other.
         waiting = self.waiting.get()

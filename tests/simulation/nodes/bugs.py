@@ -303,7 +303,9 @@ def write_without_lease(patch: pytest.MonkeyPatch) -> None:
 def trust_the_clock_alone(patch: pytest.MonkeyPatch) -> None:
     """Takes no block that is ahead of its own clock, though its parent was."""
     patch.setattr(
-        Executor, "_is_early", lambda _self, block: block.timestamp_ms > clock.unix_ms() + executor.MAX_CLOCK_AHEAD_MS
+        Executor,
+        "_is_too_far_ahead",
+        lambda _self, block: block.timestamp_ms > clock.unix_ms() + executor.MAX_CLOCK_AHEAD_MS,
     )
 
 

@@ -21,4 +21,4 @@ def install_sizes(patch: pytest.MonkeyPatch, *, offers: bool, busy: bool) -> Non
         patch.setattr(offer_exchange, "MAX_FULL_PROPOSAL_BYTES", LARGE_BYTES)
     if busy:
         patch.setattr(deferred, "BUSY_ACTIONS", 1)
-        patch.setattr(executor, "PREVIEW_ACTIONS", 1)
+        patch.setattr(executor, "MIN_PREVIEW_ACTIONS", 1)

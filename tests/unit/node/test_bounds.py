@@ -20,7 +20,7 @@ def message(peer: str, number: int, *, kind: str = "vote", size: int = 1) -> Con
 class TestConsensusInbox:
     def inbox(self, *members: str) -> tuple[ConsensusInbox, Metrics]:
         metrics = Metrics()
-        return ConsensusInbox(admits=lambda peer: peer in members, metrics=metrics), metrics
+        return ConsensusInbox(is_member=lambda peer: peer in members, metrics=metrics), metrics
 
     async def test_own_events_come_first_and_members_take_turns(self) -> None:
         inbox, _ = self.inbox("a", "b")

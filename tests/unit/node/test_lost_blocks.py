@@ -112,7 +112,7 @@ async def test_who_waits_for_many_blocks_keeps_no_note_of_each(tmp_path: Path, m
         for prefix in "abc":
             await world.commit("v0", registrations(1, prefix=prefix)[1])
         world.material.write_settings({"reached": 1})
-        monkeypatch.setattr(validator, "BEHIND_SECONDS", 3600)
+        monkeypatch.setattr(validator, "CATCH_UP_POLL_SECONDS", 3600)
         (again,) = await world.start("v3")
         await world.height(3)
         assert again.node.engine.view() is None

@@ -111,7 +111,7 @@ async def test_votes_that_are_missing_are_named(tmp_path: Path) -> None:
         writer = await eventually(world.writer, what="a writer")
         silent = next(name for name in ("v2", "v1") if name != writer)
         other = next(name for name in ("v0", "v1", "v2") if name not in (writer, silent))
-        world.nodes[silent].node.validator._do = lambda effects: None  # type: ignore[method-assign]
+        world.nodes[silent].node.validator._dispatch_effects = lambda effects: None  # type: ignore[method-assign]
         async with world.nodes[other].client() as client:
             await client.submit(registrations(1)[1])
         missing = sorted(("v3", silent))

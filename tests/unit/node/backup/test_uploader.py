@@ -250,7 +250,7 @@ async def test_a_world_that_goes_back_to_a_block_takes_none_after_it_and_fills_a
     store: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(bucket_fallback, "RETRY_DELAY_SECONDS", 0.05)
-    monkeypatch.setattr(validator, "AWAY_SECONDS", 0.05)
+    monkeypatch.setattr(validator, "UNREACHABLE_TIMEOUT_SECONDS", 0.05)
     new, other = MemoryStore(), dataclasses.replace(SPEC, prefix="since-9")
     monkeypatch.setattr(
         "obstore.store.S3Store", lambda *_, prefix, **__: new if prefix.startswith(other.prefix) else store

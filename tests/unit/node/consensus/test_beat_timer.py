@@ -53,7 +53,9 @@ async def test_when_its_time_has_come_a_beat_makes_a_block_whatever_the_clocks_s
             assert (block.timestamp_ms, batch.actions) == (1_000 + height * EVERY_MS, ())
 
             judging = asyncio.create_task(judge.validate(proposed(it, block, batch)))
-            await eventually(lambda: judge.ahead == "a", what="a block that waits until its time has come here too")
+            await eventually(
+                lambda: judge.proposer_ahead == "a", what="a block that waits until its time has come here too"
+            )
             judge.beat.start(other.ledger.chain, lambda: None)
             assert await judging is True
             bundle = BlockBundle(block, batch, make_certificate(block))

@@ -18,7 +18,7 @@ from agentworld_core.ledger.preview import BlockPreview
 from agentworld_core.messages import ActionEnvelope, WorldBlock
 from agentworld_core.ordering import deferred as deferred_module
 from agentworld_node.consensus import previews
-from agentworld_node.consensus.executor import PREVIEW_ACTIONS
+from agentworld_node.consensus.executor import MIN_PREVIEW_ACTIONS
 from agentworld_node.gateway import gateway as gateway_module
 from agentworld_node.node import Node
 from tests.unit.node.consensus.test_validator import hurry, refused
@@ -27,7 +27,7 @@ from tests.unit.node.running import MemoryWorld, eventually, memory_world
 
 pytestmark = pytest.mark.slow
 
-COUNT = max(PREVIEW_ACTIONS, deferred_module.BUSY_ACTIONS)
+COUNT = max(MIN_PREVIEW_ACTIONS, deferred_module.BUSY_ACTIONS)
 PREVIEWS = topic(WORLD, "consensus.preview")
 
 

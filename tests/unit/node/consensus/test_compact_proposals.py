@@ -64,8 +64,8 @@ class Exchange:
         self.exchange = OfferExchange(
             content=self.content,
             metrics=self.metrics,
-            admits=lambda peer_id: peer_id != "stranger",
-            take=lambda peer_id, data: self.whole.append((peer_id, data[-len(DATA) :])),
+            is_member=lambda peer_id: peer_id != "stranger",
+            deliver=lambda peer_id, data: self.whole.append((peer_id, data[-len(DATA) :])),
         )
         self.exchange.start(tasks)
 
@@ -129,9 +129,9 @@ class TestExchange:
     async def test_what_was_offered_is_fetched_handed_on_whole_and_served(self, it: Exchange) -> None:
         offer = large()
         it.answer("pa", right)
-        it.exchange.offered("pa", offer)
+        it.exchange.receive_offer("pa", offer)
         await eventually(lambda: it.whole)
-        it.exchange.offered("pb", offer)
+        it.exchange.receive_offer("pb", offer)
         assert it.whole == [("pa", DATA), ("pb", DATA)], "what is known is not fetched again"
         assert it.outcomes() == {"fetched": 4}
         for _ in range(SERVED_AT_ONCE):
@@ -150,34 +150,34 @@ class TestExchange:
         it.answer("pa", handler)
         it.answer("pb", right)
         it.answer("stranger", right)
-        it.exchange.offered("pa", large())
+        it.exchange.receive_offer("pa", large())
         await eventually(lambda: it.whole)
         assert (it.whole, it.asked) == ([("pb", DATA)], ["pa", "pb"])
         assert it.outcomes() == ({"wrong": 4} if is_wrong else {}) | {"fetched": 4}
         if is_wrong:
             with pytest.raises(HashMismatch):
-                it.exchange.offered("pa", large())
+                it.exchange.receive_offer("pa", large())
 
     async def test_who_has_it_later_is_asked_while_another_is_silent(self, it: Exchange) -> None:
         it.answer("pa", silent)
         it.answer("pb", nothing)
-        it.exchange.offered("pa", large())
+        it.exchange.receive_offer("pa", large())
         await eventually(lambda: it.asked == ["pa", "pb"])
         it.answer("pb", right)
         began = asyncio.get_running_loop().time()
-        it.exchange.offered("pb", large())
+        it.exchange.receive_offer("pb", large())
         await eventually(lambda: it.whole)
         assert asyncio.get_running_loop().time() - began < 3
 
     async def test_when_nobody_gives_it_rests_until_it_is_offered_again(self, it: Exchange) -> None:
         it.answer("pa", refusing)
         it.answer("pb", nothing)
-        it.exchange.offered("pa", large())
+        it.exchange.receive_offer("pa", large())
         await eventually(lambda: it.outcomes() == {"refused": 4})
         await asyncio.sleep(60)
         assert it.asked == ["pa", "pb"]
         it.answer("pb", right)
-        it.exchange.offered("pa", large())
+        it.exchange.receive_offer("pa", large())
         await eventually(lambda: it.whole)
 
     def test_what_is_small_or_cannot_be_offered_is_sent_whole(self, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -185,16 +185,16 @@ class TestExchange:
         exchange = OfferExchange(
             content=Content(world_id=WORLD, asker=PeerAsker(network)),
             metrics=Metrics(),
-            admits=lambda _peer_id: True,
-            take=lambda _peer_id, _data: None,
+            is_member=lambda _peer_id: True,
+            deliver=lambda _peer_id, _data: None,
         )
         body = proposal("a", R(1, 0))
-        assert exchange.offer_of(body, size=MAX_FULL_PROPOSAL_BYTES) is None
-        assert exchange.offer_of(body, size=MAX_FULL_PROPOSAL_BYTES + 1) is not None
+        assert exchange.create_offer(body, size=MAX_FULL_PROPOSAL_BYTES) is None
+        assert exchange.create_offer(body, size=MAX_FULL_PROPOSAL_BYTES + 1) is not None
         for name, value in (("MAX_PARTS", 0), ("MAX_OFFER_BYTES", 100)):
             with monkeypatch.context() as patch:
                 patch.setattr(offers_module, name, value)
-                assert exchange.offer_of(body, size=MAX_FULL_PROPOSAL_BYTES + 1) is None
+                assert exchange.create_offer(body, size=MAX_FULL_PROPOSAL_BYTES + 1) is None
 
 
 class TestOlderNodes:
@@ -213,7 +213,7 @@ class TestOlderNodes:
     async def test_their_batches_come_in_parts(self, it: Exchange, serves_content: bool) -> None:
         self.add(it, "pa", serves_content=serves_content, how=lambda part: encode(Part(part)))
         it.answer("pb", nothing)
-        it.exchange.offered("pa", large())
+        it.exchange.receive_offer("pa", large())
         await eventually(lambda: it.whole)
         assert it.whole == [("pa", DATA)]
         assert it.outcomes() == {"fetched": 4}
@@ -222,14 +222,14 @@ class TestOlderNodes:
     @pytest.mark.parametrize("how", [lambda part: encode(Part(part[1:])), lambda part: part])
     async def test_who_gives_wrong_parts_is_banned(self, it: Exchange, how: Callable[[bytes], bytes]) -> None:
         self.add(it, "pa", serves_content=False, how=how)
-        it.exchange.offered("pa", large())
+        it.exchange.receive_offer("pa", large())
         await eventually(lambda: it.outcomes() == {"wrong": 4, "refused": 4})
         with pytest.raises(HashMismatch):
-            it.exchange.offered("pa", large())
+            it.exchange.receive_offer("pa", large())
 
     async def test_they_get_parts_of_what_is_here(self, it: Exchange) -> None:
         it.answer("pa", right)
-        it.exchange.offered("pa", large())
+        it.exchange.receive_offer("pa", large())
         await eventually(lambda: it.whole)
         for part, data in PARTS.items():
             assert await it.ask(GET_PART, GetPart(WORLD, part)) == encode(Part(data))

@@ -86,7 +86,7 @@ async def test_a_proposed_action_is_replaced_only_by_a_copy_that_is_equal_in_eve
         it.mempool.add(waiting)
         other_signature = dataclasses.replace(waiting, signature=bytes(64))  # the id does not cover the signature
         bundle = it.chain.propose(dataclasses.replace(waiting), other_signature, register("bob"))
-        actions = executor(it, tmp_path).with_waiting(proposed(it, bundle.block, bundle.batch)).batch.actions
+        actions = executor(it, tmp_path).reuse_pending_actions(proposed(it, bundle.block, bundle.batch)).batch.actions
         assert actions == bundle.batch.actions
         assert [action is waiting for action in actions] == [True, False, False]
 
@@ -234,11 +234,11 @@ class TestJudging:
             ahead = it.chain.propose_with(lambda block: dataclasses.replace(block, timestamp_ms=10**7))
             body = proposed(it, ahead.block, ahead.batch)
             waiting = [asyncio.create_task(judge.validate(body)) for _ in range(20)]
-            await eventually(lambda: sum(task.done() for task in waiting) == 20 - executor_module.EARLY_BLOCKS)
+            await eventually(lambda: sum(task.done() for task in waiting) == 20 - executor_module.MAX_FUTURE_BLOCKS)
             assert all(task.result() is None for task in waiting if task.done())
             now = 10**7
             verdicts = await asyncio.gather(*waiting)
-            assert sum(verdict is not None for verdict in verdicts) == executor_module.EARLY_BLOCKS
+            assert sum(verdict is not None for verdict in verdicts) == executor_module.MAX_FUTURE_BLOCKS
 
     async def test_after_clocks_are_put_right_a_block_may_have_the_time_of_its_parent_and_none_after_it(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -258,7 +258,7 @@ class TestJudging:
             assert await judge.validate(proposed(it, *made)) is True
             later = it.chain.propose_with(lambda block: dataclasses.replace(block, timestamp_ms=time_ms + 1))
             waiting = asyncio.create_task(judge.validate(proposed(it, later.block, later.batch)))
-            await eventually(lambda: judge.ahead == later.block.proposer_id, what="a block that waits")
+            await eventually(lambda: judge.proposer_ahead == later.block.proposer_id, what="a block that waits")
             waiting.cancel()
 
     async def test_when_its_height_is_over_it_gets_no_verdict(
@@ -270,11 +270,11 @@ class TestJudging:
             monkeypatch.setattr(executor_module, "unix_ms", lambda: 0)
             ahead = it.chain.propose_with(lambda block: dataclasses.replace(block, timestamp_ms=10**7))
             waiting = asyncio.create_task(judge.validate(proposed(it, ahead.block, ahead.batch)))
-            await eventually(lambda: judge.ahead == ahead.block.proposer_id)
+            await eventually(lambda: judge.proposer_ahead == ahead.block.proposer_id)
             it.chain.commit(register("ada"))
             await it.apply(*it.chain.bundles)
             assert await waiting is None
-            assert judge.ahead is None
+            assert judge.proposer_ahead is None
 
     async def test_executions_are_kept_only_for_the_latest_blocks(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
@@ -282,7 +282,7 @@ class TestJudging:
             for number in range(10):
                 bundle = it.chain.propose(register(f"a{number}"))
                 assert await judge.validate(proposed(it, bundle.block, bundle.batch)) is True
-            assert len(judge._executions) == executor_module.EXECUTIONS_KEPT
+            assert len(judge._executions) == executor_module.EXECUTION_CACHE_SIZE
 
 
 class TestKeyring:

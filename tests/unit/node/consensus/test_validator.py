@@ -18,7 +18,7 @@ from agentworld_core.messages import PREVOTE, ProposalBody, Round, Vote, WorldHe
 from agentworld_core.signing import sign
 from agentworld_node.consensus import executor as executor_module
 from agentworld_node.consensus import validator as validator_module
-from agentworld_node.consensus.validator import TOGETHER, ConsensusMessage
+from agentworld_node.consensus.validator import INPUTS_PER_YIELD, ConsensusMessage
 from tests.effort import few_of
 from tests.memory_network import MemoryNetwork
 from tests.unit.node.material import Material, agent, member, next_epoch, registrations, revocation, signer
@@ -201,7 +201,7 @@ class TestMessages:
         while len(inbox) > 0:
             await asyncio.sleep(0)
             turns += 1
-        assert turns >= 200 / TOGETHER
+        assert turns >= 200 / INPUTS_PER_YIELD
 
     @pytest.mark.slow
     async def test_what_is_said_of_the_height_after_next_is_kept_for_it_in_bounds(
@@ -210,11 +210,11 @@ class TestMessages:
         node = world.nodes["v0"]
         for attempt in range(50):
             await fourth.send(fourth.vote(height=2, round_=Round(1, attempt)))
-        await eventually(lambda: node.node.validator._early)
-        assert all(len(kept) <= 8 for kept in node.node.validator._early.values())
+        await eventually(lambda: node.node.validator._buffered)
+        assert all(len(kept) <= 8 for kept in node.node.validator._buffered.values())
         assert refused(node, "vote") == {}
         await world.commit("v0", registrations(1)[1])
-        await eventually(lambda: not node.node.validator._early)
+        await eventually(lambda: not node.node.validator._buffered)
 
     async def test_a_proposal_with_another_batch_is_refused_and_the_right_one_decided(
         self, world: MemoryWorld, fourth: Fourth
@@ -241,7 +241,7 @@ class TestRepeatedProposals:
         async with memory_world(Material(tmp_path), start=False) as made:
             (silent,) = await made.start("v2", roles=("validator", "storage"))
             silent.node.validator._inbox.put_message = lambda _message: None  # type: ignore[method-assign]
-            silent.node.validator._do = lambda _effects: None  # type: ignore[method-assign]
+            silent.node.validator._dispatch_effects = lambda _effects: None  # type: ignore[method-assign]
             await made.start("v0", "v1")
             await eventually(made.writer, what="a writer")
             yield made

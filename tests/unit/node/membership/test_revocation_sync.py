@@ -65,14 +65,14 @@ async def test_a_node_that_was_away_learns_what_was_revoked_before_it_votes(
             await client.publish_revocation(revocation(LEAKED.key_id))
         await eventually(lambda: LEAKED.key_id in world.nodes["v1"].node.keyring.revocations)
         known: list[bool] = []
-        step = ValidatorRole._do
+        step = ValidatorRole._dispatch_effects
 
         def do(self: ValidatorRole, effects: object) -> None:
             if self.keyring.node_id == "v2":
                 known.append(LEAKED.key_id in self.keyring.revocations)
             step(self, effects)
 
-        monkeypatch.setattr(ValidatorRole, "_do", do)
+        monkeypatch.setattr(ValidatorRole, "_dispatch_effects", do)
         await world.start("v2")
         await eventually(lambda: known)
         assert all(known)
