@@ -165,11 +165,7 @@ class RevokedKey:
 
 @message(6, "directory")
 class Directory:
-    """The membership directory of one epoch: the validators and the governance keys of a world.
-
-    The governance keys of the previous epoch sign it. If it changes the governance keys or the threshold, its own
-    governance keys sign it too.
-    """
+    """The membership directory of one epoch: the validators and the governance keys of a world."""
 
     world_id: Id
     epoch: U64  #: sequence number of the directory; 1 in the genesis
