@@ -1,1 +1,1 @@
-"""Node: disk, network, processes and HTTP around the pure decisions of agentworld_core."""
+"""The node runtime: storage, networking, process supervision and HTTP around the pure logic of agentworld_core."""

@@ -1,6 +1,11 @@
-"""Verification of actions: signatures in parallel threads, then rules in order.
+"""Verify submitted and gossiped actions before they enter the mempool.
 
-The check of a signature lets other threads run, so that the threads do get as many cores as there are.
+Verification has two stages. The stateless checks (format and signature) run in parallel on a thread pool. Signature
+verification releases the interpreter lock, so the threads can use all cores. The admission checks against the world
+state then run in order on one thread.
+
+Actions that pass the stateless checks are cached by id, so that their signatures are not verified again when they
+arrive in a block.
 """
 
 from __future__ import annotations
@@ -25,46 +30,48 @@ from agentworld_core.world.actions import (
 )
 from agentworld_node.util.aio import SMALL_BYTES
 
+# Each action with the reason for its refusal, or None if it has passed.
 Checked = list[tuple[ActionEnvelope, AgentWorldError | None]]
 
+# The maximum size of the cache of verified actions.
 VERIFIED_KEPT = 50_000
 COMMITTED_KEPT = 4096
-"""Of the actions that do not wait any more: some still arrive from others."""
+"""Extra cache entries to retain after a commit, because peers may still gossip actions that are already committed."""
 MOST_WORKERS = 8
-"""The number of threads by default; a pod sees all cores of its machine, whatever it may use."""
+"""The cap on the default number of threads. A pod sees all cores of its machine, regardless of its CPU limit."""
 _PIECE = 8
-"""Fewer actions are not worth another thread."""
+"""A smaller share of actions does not justify another thread."""
 _TOGETHER = 32
-"""So many actions are verified by one call of the native package: some 2 ms."""
+"""The number of actions that one call of the Rust extension verifies, which takes about 2 ms."""
 _EXACT = 2**53 - 1
-"""The largest integer up to which doubles hold each, which is all that numbers are in JavaScript."""
+"""The limit up to which a double, and therefore a JavaScript number, represents every integer exactly."""
 _FEW = 4
-"""So many small ones, some 0.1 ms each, are checked at once: the way to a thread and back would cost more."""
+"""Up to this many small actions (about 0.1 ms each) are checked on the event loop. A thread handoff would cost more."""
 
 
 def worker_count(setting: int) -> int:
-    """Returns the number of threads that a setting asks for; 0 asks for one for each core, up to eight."""
+    """Return the number of verification threads. A setting of 0 means one for each core, up to eight."""
     return setting or max(1, min(MOST_WORKERS, os.cpu_count() or 1))
 
 
 class ActionVerifier:
-    """Checks actions in threads of its own, and remembers which signed actions have passed the stateless checks."""
+    """Verifies actions on its own thread pool, and caches the ids of the actions that passed the stateless checks."""
 
     def __init__(self, world_id: str, *, workers: int):
         self.workers = workers
         self._world_id = world_id
         self._threads = ThreadPoolExecutor(workers, thread_name_prefix="verification")
-        self._verified: OrderedDict[str, None] = OrderedDict()  # a dict finds its oldest ever more slowly
+        self._verified: OrderedDict[str, None] = OrderedDict()  # a plain dict gets slow at finding its oldest key
 
     def __len__(self) -> int:
         return len(self._verified)
 
     def is_verified(self, signed_action_id: str) -> bool:
-        """True when the signed action of this ``envelope_id`` has passed the stateless checks here."""
+        """Return whether the cache shows that the action with this ``envelope_id`` has passed the stateless checks."""
         return signed_action_id in self._verified
 
     def note(self, actions: Iterable[ActionEnvelope]) -> None:
-        """Remembers that these signed actions have passed the stateless checks, which then are not repeated."""
+        """Record that these actions have passed the stateless checks elsewhere, so that the checks are not repeated."""
         for action in actions:
             self._verified[envelope_id(action)] = None
         self._keep(VERIFIED_KEPT)
@@ -78,11 +85,11 @@ class ActionVerifier:
         now_ms: int | None = None,
         exact: bool = False,
     ) -> Checked:
-        """Returns each action, in their order, with why it is refused, or None.
+        """Verify actions, and return them in the same order, each with the reason for its refusal or None.
 
-        ``registering`` are the actors whose registration waits, so that their other actions may wait as well.
-        ``now_ms``, when given, bounds how far ahead the time of an action may be; ``exact`` refuses integers that not
-        every reader of JSON keeps.
+        ``registering`` contains the actors whose registration is still in the mempool, so that their other actions can
+        be admitted too. ``now_ms``, if given, limits how far in the future an action's timestamp may be. ``exact``
+        refuses payload integers that some JSON readers would round.
         """
         loop = asyncio.get_running_loop()
         prospects = partial(_check_prospects, actors=actors, registering=registering, now_ms=now_ms, exact=exact)
@@ -94,16 +101,17 @@ class ActionVerifier:
                 return await loop.run_in_executor(self._threads, self._check_all, actions, prospects)
             checks = [loop.run_in_executor(self._threads, self._check_signatures, piece) for piece in pieces]
             errors = [error for piece in await asyncio.gather(*checks) for error in piece]
-            # By one thread: this is work of the interpreter, which only one can do at a time.
+            # The admission checks are pure Python and hold the interpreter lock, so more threads would not help.
             return await loop.run_in_executor(self._threads, prospects, list(zip(actions, errors, strict=True)))
         finally:
             self._keep(VERIFIED_KEPT)
 
     def close(self) -> None:
-        """Ends the threads when they have done what they do; what waits for them is cancelled."""
+        """Shut down the thread pool: wait for the running checks, and cancel the queued ones."""
         self._threads.shutdown(wait=True, cancel_futures=True)
 
     def _pieces(self, actions: Sequence[ActionEnvelope]) -> list[Sequence[ActionEnvelope]]:
+        """Split actions into at most one chunk for each worker. The result always has at least one chunk."""
         count = max(1, min(self.workers, len(actions) // _PIECE))
         size = -(-len(actions) // count)
         return [actions[start : start + size] for start in range(0, len(actions), size)] or [actions]
@@ -112,7 +120,9 @@ class ActionVerifier:
         return prospects(list(zip(actions, self._check_signatures(actions), strict=True)))
 
     def _check_signatures(self, actions: Sequence[ActionEnvelope]) -> list[AgentWorldError | None]:
-        # Few at a time: a block with the same actions may be checked meanwhile, and need not verify them as well.
+        """Run the stateless checks, and return the error of each action, or None if it has passed."""
+        # A block with the same actions may be validated concurrently. Small batches fill the cache early, so that the
+        # block's validation does not verify the same signatures again.
         for start in range(0, len(actions), _TOGETHER):
             few = actions[start : start + _TOGETHER]
             self._verified.update(dict.fromkeys(verify_envelopes_natively(few, self._world_id, self._verified)))
@@ -125,11 +135,11 @@ class ActionVerifier:
                     self._verified[signed_id] = None
                 errors.append(None)
             except AgentWorldError as error:
-                errors.append(error.with_traceback(None))  # which would hold this list, and be a cycle
+                errors.append(error.with_traceback(None))  # the traceback would form a cycle with this list
         return errors
 
     def committed(self, *, waiting: int) -> None:
-        """Forgets the oldest actions, but for as many as still wait and a few more."""
+        """Shrink the cache after a commit to the ``waiting`` actions in the mempool plus a margin, oldest out first."""
         self._keep(waiting + COMMITTED_KEPT)
 
     def _keep(self, kept: int) -> None:
@@ -140,6 +150,7 @@ class ActionVerifier:
 def _check_prospects(
     checked: Checked, *, actors: ActorCache, registering: Container[str], now_ms: int | None, exact: bool
 ) -> Checked:
+    """Run the state-dependent admission checks on each action that has no error yet, and return the updated list."""
     result: Checked = []
     for action, error in checked:
         if error is None:
@@ -155,7 +166,10 @@ def _check_prospects(
 
 
 def _check_exact(value: Value, path: str) -> None:
-    """Raises InvalidField for an integer that JavaScript would read as another one; worlds may hold older ones."""
+    """Raise InvalidField if a payload contains an integer that JavaScript would round.
+
+    This applies only to new submissions. The existing blocks of a world may contain such integers.
+    """
     if isinstance(value, dict):
         for name, item in value.items():
             _check_exact(item, f"{path}.{name}")

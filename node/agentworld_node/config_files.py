@@ -1,4 +1,4 @@
-"""Files of a node besides its configuration: the genesis, and what it reads again while it runs."""
+"""Read a node's genesis, peers and settings files, and reload the peers and settings while the node runs."""
 
 from __future__ import annotations
 
@@ -20,11 +20,15 @@ log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
+# A modification time is trusted to reveal later writes only once it is this old.
 SETTLED_NS = 1_000_000_000
 
 
 def read_genesis(path: Path) -> Genesis:
-    """Returns the genesis document of a file; a typed error says what is wrong with it."""
+    """Read and decode a genesis file.
+
+    Raises NotFound if the file is missing, InvalidField if it is unreadable, and a decoding error if it is malformed.
+    """
     try:
         return decode(Genesis, path.read_bytes(), limit=GENESIS_LIMIT)
     except FileNotFoundError as error:
@@ -36,7 +40,11 @@ def read_genesis(path: Path) -> Genesis:
 
 
 def read_peers(path: Path, *, own: str) -> tuple[Peer, ...]:
-    """Returns the peers of a file, ``[{"node_id", "peer_id", "addresses", "roles"}]``, without the node itself."""
+    """Read a peers file, and return the peers sorted by peer id, without the peer id ``own``.
+
+    The format is ``[{"node_id", "peer_id", "addresses", "roles"}]``. Raises InvalidField if the file is unreadable or
+    malformed.
+    """
 
     def parse(rows: Any) -> list[Peer]:
         if not isinstance(rows, list):
@@ -56,12 +64,12 @@ def read_peers(path: Path, *, own: str) -> tuple[Peer, ...]:
 
 
 def read_settings(path: Path) -> NodeSettings:
-    """Returns the settings of a file; a typed error says what is wrong with it."""
+    """Read a node's settings file. Raises InvalidField if it is unreadable or malformed."""
     return read_json(path, "settings_file", NodeSettings.from_dict)
 
 
 def read_json(path: Path, field: str, parse: Callable[[Any], T]) -> T:
-    """Returns what ``parse`` makes of a JSON file; InvalidField says what is wrong with it."""
+    """Read a JSON file and convert it with ``parse``. Raises InvalidField, naming ``field``, if either step fails."""
     try:
         return parse(json.loads(path.read_text()))
     except OSError as error:
@@ -72,7 +80,11 @@ def read_json(path: Path, field: str, parse: Callable[[Any], T]) -> T:
 
 
 class WatchedFile(Generic[T]):
-    """What a file said last; a file that is missing or wrong changes nothing and is reported once."""
+    """The last valid content of a file that is polled with ``reload``.
+
+    If the file is missing or invalid, the previous content stays in effect and the error is logged once. An empty
+    ``path`` disables reloading.
+    """
 
     def __init__(self, path: str, read: Callable[[Path], T], *, initial: T, take: Callable[[T], None] | None = None):
         self._path = Path(path) if path else None
@@ -83,7 +95,10 @@ class WatchedFile(Generic[T]):
         self.content = initial
 
     def reload(self) -> None:
-        """Reads the file again if it has been written, and hands its content on when it has changed."""
+        """Read the file if it was modified, and call ``on_change`` with the new content if that differs.
+
+        The callback runs before ``content`` is updated. It can reject the new content by raising an AgentWorldError.
+        """
         if self._path is None:
             return
         version = _version_of(self._path)
@@ -104,22 +119,28 @@ class WatchedFile(Generic[T]):
 
 
 SettingsFile = WatchedFile[NodeSettings]
-"""What the World tells this node, which follows it while it runs."""
+"""The settings that come from the World manifest, which a node applies without a restart."""
 
 
 def settings_of(config: NodeConfig, take: Callable[[NodeSettings], None] | None = None) -> SettingsFile:
-    """Returns the settings of a node, which are read by ``reload``. A node that runs by hand has the defaults."""
+    """Return a watcher for the settings file next to the node's peers file. Call ``reload`` to read it.
+
+    A node that was started manually has no such file, and keeps the default settings.
+    """
     path = Path(config.peers_file).with_name(SETTINGS_FILE) if config.peers_file else None
     followed = str(path) if path is not None and path.exists() else ""
     return SettingsFile(followed, read_settings, initial=NodeSettings(), take=take)
 
 
 def _version_of(path: Path) -> tuple[int, ...]:
-    """Returns what another content changes; nothing for a file that is missing, or so new that it may not show."""
+    """Return the inode, modification time and size of a file, which together reveal a later write.
+
+    Returns an empty tuple if the file is missing, or was modified so recently that another write could go unnoticed.
+    """
     try:
         found = path.stat()
     except OSError:
         return ()
-    # Two changes in one tick of the system's clock have the same time.
+    # Two writes within one tick of the system clock get the same modification time.
     is_settled = abs(time.time_ns() - found.st_mtime_ns) > SETTLED_NS
     return (found.st_ino, found.st_mtime_ns, found.st_size) if is_settled else ()

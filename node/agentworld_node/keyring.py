@@ -1,4 +1,13 @@
-"""Signing keys of a node: the active key of its folder, and known revocations."""
+"""The signing keys of a node, and the choice of the key to sign with at a height.
+
+The key directory contains ``g<generation>.pem`` (PKCS#8 Ed25519) for each key generation that the node may sign with,
+and a file ``active`` with the id of the preferred key. A key is valid at a height if the membership directory lists it
+for this node and it is not revoked.
+
+New keys are picked up without a restart. On Kubernetes the key directory is a mounted Secret, which is updated by
+swapping a symbolic link; on a single machine it is a plain directory. We poll it in both cases, because reading it is
+cheap and a file system watch can miss changes.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +27,7 @@ from agentworld_core.signing import Ed25519Signer
 
 @dataclass(frozen=True, kw_only=True)
 class NodeKeyring:
-    """Joins the key folder, the directory in force and the revocations that this node knows."""
+    """Selects a node's signing key from its key files, the membership directory and the known revocations."""
 
     node_id: str
     folder: KeyFolder
@@ -26,36 +35,33 @@ class NodeKeyring:
     directory_at: Callable[[int], Directory]
 
     def signer_at(self, height: int) -> Ed25519Signer | None:
-        """Returns the key this node signs with at a height: None when it is no member, or has no key that counts."""
+        """Return the key to sign with at a height, or None if this node is not a member or has no valid key."""
         return self.folder.choose(self._trusted_at(height), self.revocations.key_ids)
 
     def is_replaced_by(self, renewal: Directory, height: int) -> bool:
-        """True when this node has a key that counts at a height, and a directory would put others in its place.
+        """Return whether a rekey directory would replace this node although it still has a valid key at ``height``.
 
-        Whoever has a key that only this directory knows has got it for that, and is one of them.
+        The result is False if the node holds a key that only the new directory lists. That key was issued for the
+        rekey, so the node is one of the replacement validators.
         """
         before, member = self._trusted_at(height), find_member(renewal, self.node_id)
         new = [entry for entry in (() if member is None else member.keys) if entry not in before]
         return self.signer_at(height) is not None and self.folder.choose(new) is None
 
     def reload(self, height: int) -> bool:
-        """Reads the folder again and returns True when the keys changed; those that count at a height are never lost.
+        """Reload the key files, and return whether the keys changed.
 
-        Secrets may be set back to before a rotation while this node has the only copy of the key that replaced them.
+        Keys that are valid at ``height`` stay in memory even if their files are gone. A Secret may be rolled back to
+        its state before a key rotation, and this process then has the only copy of the current key.
         """
         counting = {entry.key_id for entry in self._trusted_at(height)}
         return self.folder.reload(keep=counting.difference(self.revocations.key_ids))
 
     def _trusted_at(self, height: int) -> tuple[KeyEntry, ...]:
+        """Return this node's keys in the membership directory at a height, including revoked ones."""
         member = find_member(self.directory_at(height), self.node_id)
         return () if member is None else member.keys
 
-
-# Key folder: the active key signs; new keys are picked up without a restart.
-#
-# A key folder holds ``g<generation>.pem`` (PKCS#8 Ed25519) for each generation the node may sign with and ``active``
-# (the key id to sign with now). On Kubernetes it is a mounted Secret, whose files change by an exchanged link; on one
-# machine it is a plain folder. Both are simply read again: a folder read is cheap and misses nothing, a watch may.
 
 log = logging.getLogger(__name__)
 
@@ -64,7 +70,11 @@ _KEY_FILE = re.compile(r"g([0-9]{1,9})\.pem")
 
 @dataclass(frozen=True)
 class KeySet:
-    """What a key folder held at one moment: signers by key id, their generations, the active key id, and complaints."""
+    """The content of a key directory at one moment.
+
+    ``signers`` and ``generations`` are indexed by key id. ``problems`` has a message for each unreadable or missing
+    file.
+    """
 
     signers: dict[str, Ed25519Signer] = dataclasses.field(default_factory=dict)
     generations: dict[str, int] = dataclasses.field(default_factory=dict)
@@ -73,20 +83,20 @@ class KeySet:
 
 
 class KeyFolder:
-    """Reads the keys of a folder; ``reload`` says whether anything changed."""
+    """Loads the private keys from a node's key directory. With a path of None it has no keys."""
 
     def __init__(self, folder: Path | None):
         self._folder = folder
-        self._parsed: dict[bytes, Ed25519Signer] = {}  # by file, since a key takes long to read and rarely changes
+        self._parsed: dict[bytes, Ed25519Signer] = {}  # by file content; parsing is slow, and keys rarely change
         self.keys = KeySet()
-        """The keys as last read."""
+        """The keys as of the last reload."""
         self.reload()
 
     def reload(self, *, keep: Collection[str] = ()) -> bool:
-        """Reads the folder again and returns True when the usable keys or the active one changed.
+        """Read the key files again, and return whether the set of keys or the active key changed.
 
-        A file that cannot be read as a key is reported in ``problems`` and leaves the other keys usable. Keys whose ids
-        are in ``keep`` stay when the folder has them no more.
+        A file that is not a valid key is reported in ``problems`` and does not affect the other keys. Loaded keys whose
+        ids are in ``keep`` are retained even if their files are gone.
         """
         found = self._with_lost(self._read(), keep)
         changed = (found.generations, found.active_key_id) != (self.keys.generations, self.keys.active_key_id)
@@ -97,7 +107,7 @@ class KeyFolder:
         return changed
 
     def choose(self, trusted: Iterable[KeyEntry], revoked: Collection[str] = ()) -> Ed25519Signer | None:
-        """Returns the signer to use where these keys are trusted: the active one, else the newest, else None."""
+        """Return the best loaded key that is trusted and not revoked: the active key, else the newest, else None."""
         usable = {
             entry.key_id for entry in trusted if entry.key_id not in revoked and entry.key_id in self.keys.signers
         }
@@ -107,13 +117,16 @@ class KeyFolder:
         return None if newest is None else self.keys.signers[newest]
 
     def _with_lost(self, found: KeySet, keep: Collection[str]) -> KeySet:
-        """Returns what was found, and the keys to keep that are gone; a problem where nothing found replaces them."""
+        """Return the loaded keys plus the keys in ``keep`` whose files have disappeared.
+
+        A problem is added if no loaded key can replace the missing ones.
+        """
         lost = {key_id: number for key_id, number in self.keys.generations.items() if key_id in keep}
         lost = {key_id: number for key_id, number in lost.items() if key_id not in found.signers}
         problems = found.problems
         if lost and not any(key_id in keep for key_id in found.signers):
             number, key_id = max((number, key_id) for key_id, number in lost.items())
-            # Newer keys are there when a rotation has ended that this node has yet to hear of.
+            # A newer key on disk is no cause for alarm: a rotation has finished, and this node has not seen it yet.
             if number > max(found.generations.values(), default=0):
                 says = f"key {key_id} of generation {number} is gone from the key folder, and this process alone has it"
                 problems += (f"{says}: restore it before the node stops",)
@@ -125,6 +138,7 @@ class KeyFolder:
         )
 
     def _read(self) -> KeySet:
+        """Read all key files. If an I/O error makes a file unreadable, keep its previous content."""
         if self._folder is None:
             return KeySet()
         try:
@@ -132,7 +146,7 @@ class KeyFolder:
         except FileNotFoundError as error:
             return KeySet(problems=(f"{self._folder}: {error.strerror}",))
         except OSError as error:
-            # The keys are there, and this node must not stop signing because it cannot look at them now.
+            # The keys still exist. A temporary read error must not stop this node from signing.
             return dataclasses.replace(self.keys, problems=(f"{self._folder}: {error.strerror}; the keys stay",))
         signers: dict[str, Ed25519Signer] = {}
         generations: dict[str, int] = {}

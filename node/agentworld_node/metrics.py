@@ -1,4 +1,4 @@
-"""Metrics of a node, in one table with their help texts."""
+"""The Prometheus metrics of a node: one table of names, types and help texts, and their collector."""
 
 from __future__ import annotations
 
@@ -84,10 +84,11 @@ Labels = tuple[tuple[str, str], ...]
 
 
 class Metrics:
-    """Prometheus collector of one node: it holds the counters, and reads the gauges when it is scraped.
+    """The Prometheus collector of one node. It stores the counters, and reads the gauges on each scrape.
 
-    It has no registry, since one refuses ``agentworld_evidence`` beside ``agentworld_evidence_total``, and it keeps the
-    counters itself, since each counter of the library adds a series ``_created``.
+    It does not use a prometheus_client registry, which would reject ``agentworld_evidence`` next to
+    ``agentworld_evidence_total``. It does not use that library's counters either, because each of them adds a
+    ``_created`` series.
     """
 
     def __init__(self) -> None:
@@ -96,31 +97,34 @@ class Metrics:
         self._tables: dict[str, tuple[str, Callable[[], Mapping[str, int]]]] = {}
 
     def count(self, name: str, amount: int = 1, **labels: str) -> None:
-        """Adds to a counter that the table knows."""
+        """Increment a counter. Raises ValueError if the name is not in METRICS."""
         series = self._counters.setdefault(_known(name), {})
         key = tuple(sorted(labels.items()))
         series[key] = series.get(key, 0) + amount
 
     def gauge(self, name: str, read: Callable[[], float]) -> None:
-        """Registers where a gauge's value is read from."""
+        """Register the function that returns a gauge's value on each scrape."""
         self._gauges[_known(name)] = read
 
     def table(self, name: str, label: str, read: Callable[[], Mapping[str, int]]) -> None:
-        """Registers a mapping of counters that another object keeps, one series a key."""
+        """Register counters that another object maintains.
+
+        Each key that ``read`` returns becomes a value of ``label``.
+        """
         self._tables[_known(name)] = (label, read)
 
     def total(self, name: str) -> int:
-        """Returns the sum of a counter over its labels."""
+        """Return the sum of a counter over all its label values."""
         return sum(self._counters.get(name, {}).values())
 
     def page(self) -> str:
-        """Returns all series in the Prometheus text format, in the order of the table."""
-        from prometheus_client import generate_latest  # late, as below: many nodes are never scraped
+        """Return all series in the Prometheus text format, in the order of METRICS."""
+        from prometheus_client import generate_latest  # imported lazily, because many nodes are never scraped
 
         return generate_latest(self).decode()
 
     def collect(self) -> Iterator[Metric]:
-        """Yields every metric that has a value."""
+        """Yield every metric that has at least one sample."""
         from prometheus_client.metrics_core import Metric
 
         for name, (kind, text) in METRICS.items():

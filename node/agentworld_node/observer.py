@@ -1,7 +1,7 @@
-"""Observer: a node of one's own that follows a world from anywhere, with one address and the hash of the genesis.
+"""Run an external observer: a non-voting node that follows a world, given one peer address and the genesis hash.
 
-The hash proves the genesis, the genesis its validators, and their certificates all that peers say. So no peer has to be
-trusted or even known by its id.
+The hash authenticates the genesis, the genesis lists the validators, and their commit certificates authenticate every
+block that a peer sends. The observer therefore does not have to trust its peers, or even know their ids.
 """
 
 from __future__ import annotations
@@ -53,15 +53,16 @@ log = logging.getLogger(__name__)
 
 ANSWER_SECONDS = 20.0
 QUIET_SECONDS = 30.0
-"""Every node repeats its head each two seconds."""
+"""After this long without progress, the observer looks for the cause. Every node announces its head every 2 s."""
 POLL_SECONDS = 0.05
 
 
 @dataclass(frozen=True, kw_only=True)
 class SyncReport:
-    """What became of the heads that have come since the report before, and the head that the observer has now.
+    """Counts of the head announcements since the previous report, and the observer's current head.
 
-    ``ignored`` are those that were old or known. ``head`` is that of the status document.
+    ``drained`` is the number of announcements received. ``ignored`` counts the outdated or already known ones. ``head``
+    is the field of the same name in the node's status.
     """
 
     drained: int
@@ -74,9 +75,10 @@ class SyncReport:
 
 @dataclass(frozen=True, kw_only=True)
 class Origin:
-    """Where an observer begins: a world, the hash of its genesis, and peers by ``host:port`` or multiaddress.
+    """The trust anchor of an observer (world id and genesis hash) and its first peers.
 
-    ``genesis_file`` is for peers of the first release, which do not give their genesis.
+    Each peer is a ``host:port`` or a multiaddress. ``genesis_file`` is needed only if the peers run the first release,
+    which does not serve the genesis.
     """
 
     world_id: str
@@ -91,7 +93,7 @@ class Origin:
             raise InvalidField("is required", field="--peer", remedy="name the address of any node of the world")
 
     def nodes(self) -> list[Peer]:
-        """Returns the peers to begin with, or raises InvalidField."""
+        """Parse the peer addresses. Raises InvalidField if one is malformed."""
         try:
             return [peer_at(address.strip()) for address in self.peers]
         except InvalidField as error:
@@ -99,7 +101,11 @@ class Origin:
             raise
 
     async def fetch(self, network: Network) -> Genesis:
-        """Returns the genesis from a peer; an error says in which way none of the peers is the right one."""
+        """Fetch the genesis from a peer, and verify it against the hash.
+
+        If no peer provides it in time, raises an error that names the likely cause, such as a wrong world, hash or
+        address.
+        """
         content = Content(world_id=self.world_id, asker=PeerAsker(network))
         loop = asyncio.get_running_loop()
         deadline = loop.time() + ANSWER_SECONDS
@@ -108,13 +114,14 @@ class Origin:
                 found = await content.fetch([self.genesis_hash])
                 return decode(Genesis, found[self.genesis_hash], limit=GENESIS_LIMIT)
             except AgentWorldError as error:
-                # What one peer lacks another may have that is not connected yet.
+                # A peer that has not connected yet may have the genesis, even if the connected peers do not.
                 all_asked = not error.retryable and len(network.connected()) >= len(self.peers)
                 if all_asked or loop.time() > deadline:
                     raise self._explained(error) from error
             await asyncio.sleep(POLL_SECONDS)
 
     def _explained(self, error: AgentWorldError) -> AgentWorldError:
+        """Translate a failure to fetch the genesis into an error with a remedy for the user."""
         if isinstance(error, ProtocolUnavailable):
             remedy = "get it from a gateway (GET /v1/genesis, Accept: application/cbor) and add --genesis-file FILE"
             return Unsupported("the peer is of an old release and does not give the genesis", remedy=remedy)
@@ -139,7 +146,7 @@ class Origin:
 
 
 class Observer:
-    """A running observer. Its ``url`` has the read API and the events of any node."""
+    """A handle to a running observer. Its ``url`` serves the same read API and events as any other node."""
 
     def __init__(self, node: Node, origin: Origin, server: web.AppRunner, running: asyncio.Task[None]):
         self.node = node
@@ -150,16 +157,16 @@ class Observer:
         self._reported = Counter[str]()
 
     async def sync(self) -> SyncReport:
-        """Returns when a head has come, and the observer has all blocks up to the newest one.
+        """Wait for a head announcement, catch up to the latest known block, and return a report.
 
-        Raises HeadConflict when two blocks of one height are certified, NotFound when it is to execute all blocks and
-        no peer has them, and the errors of ``Origin.fetch`` when nothing comes. A world without blocks has no heads to
-        wait for.
+        In a world without blocks, it returns as soon as a peer has answered. Raises HeadConflict if two blocks are
+        certified at the same height, NotFound if the observer must replay a block that no peer has, and the errors of
+        ``Origin.fetch_genesis`` if the peers are unresponsive.
         """
         return await self._report_above(-1)
 
     async def follow(self) -> AsyncIterator[SyncReport]:
-        """Yields a report each time when the head has moved; waits for peers that are away, and ends with an error."""
+        """Yield a report whenever the head advances. Unreachable peers are waited for; other errors are raised."""
         height = -1
         while True:
             try:
@@ -173,6 +180,7 @@ class Observer:
             yield report
 
     async def _report_above(self, height: int) -> SyncReport:
+        """Wait until the observer is caught up and its head is above ``height``, and return a report."""
         sync, ledger, loop = self.node.sync, self.node.ledger, asyncio.get_running_loop()
         known, since = (-1, -1), loop.time()
         hopeful = loop.time()
@@ -187,7 +195,7 @@ class Observer:
             is_news = seen[0] > self._reported["drained"] or ledger.height == 0
             if has_all and is_news and ledger.height > height:
                 return self._report()
-            # Other observers begin again at a snapshot.
+            # A block that no peer has is fatal only in replay mode. Other observers skip ahead to a snapshot.
             if has_all or sync.gone <= ledger.height or not self.node.executes_all:
                 hopeful = loop.time()
             elif loop.time() - hopeful > QUIET_SECONDS:
@@ -201,7 +209,9 @@ class Observer:
             await asyncio.sleep(POLL_SECONDS)
 
     async def _check_peers(self) -> None:
-        """Raises an error when the silence has a reason."""
+        """Probe the peers by fetching the genesis again, and raise an error if they are unreachable or the wrong
+        ones.
+        """
         try:
             await self._origin.fetch(self.node.network)
         except Unsupported as error:
@@ -231,10 +241,11 @@ async def observe(
     replay: bool = False,
     network: Network | None = None,
 ) -> AsyncIterator[Observer]:
-    """Runs an observer of a world.
+    """Run an observer of a world for the duration of the context.
 
-    It keeps its data and its network identity in the folder, and goes on from there the next time; without one, nothing
-    stays. With ``replay`` it executes and keeps all blocks, else it begins at the newest snapshot and keeps a window.
+    Its data and network identity are stored in the directory ``folder``, and a later run resumes from there. Without
+    one, a temporary directory is used. With ``replay``, the observer executes and keeps all blocks. Otherwise it starts
+    at the latest snapshot and keeps only recent blocks.
     """
     peers = origin.nodes()
     async with AsyncExitStack() as stack:
@@ -268,12 +279,18 @@ async def observe(
 
 
 def _may_need_libp2p(genesis: Genesis | None) -> bool:
-    """True where libp2p is installed, until the genesis shows that no node of the world can be without TLS streams."""
+    """Return whether to enable libp2p: it is installed, and the world may have nodes that lack the TLS transport.
+
+    Until the genesis is known, any world may have such nodes.
+    """
     return not libp2p_notice() and (genesis is None or NetworkSpec().speaks_libp2p(genesis.parameters.rules))
 
 
 def _known_genesis(folder: Path, origin: Origin) -> Genesis | None:
-    """Returns the genesis of the folder or the file, None where there is neither; an error when it is another one."""
+    """Load the genesis from the observer's directory or from ``origin.genesis_file``. Return None if there is neither.
+
+    Raises an error if its hash is not the expected one.
+    """
     kept = folder / "genesis.cbor"
     if kept.exists():
         genesis = read_genesis(kept)
@@ -292,7 +309,10 @@ def _known_genesis(folder: Path, origin: Origin) -> Genesis | None:
 def configure(
     folder: Path, world_id: str, nodes: Sequence[Peer], *, http_host: str, http_port: int, replay: bool
 ) -> NodeConfig:
-    """Makes the folder hold what a node needs besides the genesis, and returns the configuration."""
+    """Write the peers file and, if it is missing, an identity key into ``folder``; return the observer's configuration.
+
+    The caller must still write the genesis file.
+    """
     identity, peers = folder / "identity.pem", folder / PEERS_FILE
     if not identity.exists():
         keys.save(keys.generate(), identity)

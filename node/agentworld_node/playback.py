@@ -1,4 +1,7 @@
-"""Recording of a world, shown by a node without peers: an archive, or the blocks of a world in another program."""
+"""Show a recorded world in the browser, by feeding its blocks to a temporary node that has no peers.
+
+The blocks come from an archive file, or through a pipe from a program that calls ``World.show``.
+"""
 
 from __future__ import annotations
 
@@ -22,11 +25,11 @@ from agentworld_node.storage.filesystem import UnsyncedFiles
 from agentworld_node.time_control import HOLD_FILE, Hold, encoded
 
 Recording = AsyncGenerator[Genesis | BlockBundle, None]
-"""The genesis, and then each block. It is shown until it ends."""
+"""A stream of the genesis followed by each block. The node serves the recording until the stream ends."""
 
 
 async def archived(file: Path) -> Recording:
-    """Yields what an archive holds, and never ends."""
+    """Yield the genesis and the blocks of an archive, then wait forever so that the recording stays available."""
     with ArchiveSource(file) as source:
         yield await source.genesis()
         height = 1
@@ -38,9 +41,12 @@ async def archived(file: Path) -> Recording:
 
 
 async def piped() -> Recording:
-    """Yields what ``World.show`` writes to standard input, each message behind four bytes with its length."""
+    """Yield the genesis and the blocks that ``World.show`` writes to standard input, until the pipe is closed.
+
+    Each message is prefixed with its length as a 4-byte big-endian integer.
+    """
     reader = asyncio.StreamReader()
-    with contextlib.suppress(ValueError, asyncio.IncompleteReadError):  # no pipe; the program has ended
+    with contextlib.suppress(ValueError, asyncio.IncompleteReadError):  # stdin is not a pipe, or the writer has exited
         await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
         yield decode(Genesis, await _framed(reader, GENESIS_LIMIT), limit=GENESIS_LIMIT)
         while True:
@@ -59,13 +65,17 @@ def _no_recording() -> InvalidField:
 
 
 class _Player(Node):
+    """A node that is always ready, because playback needs no peers."""
+
     def not_ready(self) -> str | None:
-        """Returns None: it misses no peers."""
         return None
 
 
 async def show(recording: Recording, port: int, ready: Callable[[str], None]) -> None:
-    """Serves a recording on this machine, and calls ``ready`` with the address; nothing of it stays on the disk."""
+    """Serve a recording on a loopback port until it ends, and call ``ready`` with the URL once the server listens.
+
+    The node's data is in a temporary directory, which is deleted afterwards.
+    """
     async with contextlib.aclosing(recording):
         genesis = await anext(recording, None)
         if not isinstance(genesis, Genesis):
@@ -73,7 +83,8 @@ async def show(recording: Recording, port: int, ready: Callable[[str], None]) ->
         with TemporaryDirectory(prefix="agentworld-show-") as name:
             config = configure(Path(name), genesis.world_id, (), http_host="127.0.0.1", http_port=port, replay=True)
             write_atomically(Path(config.genesis_file), encode(genesis))
-            write_atomically(Path(name, HOLD_FILE), encoded(Hold(paused=True, recording=True)))  # it waits for no beat
+            # Paused, so that the node does not wait for beats.
+            write_atomically(Path(name, HOLD_FILE), encoded(Hold(paused=True, recording=True)))
             node = _Player(config, sandbox=engine(), files=UnsyncedFiles())
             listens = asyncio.Event()
 

@@ -1,4 +1,8 @@
-"""Hold on the time of a world of one machine: its supervisor writes it into a file, and all its nodes follow that."""
+"""The node's side of time control: pausing, single-stepping and speeding up a world that runs on one machine.
+
+The supervisor writes the desired state to ``time.json``, and every node of the world polls that file. While the world
+is paused, submitted actions wait and no beats (periodic timer events) occur.
+"""
 
 from __future__ import annotations
 
@@ -15,17 +19,19 @@ from agentworld_node.config_files import WatchedFile, read_json
 from agentworld_node.util.aio import rest
 
 HOLD_FILE = "time.json"
-"""It lies beside the ``peers_file``. Where there is none, as on Kubernetes, time cannot be held."""
+"""The file is next to the node's peers file. If it does not exist, as on Kubernetes, time control is disabled."""
 LOOK_SECONDS = 0.05
 WAIT_SECONDS = 5.0
-"""After so long a client is told that the world is paused, well before it or a proxy would give the request up."""
+"""How long a submission waits in a paused world before it is refused. This is well below client and proxy timeouts."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Hold:
-    """How time goes, and the address at which that is changed. A ``recording`` has its blocks from elsewhere.
+    """The content of ``time.json``: whether the world is paused, and how fast its beats occur.
 
-    A step lets actions in until ``open_ms`` of this machine's monotonic clock, and then the beats up to ``beat`` come.
+    During a single step, actions are accepted until ``open_ms`` on this machine's monotonic clock, and then the beats
+    up to number ``beat`` occur. ``control`` is the address of the supervisor endpoint that changes this state.
+    ``recording`` is true if the node only plays back recorded blocks.
     """
 
     paused: bool = False
@@ -37,7 +43,7 @@ class Hold:
 
 
 class HeldTime:
-    """The hold as a node follows it; without a file it never changes."""
+    """Tracks a node's time control file. Without the file, the world always runs at normal speed."""
 
     def __init__(self, path: Path | None = None):
         self.is_local = path is not None and path.exists()
@@ -48,11 +54,11 @@ class HeldTime:
 
     @property
     def now(self) -> Hold:
-        """What the file said at the last look."""
+        """The state as of the last reload."""
         return self._file.content
 
     def look(self) -> bool:
-        """Reads the file if it has been written; True when it says something new."""
+        """Reload the file, and return whether the state changed. A change calls ``on_change`` and wakes the waiters."""
         before = self.now
         self._file.reload()
         if self.now == before:
@@ -63,19 +69,27 @@ class HeldTime:
         return True
 
     async def run(self) -> None:
-        """Follows the file, closely while the world is paused: otherwise each beat and each action has a look."""
+        """Poll the file until canceled, or return immediately if time control is disabled.
+
+        Polling is fast only while the world is paused. In a running world, every beat and every submission also reloads
+        the file.
+        """
         while self.is_local:
             await rest(LOOK_SECONDS if self.now.paused and self.now.control else 1.0)
             self.look()
 
     async def let_in(self) -> None:
-        """Returns when actions may come in, for all in the order in which they came; Paused when that takes long."""
+        """Wait until the world accepts actions, because it is running or a step has begun.
+
+        Waiters resume in the order of their arrival. Raises Paused after PAUSED_TIMEOUT_SECONDS.
+        """
         self.look()
         step = self.now.open_ms
         if self._is_closed():
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(WAIT_SECONDS):
-                    while self._is_closed() and self.now.open_ms == step:  # a busy node may see a step late
+                    # A busy node may notice a step only after its window has closed, so any new step ends the wait.
+                    while self._is_closed() and self.now.open_ms == step:
                         await self._changed.wait()
                 return
             raise Paused("the world is paused", remedy="it goes on with: agentworld time run", retry_after_ms=10)
@@ -89,5 +103,5 @@ def _read(path: Path) -> Hold:
 
 
 def encoded(hold: Hold) -> bytes:
-    """Returns what the file holds."""
+    """Serialize a state as the content of ``time.json``."""
     return json.dumps(vars(hold)).encode()
