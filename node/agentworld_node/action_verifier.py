@@ -34,24 +34,24 @@ from agentworld_node.util.aio import SMALL_BYTES
 Checked = list[tuple[ActionEnvelope, AgentWorldError | None]]
 
 # The maximum size of the cache of verified actions.
-VERIFIED_KEPT = 50_000
-COMMITTED_KEPT = 4096
+MAX_CACHED_ACTIONS = 50_000
+CACHED_COMMITTED_ACTIONS = 4096
 """Extra cache entries to retain after a commit, because peers may still gossip actions that are already committed."""
-MOST_WORKERS = 8
+MAX_DEFAULT_WORKERS = 8
 """The cap on the default number of threads. A pod sees all cores of its machine, regardless of its CPU limit."""
-_PIECE = 8
+_MIN_ACTIONS_PER_THREAD = 8
 """A smaller share of actions does not justify another thread."""
-_TOGETHER = 32
+_SIGNATURE_BATCH_SIZE = 32
 """The number of actions that one call of the Rust extension verifies, which takes about 2 ms."""
-_EXACT = 2**53 - 1
+_MAX_SAFE_INTEGER = 2**53 - 1
 """The limit up to which a double, and therefore a JavaScript number, represents every integer exactly."""
-_FEW = 4
+_MAX_INLINE_ACTIONS = 4
 """Up to this many small actions (about 0.1 ms each) are checked on the event loop. A thread handoff would cost more."""
 
 
 def worker_count(setting: int) -> int:
     """Return the number of verification threads. A setting of 0 means one for each core, up to eight."""
-    return setting or max(1, min(MOST_WORKERS, os.cpu_count() or 1))
+    return setting or max(1, min(MAX_DEFAULT_WORKERS, os.cpu_count() or 1))
 
 
 class ActionVerifier:
@@ -70,11 +70,11 @@ class ActionVerifier:
         """Return whether the cache shows that the action with this ``envelope_id`` has passed the stateless checks."""
         return signed_action_id in self._verified
 
-    def note(self, actions: Iterable[ActionEnvelope]) -> None:
+    def mark_verified(self, actions: Iterable[ActionEnvelope]) -> None:
         """Record that these actions have passed the stateless checks elsewhere, so that the checks are not repeated."""
         for action in actions:
             self._verified[envelope_id(action)] = None
-        self._keep(VERIFIED_KEPT)
+        self._trim_cache(MAX_CACHED_ACTIONS)
 
     async def check(
         self,
@@ -92,40 +92,45 @@ class ActionVerifier:
         refuses payload integers that some JSON readers would round.
         """
         loop = asyncio.get_running_loop()
-        prospects = partial(_check_prospects, actors=actors, registering=registering, now_ms=now_ms, exact=exact)
-        pieces = self._pieces(actions)
+        check_admissions = partial(
+            _check_admissions, actors=actors, registering=registering, now_ms=now_ms, exact=exact
+        )
+        chunks = self._split(actions)
         try:
-            if len(actions) <= _FEW and sum(len(action.payload_cbor) for action in actions) <= SMALL_BYTES:
-                return self._check_all(actions, prospects)
-            if len(pieces) == 1:
-                return await loop.run_in_executor(self._threads, self._check_all, actions, prospects)
-            checks = [loop.run_in_executor(self._threads, self._check_signatures, piece) for piece in pieces]
-            errors = [error for piece in await asyncio.gather(*checks) for error in piece]
+            if (
+                len(actions) <= _MAX_INLINE_ACTIONS
+                and sum(len(action.payload_cbor) for action in actions) <= SMALL_BYTES
+            ):
+                return self._check_all(actions, check_admissions)
+            if len(chunks) == 1:
+                return await loop.run_in_executor(self._threads, self._check_all, actions, check_admissions)
+            checks = [loop.run_in_executor(self._threads, self._check_signatures, chunk) for chunk in chunks]
+            errors = [error for chunk in await asyncio.gather(*checks) for error in chunk]
             # The admission checks are pure Python and hold the interpreter lock, so more threads would not help.
-            return await loop.run_in_executor(self._threads, prospects, list(zip(actions, errors, strict=True)))
+            return await loop.run_in_executor(self._threads, check_admissions, list(zip(actions, errors, strict=True)))
         finally:
-            self._keep(VERIFIED_KEPT)
+            self._trim_cache(MAX_CACHED_ACTIONS)
 
     def close(self) -> None:
         """Shut down the thread pool: wait for the running checks, and cancel the queued ones."""
         self._threads.shutdown(wait=True, cancel_futures=True)
 
-    def _pieces(self, actions: Sequence[ActionEnvelope]) -> list[Sequence[ActionEnvelope]]:
+    def _split(self, actions: Sequence[ActionEnvelope]) -> list[Sequence[ActionEnvelope]]:
         """Split actions into at most one chunk for each worker. The result always has at least one chunk."""
-        count = max(1, min(self.workers, len(actions) // _PIECE))
+        count = max(1, min(self.workers, len(actions) // _MIN_ACTIONS_PER_THREAD))
         size = -(-len(actions) // count)
         return [actions[start : start + size] for start in range(0, len(actions), size)] or [actions]
 
-    def _check_all(self, actions: Sequence[ActionEnvelope], prospects: Callable[[Checked], Checked]) -> Checked:
-        return prospects(list(zip(actions, self._check_signatures(actions), strict=True)))
+    def _check_all(self, actions: Sequence[ActionEnvelope], check_admissions: Callable[[Checked], Checked]) -> Checked:
+        return check_admissions(list(zip(actions, self._check_signatures(actions), strict=True)))
 
     def _check_signatures(self, actions: Sequence[ActionEnvelope]) -> list[AgentWorldError | None]:
         """Run the stateless checks, and return the error of each action, or None if it has passed."""
         # A block with the same actions may be validated concurrently. Small batches fill the cache early, so that the
         # block's validation does not verify the same signatures again.
-        for start in range(0, len(actions), _TOGETHER):
-            few = actions[start : start + _TOGETHER]
-            self._verified.update(dict.fromkeys(verify_envelopes_natively(few, self._world_id, self._verified)))
+        for start in range(0, len(actions), _SIGNATURE_BATCH_SIZE):
+            batch = actions[start : start + _SIGNATURE_BATCH_SIZE]
+            self._verified.update(dict.fromkeys(verify_envelopes_natively(batch, self._world_id, self._verified)))
         errors: list[AgentWorldError | None] = []
         for action in actions:
             try:
@@ -140,14 +145,14 @@ class ActionVerifier:
 
     def committed(self, *, waiting: int) -> None:
         """Shrink the cache after a commit to the ``waiting`` actions in the mempool plus a margin, oldest out first."""
-        self._keep(waiting + COMMITTED_KEPT)
+        self._trim_cache(waiting + CACHED_COMMITTED_ACTIONS)
 
-    def _keep(self, kept: int) -> None:
-        while len(self._verified) > kept:
+    def _trim_cache(self, max_size: int) -> None:
+        while len(self._verified) > max_size:
             self._verified.popitem(last=False)
 
 
-def _check_prospects(
+def _check_admissions(
     checked: Checked, *, actors: ActorCache, registering: Container[str], now_ms: int | None, exact: bool
 ) -> Checked:
     """Run the state-dependent admission checks on each action that has no error yet, and return the updated list."""
@@ -157,25 +162,25 @@ def _check_prospects(
             try:
                 check_admission(actors, action, now_ms=now_ms, register_pending=action.actor_id in registering)
                 if exact:
-                    _check_exact(parse_payload(action, custom=True, rules=actors.rules), "payload")
-            except AgentWorldError as refused:
-                result.append((action, refused.with_traceback(None)))
+                    _check_safe_integers(parse_payload(action, custom=True, rules=actors.rules), "payload")
+            except AgentWorldError as refusal:
+                result.append((action, refusal.with_traceback(None)))
                 continue
         result.append((action, error))
     return result
 
 
-def _check_exact(value: Value, path: str) -> None:
+def _check_safe_integers(value: Value, path: str) -> None:
     """Raise InvalidField if a payload contains an integer that JavaScript would round.
 
     This applies only to new submissions. The existing blocks of a world may contain such integers.
     """
     if isinstance(value, dict):
         for name, item in value.items():
-            _check_exact(item, f"{path}.{name}")
+            _check_safe_integers(item, f"{path}.{name}")
     elif isinstance(value, list):
         for index, item in enumerate(value):
-            _check_exact(item, f"{path}[{index}]")
-    elif isinstance(value, int) and not -_EXACT <= value <= _EXACT:
-        says = "is beyond 2^53-1, and programs whose numbers are doubles, as in JavaScript, would read another one"
-        raise InvalidField(says, field=path[:200], value=value, remedy="send it as text")
+            _check_safe_integers(item, f"{path}[{index}]")
+    elif isinstance(value, int) and not -_MAX_SAFE_INTEGER <= value <= _MAX_SAFE_INTEGER:
+        message = "is beyond 2^53-1, and programs whose numbers are doubles, as in JavaScript, would read another one"
+        raise InvalidField(message, field=path[:200], value=value, remedy="send it as text")

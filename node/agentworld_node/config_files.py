@@ -21,7 +21,7 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 # A modification time is trusted to reveal later writes only once it is this old.
-SETTLED_NS = 1_000_000_000
+MIN_MTIME_AGE_NS = 1_000_000_000
 
 
 def read_genesis(path: Path) -> Genesis:
@@ -73,8 +73,8 @@ def read_json(path: Path, field: str, parse: Callable[[Any], T]) -> T:
     try:
         return parse(json.loads(path.read_text()))
     except OSError as error:
-        says = f"cannot be read: {reason_of(error)}"
-        raise InvalidField(says, field=field, value=path, remedy=remedy_of(error)) from error
+        message = f"cannot be read: {reason_of(error)}"
+        raise InvalidField(message, field=field, value=path, remedy=remedy_of(error)) from error
     except (ValueError, KeyError, TypeError) as error:
         raise InvalidField(f"cannot be read: {error}", field=field, value=path) from error
 
@@ -86,10 +86,12 @@ class WatchedFile(Generic[T]):
     ``path`` disables reloading.
     """
 
-    def __init__(self, path: str, read: Callable[[Path], T], *, initial: T, take: Callable[[T], None] | None = None):
+    def __init__(
+        self, path: str, read: Callable[[Path], T], *, initial: T, on_change: Callable[[T], None] | None = None
+    ):
         self._path = Path(path) if path else None
         self._read = read
-        self._take = take
+        self._on_change = on_change
         self._problem = ""
         self._version: tuple[int, ...] = ()
         self.content = initial
@@ -101,15 +103,15 @@ class WatchedFile(Generic[T]):
         """
         if self._path is None:
             return
-        version = _version_of(self._path)
+        version = _file_version(self._path)
         if version and version == self._version:
             return
         problem = ""
         try:
             content = self._read(self._path)
             if content != self.content:
-                if self._take is not None:
-                    self._take(content)
+                if self._on_change is not None:
+                    self._on_change(content)
                 self.content = content
         except AgentWorldError as error:
             problem = str(error)
@@ -122,25 +124,25 @@ SettingsFile = WatchedFile[NodeSettings]
 """The settings that come from the World manifest, which a node applies without a restart."""
 
 
-def settings_of(config: NodeConfig, take: Callable[[NodeSettings], None] | None = None) -> SettingsFile:
+def watch_settings(config: NodeConfig, on_change: Callable[[NodeSettings], None] | None = None) -> SettingsFile:
     """Return a watcher for the settings file next to the node's peers file. Call ``reload`` to read it.
 
     A node that was started manually has no such file, and keeps the default settings.
     """
     path = Path(config.peers_file).with_name(SETTINGS_FILE) if config.peers_file else None
-    followed = str(path) if path is not None and path.exists() else ""
-    return SettingsFile(followed, read_settings, initial=NodeSettings(), take=take)
+    watched_path = str(path) if path is not None and path.exists() else ""
+    return SettingsFile(watched_path, read_settings, initial=NodeSettings(), take=on_change)
 
 
-def _version_of(path: Path) -> tuple[int, ...]:
+def _file_version(path: Path) -> tuple[int, ...]:
     """Return the inode, modification time and size of a file, which together reveal a later write.
 
     Returns an empty tuple if the file is missing, or was modified so recently that another write could go unnoticed.
     """
     try:
-        found = path.stat()
+        stat = path.stat()
     except OSError:
         return ()
     # Two writes within one tick of the system clock get the same modification time.
-    is_settled = abs(time.time_ns() - found.st_mtime_ns) > SETTLED_NS
-    return (found.st_ino, found.st_mtime_ns, found.st_size) if is_settled else ()
+    is_old_enough = abs(time.time_ns() - stat.st_mtime_ns) > MIN_MTIME_AGE_NS
+    return (stat.st_ino, stat.st_mtime_ns, stat.st_size) if is_old_enough else ()

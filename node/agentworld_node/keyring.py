@@ -38,15 +38,15 @@ class NodeKeyring:
         """Return the key to sign with at a height, or None if this node is not a member or has no valid key."""
         return self.folder.choose(self._trusted_at(height), self.revocations.key_ids)
 
-    def is_replaced_by(self, renewal: Directory, height: int) -> bool:
+    def is_replaced_by(self, rekey_directory: Directory, height: int) -> bool:
         """Return whether a rekey directory would replace this node although it still has a valid key at ``height``.
 
         The result is False if the node holds a key that only the new directory lists. That key was issued for the
         rekey, so the node is one of the replacement validators.
         """
-        before, member = self._trusted_at(height), find_member(renewal, self.node_id)
-        new = [entry for entry in (() if member is None else member.keys) if entry not in before]
-        return self.signer_at(height) is not None and self.folder.choose(new) is None
+        current_keys, member = self._trusted_at(height), find_member(rekey_directory, self.node_id)
+        new_keys = [entry for entry in (() if member is None else member.keys) if entry not in current_keys]
+        return self.signer_at(height) is not None and self.folder.choose(new_keys) is None
 
     def reload(self, height: int) -> bool:
         """Reload the key files, and return whether the keys changed.
@@ -54,8 +54,8 @@ class NodeKeyring:
         Keys that are valid at ``height`` stay in memory even if their files are gone. A Secret may be rolled back to
         its state before a key rotation, and this process then has the only copy of the current key.
         """
-        counting = {entry.key_id for entry in self._trusted_at(height)}
-        return self.folder.reload(keep=counting.difference(self.revocations.key_ids))
+        trusted_ids = {entry.key_id for entry in self._trusted_at(height)}
+        return self.folder.reload(keep=trusted_ids.difference(self.revocations.key_ids))
 
     def _trusted_at(self, height: int) -> tuple[KeyEntry, ...]:
         """Return this node's keys in the membership directory at a height, including revoked ones."""
@@ -98,12 +98,12 @@ class KeyFolder:
         A file that is not a valid key is reported in ``problems`` and does not affect the other keys. Loaded keys whose
         ids are in ``keep`` are retained even if their files are gone.
         """
-        found = self._with_lost(self._read(), keep)
-        changed = (found.generations, found.active_key_id) != (self.keys.generations, self.keys.active_key_id)
-        for problem in found.problems:
+        loaded = self._retain_missing(self._read(), keep)
+        changed = (loaded.generations, loaded.active_key_id) != (self.keys.generations, self.keys.active_key_id)
+        for problem in loaded.problems:
             if problem not in self.keys.problems:
                 log.warning("key folder: %s", problem)
-        self.keys = found
+        self.keys = loaded
         return changed
 
     def choose(self, trusted: Iterable[KeyEntry], revoked: Collection[str] = ()) -> Ed25519Signer | None:
@@ -116,24 +116,24 @@ class KeyFolder:
         newest = max(usable, key=lambda key_id: (self.keys.generations[key_id], key_id), default=None)
         return None if newest is None else self.keys.signers[newest]
 
-    def _with_lost(self, found: KeySet, keep: Collection[str]) -> KeySet:
+    def _retain_missing(self, loaded: KeySet, keep: Collection[str]) -> KeySet:
         """Return the loaded keys plus the keys in ``keep`` whose files have disappeared.
 
         A problem is added if no loaded key can replace the missing ones.
         """
-        lost = {key_id: number for key_id, number in self.keys.generations.items() if key_id in keep}
-        lost = {key_id: number for key_id, number in lost.items() if key_id not in found.signers}
-        problems = found.problems
-        if lost and not any(key_id in keep for key_id in found.signers):
-            number, key_id = max((number, key_id) for key_id, number in lost.items())
+        lost = {key_id: generation for key_id, generation in self.keys.generations.items() if key_id in keep}
+        lost = {key_id: generation for key_id, generation in lost.items() if key_id not in loaded.signers}
+        problems = loaded.problems
+        if lost and not any(key_id in keep for key_id in loaded.signers):
+            generation, key_id = max((generation, key_id) for key_id, generation in lost.items())
             # A newer key on disk is no cause for alarm: a rotation has finished, and this node has not seen it yet.
-            if number > max(found.generations.values(), default=0):
-                says = f"key {key_id} of generation {number} is gone from the key folder, and this process alone has it"
-                problems += (f"{says}: restore it before the node stops",)
+            if generation > max(loaded.generations.values(), default=0):
+                message = f"key {key_id} of generation {generation} is gone from the key folder, and this process alone has it"
+                problems += (f"{message}: restore it before the node stops",)
         return KeySet(
-            signers=found.signers | {key_id: self.keys.signers[key_id] for key_id in lost},
-            generations=found.generations | lost,
-            active_key_id=found.active_key_id,
+            signers=loaded.signers | {key_id: self.keys.signers[key_id] for key_id in lost},
+            generations=loaded.generations | lost,
+            active_key_id=loaded.active_key_id,
             problems=problems,
         )
 

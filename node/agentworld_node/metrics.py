@@ -98,20 +98,20 @@ class Metrics:
 
     def count(self, name: str, amount: int = 1, **labels: str) -> None:
         """Increment a counter. Raises ValueError if the name is not in METRICS."""
-        series = self._counters.setdefault(_known(name), {})
+        series = self._counters.setdefault(_check_name(name), {})
         key = tuple(sorted(labels.items()))
         series[key] = series.get(key, 0) + amount
 
     def gauge(self, name: str, read: Callable[[], float]) -> None:
         """Register the function that returns a gauge's value on each scrape."""
-        self._gauges[_known(name)] = read
+        self._gauges[_check_name(name)] = read
 
     def table(self, name: str, label: str, read: Callable[[], Mapping[str, int]]) -> None:
         """Register counters that another object maintains.
 
         Each key that ``read`` returns becomes a value of ``label``.
         """
-        self._tables[_known(name)] = (label, read)
+        self._tables[_check_name(name)] = (label, read)
 
     def total(self, name: str) -> int:
         """Return the sum of a counter over all its label values."""
@@ -127,8 +127,8 @@ class Metrics:
         """Yield every metric that has at least one sample."""
         from prometheus_client.metrics_core import Metric
 
-        for name, (kind, text) in METRICS.items():
-            metric = Metric(name.removesuffix("_total"), text, kind)
+        for name, (kind, help_text) in METRICS.items():
+            metric = Metric(name.removesuffix("_total"), help_text, kind)
             for labels, count in self._counters.get(name, {}).items():
                 metric.add_sample(name, dict(labels), count)
             if name in self._gauges:
@@ -141,7 +141,7 @@ class Metrics:
                 yield metric
 
 
-def _known(name: str) -> str:
+def _check_name(name: str) -> str:
     if name not in METRICS:
         raise ValueError(f"{name} has no help text")
     return name

@@ -51,8 +51,8 @@ from agentworld_sandbox import WasmSandbox
 
 log = logging.getLogger(__name__)
 
-ANSWER_SECONDS = 20.0
-QUIET_SECONDS = 30.0
+GENESIS_TIMEOUT_SECONDS = 20.0
+STALL_SECONDS = 30.0
 """After this long without progress, the observer looks for the cause. Every node announces its head every 2 s."""
 POLL_SECONDS = 0.05
 
@@ -92,7 +92,7 @@ class Origin:
         if not self.peers:
             raise InvalidField("is required", field="--peer", remedy="name the address of any node of the world")
 
-    def nodes(self) -> list[Peer]:
+    def parse_peers(self) -> list[Peer]:
         """Parse the peer addresses. Raises InvalidField if one is malformed."""
         try:
             return [peer_at(address.strip()) for address in self.peers]
@@ -108,19 +108,19 @@ class Origin:
         """
         content = Content(world_id=self.world_id, asker=PeerAsker(network))
         loop = asyncio.get_running_loop()
-        deadline = loop.time() + ANSWER_SECONDS
+        deadline = loop.time() + GENESIS_TIMEOUT_SECONDS
         while True:
             try:
-                found = await content.fetch([self.genesis_hash])
-                return decode(Genesis, found[self.genesis_hash], limit=GENESIS_LIMIT)
+                blobs = await content.fetch([self.genesis_hash])
+                return decode(Genesis, blobs[self.genesis_hash], limit=GENESIS_LIMIT)
             except AgentWorldError as error:
                 # A peer that has not connected yet may have the genesis, even if the connected peers do not.
                 all_asked = not error.retryable and len(network.connected()) >= len(self.peers)
                 if all_asked or loop.time() > deadline:
-                    raise self._explained(error) from error
+                    raise self._explain_failure(error) from error
             await asyncio.sleep(POLL_SECONDS)
 
-    def _explained(self, error: AgentWorldError) -> AgentWorldError:
+    def _explain_failure(self, error: AgentWorldError) -> AgentWorldError:
         """Translate a failure to fetch the genesis into an error with a remedy for the user."""
         if isinstance(error, ProtocolUnavailable):
             remedy = "get it from a gateway (GET /v1/genesis, Accept: application/cbor) and add --genesis-file FILE"
@@ -130,11 +130,11 @@ class Origin:
             return WrongWorld("the peer is of another world", field="--world", value=self.world_id, remedy=remedy)
         if isinstance(error, NotFound):
             remedy = "take the hash that `agentworld up` prints, or status.genesisHash of the World"
-            says = "the peer knows no genesis with this hash"
-            return NotFound(says, field="--genesis-hash", value=self.genesis_hash, remedy=remedy)
+            message = "the peer knows no genesis with this hash"
+            return NotFound(message, field="--genesis-hash", value=self.genesis_hash, remedy=remedy)
         if isinstance(error, HashMismatch):
-            says = f"a peer answers, but gives other bytes than those of the genesis {self.genesis_hash}"
-            return HashMismatch(says, field="--peer", value=", ".join(self.peers), remedy="name another node")
+            message = f"a peer answers, but gives other bytes than those of the genesis {self.genesis_hash}"
+            return HashMismatch(message, field="--peer", value=", ".join(self.peers), remedy="name another node")
         return NotAvailable(
             "no peer answers",
             field="--peer",
@@ -163,14 +163,14 @@ class Observer:
         certified at the same height, NotFound if the observer must replay a block that no peer has, and the errors of
         ``Origin.fetch_genesis`` if the peers are unresponsive.
         """
-        return await self._report_above(-1)
+        return await self._wait_for_head_above(-1)
 
     async def follow(self) -> AsyncIterator[SyncReport]:
         """Yield a report whenever the head advances. Unreachable peers are waited for; other errors are raised."""
         height = -1
         while True:
             try:
-                report = await self._report_above(height)
+                report = await self._wait_for_head_above(height)
             except NotAvailable as error:
                 if self._running.done():
                     raise
@@ -179,33 +179,33 @@ class Observer:
             height = report.head["height"]
             yield report
 
-    async def _report_above(self, height: int) -> SyncReport:
+    async def _wait_for_head_above(self, height: int) -> SyncReport:
         """Wait until the observer is caught up and its head is above ``height``, and return a report."""
         sync, ledger, loop = self.node.sync, self.node.ledger, asyncio.get_running_loop()
-        known, since = (-1, -1), loop.time()
-        hopeful = loop.time()
+        last_progress, last_progress_at = (-1, -1), loop.time()
+        blocks_available_at = loop.time()
         while True:
             if self._running.done():
                 self._running.result()
                 raise NotAvailable("the observer has been stopped")
             if sync.conflict is not None:
                 raise sync.conflict
-            seen = sync.heads["drained"], ledger.height
-            has_all = sync.in_touch and ledger.height >= sync.network_height
-            is_news = seen[0] > self._reported["drained"] or ledger.height == 0
-            if has_all and is_news and ledger.height > height:
+            progress = sync.heads["drained"], ledger.height
+            is_caught_up = sync.in_touch and ledger.height >= sync.network_height
+            has_new_head = progress[0] > self._reported["drained"] or ledger.height == 0
+            if is_caught_up and has_new_head and ledger.height > height:
                 return self._report()
             # A block that no peer has is fatal only in replay mode. Other observers skip ahead to a snapshot.
-            if has_all or sync.gone <= ledger.height or not self.node.executes_all:
-                hopeful = loop.time()
-            elif loop.time() - hopeful > QUIET_SECONDS:
+            if is_caught_up or sync.gone <= ledger.height or not self.node.executes_all:
+                blocks_available_at = loop.time()
+            elif loop.time() - blocks_available_at > STALL_SECONDS:
                 remedy = "name a peer that stores all blocks, or leave out --replay"
                 raise NotFound(f"no peer has block {sync.gone}", remedy=remedy)
-            if seen != known:
-                known, since = seen, loop.time()
-            elif loop.time() - since > QUIET_SECONDS:
+            if progress != last_progress:
+                last_progress, last_progress_at = progress, loop.time()
+            elif loop.time() - last_progress_at > STALL_SECONDS:
                 await self._check_peers()
-                since = loop.time()
+                last_progress_at = loop.time()
             await asyncio.sleep(POLL_SECONDS)
 
     async def _check_peers(self) -> None:
@@ -219,13 +219,13 @@ class Observer:
 
     def _report(self) -> SyncReport:
         heads = Counter(self.node.sync.heads)
-        new, self._reported = heads - self._reported, heads
+        counts, self._reported = heads - self._reported, heads
         head = self._server.app[REPORTER].status().to_json()["head"]
         return SyncReport(
-            drained=new["drained"],
-            applied=new["applied"],
-            ignored=new["ignored"],
-            rejected=new["rejected"],
+            drained=counts["drained"],
+            applied=counts["applied"],
+            ignored=counts["ignored"],
+            rejected=counts["rejected"],
             head=head,
             state_root=head["state_root"],
         )
@@ -247,11 +247,13 @@ async def observe(
     one, a temporary directory is used. With ``replay``, the observer executes and keeps all blocks. Otherwise it starts
     at the latest snapshot and keeps only recent blocks.
     """
-    peers = origin.nodes()
+    peers = origin.parse_peers()
     async with AsyncExitStack() as stack:
         folder = folder or Path(stack.enter_context(TemporaryDirectory(prefix="agentworld-observer-")))
-        genesis = _known_genesis(folder, origin)
-        config = configure(folder, origin.world_id, peers, http_host=http_host, http_port=http_port, replay=replay)
+        genesis = _load_local_genesis(folder, origin)
+        config = prepare_observer_dir(
+            folder, origin.world_id, peers, http_host=http_host, http_port=http_port, replay=replay
+        )
         identity = NetworkConfig(seed=keys.load(config.identity_file).seed)
         network = network or TlsNetwork(identity, libp2p=lambda: _may_need_libp2p(genesis))
         stack.push_async_callback(network.stop)
@@ -270,8 +272,8 @@ async def observe(
             if running.done():
                 running.result()
             if replay and node.ledger.begun_at > 1:
-                says = f"began at height {node.ledger.begun_at}, and the blocks before it were not executed"
-                raise InvalidField(says, field="--node-data", value=folder, remedy="use a new folder for --replay")
+                message = f"began at height {node.ledger.begun_at}, and the blocks before it were not executed"
+                raise InvalidField(message, field="--node-data", value=folder, remedy="use a new folder for --replay")
             yield Observer(node, origin, server, running)
         finally:
             node.stop()
@@ -286,14 +288,14 @@ def _may_need_libp2p(genesis: Genesis | None) -> bool:
     return not libp2p_notice() and (genesis is None or NetworkSpec().speaks_libp2p(genesis.parameters.rules))
 
 
-def _known_genesis(folder: Path, origin: Origin) -> Genesis | None:
+def _load_local_genesis(folder: Path, origin: Origin) -> Genesis | None:
     """Load the genesis from the observer's directory or from ``origin.genesis_file``. Return None if there is neither.
 
     Raises an error if its hash is not the expected one.
     """
-    kept = folder / "genesis.cbor"
-    if kept.exists():
-        genesis = read_genesis(kept)
+    saved_path = folder / "genesis.cbor"
+    if saved_path.exists():
+        genesis = read_genesis(saved_path)
         if genesis_hash(genesis) != origin.genesis_hash:
             raise other_world(folder, genesis_hash(genesis), origin.genesis_hash)
         return genesis
@@ -301,31 +303,33 @@ def _known_genesis(folder: Path, origin: Origin) -> Genesis | None:
         return None
     genesis = read_genesis(origin.genesis_file)
     if genesis_hash(genesis) != origin.genesis_hash:
-        says = f"is not the genesis {origin.genesis_hash}"
-        raise HashMismatch(says, field="--genesis", value=genesis_hash(genesis), remedy="name the right file or hash")
+        message = f"is not the genesis {origin.genesis_hash}"
+        raise HashMismatch(
+            message, field="--genesis", value=genesis_hash(genesis), remedy="name the right file or hash"
+        )
     return genesis
 
 
-def configure(
+def prepare_observer_dir(
     folder: Path, world_id: str, nodes: Sequence[Peer], *, http_host: str, http_port: int, replay: bool
 ) -> NodeConfig:
     """Write the peers file and, if it is missing, an identity key into ``folder``; return the observer's configuration.
 
     The caller must still write the genesis file.
     """
-    identity, peers = folder / "identity.pem", folder / PEERS_FILE
-    if not identity.exists():
-        keys.save(keys.generate(), identity)
-    listed = [dataclasses.asdict(peer) for peer in nodes]
-    _write(peers, json.dumps(listed).encode())
+    identity_file, peers_file = folder / "identity.pem", folder / PEERS_FILE
+    if not identity_file.exists():
+        keys.save(keys.generate(), identity_file)
+    entries = [dataclasses.asdict(peer) for peer in nodes]
+    _write(peers_file, json.dumps(entries).encode())
     return NodeConfig(
         world_id=world_id,
         node_id="observer",
         roles=("observer", "executor", "storage") if replay else ("observer",),
         data_folder=str(folder / "data"),
-        identity_file=str(identity),
+        identity_file=str(identity_file),
         genesis_file=str(folder / "genesis.cbor"),
-        peers_file=str(peers),
+        peers_file=str(peers_file),
         http_host=http_host,
         http_port=http_port,
     )

@@ -20,15 +20,15 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.messages import GENESIS_LIMIT, BlockBundle, Genesis
 from agentworld_node.api.server import http_server
 from agentworld_node.node import Node
-from agentworld_node.observer import configure
+from agentworld_node.observer import prepare_observer_dir
 from agentworld_node.storage.filesystem import UnsyncedFiles
-from agentworld_node.time_control import HOLD_FILE, Hold, encoded
+from agentworld_node.time_control import TIME_FILE, TimeState, encode_time_state
 
 Recording = AsyncGenerator[Genesis | BlockBundle, None]
 """A stream of the genesis followed by each block. The node serves the recording until the stream ends."""
 
 
-async def archived(file: Path) -> Recording:
+async def read_archive(file: Path) -> Recording:
     """Yield the genesis and the blocks of an archive, then wait forever so that the recording stays available."""
     with ArchiveSource(file) as source:
         yield await source.genesis()
@@ -40,7 +40,7 @@ async def archived(file: Path) -> Recording:
     await asyncio.Future()
 
 
-async def piped() -> Recording:
+async def read_stdin() -> Recording:
     """Yield the genesis and the blocks that ``World.show`` writes to standard input, until the pipe is closed.
 
     Each message is prefixed with its length as a 4-byte big-endian integer.
@@ -48,23 +48,23 @@ async def piped() -> Recording:
     reader = asyncio.StreamReader()
     with contextlib.suppress(ValueError, asyncio.IncompleteReadError):  # stdin is not a pipe, or the writer has exited
         await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
-        yield decode(Genesis, await _framed(reader, GENESIS_LIMIT), limit=GENESIS_LIMIT)
+        yield decode(Genesis, await _read_frame(reader, GENESIS_LIMIT), limit=GENESIS_LIMIT)
         while True:
-            yield decode(BlockBundle, await _framed(reader, BLOCK_LIMIT), limit=BLOCK_LIMIT)
+            yield decode(BlockBundle, await _read_frame(reader, BLOCK_LIMIT), limit=BLOCK_LIMIT)
 
 
-async def _framed(reader: asyncio.StreamReader, limit: int) -> bytes:
+async def _read_frame(reader: asyncio.StreamReader, limit: int) -> bytes:
     size = int.from_bytes(await reader.readexactly(4))
     if size > limit:
-        raise _no_recording()
+        raise _invalid_recording_error()
     return await reader.readexactly(size)
 
 
-def _no_recording() -> InvalidField:
+def _invalid_recording_error() -> InvalidField:
     return InvalidField("is for World.show alone", field="FILE", value="-", remedy="name the file of an archive")
 
 
-class _Player(Node):
+class _PlaybackNode(Node):
     """A node that is always ready, because playback needs no peers."""
 
     def not_ready(self) -> str | None:
@@ -79,24 +79,26 @@ async def show(recording: Recording, port: int, ready: Callable[[str], None]) ->
     async with contextlib.aclosing(recording):
         genesis = await anext(recording, None)
         if not isinstance(genesis, Genesis):
-            raise _no_recording()
-        with TemporaryDirectory(prefix="agentworld-show-") as name:
-            config = configure(Path(name), genesis.world_id, (), http_host="127.0.0.1", http_port=port, replay=True)
+            raise _invalid_recording_error()
+        with TemporaryDirectory(prefix="agentworld-show-") as temp_dir:
+            config = prepare_observer_dir(
+                Path(temp_dir), genesis.world_id, (), http_host="127.0.0.1", http_port=port, replay=True
+            )
             write_atomically(Path(config.genesis_file), encode(genesis))
             # Paused, so that the node does not wait for beats.
-            write_atomically(Path(name, HOLD_FILE), encoded(Hold(paused=True, recording=True)))
-            node = _Player(config, sandbox=engine(), files=UnsyncedFiles())
-            listens = asyncio.Event()
+            write_atomically(Path(temp_dir, TIME_FILE), encode_time_state(TimeState(paused=True, recording=True)))
+            node = _PlaybackNode(config, sandbox=engine(), files=UnsyncedFiles())
+            listening = asyncio.Event()
 
             async def play() -> None:
-                await listens.wait()
+                await listening.wait()
                 ready(f"http://{config.http_host}:{node.http_port}")
                 async for bundle in recording:
                     if isinstance(bundle, BlockBundle):
                         await node.ledger.apply(bundle)
 
             running, playing = (
-                asyncio.create_task(node.run(http_server(node), ready=listens.set)),
+                asyncio.create_task(node.run(http_server(node), ready=listening.set)),
                 asyncio.create_task(play()),
             )
             try:

@@ -18,15 +18,15 @@ from agentworld_core.errors import Paused
 from agentworld_node.config_files import WatchedFile, read_json
 from agentworld_node.util.aio import rest
 
-HOLD_FILE = "time.json"
+TIME_FILE = "time.json"
 """The file is next to the node's peers file. If it does not exist, as on Kubernetes, time control is disabled."""
-LOOK_SECONDS = 0.05
-WAIT_SECONDS = 5.0
+PAUSED_POLL_SECONDS = 0.05
+PAUSED_TIMEOUT_SECONDS = 5.0
 """How long a submission waits in a paused world before it is refused. This is well below client and proxy timeouts."""
 
 
 @dataclass(frozen=True, kw_only=True)
-class Hold:
+class TimeState:
     """The content of ``time.json``: whether the world is paused, and how fast its beats occur.
 
     During a single step, actions are accepted until ``open_ms`` on this machine's monotonic clock, and then the beats
@@ -42,26 +42,26 @@ class Hold:
     recording: bool = False
 
 
-class HeldTime:
+class TimeControl:
     """Tracks a node's time control file. Without the file, the world always runs at normal speed."""
 
     def __init__(self, path: Path | None = None):
-        self.is_local = path is not None and path.exists()
+        self.is_enabled = path is not None and path.exists()
         self.on_change: Callable[[], None] = lambda: None
-        self._file = WatchedFile(str(path) if self.is_local else "", _read, initial=Hold())
+        self._file = WatchedFile(str(path) if self.is_enabled else "", _read_time_state, initial=TimeState())
         self._changed = asyncio.Event()
-        self.look()
+        self.reload()
 
     @property
-    def now(self) -> Hold:
+    def state(self) -> TimeState:
         """The state as of the last reload."""
         return self._file.content
 
-    def look(self) -> bool:
+    def reload(self) -> bool:
         """Reload the file, and return whether the state changed. A change calls ``on_change`` and wakes the waiters."""
-        before = self.now
+        previous = self.state
         self._file.reload()
-        if self.now == before:
+        if self.state == previous:
             return False
         self.on_change()
         self._changed.set()
@@ -74,34 +74,34 @@ class HeldTime:
         Polling is fast only while the world is paused. In a running world, every beat and every submission also reloads
         the file.
         """
-        while self.is_local:
-            await rest(LOOK_SECONDS if self.now.paused and self.now.control else 1.0)
-            self.look()
+        while self.is_enabled:
+            await rest(PAUSED_POLL_SECONDS if self.state.paused and self.state.control else 1.0)
+            self.reload()
 
-    async def let_in(self) -> None:
+    async def wait_until_open(self) -> None:
         """Wait until the world accepts actions, because it is running or a step has begun.
 
         Waiters resume in the order of their arrival. Raises Paused after PAUSED_TIMEOUT_SECONDS.
         """
-        self.look()
-        step = self.now.open_ms
+        self.reload()
+        previous_open_ms = self.state.open_ms
         if self._is_closed():
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(WAIT_SECONDS):
+                async with asyncio.timeout(PAUSED_TIMEOUT_SECONDS):
                     # A busy node may notice a step only after its window has closed, so any new step ends the wait.
-                    while self._is_closed() and self.now.open_ms == step:
+                    while self._is_closed() and self.state.open_ms == previous_open_ms:
                         await self._changed.wait()
                 return
             raise Paused("the world is paused", remedy="it goes on with: agentworld time run", retry_after_ms=10)
 
     def _is_closed(self) -> bool:
-        return self.now.paused and monotonic_ms() >= self.now.open_ms
+        return self.state.paused and monotonic_ms() >= self.state.open_ms
 
 
-def _read(path: Path) -> Hold:
-    return read_json(path, HOLD_FILE, lambda fields: Hold(**fields))
+def _read_time_state(path: Path) -> TimeState:
+    return read_json(path, TIME_FILE, lambda fields: TimeState(**fields))
 
 
-def encoded(hold: Hold) -> bytes:
+def encode_time_state(state: TimeState) -> bytes:
     """Serialize a state as the content of ``time.json``."""
-    return json.dumps(vars(hold)).encode()
+    return json.dumps(vars(state)).encode()

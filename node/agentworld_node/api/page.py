@@ -35,7 +35,9 @@ def page_file(node: Node, name: str) -> web.Response:
     if found is None:
         raise NotFound("the page has no such file", field="name", value=name)
     response = web.Response(body=found, content_type=_KINDS[Path(name).suffix], charset="utf-8", headers=_HEADERS)
-    if node.held.now.control:  # the supervisor of this machine, which holds time, has another port at each start
+    if (
+        node.time_control.state.control
+    ):  # the supervisor of this machine, which holds time, has another port at each start
         policy = _HEADERS["Content-Security-Policy"]
         response.headers["Content-Security-Policy"] = policy.replace("connect-src 'self'", _WITH_SUPERVISOR)
     response.enable_compression()  # for who accepts that: a third of the bytes

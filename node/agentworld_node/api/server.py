@@ -173,8 +173,8 @@ async def submit(request: web.Request) -> web.Response:
     actions, several = await request.app[LIMITS].decode(request, body, partial(_actions, kind))
     del body
     connection.account.charge("handler", SUBMITTED_ACTION_BYTES * len(actions))
-    if node.held.is_local and not node.config.only_observes and not _are_of_governance(node, actions):
-        await node.held.let_in()
+    if node.time_control.is_enabled and not node.config.only_observes and not _are_of_governance(node, actions):
+        await node.time_control.wait_until_open()
     admitted, refused = rates.admit(client, actions)
     results = await node.gateway.submit(admitted, source=client)
     if node.ledger.first_height > 1:
@@ -359,7 +359,7 @@ async def revocations(request: web.Request) -> web.Response:
 
 async def drafts(request: web.Request) -> web.Response:
     """Returns the directories and revocations that wait for signatures, as far as this node has heard of them."""
-    held = request.app[NODE].board.drafts()
+    held = request.app[NODE].draft_exchange.drafts()
     if requests.CBOR in request.headers.get("Accept", ""):
         return web.Response(body=encode_value([data for _, data in held]), content_type=requests.CBOR)
     return web.json_response({"drafts": [_draft_document(draft) for draft, _ in held]})
@@ -375,7 +375,7 @@ async def offer_draft(request: web.Request) -> web.Response:
         draft = directory_or_revocation(await request.app[LIMITS].body(request), limit=BYTES_PER_KEY)
     except (MalformedEncoding, TooLarge) as error:
         raise naming_body(error, f"send one directory or revocation in {requests.CBOR}") from None
-    held = await request.app[NODE].board.offer(draft)
+    held = await request.app[NODE].draft_exchange.offer(draft)
     return web.json_response({"hash": unsigned_id(held), "signers": [item.key_id for item in held.signatures]})
 
 
@@ -558,8 +558,8 @@ async def consensus(request: web.Request) -> web.Response:
 async def time_(request: web.Request) -> web.Response:
     """Returns whether the world is paused, its speed, its last beat, and where this machine alone can change that."""
     node = request.app[NODE]
-    node.held.look()
-    hold, last = node.held.now, last_beat(node.ledger.chain.tree) if node.ledger.executes else None
+    node.time_control.reload()
+    hold, last = node.time_control.state, last_beat(node.ledger.chain.tree) if node.ledger.executes else None
     told = {"paused": hold.paused, "speed": hold.speed, "beat": None if last is None else last.beat}
     told["beat_postponed"] = node.executor.beat.is_postponed
     return web.json_response(told | {"control": hold.control or None, "recording": hold.recording})

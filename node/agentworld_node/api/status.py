@@ -52,7 +52,7 @@ class StatusReporter:
         reason = node.not_ready()
         missing = node.healer.missing + node.pruner.unavailable_blocks
         # What is wrong with the bucket from which the world was restored matters until it is no longer needed.
-        past_problem = node.past.problem if missing or sync.lost_blocks else ""
+        past_problem = node.restore_bucket.problem if missing or sync.lost_blocks else ""
         return NodeStatus(
             world_id=chain.world_id,
             node_id=node.config.node_id,
@@ -87,7 +87,7 @@ class StatusReporter:
             sync_state=IN_SYNC if reason is None else LAGGING if sync.in_touch else SYNCING,
             sync_reason=reason or "",
             lag=max(0, sync.network_height - chain.height),
-            regaining=node.last_copy.may_help and sync.lost_blocks,
+            regaining=node.bucket_fallback.may_help and sync.lost_blocks,
             network_height=sync.network_height,
             progress=node.progress.verdict(),
             beat_problem=node.omissions.beat_problem,

@@ -11,7 +11,7 @@ from agentworld_core.ledger.chain import ChainState
 from agentworld_core.ledger.omissions import BEAT_RETRY_MS
 from agentworld_core.world.modules.module_table import last_beat
 from agentworld_core.world.state import BeatRecord
-from agentworld_node.time_control import HeldTime
+from agentworld_node.time_control import TimeControl
 
 
 class BeatTimer:
@@ -22,10 +22,10 @@ class BeatTimer:
     not stop the world's time. In a local world, the timer also follows the time control (pause, step and speed).
     """
 
-    def __init__(self, time_control: HeldTime | None = None) -> None:
+    def __init__(self, time_control: TimeControl | None = None) -> None:
         self.due_ms = 0
         """The world time of the beat that is due now, which the next block must reach; 0 while no beat is due."""
-        self._time_control = time_control or HeldTime()
+        self._time_control = time_control or TimeControl()
         self._time_control.on_change = self._on_time_control_change
         self._timer: asyncio.TimerHandle | None = None
         self._last_beat: BeatRecord | None = None
@@ -51,7 +51,7 @@ class BeatTimer:
         ``on_due`` is called when the beat becomes due or its schedule changes. ``passed_ms`` is the age of the newest
         block.
         """
-        previous, beat, speed = self._last_beat, last_beat(chain.tree), self._time_control.now.speed
+        previous, beat, speed = self._last_beat, last_beat(chain.tree), self._time_control.state.speed
         if beat is not None:
             fire_at_ms = monotonic_ms() + max(beat.due_ms - chain.time_ms - passed_ms, 0) // speed
             if beat == previous:
@@ -74,7 +74,7 @@ class BeatTimer:
         This is normally the current world time. It is at least the time of a beat that is due, and stays before a
         postponed beat. While the world is paused, only the beats of a single step advance it.
         """
-        time_ms = max(chain.time_ms if self._time_control.now.paused else world_ms(chain), self.due_ms)
+        time_ms = max(chain.time_ms if self._time_control.state.paused else world_ms(chain), self.due_ms)
         return time_before_beat(chain, time_ms) if self.is_postponed and not self.due_ms else time_ms
 
     @property
@@ -84,13 +84,13 @@ class BeatTimer:
         This is the time of the beat that is due on this node, or 0. The nodes of a local world share one machine and
         trust each other's timers, so they accept the next beat even before it is due.
         """
-        return self._last_beat.due_ms if self._time_control.is_local and self._last_beat is not None else self.due_ms
+        return self._last_beat.due_ms if self._time_control.is_enabled and self._last_beat is not None else self.due_ms
 
     def _on_time_control_change(self) -> None:
         """Reschedule the beat after the world has been paused, resumed or stepped, or its speed has changed."""
         if self._last_beat is not None:
             self._fire_at_ms = min(
-                self._fire_at_ms, monotonic_ms() + self._last_beat.every_ms // self._time_control.now.speed
+                self._fire_at_ms, monotonic_ms() + self._last_beat.every_ms // self._time_control.state.speed
             )
             self._reschedule()
             self._on_due()
@@ -99,7 +99,7 @@ class BeatTimer:
         """Clear the due beat and restart the timer. A paused world gets a timer only for the beats of a step."""
         if self._timer is not None:
             self._timer.cancel()
-        self.due_ms, self._timer, beat, control = 0, None, self._last_beat, self._time_control.now
+        self.due_ms, self._timer, beat, control = 0, None, self._last_beat, self._time_control.state
         if beat is not None and (not control.paused or beat.beat < control.beat):
             fire_at_ms = max(control.open_ms if control.paused else self._fire_at_ms, self._retry_at_ms or 0)
             seconds = max(fire_at_ms - monotonic_ms(), 0) / 1000
@@ -107,6 +107,6 @@ class BeatTimer:
 
     def _fire(self, due_ms: int) -> None:
         # If the time control has just changed, its callback has already rescheduled the timer.
-        if not self._time_control.look():
+        if not self._time_control.reload():
             self.due_ms = due_ms
             self._on_due()

@@ -112,7 +112,7 @@ class PreviewRunner:
                     outcome=attempt.outcome,
                 )
             if attempt.result is not None:
-                self.verifier.note(actions)
+                self.verifier.mark_verified(actions)
         except Exception as error:
             is_unexpected = not isinstance(error, AgentWorldError)
             log.info("the preview of block %d failed: %r", attempt.preview.height, error, exc_info=is_unexpected)

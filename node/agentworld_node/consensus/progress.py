@@ -80,7 +80,7 @@ class Progress:
             abstention=self.abstention(),
             behind=self.sync.behind(),
             ahead=self.executor.proposer_ahead,
-            paused=self.executor.held.now.paused,
+            paused=self.executor.held.state.paused,
         )
 
     def since_commit_ms(self) -> int | None:

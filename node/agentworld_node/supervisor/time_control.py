@@ -12,7 +12,7 @@ from agentworld_client.util.clock import monotonic_ms
 from agentworld_client.util.os_errors import system_refused
 from agentworld_core.errors import InvalidField, TimedOut
 from agentworld_node.supervisor.files import write_file
-from agentworld_node.time_control import HOLD_FILE, LOOK_SECONDS, Hold, encoded
+from agentworld_node.time_control import PAUSED_POLL_SECONDS, TIME_FILE, TimeState, encode_time_state
 
 WISHES = ("pause", "step", "run")
 SPEEDS = (1, 2, 5, 10)
@@ -26,15 +26,15 @@ class TimeKeeper:
     """The only writer of a world's hold; it takes one wish after the other."""
 
     def __init__(self, folder: Path):
-        self._file = folder / HOLD_FILE
-        self._hold = Hold()
+        self._file = folder / TIME_FILE
+        self._hold = TimeState()
         self._turn = asyncio.Lock()
 
     def begin(self, control: str) -> None:
         """Lets time go as usual, whatever an earlier run has left; raises OSError."""
         self.end()
-        self._hold = Hold(control=control)
-        write_file(self._file, encoded(self._hold))
+        self._hold = TimeState(control=control)
+        write_file(self._file, encode_time_state(self._hold))
 
     def end(self) -> None:
         """Removes the hold."""
@@ -62,12 +62,12 @@ class TimeKeeper:
         while beat is not None and (await client.time())["beat"] == beat:
             if monotonic_ms() > deadline:
                 raise TimedOut("the beat of this step has not come yet", remedy="see why: agentworld status")
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(PAUSED_POLL_SECONDS)
 
     def _set(self, **changes: Any) -> None:
         hold = dataclasses.replace(self._hold, **changes)
         try:
-            write_file(self._file, encoded(hold), within=self._file.parent)
+            write_file(self._file, encode_time_state(hold), within=self._file.parent)
         except OSError as error:
             raise system_refused(error, "time cannot be held", path=self._file) from error
         self._hold = hold

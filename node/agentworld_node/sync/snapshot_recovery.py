@@ -14,7 +14,7 @@ from agentworld_client.keys import load
 from agentworld_core.planning.node_config import NodeConfig
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_node.backup.reader import BucketReader
-from agentworld_node.config_files import read_genesis, read_peers, settings_of
+from agentworld_node.config_files import read_genesis, read_peers, watch_settings
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.network.interface import Network
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
@@ -44,7 +44,7 @@ async def regain_snapshot(
     log.warning("%s. Peers are asked for one", lost.message)
     # Without a state it still knows its blocks, and so what to ask for.
     genesis = read_genesis(Path(config.genesis_file))
-    settings = settings_of(config)
+    settings = watch_settings(config)
     settings.reload()
     speaks_libp2p = settings.content.network.speaks_libp2p(genesis.parameters.rules)
     network = network or TlsNetwork(

@@ -47,7 +47,7 @@ class SimulatedNode(Node):
     async def _look_often(self) -> None:
         while True:
             await asyncio.sleep(LOOK_SECONDS)
-            await self.finder.find()
+            await self.peer_finder.find()
 
 
 class MountedDisk(CrashDisk):
@@ -214,7 +214,7 @@ class Machine:
             return
         if node.alerts is not None:
             world.alerts.watch(self, node.alerts)
-        node.finder.list_peers([Peer(peer_id(other)) for other in world.material.names if other != self.name])
+        node.peer_finder.list_peers([Peer(peer_id(other)) for other in world.material.names if other != self.name])
         self.node = node
         world.note(self.name, "starts", f"at height {node.ledger.height}")
         world.check_recovered(self, node.ledger)

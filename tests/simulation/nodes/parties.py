@@ -96,10 +96,10 @@ class NodeClient:
         return await self._read(lambda node: node.ledger.revocations.as_message(WORLD))
 
     async def drafts(self) -> list[Directory | Revocation]:
-        return await self._read(lambda node: [document for document, _ in node.board.drafts()])
+        return await self._read(lambda node: [document for document, _ in node.draft_exchange.drafts()])
 
     async def offer_draft(self, document: Directory | Revocation) -> None:
-        await self._ask(lambda node: node.board.offer(document))
+        await self._ask(lambda node: node.draft_exchange.offer(document))
 
     async def publish_directory(self, directory: Directory) -> None:
         await self._ask(lambda node: node.membership.submit_directory(directory))

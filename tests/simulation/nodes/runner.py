@@ -85,7 +85,7 @@ def listening() -> Iterator[Tracebacks]:
 async def _run(world_of: Callable[[], World], patch: pytest.MonkeyPatch, tracebacks: Tracebacks) -> World:
     world = tracebacks.world = world_of()
     patch.setattr(lease_loop, "FileLeaseStore", world.alerts.store_at)
-    patch.setattr(whole_node, "TASK_LEASE", TASK_LEASE)
+    patch.setattr(whole_node, "TASK_LEASE_TIMINGS", TASK_LEASE)
     patch.setattr(delivery, "sinks_of", world.alerts.sinks_of)
     install_sizes(patch, offers=world.scenario.offers, busy=world.scenario.busy)
     await world.run()

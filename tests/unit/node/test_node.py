@@ -231,7 +231,7 @@ class TestEnd:
     async def test_stopping_while_the_disk_is_full_ends_all_the_same(
         self, node: RunningNode, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr("agentworld_node.node.STOP_SECONDS", 0.2)
+        monkeypatch.setattr("agentworld_node.node.STOP_TIMEOUT_SECONDS", 0.2)
         fail(monkeypatch, WorldFile, "put_block", StorageFull("no room"))
         async with node.client(patience=0) as client:
             await client.submit(registrations(1)[1])
@@ -242,7 +242,7 @@ class TestEnd:
         self, alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setenv("AGENTWORLD_PARENT_PID", "1" if os.getppid() != 1 else "2")
-        monkeypatch.setattr("agentworld_node.node.WATCH_SECONDS", 0.01)
+        monkeypatch.setattr("agentworld_node.node.RELOAD_INTERVAL_SECONDS", 0.01)
         (node,) = await alone.start("v0")
         await asyncio.wait_for(node.task, PATIENCE)
 
@@ -266,7 +266,7 @@ class TestIdle:
     ) -> None:
         monkeypatch.setattr("agentworld_node.sync.block_sync.ANNOUNCE_SECONDS", 0.02)
         monkeypatch.setattr("agentworld_node.sync.signed_set.RECONCILE_SECONDS", 0.02)
-        monkeypatch.setattr("agentworld_node.node.WATCH_SECONDS", 0.02)
+        monkeypatch.setattr("agentworld_node.node.RELOAD_INTERVAL_SECONDS", 0.02)
         async with memory_world(Material(tmp_path)) as world:
             await eventually(world.writer, what="a writer")
             await world.commit("v0", registrations(2)[1])
@@ -295,7 +295,7 @@ class TestIdle:
 
 def watched(material: Material, take: Callable[[Any], None]) -> WatchedFile[Any]:
     return WatchedFile(
-        str(material.peers_file), lambda path: read_peers(path, own=peer_id("v0")), initial=(), take=take
+        str(material.peers_file), lambda path: read_peers(path, own=peer_id("v0")), initial=(), on_change=take
     )
 
 
@@ -306,7 +306,7 @@ class TestWatchedFiles:
 
         path = tmp_path / "settings.json"
         path.write_text("new")
-        watch = WatchedFile(str(path), Path.read_text, initial="old", take=refuse)
+        watch = WatchedFile(str(path), Path.read_text, initial="old", on_change=refuse)
         watch.reload()
         assert watch.content == "old"
         assert "renewal.directory: is of another world" in caplog.text

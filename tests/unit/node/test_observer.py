@@ -121,7 +121,7 @@ class TestFromOutside:
         async with self.observing(alone, replay=True) as observer:
             assert (await observer.sync()).head["height"] == 7
             assert observer.node.ledger.begun_at == 1
-            assert not observer.node.finder.findable, "nobody may be able to reach it"
+            assert not observer.node.peer_finder.findable, "nobody may be able to reach it"
 
     @pytest.mark.slow
     async def test_replay_waits_a_while_for_a_peer_with_the_blocks_and_then_says_that_none_has_them(
@@ -143,7 +143,7 @@ class TestFromOutside:
                 async with asyncio.timeout(PATIENCE * 2):
                     await observer.sync()
             waiting = asyncio.create_task(observer.sync())
-            await asyncio.sleep(observer_module.QUIET_SECONDS / 3)
+            await asyncio.sleep(observer_module.STALL_SECONDS / 3)
             await alone.start("g0")
             assert (await waiting).head["height"] == ledger.height
 
@@ -181,7 +181,7 @@ class TestFromOutside:
     async def test_what_is_wrong_is_said(
         self, alone: MemoryWorld, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(observer_module, "ANSWER_SECONDS", 0.1)
+        monkeypatch.setattr(observer_module, "GENESIS_TIMEOUT_SECONDS", 0.1)
         silent = await self.fails(alone)
         assert isinstance(silent, NotAvailable)
         assert "see that the node runs" in str(silent)

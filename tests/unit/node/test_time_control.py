@@ -6,16 +6,16 @@ import asyncio
 from pathlib import Path
 
 from agentworld_client.util.clock import monotonic_ms
-from agentworld_node.time_control import HOLD_FILE, HeldTime, Hold, encoded
+from agentworld_node.time_control import TIME_FILE, TimeControl, TimeState, encode_time_state
 
 
 async def test_who_waits_is_let_in_by_a_step_that_a_busy_node_sees_late(tmp_path: Path) -> None:
-    file = tmp_path / HOLD_FILE
-    file.write_bytes(encoded(Hold(paused=True)))
-    held = HeldTime(file)
-    waiting = asyncio.create_task(held.let_in())
+    file = tmp_path / TIME_FILE
+    file.write_bytes(encode_time_state(TimeState(paused=True)))
+    held = TimeControl(file)
+    waiting = asyncio.create_task(held.wait_until_open())
     await asyncio.sleep(0)
     assert not waiting.done()
-    file.write_bytes(encoded(Hold(paused=True, open_ms=monotonic_ms() - 1, beat=1)))
-    assert held.look()
+    file.write_bytes(encode_time_state(TimeState(paused=True, open_ms=monotonic_ms() - 1, beat=1)))
+    assert held.reload()
     await waiting

@@ -37,7 +37,7 @@ async def show(
             print_line(f"see it in a browser, until Ctrl-C: {url}")
 
     try:
-        await playback.show(playback.piped() if str(file) == "-" else playback.archived(file), port, ready)
+        await playback.show(playback.read_stdin() if str(file) == "-" else playback.read_archive(file), port, ready)
     except asyncio.CancelledError:
         return
     except AgentWorldError as error:

@@ -99,7 +99,7 @@ async def test_who_has_a_snapshot_is_found_also_without_a_connection(
     await grow(world, "v0", 3)
     block = v0.ledger.block(3)
     assert block is not None
-    await v0.finder.provide()
+    await v0.peer_finder.provide()
 
     async def nobody(_content_hash: str) -> dict[str, bool | None]:
         return {}

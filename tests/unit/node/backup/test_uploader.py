@@ -223,7 +223,7 @@ async def test_a_bucket_that_does_not_answer_does_not_keep_a_node_from_ending(
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    monkeypatch.setattr(node_module, "BUCKET_SECONDS", 0.05)
+    monkeypatch.setattr(node_module, "FINAL_UPLOAD_TIMEOUT_SECONDS", 0.05)
     silent = asyncio.Event()
     monkeypatch.setattr(ObjectStore, "put", lambda *_: silent.wait())
     await grow(alone, "v0", 9)

@@ -161,11 +161,11 @@ async def test_a_failing_check_at_a_stop_loses_no_own_action(busy: BusyWorld, mo
     await node.gateway.submit(own)
     monkeypatch.setattr(node.verifier, "check", AsyncMock(side_effect=OSError("the disk is gone")))
     await busy.world.nodes[node.config.node_id].stop()
-    assert [saved.action for saved in node.pool.file.load()] == own
+    assert [saved.action for saved in node.mempool_persistence.file.load()] == own
 
 
 async def test_a_clean_stop_saves_the_deferred_actions(busy: BusyWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     actions = await busy.defer_unproposed(monkeypatch)
     node = busy.followers[0]
     await busy.world.nodes[node.config.node_id].stop()
-    assert [saved.action for saved in node.pool.file.load()] == actions
+    assert [saved.action for saved in node.mempool_persistence.file.load()] == actions

@@ -318,7 +318,7 @@ class TestKeys:
             node = world.nodes["v0"]
             async with node.client() as client:
                 assert (await client.status())["signing"]["voting"] is False
-                assert node.node.unfit() == "it has no key that counts"
+                assert node.node.sequencer_blocker() == "it has no key that counts"
                 receipts = await client.submit(registrations(1)[1])
                 material.write_keys("v0")
                 await eventually(lambda: node.height == 1)

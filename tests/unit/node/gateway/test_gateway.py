@@ -313,7 +313,7 @@ class TestSubmission:
     async def test_the_cache_of_verified_actions_is_bounded(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(action_verifier, "VERIFIED_KEPT", 3)
+        monkeypatch.setattr(action_verifier, "MAX_CACHED_ACTIONS", 3)
         async with rig(tmp_path) as it:
             role = it.gateway()
             await role.submit([register(f"a{number}") for number in range(5)])
@@ -360,7 +360,7 @@ class TestSubmission:
     ) -> None:
         async with rig(tmp_path) as it:
             role = it.gateway()
-            it.verifier.note([register("ada")])
+            it.verifier.mark_verified([register("ada")])
             monkeypatch.setattr(actions_module, "verify_bytes", lambda _key, _signature, _data: False)
             known, strange = await role.submit([register("ada"), register("bob")])
             assert isinstance(known, Accepted)

@@ -17,7 +17,7 @@ from agentworld_core.signing import verify_bytes
 from agentworld_core.world import actions as actions_module
 from agentworld_core.world.actions import envelope_id
 from agentworld_node import action_verifier
-from agentworld_node.action_verifier import MOST_WORKERS, worker_count
+from agentworld_node.action_verifier import MAX_DEFAULT_WORKERS, worker_count
 from agentworld_node.gateway import gateway as gateway_module
 from agentworld_node.gateway.gateway import Accepted
 from tests.unit.core.ledger.chains import Chain
@@ -195,14 +195,14 @@ class TestWorkers:
     async def test_what_it_remembers_is_bounded_with_many_threads_too(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(action_verifier, "VERIFIED_KEPT", 5)
+        monkeypatch.setattr(action_verifier, "MAX_CACHED_ACTIONS", 5)
         async with rig(tmp_path) as it:
             role = it.gateway(workers=4)
             await role.submit([register(f"a{number}") for number in range(64)])
             assert len(it.verifier) == 5
 
     async def test_it_forgets_what_is_committed(self, alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr(action_verifier, "COMMITTED_KEPT", 2)
+        monkeypatch.setattr(action_verifier, "CACHED_COMMITTED_ACTIONS", 2)
         (node,) = await alone.start("v0")
         await alone.commit("v0", registrations(40)[1])
         assert len(node.node.verifier) == 2
@@ -221,7 +221,8 @@ class TestWorkers:
         assert threads() == set()
 
     @pytest.mark.parametrize(
-        ("setting", "cores", "expected"), [(0, 2, 2), (0, 64, MOST_WORKERS), (0, None, 1), (1, 64, 1), (12, 2, 12)]
+        ("setting", "cores", "expected"),
+        [(0, 2, 2), (0, 64, MAX_DEFAULT_WORKERS), (0, None, 1), (1, 64, 1), (12, 2, 12)],
     )
     def test_without_a_setting_there_is_one_for_each_core_up_to_eight(
         self, monkeypatch: pytest.MonkeyPatch, setting: int, cores: int | None, expected: int

@@ -178,7 +178,7 @@ async def test_what_one_node_is_offered_the_others_list(tmp_path: Path) -> None:
         async with world.nodes["v0"].client() as one, world.nodes["v1"].client() as other:
             for document in documents:
                 await one.offer_draft(document)
-            await eventually(lambda: len(world.nodes["v1"].node.board.drafts()) == 2)
+            await eventually(lambda: len(world.nodes["v1"].node.draft_exchange.drafts()) == 2)
             assert await other.drafts() == documents
             with pytest.raises(GatewayError, match="sign it before you offer it"):
                 await one.offer_draft(material.revocation(signer("a").key_id, by="eve"))

@@ -340,4 +340,4 @@ async def test_a_validator_that_is_an_observer_too_keeps_the_only_copy_and_can_b
         await alone.commit("v0", [someone.act("agent.move", {"to": [first.height, 0]})])
         await first.node.ledger.settle()
     assert first.node.ledger.first_height == 1
-    assert first.node.finder.findable
+    assert first.node.peer_finder.findable

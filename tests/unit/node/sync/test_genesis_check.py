@@ -38,7 +38,7 @@ async def test_a_split_is_reported_and_repaired(tmp_path: Path, monkeypatch: pyt
     async with memory_world(material, start=False) as world:
         (first,) = await world.start("v0")
         (second,) = await world.start("v1", genesis_file=str(tmp_path / "other.cbor"))
-        await eventually(lambda: first.node.finder.genesis_check.refused() and not first.network.connected())
+        await eventually(lambda: first.node.peer_finder.genesis_check.refused() and not first.network.connected())
         statuses = [StatusReporter(running.node).status() for running in (first, second)]
         assert [(item.other_genesis_hash, item.in_step) for status in statuses for item in status.members] == [
             (genesis_hash(other), False),
