@@ -1,1 +1,1 @@
-"""Actions on their way in: from clients and from gossip, checked, into the mempool."""
+"""Admission of actions: verify the actions from clients and from gossip, and add them to the mempool."""

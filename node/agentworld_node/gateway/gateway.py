@@ -1,9 +1,19 @@
-"""Gateway: takes actions from clients and gossip into the mempool, and answers once they are committed.
+"""Admit actions from clients and from gossip to the mempool, and report when they are committed.
 
-``pooled`` says that this node has the action, since when by its clock, and passes it on; ``committed`` says that a
-quorum has made it part of the ledger and this node has it on disk. Only the second is a promise. An action that this
-node took from a client is gossiped again until it is committed, since gossip may lose it and the writer may change, or
-until it has waited for too long, and is forgotten here.
+A client sees an action in one of two states. ``pooled`` means that this node has accepted the action, at a time that it
+reports by its own clock, and passes it on. ``committed`` means that a quorum has added it to the ledger, and that this
+node has the block on disk. Only ``committed`` is a guarantee.
+
+Actions arrive by three paths, all of which end in ``_check_unseen`` and ``_add_to_mempool``:
+
+- From clients (``submit``). These are the node's *own* actions. Gossip may lose them and the sequencer may change, so
+  the node gossips them again until they are committed or expire.
+- From peers, through a fair queue (``GossipQueue``). In a busy world, a node that will not propose soon *defers* these
+  actions: it holds them unverified, because most of them will be committed before it needs them.
+- From the mempool file, after a restart (``restore_actions``).
+
+An action leaves the mempool when it is committed, when it expires, when a committed action invalidates its nonce or
+key, or when the proposer sets it aside because it cannot be executed.
 """
 
 from __future__ import annotations
@@ -64,49 +74,63 @@ from agentworld_node.util.aio import offload, rest
 
 log = logging.getLogger(__name__)
 
+# An outgoing gossip message is closed when it reaches either of these limits.
 GOSSIP_BYTES = 256 * 1024
 GOSSIP_ACTIONS = 256
+# Uncommitted own actions are gossiped again at this interval, up to these limits per round.
 REPEAT_SECONDS = 3.0
 REPEAT_ACTIONS = 1024
 REPEAT_BYTES = 1024 * 1024
+# The number of dropped actions whose reason is remembered for receipt queries.
 DROPPED_KEPT = 4096
 LATE_COPY_MS = 2000
-"""For this long, gossip cannot bring back an action that was set aside. It is less than ``REPEAT_SECONDS``, so an
-action that its sender has submitted again gets through when it is repeated."""
+"""How long gossip is kept from bringing back an action that was set aside.
+
+This is shorter than ``REPEAT_SECONDS``, so an action that its sender submits again is accepted when it is next
+gossiped.
+"""
+# The maximum number of actions for which clients may be waiting at the same time.
 WAITING_ACTIONS = 50_000
 MESSAGE_LIMIT = 1024 * 1024
 ACTORS_KEPT = 20_000
 DEFERRED_CHUNK = 256
-"""Deferred actions are admitted about this many at a time, so that they do not block the event loop."""
+"""Deferred actions are admitted in chunks of about this size, so that they do not block the event loop."""
 DEFERRED_POLL_SECONDS = 0.25
 
 PUBLIC_KEY_BYTES = 32
 
 _DISHONEST = (MalformedEncoding, TooLarge, HashMismatch, InvalidSignature, WrongWorld)
-"""What no honest node passes on, whatever it knows of the world's state."""
+"""Errors that do not depend on the world's state. No honest node relays an action that causes one of them."""
 
 
 @dataclass(frozen=True)
 class Accepted:
-    """An action that is in a block or waits for one; the node knew it before when it is a ``duplicate``."""
+    """The result for an accepted action: its receipt if it is committed, or else its mempool entry.
+
+    ``duplicate`` is True if the node already had the action.
+    """
 
     receipt: Receipt | PendingAction
     duplicate: bool = False
 
 
 SubmitResult = Accepted | AgentWorldError
-"""What became of one submitted action, or why it was refused."""
+"""The result for one submitted action: ``Accepted``, or the error with which it was refused or dropped."""
 
 PEER = "peer "
-"""What the source of an action begins with that another node has passed on."""
+"""The prefix of a mempool entry's ``source`` if the action was gossiped by another node."""
 
 NoRoom = dict[str, AgentWorldError]
-"""Why an action of an actor was refused that may come again, by actor."""
+"""The actors of one request or gossip batch that have hit a rate or mempool limit, each with the error."""
 
 
 @dataclass(eq=False, kw_only=True)
 class GatewayRole:
-    """The way of actions into a node; into one that only observes there is none."""
+    """Verifies actions from clients and gossip, adds them to the mempool, and tracks them until they are committed.
+
+    With ``only_observes``, the node accepts no actions from either source. ``actions_per_agent`` returns the rate limit
+    in actions per second, or 0 for no limit.
+    """
 
     ledger: Ledger
     mempool: Mempool
@@ -121,11 +145,12 @@ class GatewayRole:
     only_observes: bool = False
     actions_per_agent: Callable[[], int] = lambda: 0
     check_timestamp: Callable[[int], AgentWorldError | None] = lambda _timestamp_ms: None
-    """Returns the refusal for a timestamp that this node's clock allows, but the clocks of the validators do not."""
+    """Returns the error for a timestamp that this node's clock allows but the validators' clocks do not, or None."""
 
     def __post_init__(self) -> None:
         self._topic = topic(self.ledger.genesis.world_id, "action")
         self._seen = Deduplicator(ledger=self.ledger, mempool=self.mempool)
+        # The ids of the actions that clients submitted here, with the time of their last gossip, oldest first.
         self._own: OrderedDict[str, float] = OrderedDict()
         self._dropped: BoundedDict[str, AgentWorldError] = BoundedDict(max_size=DROPPED_KEPT)
         self._set_aside_until_ms: dict[str, int] = {}
@@ -142,7 +167,10 @@ class GatewayRole:
         self._update_governance_keys()
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
-        """Listens to gossip and repeats what this node took, until the task group ends."""
+        """Subscribe to action gossip, and start the tasks that admit and rebroadcast actions.
+
+        An observer skips this.
+        """
         if self.only_observes:
             return
         self.network.subscribe(self._topic, self._on_gossip)
@@ -152,13 +180,17 @@ class GatewayRole:
         tasks.create_task(self._repeat_forever(), name="repeat-actions")
 
     async def submit(self, actions: Sequence[ActionEnvelope], *, source: str = "") -> list[SubmitResult]:
-        """Returns for each action its receipt, or the error it was refused with; a duplicate gets the first receipt.
+        """Verify a client's actions, add the valid ones to the mempool, and gossip them. Return one result per action.
 
-        ``source`` is the address that they come from, which may have only so many waiting. The actions count as those
-        of one sender, so they keep their order, and many keys in one request get no more turns than one key.
+        A result is ``Accepted`` or the error with which the action was refused. A duplicate gets the receipt or mempool
+        entry of the original.
+
+        ``source`` is the client's address, which has a limit on its pending actions. All actions of one call count as
+        one sender. They therefore keep their order, and a request with many keys gets no more scheduling turns than a
+        request with one key.
         """
         await self.priority.wait_for_starved_executions()
-        async with self._submit_order:  # a later action of the agent must not overtake a request that waits here
+        async with self._submit_order:  # keeps an agent's later request from overtaking one that is waiting here
             if self.deferred and (not self._has_room(len(actions)) or any(map(self._depends_on_deferred, actions))):
                 await self.admit_deferred()
         results: list[SubmitResult] = []
@@ -184,7 +216,8 @@ class GatewayRole:
                 results.append(Accepted(waiting))
             except AgentWorldError as refused:
                 self.metrics.count("agentworld_actions_refused_total", code=refused.code)
-                results.append(refused.with_traceback(None))  # which would hold this list, and be a cycle
+                # the traceback would refer to this list, and form a reference cycle
+                results.append(refused.with_traceback(None))
                 continue
             origin = (0, waiting.sender)
             fresh.append(waiting)
@@ -196,45 +229,62 @@ class GatewayRole:
         return results
 
     def _has_room(self, count: int) -> bool:
-        """Return whether the mempool would be far from full with the deferred actions and ``count`` more.
+        """Return whether the mempool would still be far from full with all deferred actions and ``count`` more.
 
-        Otherwise the deferred actions must count towards its limits. If they did not, this node would go on accepting
-        actions for which the leader has no room, and later actions of their agents could overtake them.
+        If not, the deferred actions must be admitted, so that they count toward its limits. Otherwise this node would
+        keep accepting actions for which the sequencer has no room, and later actions of the same agents could overtake
+        them.
         """
         return self.mempool.has_ample_room(len(self.deferred) + count, self.deferred.bytes)
 
     def _depends_on_deferred(self, action: ActionEnvelope) -> bool:
-        """Return whether a deferred action may be a copy or a rival of this one, or the registration of its agent."""
+        """Return whether the deferred actions must be admitted before this action can be checked.
+
+        That is the case if one of them has the same nonce, or if the action's agent is unknown, because its
+        registration may be among them.
+        """
         if self.deferred.has_nonce_of(action):
             return True
         return action.action_kind != AGENT_REGISTER and self._seen.actors().agent(action.actor_id) is None
 
     def _count(self, action: ActionEnvelope, no_room: NoRoom) -> None:
-        """Counts a checked action for its agent, who has ``no_room`` when it is too fast."""
+        """Charge a verified action to its agent's rate limit.
+
+        If it is exceeded, add the agent to ``blocked_actors``.
+        """
         if not (rate := self.actions_per_agent()):
             return
         if self._rates is None or self._rates.limit.per_second != rate:
             self._rates = RateLimiter(RateLimit(per_second=rate, burst=rate))
-        who, now_ms = f"{action.actor_id} {action.public_key.hex()}", monotonic_ms()  # anybody may sign for a new id
+        # Anyone can sign for an unregistered id, so the limit is per key. Otherwise an attacker could use up the
+        # allowance of another agent.
+        who, now_ms = f"{action.actor_id} {action.public_key.hex()}", monotonic_ms()
         if not self._rates.take(who, now_ms=now_ms):
             wait_ms = max(1, self._rates.wait_ms(who, now_ms=now_ms))
             says, remedy = f"{action.actor_id} may submit {rate} actions a second", f"send it again after {wait_ms} ms"
             no_room[action.actor_id] = RateLimited(says, remedy=remedy, retry_after_ms=wait_ms)
 
     async def wait_committed(self, results: Sequence[SubmitResult], *, seconds: float) -> list[SubmitResult]:
-        """Returns the results as they are when all pooled actions are settled, or after so many seconds."""
+        """Wait until all pending actions among ``results`` are committed or dropped, and return the updated results.
+
+        After ``seconds``, or immediately if too many clients are waiting, return the results as they are at that time.
+        """
         accepted = [item.receipt for item in results if isinstance(item, Accepted)]
         pooled = [receipt.action.action_id for receipt in accepted if isinstance(receipt, PendingAction)]
-        # Some may have been settled between their submission and here.
+        # Some actions may have been committed or dropped since their submission.
         await self._waiters.wait([one for one in pooled if one in self.mempool], seconds=seconds)
         return [self._latest(result) for result in results]
 
     def answer_waiting(self) -> None:
-        """Answers requests that wait for a commit with what is known now, and later ones at once."""
+        """End all current and future ``wait_committed`` calls immediately, because the node is shutting down."""
         self._waiters.close()
 
     async def take_up(self, kept: Sequence[SavedAction]) -> list[SavedAction]:
-        """Checks actions that waited here before a restart like those of others; returns what may fit later."""
+        """Verify actions that were saved before a restart, and add them to the mempool again.
+
+        Return the actions for which there is no room yet, so that the caller can retry them. Invalid actions are
+        dropped.
+        """
         verdicts, still = await self._check_unseen([one.action for one in kept], again=True)
         again: list[SavedAction] = []
         no_room: NoRoom = {}
@@ -258,13 +308,17 @@ class GatewayRole:
                 again.append(one)
             except AgentWorldError as error:
                 log.info("action %s waited before the restart and can no longer be committed: %s", action_id, error)
-                if self.ledger.begun_at == 1:  # else it may be in a block before that one: others have the receipt
+                # If the ledger started from a snapshot, the action may have been committed before it. Only other nodes
+                # have that receipt, so this node must not report the action as refused.
+                if self.ledger.begun_at == 1:
                     self._drop(action_id, error)
         self.validator.work_changed()
         return again
 
     def waiting(self) -> list[SavedAction]:
-        """Returns what waits, in the order of its arrival, as ``take_up`` takes it."""
+        """Return the mempool's actions in arrival order, in the form that ``restore_actions`` accepts after a
+        restart.
+        """
         now_ms = monotonic_ms()
         return [
             SavedAction(
@@ -280,9 +334,10 @@ class GatewayRole:
         ]
 
     async def receipt(self, action_id: str) -> Receipt | PendingAction:
-        """Returns the receipt of an action; NotFound when this node has not seen it.
+        """Return the receipt of a committed action, or the mempool entry of a pending one.
 
-        Raises the reason when the action was pooled here and can no longer be committed.
+        If the action was recently dropped from the mempool, raise the error for which it was dropped. Raise NotFound if
+        this node does not know the action.
         """
         if self.deferred.get(action_id) is not None:
             await self.admit_deferred()
@@ -300,48 +355,56 @@ class GatewayRole:
         return self.ledger.receipt(action_id) or self.mempool.get(action_id)
 
     def _refusal(self) -> AgentWorldError | None:
-        """Returns why no new action is taken now, None when they are."""
+        """Return the error with which all new actions are refused now, or None if the node accepts actions."""
         if self.only_observes:
             remedy = "submit it to a gateway or a validator of the world"
             return Unsupported("this node observes the world and takes no actions", remedy=remedy)
         if self.stopping.is_set():
-            # Behind one address there may be others, or this one again.
+            # The error is retryable, because the same address may lead to other nodes, or to this one after its
+            # restart.
             return NotAvailable("the node is stopping", remedy="try another node", retry_after_ms=RETRY_AFTER_MS)
-        problem = self.ledger.write_problem  # its remedy is for the administrator, not for clients
+        problem = self.ledger.write_problem  # pass on only the cause: the remedy is for the administrator
         return None if problem is None else Busy(problem.cause, remedy="try another node")
 
     def _latest(self, result: SubmitResult) -> SubmitResult:
+        """Return the current result for an action, which may have been committed or dropped since its submission."""
         if isinstance(result, AgentWorldError) or isinstance(result.receipt, Receipt):
             return result
         action_id = result.receipt.action.action_id
         known = self._known(action_id)
         return dataclasses.replace(result, receipt=known) if known else self._dropped.get(action_id) or result
 
-    # Checking
+    # Verification and admission
 
     async def _check_unseen(
         self, actions: Sequence[ActionEnvelope], *, again: bool = False, exact: bool = False
     ) -> tuple[dict[int, AgentWorldError | None], set[int]]:
-        """Returns why each action that is new here is refused, or None, and which are still new after that, by ``id``.
+        """Verify the actions that are neither in the mempool nor committed.
 
-        The time of an action that is checked ``again`` was right when it came.
+        Return the error or None for each verified action, and the set of the actions that are still new after the
+        verification. Both identify an action by its Python ``id()``, because the claimed action id may be forged.
+
+        ``skip_time_check`` is for restored actions, whose timestamps were checked when they first arrived. ``exact``
+        refuses payloads with integers that JavaScript cannot represent exactly.
         """
         height = self.ledger.height
         unseen = self._seen.filter_unseen(actions)
         verdicts = {id(action): error for action, error in await self._check(unseen, again=again, exact=exact)}
         if self.ledger.begun_at > height + 1:
-            # This node began at a snapshot meanwhile. Whether a block before that had an action only its state can say.
+            # The ledger has jumped to a snapshot during the check. Only the new state can show whether an action was
+            # committed before that snapshot, so start over.
             return await self._check_unseen(actions, again=again, exact=exact)
-        # Asked again: an action may have been committed, or have come another way, while it was checked.
+        # Filter again: during the check, an action may have been committed, or have arrived by another path.
         return verdicts, {id(action) for action in self._seen.filter_unseen(unseen, since=height)}
 
     async def _check(self, actions: Sequence[ActionEnvelope], *, again: bool, exact: bool) -> Checked:
+        """Verify actions against the current state, allowing those of agents whose registration is still pending."""
         if not actions:
             return []
         actors = self._seen.actors()
         registering = {action.actor_id for action in actions if action.action_kind == AGENT_REGISTER}
         for actor_id in sorted({action.actor_id for action in actions} - registering):
-            # Of those whom the state knows it does not matter what else waits, which may be much.
+            # Search the mempool only for unregistered actors. A registered one may have many pending actions.
             if actors.agent(actor_id) is None and any(
                 waiting.action_kind == AGENT_REGISTER for waiting in self.mempool.of_actor(actor_id)
             ):
@@ -360,13 +423,14 @@ class GatewayRole:
         waited_ms: int = 0,
         accepted_at_ms: int | None = None,
     ) -> PendingAction:
-        """Puts a checked action into the mempool and returns its receipt; raises why it is refused.
+        """Add a verified action to the mempool and return its entry, or raise the error with which it is refused.
 
-        When there is ``no_room`` for an action, there is none for those that come with it and are of the same actor:
-        they would overtake it.
+        ``error`` is the result of the verification. If there is no room for the action, its actor is added to
+        ``blocked_actors``. The actor's later actions in the same batch are then refused too, because they would
+        overtake it.
 
-        It was accepted when this node first had it, by the node's own clock. An action that was deferred, or
-        saved over a restart, keeps its times through ``waited_ms`` and ``accepted_at_ms``.
+        The acceptance time is when this node first received the action, by its own clock. An action that was deferred
+        or saved over a restart keeps its original times through ``waited_ms`` and ``accepted_at_ms``.
         """
         if error is not None:
             raise error
@@ -392,13 +456,18 @@ class GatewayRole:
     # Gossip
 
     async def _announce(self, entries: Sequence[PendingAction], *, again: bool = False) -> None:
-        """Tell peers which client and sender the keys of these actions belong to."""
+        """Gossip which client and sender the signing keys of these actions belong to, so that peers can queue
+        fairly.
+        """
         keys = [(entry.action.public_key, self._client_of(entry), entry.sender) for entry in entries]
         for origins in self._announcer.announce(keys, now_ms=monotonic_ms(), again=again):
             await self.network.publish(self._origins_topic, encode(origins))
 
     def _client_of(self, entry: PendingAction) -> str:
-        """Return the client of an action that this node took. Governance does not share the queues of its address."""
+        """Return the client that an own action is queued under: its source address, or "governance".
+
+        Governance counts as a separate client, so that other traffic from the same address cannot delay it.
+        """
         return "governance" if entry.action.public_key in self.mempool.governance_keys else entry.source
 
     def _on_origins(self, peer_id: str, payload: bytes) -> bool:
@@ -413,6 +482,7 @@ class GatewayRole:
         return True
 
     async def _publish(self, entries: Sequence[PendingAction]) -> None:
+        """Gossip the actions of these mempool entries in order, split into messages of bounded size."""
         chunk: list[ActionEnvelope] = []
         size = 0
         for entry in entries:
@@ -429,7 +499,8 @@ class GatewayRole:
         if self.scores.is_banned(peer_id, "action", monotonic_ms()):
             self._refused(Busy("the peer has sent what no honest node passes on"))
             return False
-        # A message ends with the public key of its last action, which tells us the client without decoding anything.
+        # An encoded message ends with the public key of its last action, which identifies the client without any
+        # decoding.
         client, _ = self._peer_origins.get(peer_id, payload[-PUBLIC_KEY_BYTES:])
         for _ in range(self._gossip.make_room(peer_id, payload, client=client)):
             self._refused(Busy("too many messages wait"))
@@ -444,18 +515,22 @@ class GatewayRole:
             await self._take_gossip(messages)
 
     async def _take_gossip(self, messages: Sequence[tuple[str, bytes]]) -> None:
+        """Decode a batch of gossip messages, and defer or admit their actions."""
         entries = await self._decode_gossip(messages)
         if self.validator.is_follower and self._has_room(len(entries)):
             entries = self.deferred.defer(entries, monotonic_ms())
         if self.deferred:
             self._has_deferred.set()
         if entries:
-            await self.admit_deferred()  # they came first, and later actions may build on them
+            await self.admit_deferred()  # the deferred actions arrived first, and the new ones may depend on them
             await self._admit(entries)
         self.validator.work_changed()
 
     async def _decode_gossip(self, messages: Sequence[tuple[str, bytes]]) -> Sequence[GossipedAction]:
-        """Return the actions of some messages, except those in the mempool, in a recent block, or just set aside."""
+        """Decode gossip messages, given as (peer id, payload), and ban the peers that sent malformed ones.
+
+        Return their actions, except any that are in the mempool, in a recent block, or were just set aside.
+        """
         payloads = [payload for _, payload in messages]
         decoded = await offload(sum(map(len, payloads)), _decode_each, payloads)
         now_ms, set_aside = monotonic_ms(), self._recently_set_aside()
@@ -476,12 +551,12 @@ class GatewayRole:
         return entries
 
     async def admit_deferred(self) -> None:
-        """Check the actions that are deferred now, and add the valid ones to the mempool."""
+        """Verify all gossiped actions that have been deferred so far, and add the valid ones to the mempool."""
         last_message = self._last_message
         while self.deferred.oldest(1, last_message=last_message):
             async with self._admitting_deferred:
-                # The entries stay deferred during their check. Otherwise a client that asks for one of them meanwhile
-                # would be told that it is unknown.
+                # The entries stay deferred during their verification. Otherwise a client that asked for one of them in
+                # the meantime would be told that it is unknown.
                 entries = self.deferred.oldest(DEFERRED_CHUNK, last_message=last_message)
                 await self._admit(entries, were_deferred=True)
                 count = self.deferred.remove(entry.action.action_id for entry in entries)
@@ -501,13 +576,14 @@ class GatewayRole:
                 self._has_deferred.clear()
 
     async def _admit(self, entries: Sequence[GossipedAction], *, were_deferred: bool = False) -> None:
-        """Check gossiped actions, add the valid ones to the mempool, and ban the peers that sent forged ones."""
+        """Verify gossiped actions, add the valid ones to the mempool, and ban the peers that sent forged ones."""
         verdicts, still = await self._check_unseen([entry.action for entry in entries])
         if set_aside := self._recently_set_aside():
-            # A copy may have been under way when the notice came. If it reached this node alone, the node would wait
-            # for a block that never comes, and as the next leader it could commit what the sender has given up.
+            # A copy of the action may have been in flight when the omission notice arrived. If only this node accepted
+            # it, the node would wait for a block that never comes. As the next sequencer, it could also commit an
+            # action that its sender has given up on.
             entries = [entry for entry in entries if entry.action.action_id not in set_aside]
-        lies: set[int] = set()  # the messages of which nothing more is taken
+        lies: set[int] = set()  # their remaining actions are skipped
         no_room: NoRoom = {}
         now_ms, now_unix_ms = monotonic_ms(), unix_ms()
         for entry in entries:
@@ -530,8 +606,9 @@ class GatewayRole:
                     self.scores.ban(peer_id, "action", now_ms, why=str(refused))
                     lies.add(entry.message)
                 elif were_deferred and self.ledger.first_height == 1 and self.verifier.is_verified(envelope_id(action)):
-                    # A rival may have been committed while the action was deferred, and its sender gets that reason. A
-                    # node without the first blocks cannot tell: the action itself may have used the nonce.
+                    # Another action with the same nonce may have been committed while this one was deferred. Record
+                    # that reason for the sender. A node without the full history cannot do so, because the nonce may
+                    # have been used by this very action.
                     self._drop_if_stale(action)
 
     def _refused(self, error: AgentWorldError) -> None:
@@ -547,10 +624,11 @@ class GatewayRole:
                 await self._publish(group)
 
     def _to_repeat(self, now: float) -> list[PendingAction]:
-        """Return the own actions to gossip again, as many as one round may repeat.
+        """Return the node's own uncommitted actions to gossip again in this round, and record ``now`` as their time.
 
-        Clients and their senders take turns, each starting with the action that was gossiped longest ago. Otherwise a
-        lost action of a light client would wait until the whole backlog of another client had been repeated.
+        The size of a round is limited, so clients and their senders are served round-robin, each starting with the
+        action that was gossiped longest ago. Otherwise a lost action of a light client would wait until the whole
+        backlog of another client had been repeated.
         """
         due: dict[str, dict[int, list[PendingAction]]] = {}
         for action_id, since in list(self._own.items()):
@@ -569,7 +647,7 @@ class GatewayRole:
             if size > REPEAT_BYTES:
                 break
             chosen.append(entry)
-        # Gossip keeps the order in which the actions came, since they may build on each other.
+        # Restore the arrival order, because later actions may depend on earlier ones.
         chosen_ids = {entry.action.action_id: entry for entry in chosen}
         chosen = [chosen_ids[action_id] for action_id in self._own if action_id in chosen_ids]
         for entry in chosen:
@@ -578,9 +656,9 @@ class GatewayRole:
         return chosen
 
     def _split_by_client(self, entries: Sequence[PendingAction]) -> list[list[PendingAction]]:
-        """Return one group for all clients with few actions, followed by one for each other client.
+        """Group actions for gossip: one shared group for all clients with few actions, then one per other client.
 
-        A peer queues each message under one client, so a light client must not share a message with a flood.
+        A peer queues each message under a single client, so a light client must not share a message with a flood.
         """
         by_client: dict[str, list[PendingAction]] = {}
         for entry in entries:
@@ -589,10 +667,13 @@ class GatewayRole:
         heavy = [group for group in by_client.values() if len(group) > LIGHT_ACTIONS]
         return [light, *heavy] if light else heavy
 
-    # What becomes of actions
+    # Removal from the mempool
 
     def committed(self, bundle: BlockBundle) -> None:
-        """Takes the actions of a committed block, and those that can no longer follow it, out of the mempool."""
+        """Remove a committed block's actions from the mempool, and wake the clients that wait for them.
+
+        Also drop the pending actions whose nonce or key the block has invalidated.
+        """
         action_ids = [action.action_id for action in bundle.batch.actions]
         self.mempool.remove_block(action_ids)
         if skipped := self.deferred.note_block(action_ids, monotonic_ms()):
@@ -607,26 +688,30 @@ class GatewayRole:
         if bundle.block.height != self.ledger.begun_at:
             self._drop_stale({action.actor_id for action in bundle.batch.actions if self._may_spoil(action)})
             return
-        # What waits may be in a block before this one, which this node has not seen. Then others have the receipt.
+        # The ledger has just started from a snapshot at this block. Pending actions may have been committed in earlier
+        # blocks, whose receipts only other nodes have. Drop the stale actions, but do not report them as refused.
         self._drop_stale({waiting.action.actor_id for waiting in self.mempool})
         self._dropped.clear()
-        self.deferred.clear()  # their gateways gossip them again if they still wait
+        self.deferred.clear()  # their gateways gossip them again if they are still pending
 
     def _update_governance_keys(self) -> None:
-        """Give priority to the keys that govern the next block, except those known to be revoked."""
+        """Give mempool priority to the unrevoked governance keys of the next block's membership directory."""
         directory = self.ledger.directory_at(self.ledger.chain.next_height)
         keys = usable_governance(directory, self.ledger.revocations.key_ids)
         self.mempool.set_governance_keys(frozenset(key.public_key for key in keys))
 
     def _may_spoil(self, action: ActionEnvelope) -> bool:
-        """True when a committed action may have used up the nonce of one that waits, or bound its actor to a key."""
+        """Return whether a committed action may have invalidated pending actions of the same actor.
+
+        It may have used up their nonce or, if it is a registration, bound the actor to another key.
+        """
         if action.action_kind == AGENT_REGISTER:
             return True
         lowest = self.mempool.lowest_nonce(action.actor_id, action.public_key)
         return lowest is not None and lowest <= action.nonce
 
     def _drop_stale(self, actors: Iterable[str]) -> None:
-        """Drops waiting actions of these actors whose nonce or key the new state refuses for good."""
+        """Drop the pending actions of these actors whose nonce or key the current state refuses permanently."""
         for actor_id in sorted(actors):
             for action in self.mempool.of_actor(actor_id):
                 self._drop_if_stale(action)
@@ -639,7 +724,9 @@ class GatewayRole:
             self._drop(action.action_id, error)
 
     def _drop_expired(self) -> None:
-        """Drops what has waited for too long: it is neither proposed nor passed on by this node any more."""
+        """Drop the actions that have been pending for too long, so that this node stops proposing and gossiping
+        them.
+        """
         expired = self.mempool.expire(monotonic_ms())
         for action in expired:
             self._drop(action.action_id, _expired(action.action_id, self.mempool.limits.expiry_ms))
@@ -649,20 +736,24 @@ class GatewayRole:
             self.validator.work_changed()
 
     def set_aside(self, action_id: str, error: AgentWorldError) -> None:
-        """Drop an action that the leader could not execute, and give its sender the reason."""
+        """Drop an action that the proposer could not execute, and report ``error`` to its sender."""
         self._recently_set_aside()[action_id] = monotonic_ms() + LATE_COPY_MS
         if self.deferred.remove([action_id]) or action_id in self.mempool:
             self._drop(action_id, error)
             self.validator.work_changed()
 
     def _recently_set_aside(self) -> dict[str, int]:
-        """Return the actions that were set aside within ``LATE_COPY_MS``, and forget the older ones."""
+        """Return the ids of the actions that were set aside within ``LATE_COPY_MS``, each with the end of that period.
+
+        Older entries are deleted. The result is the live dictionary, not a copy.
+        """
         if self._set_aside_until_ms:
             now_ms = monotonic_ms()
             self._set_aside_until_ms = {key: until for key, until in self._set_aside_until_ms.items() if until > now_ms}
         return self._set_aside_until_ms
 
     def _drop(self, action_id: str, error: AgentWorldError) -> None:
+        """Remove an action from the mempool, record the reason for receipt queries, and wake its waiting clients."""
         self.mempool.remove([action_id])
         self._own.pop(action_id, None)
         self._dropped[action_id] = error
@@ -671,7 +762,7 @@ class GatewayRole:
 
 @dataclass(eq=False, kw_only=True)
 class Deduplicator:
-    """Filter for actions that wait in the mempool or are committed already."""
+    """Filters out actions that are already in the mempool or committed."""
 
     ledger: Ledger
     mempool: Mempool
@@ -680,19 +771,25 @@ class Deduplicator:
         self._actors = ActorCache(self.ledger.chain.tree)
 
     def actors(self) -> ActorCache:
-        """Returns the actors of the head's state: read once for all that comes while it is the head, up to a limit."""
+        """Return a cache of the actor records in the newest state.
+
+        The cache is replaced when the state changes, or when it exceeds ``MAX_CACHED_ACTORS`` entries.
+        """
         state = self.ledger.chain.tree
         if self._actors.state is not state or len(self._actors) > ACTORS_KEPT:
             self._actors = ActorCache(state)
         return self._actors
 
     def filter_unseen(self, actions: Sequence[ActionEnvelope], *, since: int | None = None) -> list[ActionEnvelope]:
-        """Returns the actions that neither wait nor are committed; none of those that were unknown at height ``since``
-        can be committed as long as that is the height.
+        """Return the actions that are neither in the mempool nor committed.
 
-        An executed action has spent its nonce, unless it was refused and its key has no nonce record (an unregistered
-        actor, from protocol version 4 on). The index is queried only in these two cases.
-        Who claims the id of another action counts as new here, and is found out when the action is checked.
+        ``since`` is a height at which the caller has already filtered these actions. If the ledger is still at that
+        height, only the mempool is checked.
+
+        A committed action has used up its nonce, unless it was refused and its key has no nonce record (an unregistered
+        actor, from protocol version 4 on). The ledger's index is therefore queried only if the nonce is unusable or
+        there is no record. An action that falsely claims the id of a committed one may pass as new here, and is caught
+        by verification.
         """
         fresh = [action for action in actions if action.action_id not in self.mempool]
         if since == self.ledger.height:
@@ -710,7 +807,7 @@ class Deduplicator:
 
 
 class Waiters:
-    """Clients that wait for actions to be settled, up to ``limit`` actions in all."""
+    """Lets clients wait until actions are committed or dropped, for up to ``limit`` actions in total."""
 
     def __init__(self, limit: int):
         self._limit = limit
@@ -718,9 +815,10 @@ class Waiters:
         self._settled: dict[str, asyncio.Future[None]] = {}
 
     async def wait(self, action_ids: Sequence[str], *, seconds: float) -> None:
-        """Returns when all of these actions are settled, after so many seconds, or at once when too many wait.
+        """Wait until all of these actions are committed or dropped, but for at most ``seconds``.
 
-        None of them may be settled yet, for each is remembered until it is.
+        Return immediately if the limit on awaited actions would be exceeded. Pass only pending actions: the future of
+        an action is kept until ``release`` is called for it, so any other would leak.
         """
         if not action_ids or self.count + len(action_ids) > self._limit:
             return
@@ -731,31 +829,32 @@ class Waiters:
             self.count -= len(action_ids)
 
     def release(self, action_ids: Iterable[str]) -> None:
-        """Notes that these actions are settled."""
+        """Wake the clients that wait for these actions, which have been committed or dropped."""
         for action_id in action_ids:
             settled = self._settled.pop(action_id, None)
             if settled is not None:
                 settled.set_result(None)
 
     def close(self) -> None:
-        """Wakes all that wait, and ends later waits at once."""
+        """Wake all waiting clients, and make later calls of ``wait`` return immediately."""
         self._limit = 0
         self.release(list(self._settled))
 
 
 def _decode_each(payloads: Sequence[bytes]) -> list[tuple[ActionEnvelope, ...] | AgentWorldError]:
-    """Returns the actions of each message, or why it cannot be read."""
+    """Decode gossip messages, and return for each one its actions or the decoding error."""
     found: list[tuple[ActionEnvelope, ...] | AgentWorldError] = []
     for payload in payloads:
         try:
             found.append(decode(Actions, payload, limit=MESSAGE_LIMIT).actions)
         except AgentWorldError as error:
-            found.append(error.with_traceback(None))  # which would hold this list, and be a cycle
+            # the traceback would refer to this list, and form a reference cycle
+            found.append(error.with_traceback(None))
     return found
 
 
 def _dropped() -> Busy:
-    """Why an action is refused that needed no check when it came, and whose copy has been dropped since."""
+    """Return the error for a duplicate that skipped verification, and whose original has been dropped since."""
     return Busy("a copy of the action waited here until just now", field="action_id", remedy="submit it again")
 
 
@@ -769,4 +868,5 @@ def _expired(action_id: str, expiry_ms: int) -> Expired:
 
 
 def _size(action: ActionEnvelope) -> int:
+    """Estimate the encoded size of an action in bytes, without encoding it."""
     return len(action.payload_cbor) + 512

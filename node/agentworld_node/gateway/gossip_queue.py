@@ -1,4 +1,4 @@
-"""Queue of the gossip messages with actions that wait to be decoded."""
+"""A fair, bounded queue for gossiped actions that have not been decoded yet."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from agentworld_core.dataclass import dataclass
 QUEUED_MESSAGES = 1024
 QUEUED_BYTES = 16 * 1024 * 1024
 TOGETHER_BYTES = 192 * 1024
-"""So much of what waits is checked in one turn, which costs some handing over between threads, whatever it holds."""
+"""Queued gossip is verified in batches of up to this size, to amortize the fixed cost of the thread handoff."""
 
 
 @dataclass(eq=False)
@@ -23,10 +23,11 @@ class _ClientMessages:
 
 
 class GossipQueue:
-    """Gossip messages that wait to be checked, bounded in number and size. The clients of peers take turns.
+    """A queue of undecoded gossip messages, bounded in count and size, that serves clients round-robin.
 
-    The messages of one client keep their order. A message may hold actions of several agents, so reordering them could
-    make a later nonce overtake an earlier one.
+    A client is identified by the peer that sent the message, and the client number that this peer has announced. The
+    messages of one client keep their order. A message may hold actions of several agents, so reordering could make a
+    later nonce overtake an earlier one.
     """
 
     def __init__(self) -> None:
@@ -37,9 +38,10 @@ class GossipQueue:
         self._filled = asyncio.Event()
 
     def make_room(self, peer_id: str, payload: bytes, *, client: int = 0) -> int:
-        """Drop the newest messages of clients that hold more than this one, until the payload fits; return how many.
+        """Evict the newest messages of clients with a larger share until ``payload`` fits, and return how many.
 
-        Nothing is lost for good: the node that took the actions gossips them again.
+        The payload may still not fit if its own client has the largest share. Evicted actions are not lost, because the
+        node that accepted them gossips them again.
         """
         dropped = 0
         while self._clients and not self._fits(payload):
@@ -57,7 +59,7 @@ class GossipQueue:
         return dropped
 
     def put(self, peer_id: str, payload: bytes, *, client: int = 0) -> bool:
-        """Adds a message; False when there is no room for it."""
+        """Queue a peer's gossip message. Return False, without queuing it, if the queue is full."""
         if not self._fits(payload):
             return False
         queued = self._clients.get((peer_id, client))
@@ -72,7 +74,11 @@ class GossipQueue:
         return True
 
     async def take(self) -> list[tuple[str, bytes]]:
-        """Wait for a message, and return as many as are checked together, in arrival order, each with its peer."""
+        """Wait for a message, then remove and return a batch of (peer id, payload) pairs in arrival order.
+
+        The batch is chosen round-robin among the clients. It holds at most ``MAX_VERIFY_BATCH_BYTES``, but at least one
+        message.
+        """
         while not self._clients:
             self._filled.clear()
             await self._filled.wait()
@@ -94,7 +100,7 @@ class GossipQueue:
         return self._count < QUEUED_MESSAGES and self._bytes + len(payload) <= QUEUED_BYTES
 
     def _release(self, name: tuple[str, int], payload: bytes) -> None:
-        """Account for a message that has been removed from the queue of a client."""
+        """Update the counters after a message has been removed from a client's queue, and delete the queue if empty."""
         queued = self._clients[name]
         queued.size -= len(payload)
         self._count -= 1

@@ -1,8 +1,8 @@
-"""Mempool persistence over a clean stop.
+"""Save the mempool to a file at shutdown, and restore it at the next start.
 
-The file is removed only when the node works and everything in it is in the pool, in a block, or refused by the state:
-a start that fails loses nothing, nor does an end by an error. What finds no room,
-because the limits were lowered or others were quicker, is tried again until it does, and meanwhile stays in the file.
+The file is deleted only when the node is running and every action in it is in the mempool, committed, or refused. A
+failed start or an exit with an error therefore loses nothing. An action may not fit into the mempool, because the
+limits were lowered or other actions arrived first. It then stays in the file, and is retried until it fits.
 """
 
 from __future__ import annotations
@@ -29,7 +29,11 @@ RETRY_SECONDS = 3.0
 
 @dataclass(eq=False)
 class MempoolPersistence:
-    """The waiting actions of the last run; ``take`` checks some and returns those for which there is no room yet."""
+    """Restores the saved mempool at startup, and saves the mempool at shutdown.
+
+    ``restore_actions`` adds saved actions to the mempool, and returns the ones for which there is no room yet.
+    ``pending_actions`` returns the current content of the mempool.
+    """
 
     file: PoolFile
     take: Callable[[Sequence[SavedAction]], Awaitable[list[SavedAction]]]
@@ -38,7 +42,7 @@ class MempoolPersistence:
     _loaded: bool = False
 
     async def take_up(self) -> None:
-        """Returns when all that the file holds has been checked, and is in the pool where there is room."""
+        """Load the mempool file, verify its actions, and add as many to the mempool as fit. The file is kept."""
         self._rest = await asyncio.to_thread(self.file.load)
         self._loaded = True
         if self._rest:
@@ -46,17 +50,23 @@ class MempoolPersistence:
             await self._try()
 
     async def run(self) -> None:
-        """Takes up what found no room, until all of it has; run once the node works, for then the file goes."""
+        """Retry the saved actions that did not fit into the mempool until none is left, then delete the file.
+
+        Call this only after the node has started successfully, so that a failed start keeps the file.
+        """
         while self._rest:
             await asyncio.sleep(RETRY_SECONDS)
             await self._try()
         try:
-            self.file.remove()  # at once: in a thread it might come after what a stop writes
+            self.file.remove()  # not in a thread, where it could delete the file that a shutdown has just written
         except OSError as error:
             log.warning("%s cannot be removed; it is taken up again, which changes nothing: %s", self.file.path, error)
 
     async def write_down(self) -> None:
-        """Returns when what waits is on the disk, with what has not been taken up yet; a failure is only reported."""
+        """Write the mempool and any actions that are not yet restored to the file, or delete it if there are none.
+
+        Do nothing if the file was never loaded, to avoid overwriting it. A write error is logged, not raised.
+        """
         if not self._loaded:
             return
         kept = [*self.waiting(), *self._rest]
@@ -70,21 +80,20 @@ class MempoolPersistence:
             log.warning("%d waiting actions could not be kept for the next start: %s", len(kept), error)
 
     async def _try(self) -> None:
+        """Try once to restore each remaining saved action, and keep the ones that do not fit yet."""
         left = len(self._rest)
         while left > 0:
             chunk = self._rest[: min(CHUNK, left)]
             again = await self.take(chunk)
-            # Only now: until then a stop still writes them down.
+            # Remove the chunk only after it has been restored, so that a shutdown in between still saves it.
             self._rest = [*self._rest[len(chunk) :], *again]
             left -= len(chunk)
         if self._rest:
             log.info("%d actions of the last run wait for room in the mempool", len(self._rest))
 
 
-# File of saved actions; a damaged or foreign file is set aside.
-#
-# It holds the digest (BLAKE3) of everything after it, then a map in deterministic CBOR. Nothing in it is trusted: its
-# actions are checked again like those of strangers.
+# The file starts with the BLAKE3 digest of the rest, which is a map in deterministic CBOR. Its content is not trusted:
+# the actions are verified again, like the ones from an unknown peer.
 
 FILE_LIMIT = 512 * 1024 * 1024
 _FORMAT, _NUMBER = "agentworld-pool-{}", 1
@@ -92,14 +101,19 @@ _DIGEST_BYTES = 32
 
 
 class PoolDamaged(AgentWorldError):
-    """The file of waiting actions is damaged, or is none; the node starts without it and sets it aside."""
+    """The saved mempool file is corrupt or is not such a file. The node renames it and starts without it."""
 
     code = "pool_damaged"
 
 
 @dataclass(frozen=True, kw_only=True)
 class SavedAction:
-    """Action that waited: who brought it, for how long, and whether this node has to pass it on."""
+    """A mempool entry as it is saved over a restart. The field names are keys in the file.
+
+    ``source`` is the address or peer that delivered the action, and ``waited_ms`` is how long it has been pending.
+    ``own`` is True if a client submitted it to this node, which must then keep gossiping it. ``client`` and ``sender``
+    identify its queue for fair scheduling.
+    """
 
     action: ActionEnvelope
     source: str
@@ -112,16 +126,17 @@ class SavedAction:
 
 @dataclass(eq=False)
 class PoolFile:
-    """The file of waiting actions of one data folder, which only the node that holds the folder may touch."""
+    """The file in which a node saves its mempool. Only the process that has locked the data directory may use it."""
 
     path: Path
     world_id: str
     files: FileSystem = LOCAL_FILES
 
     def load(self) -> list[SavedAction]:
-        """Returns what the file holds, nothing when there is none; a file that is no use is set aside with a warning.
+        """Return the actions in the mempool file, or an empty list if there is no file.
 
-        The file stays: the caller removes it when it has taken the actions.
+        A file that is unreadable, corrupt, from a newer release or from another world is renamed with a warning, and
+        counts as empty. A valid file is kept: the caller deletes it once its actions are restored.
         """
         try:
             found = read_pool(self.path, files=self.files)
@@ -137,23 +152,24 @@ class PoolFile:
         return kept
 
     def write(self, kept: Iterable[SavedAction]) -> None:
-        """Returns when the file holds exactly these actions and is on the disk; raises OSError and leaves what was."""
+        """Atomically and durably replace the file with these actions. On an OSError, the old file is left in place."""
         document = {
             "format": _FORMAT.format(_NUMBER),
             "world": self.world_id,
-            # The fields of an action have the same names here as in SavedAction.
+            # The field names of SavedAction become the keys in the file.
             "actions": [{**vars(one), "action": encode(one.action)} for one in kept],
         }
         body = encode_value(document)
         put_durably(self.files, self.path, digest(body) + body, temporary=self.path.with_suffix(".new"))
 
     def remove(self) -> None:
-        """Removes the file, if there is one; should a power cut bring it back, taking it up again changes nothing."""
+        """Delete the mempool file if it exists. If a power failure brings it back, restoring it again is harmless."""
         if self.files.size(self.path) is not None:
             self.files.remove(self.path)
             self.files.sync_folder(self.path.parent)
 
     def _set_aside(self, why: str) -> None:
+        """Rename an unusable file to a free name that includes ``reason``, so that it can be inspected later."""
         try:
             place = free_name(self.files, self.path, why)
             self.files.rename(self.path, place)
@@ -164,10 +180,10 @@ class PoolFile:
 
 
 def read_pool(path: Path, *, files: FileSystem = LOCAL_FILES) -> tuple[str, list[SavedAction]] | None:
-    """Returns of which world the file is and what it holds, None without a file.
+    """Read a mempool file, and return its world id and its actions, or None if the file does not exist.
 
-    Raises PoolDamaged for what is no such file, NewerFormat for one of a newer version, and OSError when it cannot be
-    read.
+    Raises PoolDamaged if it is corrupt or not a mempool file, NewerFormat if a newer release wrote it, and OSError if
+    it cannot be read.
     """
     if path.name not in files.names(path.parent):
         return None
@@ -193,11 +209,12 @@ def read_pool(path: Path, *, files: FileSystem = LOCAL_FILES) -> tuple[str, list
 
 
 def _kept(item: Mapping[str, Any]) -> SavedAction:
+    """Validate one entry of the mempool file and return it as a SavedAction."""
     action = decode(ActionEnvelope, item["action"])
     source, waited_ms, own, accepted_at_ms = (item[name] for name in ("source", "waited_ms", "own", "accepted_at_ms"))
     if type(source) is not str or type(own) is not bool:
         raise ValueError("source must be text, and own true or false")
-    # Less than the encoding allows, so that it can be written again when more time has passed.
+    # The bound is lower than the encoding allows, so that the value can be saved again after more time has passed.
     if type(waited_ms) is not int or not 0 <= waited_ms < 2**63:
         raise ValueError(f"waited_ms must be a time, not {waited_ms!r}")
     if type(accepted_at_ms) is not int or not -(2**63) <= accepted_at_ms < 2**63:
