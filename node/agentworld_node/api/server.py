@@ -150,7 +150,7 @@ def build_app(node: Node) -> web.Application:
 
 async def _answer_waiting(app: web.Application) -> None:
     """Answers who waits for a commit or a block, before the server waits for its answers and then cuts them off."""
-    app[NODE].gateway.answer_waiting()
+    app[NODE].gateway.release_waiters()
     app[FOLLOWERS].wake()
 
 

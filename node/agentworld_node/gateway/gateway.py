@@ -75,14 +75,14 @@ from agentworld_node.util.aio import offload, rest
 log = logging.getLogger(__name__)
 
 # An outgoing gossip message is closed when it reaches either of these limits.
-GOSSIP_BYTES = 256 * 1024
-GOSSIP_ACTIONS = 256
+MAX_GOSSIP_BYTES = 256 * 1024
+MAX_GOSSIP_ACTIONS = 256
 # Uncommitted own actions are gossiped again at this interval, up to these limits per round.
 REPEAT_SECONDS = 3.0
-REPEAT_ACTIONS = 1024
-REPEAT_BYTES = 1024 * 1024
+MAX_REPEAT_ACTIONS = 1024
+MAX_REPEAT_BYTES = 1024 * 1024
 # The number of dropped actions whose reason is remembered for receipt queries.
-DROPPED_KEPT = 4096
+MAX_DROP_REASONS = 4096
 LATE_COPY_MS = 2000
 """How long gossip is kept from bringing back an action that was set aside.
 
@@ -90,16 +90,16 @@ This is shorter than ``REPEAT_SECONDS``, so an action that its sender submits ag
 gossiped.
 """
 # The maximum number of actions for which clients may be waiting at the same time.
-WAITING_ACTIONS = 50_000
+MAX_AWAITED_ACTIONS = 50_000
 MESSAGE_LIMIT = 1024 * 1024
-ACTORS_KEPT = 20_000
+MAX_CACHED_ACTORS = 20_000
 DEFERRED_CHUNK = 256
 """Deferred actions are admitted in chunks of about this size, so that they do not block the event loop."""
 DEFERRED_POLL_SECONDS = 0.25
 
 PUBLIC_KEY_BYTES = 32
 
-_DISHONEST = (MalformedEncoding, TooLarge, HashMismatch, InvalidSignature, WrongWorld)
+_BANNABLE_ERRORS = (MalformedEncoding, TooLarge, HashMismatch, InvalidSignature, WrongWorld)
 """Errors that do not depend on the world's state. No honest node relays an action that causes one of them."""
 
 
@@ -117,10 +117,10 @@ class Accepted:
 SubmitResult = Accepted | AgentWorldError
 """The result for one submitted action: ``Accepted``, or the error with which it was refused or dropped."""
 
-PEER = "peer "
+PEER_SOURCE_PREFIX = "peer "
 """The prefix of a mempool entry's ``source`` if the action was gossiped by another node."""
 
-NoRoom = dict[str, AgentWorldError]
+BlockedActors = dict[str, AgentWorldError]
 """The actors of one request or gossip batch that have hit a rate or mempool limit, each with the error."""
 
 
@@ -149,18 +149,18 @@ class GatewayRole:
 
     def __post_init__(self) -> None:
         self._topic = topic(self.ledger.genesis.world_id, "action")
-        self._seen = Deduplicator(ledger=self.ledger, mempool=self.mempool)
+        self._deduplicator = Deduplicator(ledger=self.ledger, mempool=self.mempool)
         # The ids of the actions that clients submitted here, with the time of their last gossip, oldest first.
-        self._own: OrderedDict[str, float] = OrderedDict()
-        self._dropped: BoundedDict[str, AgentWorldError] = BoundedDict(max_size=DROPPED_KEPT)
+        self._own_actions: OrderedDict[str, float] = OrderedDict()
+        self._drop_reasons: BoundedDict[str, AgentWorldError] = BoundedDict(max_size=MAX_DROP_REASONS)
         self._set_aside_until_ms: dict[str, int] = {}
-        self._waiters = Waiters(WAITING_ACTIONS)
-        self._gossip = GossipQueue()
-        self._last_message = 0
+        self._waiters = CommitWaiters(MAX_AWAITED_ACTIONS)
+        self._gossip_queue = GossipQueue()
+        self._last_message_number = 0
         self._has_deferred = asyncio.Event()
         self._admitting_deferred = asyncio.Lock()
         self._submit_order = asyncio.Lock()
-        self._rates: RateLimiter | None = None
+        self._rate_limiter: RateLimiter | None = None
         self._origins_topic = topic(self.ledger.genesis.world_id, "action.origins")
         self._announcer = OriginAnnouncer(first_number=max(1, unix_ms()) * 1000)
         self._peer_origins = PeerOrigins()
@@ -175,7 +175,7 @@ class GatewayRole:
             return
         self.network.subscribe(self._topic, self._on_gossip)
         self.network.subscribe(self._origins_topic, self._on_origins)
-        tasks.create_task(self._gossip_forever(), name="actions-from-gossip")
+        tasks.create_task(self._process_gossip_forever(), name="actions-from-gossip")
         tasks.create_task(self._admit_deferred_forever(), name="deferred-actions")
         tasks.create_task(self._repeat_forever(), name="repeat-actions")
 
@@ -194,38 +194,38 @@ class GatewayRole:
             if self.deferred and (not self._has_room(len(actions)) or any(map(self._depends_on_deferred, actions))):
                 await self.admit_deferred()
         results: list[SubmitResult] = []
-        fresh: list[PendingAction] = []
+        added: list[PendingAction] = []
         origin = UNKNOWN
-        refusal = self._refusal()
-        no_room: NoRoom = {}
-        verdicts, still = await self._check_unseen(actions if refusal is None else (), exact=True)
+        refusal = self._admission_error()
+        blocked_actors: BlockedActors = {}
+        errors, still_new = await self._check_unseen(actions if refusal is None else (), exact=True)
         for action in actions:
-            is_new = id(action) in still and action.action_id not in self.mempool
-            known = None if is_new else self._known(action.action_id)
-            if known is not None:
-                results.append(Accepted(known, duplicate=True))
+            is_new = id(action) in still_new and action.action_id not in self.mempool
+            original = None if is_new else self._lookup(action.action_id)
+            if original is not None:
+                results.append(Accepted(original, duplicate=True))
                 continue
             try:
-                verdict = verdicts[id(action)] if id(action) in verdicts else refusal or _dropped()
-                verdict = verdict or self.check_timestamp(action.timestamp_ms)
-                if verdict is None and source and action.actor_id not in no_room:
-                    self._count(action, no_room)
-                waiting = self._take(
-                    action, verdict, source=source and f"client {source}", no_room=no_room, origin=origin
+                error = errors[id(action)] if id(action) in errors else refusal or _original_dropped_error()
+                error = error or self.check_timestamp(action.timestamp_ms)
+                if error is None and source and action.actor_id not in blocked_actors:
+                    self._charge_rate_limit(action, blocked_actors)
+                entry = self._add_to_mempool(
+                    action, error, source=source and f"client {source}", blocked_actors=blocked_actors, origin=origin
                 )
-                results.append(Accepted(waiting))
+                results.append(Accepted(entry))
             except AgentWorldError as refused:
                 self.metrics.count("agentworld_actions_refused_total", code=refused.code)
                 # the traceback would refer to this list, and form a reference cycle
                 results.append(refused.with_traceback(None))
                 continue
-            origin = (0, waiting.sender)
-            fresh.append(waiting)
-            self._own[action.action_id] = time.monotonic()
-        if fresh:
+            origin = (0, entry.sender)
+            added.append(entry)
+            self._own_actions[action.action_id] = time.monotonic()
+        if added:
             self.validator.work_changed()
-            await self._announce(fresh)
-            await self._publish(fresh)
+            await self._announce_origins(added)
+            await self._publish(added)
         return results
 
     def _has_room(self, count: int) -> bool:
@@ -245,24 +245,27 @@ class GatewayRole:
         """
         if self.deferred.has_nonce_of(action):
             return True
-        return action.action_kind != AGENT_REGISTER and self._seen.actors().agent(action.actor_id) is None
+        return action.action_kind != AGENT_REGISTER and self._deduplicator.actors().agent(action.actor_id) is None
 
-    def _count(self, action: ActionEnvelope, no_room: NoRoom) -> None:
+    def _charge_rate_limit(self, action: ActionEnvelope, blocked_actors: BlockedActors) -> None:
         """Charge a verified action to its agent's rate limit.
 
         If it is exceeded, add the agent to ``blocked_actors``.
         """
         if not (rate := self.actions_per_agent()):
             return
-        if self._rates is None or self._rates.limit.per_second != rate:
-            self._rates = RateLimiter(RateLimit(per_second=rate, burst=rate))
+        if self._rate_limiter is None or self._rate_limiter.limit.per_second != rate:
+            self._rate_limiter = RateLimiter(RateLimit(per_second=rate, burst=rate))
         # Anyone can sign for an unregistered id, so the limit is per key. Otherwise an attacker could use up the
         # allowance of another agent.
-        who, now_ms = f"{action.actor_id} {action.public_key.hex()}", monotonic_ms()
-        if not self._rates.take(who, now_ms=now_ms):
-            wait_ms = max(1, self._rates.wait_ms(who, now_ms=now_ms))
-            says, remedy = f"{action.actor_id} may submit {rate} actions a second", f"send it again after {wait_ms} ms"
-            no_room[action.actor_id] = RateLimited(says, remedy=remedy, retry_after_ms=wait_ms)
+        rate_key, now_ms = f"{action.actor_id} {action.public_key.hex()}", monotonic_ms()
+        if not self._rate_limiter.take(rate_key, now_ms=now_ms):
+            wait_ms = max(1, self._rate_limiter.wait_ms(rate_key, now_ms=now_ms))
+            message, remedy = (
+                f"{action.actor_id} may submit {rate} actions a second",
+                f"send it again after {wait_ms} ms",
+            )
+            blocked_actors[action.actor_id] = RateLimited(message, remedy=remedy, retry_after_ms=wait_ms)
 
     async def wait_committed(self, results: Sequence[SubmitResult], *, seconds: float) -> list[SubmitResult]:
         """Wait until all pending actions among ``results`` are committed or dropped, and return the updated results.
@@ -270,42 +273,42 @@ class GatewayRole:
         After ``seconds``, or immediately if too many clients are waiting, return the results as they are at that time.
         """
         accepted = [item.receipt for item in results if isinstance(item, Accepted)]
-        pooled = [receipt.action.action_id for receipt in accepted if isinstance(receipt, PendingAction)]
+        pending_ids = [receipt.action.action_id for receipt in accepted if isinstance(receipt, PendingAction)]
         # Some actions may have been committed or dropped since their submission.
-        await self._waiters.wait([one for one in pooled if one in self.mempool], seconds=seconds)
-        return [self._latest(result) for result in results]
+        await self._waiters.wait([action_id for action_id in pending_ids if action_id in self.mempool], seconds=seconds)
+        return [self._refresh_result(result) for result in results]
 
-    def answer_waiting(self) -> None:
+    def release_waiters(self) -> None:
         """End all current and future ``wait_committed`` calls immediately, because the node is shutting down."""
         self._waiters.close()
 
-    async def take_up(self, kept: Sequence[SavedAction]) -> list[SavedAction]:
+    async def restore_actions(self, saved_actions: Sequence[SavedAction]) -> list[SavedAction]:
         """Verify actions that were saved before a restart, and add them to the mempool again.
 
         Return the actions for which there is no room yet, so that the caller can retry them. Invalid actions are
         dropped.
         """
-        verdicts, still = await self._check_unseen([one.action for one in kept], again=True)
-        again: list[SavedAction] = []
-        no_room: NoRoom = {}
-        for one in kept:
-            action_id = one.action.action_id
-            if id(one.action) not in still or action_id in self.mempool:
+        errors, still_new = await self._check_unseen([saved.action for saved in saved_actions], skip_time_check=True)
+        to_retry: list[SavedAction] = []
+        blocked_actors: BlockedActors = {}
+        for saved in saved_actions:
+            action_id = saved.action.action_id
+            if id(saved.action) not in still_new or action_id in self.mempool:
                 continue
             try:
-                self._take(
-                    one.action,
-                    verdicts[id(one.action)],
-                    source=one.source,
-                    no_room=no_room,
-                    origin=(one.client, one.sender),
-                    waited_ms=one.waited_ms,
-                    accepted_at_ms=one.accepted_at_ms,
+                self._add_to_mempool(
+                    saved.action,
+                    errors[id(saved.action)],
+                    source=saved.source,
+                    blocked_actors=blocked_actors,
+                    origin=(saved.client, saved.sender),
+                    waited_ms=saved.waited_ms,
+                    accepted_at_ms=saved.accepted_at_ms,
                 )
-                if one.own:
-                    self._own[action_id] = time.monotonic() - REPEAT_SECONDS
+                if saved.own:
+                    self._own_actions[action_id] = time.monotonic() - REPEAT_SECONDS
             except (Busy, ActorLimit):
-                again.append(one)
+                to_retry.append(saved)
             except AgentWorldError as error:
                 log.info("action %s waited before the restart and can no longer be committed: %s", action_id, error)
                 # If the ledger started from a snapshot, the action may have been committed before it. Only other nodes
@@ -313,24 +316,24 @@ class GatewayRole:
                 if self.ledger.begun_at == 1:
                     self._drop(action_id, error)
         self.validator.work_changed()
-        return again
+        return to_retry
 
-    def waiting(self) -> list[SavedAction]:
+    def pending_actions(self) -> list[SavedAction]:
         """Return the mempool's actions in arrival order, in the form that ``restore_actions`` accepts after a
         restart.
         """
         now_ms = monotonic_ms()
         return [
             SavedAction(
-                action=one.action,
-                source=one.source,
-                waited_ms=max(0, now_ms - one.since_ms),
-                own=one.action.action_id in self._own,
-                accepted_at_ms=one.accepted_at_ms,
-                client=one.client,
-                sender=one.sender,
+                action=entry.action,
+                source=entry.source,
+                waited_ms=max(0, now_ms - entry.since_ms),
+                own=entry.action.action_id in self._own_actions,
+                accepted_at_ms=entry.accepted_at_ms,
+                client=entry.client,
+                sender=entry.sender,
             )
-            for one in self.mempool
+            for entry in self.mempool
         ]
 
     async def receipt(self, action_id: str) -> Receipt | PendingAction:
@@ -341,20 +344,20 @@ class GatewayRole:
         """
         if self.deferred.get(action_id) is not None:
             await self.admit_deferred()
-        known = self._known(action_id)
-        if known is None:
-            raise self._dropped.get(action_id) or NotFound(
+        receipt = self._lookup(action_id)
+        if receipt is None:
+            raise self._drop_reasons.get(action_id) or NotFound(
                 "this node does not know the action",
                 field="action_id",
                 value=action_id,
                 remedy="it may be waiting at another node; submit it again, it will count once",
             )
-        return known
+        return receipt
 
-    def _known(self, action_id: str) -> Receipt | PendingAction | None:
+    def _lookup(self, action_id: str) -> Receipt | PendingAction | None:
         return self.ledger.receipt(action_id) or self.mempool.get(action_id)
 
-    def _refusal(self) -> AgentWorldError | None:
+    def _admission_error(self) -> AgentWorldError | None:
         """Return the error with which all new actions are refused now, or None if the node accepts actions."""
         if self.only_observes:
             remedy = "submit it to a gateway or a validator of the world"
@@ -366,18 +369,18 @@ class GatewayRole:
         problem = self.ledger.write_problem  # pass on only the cause: the remedy is for the administrator
         return None if problem is None else Busy(problem.cause, remedy="try another node")
 
-    def _latest(self, result: SubmitResult) -> SubmitResult:
+    def _refresh_result(self, result: SubmitResult) -> SubmitResult:
         """Return the current result for an action, which may have been committed or dropped since its submission."""
         if isinstance(result, AgentWorldError) or isinstance(result.receipt, Receipt):
             return result
         action_id = result.receipt.action.action_id
-        known = self._known(action_id)
-        return dataclasses.replace(result, receipt=known) if known else self._dropped.get(action_id) or result
+        receipt = self._lookup(action_id)
+        return dataclasses.replace(result, receipt=receipt) if receipt else self._drop_reasons.get(action_id) or result
 
     # Verification and admission
 
     async def _check_unseen(
-        self, actions: Sequence[ActionEnvelope], *, again: bool = False, exact: bool = False
+        self, actions: Sequence[ActionEnvelope], *, skip_time_check: bool = False, exact: bool = False
     ) -> tuple[dict[int, AgentWorldError | None], set[int]]:
         """Verify the actions that are neither in the mempool nor committed.
 
@@ -388,37 +391,40 @@ class GatewayRole:
         refuses payloads with integers that JavaScript cannot represent exactly.
         """
         height = self.ledger.height
-        unseen = self._seen.filter_unseen(actions)
-        verdicts = {id(action): error for action, error in await self._check(unseen, again=again, exact=exact)}
+        unseen = self._deduplicator.filter_unseen(actions)
+        errors = {
+            id(action): error
+            for action, error in await self._check(unseen, skip_time_check=skip_time_check, exact=exact)
+        }
         if self.ledger.begun_at > height + 1:
             # The ledger has jumped to a snapshot during the check. Only the new state can show whether an action was
             # committed before that snapshot, so start over.
-            return await self._check_unseen(actions, again=again, exact=exact)
+            return await self._check_unseen(actions, skip_time_check=skip_time_check, exact=exact)
         # Filter again: during the check, an action may have been committed, or have arrived by another path.
-        return verdicts, {id(action) for action in self._seen.filter_unseen(unseen, since=height)}
+        return errors, {id(action) for action in self._deduplicator.filter_unseen(unseen, since=height)}
 
-    async def _check(self, actions: Sequence[ActionEnvelope], *, again: bool, exact: bool) -> Checked:
+    async def _check(self, actions: Sequence[ActionEnvelope], *, skip_time_check: bool, exact: bool) -> Checked:
         """Verify actions against the current state, allowing those of agents whose registration is still pending."""
         if not actions:
             return []
-        actors = self._seen.actors()
+        actors = self._deduplicator.actors()
         registering = {action.actor_id for action in actions if action.action_kind == AGENT_REGISTER}
         for actor_id in sorted({action.actor_id for action in actions} - registering):
             # Search the mempool only for unregistered actors. A registered one may have many pending actions.
             if actors.agent(actor_id) is None and any(
-                waiting.action_kind == AGENT_REGISTER for waiting in self.mempool.of_actor(actor_id)
+                pending.action_kind == AGENT_REGISTER for pending in self.mempool.of_actor(actor_id)
             ):
                 registering.add(actor_id)
-        now_ms = None if again else world_ms(self.ledger.chain)
+        now_ms = None if skip_time_check else world_ms(self.ledger.chain)
         return await self.verifier.check(actions, actors, registering, now_ms=now_ms, exact=exact)
 
-    def _take(
+    def _add_to_mempool(
         self,
         action: ActionEnvelope,
         error: AgentWorldError | None,
         *,
         source: str,
-        no_room: NoRoom,
+        blocked_actors: BlockedActors,
         origin: Origin,
         waited_ms: int = 0,
         accepted_at_ms: int | None = None,
@@ -434,28 +440,28 @@ class GatewayRole:
         """
         if error is not None:
             raise error
-        if action.actor_id in no_room:
-            raise no_room[action.actor_id]
+        if action.actor_id in blocked_actors:
+            raise blocked_actors[action.actor_id]
         try:
-            waiting = self.mempool.add(
+            entry = self.mempool.add(
                 action,
                 source=source,
                 now_ms=monotonic_ms() - waited_ms,
                 accepted_at_ms=unix_ms() if accepted_at_ms is None else accepted_at_ms,
-                next_nonce=self._seen.actors().nonces(action.actor_id, action.public_key).next_free,
-                forwarded=source.startswith(PEER),
+                next_nonce=self._deduplicator.actors().nonces(action.actor_id, action.public_key).next_free,
+                forwarded=source.startswith(PEER_SOURCE_PREFIX),
                 client=origin[0],
                 sender=origin[1],
             )
         except (Busy, ActorLimit) as refused:
-            no_room[action.actor_id] = refused
+            blocked_actors[action.actor_id] = refused
             raise
-        self._dropped.pop(action.action_id, None)
-        return waiting
+        self._drop_reasons.pop(action.action_id, None)
+        return entry
 
     # Gossip
 
-    async def _announce(self, entries: Sequence[PendingAction], *, again: bool = False) -> None:
+    async def _announce_origins(self, entries: Sequence[PendingAction], *, again: bool = False) -> None:
         """Gossip which client and sender the signing keys of these actions belong to, so that peers can queue
         fairly.
         """
@@ -476,7 +482,7 @@ class GatewayRole:
         try:
             self._peer_origins.record(peer_id, decode(ActionOrigins, payload, limit=MAX_MESSAGE_BYTES))
         except AgentWorldError as error:
-            self._refused(error)
+            self._count_refused(error)
             self.scores.ban(peer_id, "action", monotonic_ms(), why=str(error))
             return False
         return True
@@ -487,8 +493,8 @@ class GatewayRole:
         size = 0
         for entry in entries:
             action = entry.action
-            length = _size(action)
-            if chunk and (size + length > GOSSIP_BYTES or len(chunk) >= GOSSIP_ACTIONS):
+            length = _estimate_size(action)
+            if chunk and (size + length > MAX_GOSSIP_BYTES or len(chunk) >= MAX_GOSSIP_ACTIONS):
                 await self.network.publish(self._topic, encode(Actions(tuple(chunk))))
                 chunk, size = [], 0
             chunk.append(action)
@@ -497,24 +503,24 @@ class GatewayRole:
 
     def _on_gossip(self, peer_id: str, payload: bytes) -> bool:
         if self.scores.is_banned(peer_id, "action", monotonic_ms()):
-            self._refused(Busy("the peer has sent what no honest node passes on"))
+            self._count_refused(Busy("the peer has sent what no honest node passes on"))
             return False
         # An encoded message ends with the public key of its last action, which identifies the client without any
         # decoding.
         client, _ = self._peer_origins.get(peer_id, payload[-PUBLIC_KEY_BYTES:])
-        for _ in range(self._gossip.make_room(peer_id, payload, client=client)):
-            self._refused(Busy("too many messages wait"))
-        if not self._gossip.put(peer_id, payload, client=client):
-            self._refused(Busy("too many messages wait"))
+        for _ in range(self._gossip_queue.make_room(peer_id, payload, client=client)):
+            self._count_refused(Busy("too many messages wait"))
+        if not self._gossip_queue.put(peer_id, payload, client=client):
+            self._count_refused(Busy("too many messages wait"))
         return True
 
-    async def _gossip_forever(self) -> None:
+    async def _process_gossip_forever(self) -> None:
         while True:
-            messages = await self._gossip.take()
+            messages = await self._gossip_queue.take()
             await self.priority.wait_for_starved_executions()
-            await self._take_gossip(messages)
+            await self._process_gossip(messages)
 
-    async def _take_gossip(self, messages: Sequence[tuple[str, bytes]]) -> None:
+    async def _process_gossip(self, messages: Sequence[tuple[str, bytes]]) -> None:
         """Decode a batch of gossip messages, and defer or admit their actions."""
         entries = await self._decode_gossip(messages)
         if self.validator.is_follower and self._has_room(len(entries)):
@@ -537,12 +543,12 @@ class GatewayRole:
         entries: list[GossipedAction] = []
         for (peer_id, _), actions in zip(messages, decoded, strict=True):
             if isinstance(actions, AgentWorldError):
-                self._refused(actions)
+                self._count_refused(actions)
                 self.scores.ban(peer_id, "action", now_ms, why=str(actions))
                 continue
-            self._last_message += 1
+            self._last_message_number += 1
             entries += [
-                GossipedAction(action, peer_id, self._last_message, now_ms)
+                GossipedAction(action, peer_id, self._last_message_number, now_ms)
                 for action in actions
                 if action.action_id not in self.mempool
                 and action.action_id not in set_aside
@@ -552,7 +558,7 @@ class GatewayRole:
 
     async def admit_deferred(self) -> None:
         """Verify all gossiped actions that have been deferred so far, and add the valid ones to the mempool."""
-        last_message = self._last_message
+        last_message = self._last_message_number
         while self.deferred.oldest(1, last_message=last_message):
             async with self._admitting_deferred:
                 # The entries stay deferred during their verification. Otherwise a client that asked for one of them in
@@ -577,53 +583,53 @@ class GatewayRole:
 
     async def _admit(self, entries: Sequence[GossipedAction], *, were_deferred: bool = False) -> None:
         """Verify gossiped actions, add the valid ones to the mempool, and ban the peers that sent forged ones."""
-        verdicts, still = await self._check_unseen([entry.action for entry in entries])
+        errors, still_new = await self._check_unseen([entry.action for entry in entries])
         if set_aside := self._recently_set_aside():
             # A copy of the action may have been in flight when the omission notice arrived. If only this node accepted
             # it, the node would wait for a block that never comes. As the next sequencer, it could also commit an
             # action that its sender has given up on.
             entries = [entry for entry in entries if entry.action.action_id not in set_aside]
-        lies: set[int] = set()  # their remaining actions are skipped
-        no_room: NoRoom = {}
+        forged_messages: set[int] = set()  # their remaining actions are skipped
+        blocked_actors: BlockedActors = {}
         now_ms, now_unix_ms = monotonic_ms(), unix_ms()
         for entry in entries:
             action, peer_id = entry.action, entry.peer_id
-            if entry.message in lies or id(action) not in still or action.action_id in self.mempool:
+            if entry.message in forged_messages or id(action) not in still_new or action.action_id in self.mempool:
                 continue
             try:
-                self._take(
+                self._add_to_mempool(
                     action,
-                    verdicts[id(action)],
-                    source=f"{PEER}{peer_id}",
-                    no_room=no_room,
+                    errors[id(action)],
+                    source=f"{PEER_SOURCE_PREFIX}{peer_id}",
+                    blocked_actors=blocked_actors,
                     origin=self._peer_origins.get(peer_id, action.public_key),
                     waited_ms=now_ms - entry.since_ms,
                     accepted_at_ms=now_unix_ms - (now_ms - entry.since_ms),
                 )
             except AgentWorldError as refused:
-                self._refused(refused)
-                if isinstance(refused, _DISHONEST):
+                self._count_refused(refused)
+                if isinstance(refused, _BANNABLE_ERRORS):
                     self.scores.ban(peer_id, "action", now_ms, why=str(refused))
-                    lies.add(entry.message)
+                    forged_messages.add(entry.message)
                 elif were_deferred and self.ledger.first_height == 1 and self.verifier.is_verified(envelope_id(action)):
                     # Another action with the same nonce may have been committed while this one was deferred. Record
                     # that reason for the sender. A node without the full history cannot do so, because the nonce may
                     # have been used by this very action.
                     self._drop_if_stale(action)
 
-    def _refused(self, error: AgentWorldError) -> None:
+    def _count_refused(self, error: AgentWorldError) -> None:
         self.metrics.count("agentworld_messages_refused_total", topic="action", code=error.code)
 
     async def _repeat_forever(self) -> None:
         while True:
             await rest(REPEAT_SECONDS)
             self._drop_expired()
-            entries = self._to_repeat(time.monotonic())
-            await self._announce(entries, again=True)
+            entries = self._select_for_repeat(time.monotonic())
+            await self._announce_origins(entries, again=True)
             for group in self._split_by_client(entries):
                 await self._publish(group)
 
-    def _to_repeat(self, now: float) -> list[PendingAction]:
+    def _select_for_repeat(self, now: float) -> list[PendingAction]:
         """Return the node's own uncommitted actions to gossip again in this round, and record ``now`` as their time.
 
         The size of a round is limited, so clients and their senders are served round-robin, each starting with the
@@ -631,28 +637,28 @@ class GatewayRole:
         backlog of another client had been repeated.
         """
         due: dict[str, dict[int, list[PendingAction]]] = {}
-        for action_id, since in list(self._own.items()):
+        for action_id, gossiped_at in list(self._own_actions.items()):
             entry = self.mempool.get(action_id)
             if entry is None:
-                del self._own[action_id]
-            elif now - since < REPEAT_SECONDS:
+                del self._own_actions[action_id]
+            elif now - gossiped_at < REPEAT_SECONDS:
                 break
             else:
                 due.setdefault(self._client_of(entry), {}).setdefault(entry.sender, []).append(entry)
         chosen: list[PendingAction] = []
         size = 0
-        in_turns = round_robin(round_robin(map(iter, senders.values())) for senders in due.values())
-        for entry in islice(in_turns, REPEAT_ACTIONS):
-            size += _size(entry.action)
-            if size > REPEAT_BYTES:
+        fair_order = round_robin(round_robin(map(iter, senders.values())) for senders in due.values())
+        for entry in islice(fair_order, MAX_REPEAT_ACTIONS):
+            size += _estimate_size(entry.action)
+            if size > MAX_REPEAT_BYTES:
                 break
             chosen.append(entry)
         # Restore the arrival order, because later actions may depend on earlier ones.
         chosen_ids = {entry.action.action_id: entry for entry in chosen}
-        chosen = [chosen_ids[action_id] for action_id in self._own if action_id in chosen_ids]
+        chosen = [chosen_ids[action_id] for action_id in self._own_actions if action_id in chosen_ids]
         for entry in chosen:
-            self._own[entry.action.action_id] = now
-            self._own.move_to_end(entry.action.action_id)
+            self._own_actions[entry.action.action_id] = now
+            self._own_actions.move_to_end(entry.action.action_id)
         return chosen
 
     def _split_by_client(self, entries: Sequence[PendingAction]) -> list[list[PendingAction]]:
@@ -683,15 +689,17 @@ class GatewayRole:
         self.metrics.count("agentworld_blocks_committed_total")
         self.metrics.count("agentworld_actions_committed_total", len(action_ids))
         for action_id in action_ids:
-            self._own.pop(action_id, None)
+            self._own_actions.pop(action_id, None)
         self._waiters.release(action_ids)
         if bundle.block.height != self.ledger.begun_at:
-            self._drop_stale({action.actor_id for action in bundle.batch.actions if self._may_spoil(action)})
+            self._drop_stale(
+                {action.actor_id for action in bundle.batch.actions if self._may_invalidate_pending(action)}
+            )
             return
         # The ledger has just started from a snapshot at this block. Pending actions may have been committed in earlier
         # blocks, whose receipts only other nodes have. Drop the stale actions, but do not report them as refused.
-        self._drop_stale({waiting.action.actor_id for waiting in self.mempool})
-        self._dropped.clear()
+        self._drop_stale({entry.action.actor_id for entry in self.mempool})
+        self._drop_reasons.clear()
         self.deferred.clear()  # their gateways gossip them again if they are still pending
 
     def _update_governance_keys(self) -> None:
@@ -700,7 +708,7 @@ class GatewayRole:
         keys = usable_governance(directory, self.ledger.revocations.key_ids)
         self.mempool.set_governance_keys(frozenset(key.public_key for key in keys))
 
-    def _may_spoil(self, action: ActionEnvelope) -> bool:
+    def _may_invalidate_pending(self, action: ActionEnvelope) -> bool:
         """Return whether a committed action may have invalidated pending actions of the same actor.
 
         It may have used up their nonce or, if it is a registration, bound the actor to another key.
@@ -718,7 +726,7 @@ class GatewayRole:
 
     def _drop_if_stale(self, action: ActionEnvelope) -> None:
         try:
-            check_actor(self._seen.actors(), action, register_pending=True)
+            check_actor(self._deduplicator.actors(), action, register_pending=True)
         except AgentWorldError as error:
             log.info("action %s can no longer be committed: %s", action.action_id, error)
             self._drop(action.action_id, error)
@@ -729,7 +737,7 @@ class GatewayRole:
         """
         expired = self.mempool.expire(monotonic_ms())
         for action in expired:
-            self._drop(action.action_id, _expired(action.action_id, self.mempool.limits.expiry_ms))
+            self._drop(action.action_id, _expired_error(action.action_id, self.mempool.limits.expiry_ms))
         if expired:
             log.warning("%d actions have waited for too long, and were dropped", len(expired))
             self.metrics.count("agentworld_actions_expired_total", len(expired))
@@ -755,8 +763,8 @@ class GatewayRole:
     def _drop(self, action_id: str, error: AgentWorldError) -> None:
         """Remove an action from the mempool, record the reason for receipt queries, and wake its waiting clients."""
         self.mempool.remove([action_id])
-        self._own.pop(action_id, None)
-        self._dropped[action_id] = error
+        self._own_actions.pop(action_id, None)
+        self._drop_reasons[action_id] = error
         self._waiters.release([action_id])
 
 
@@ -776,7 +784,7 @@ class Deduplicator:
         The cache is replaced when the state changes, or when it exceeds ``MAX_CACHED_ACTORS`` entries.
         """
         state = self.ledger.chain.tree
-        if self._actors.state is not state or len(self._actors) > ACTORS_KEPT:
+        if self._actors.state is not state or len(self._actors) > MAX_CACHED_ACTORS:
             self._actors = ActorCache(state)
         return self._actors
 
@@ -791,28 +799,28 @@ class Deduplicator:
         there is no record. An action that falsely claims the id of a committed one may pass as new here, and is caught
         by verification.
         """
-        fresh = [action for action in actions if action.action_id not in self.mempool]
+        not_pending = [action for action in actions if action.action_id not in self.mempool]
         if since == self.ledger.height:
-            return fresh
+            return not_pending
         nonces = self.actors().nonces
         candidates = []
-        for action in fresh:
+        for action in not_pending:
             window = nonces(action.actor_id, action.public_key)
             if not (window.low or window.used) or not window.usable(action.nonce):
                 candidates.append(action.action_id)
         if not candidates:
-            return fresh
+            return not_pending
         committed = self.ledger.committed(candidates)
-        return [action for action in fresh if action.action_id not in committed]
+        return [action for action in not_pending if action.action_id not in committed]
 
 
-class Waiters:
+class CommitWaiters:
     """Lets clients wait until actions are committed or dropped, for up to ``limit`` actions in total."""
 
     def __init__(self, limit: int):
         self._limit = limit
         self.count = 0
-        self._settled: dict[str, asyncio.Future[None]] = {}
+        self._futures: dict[str, asyncio.Future[None]] = {}
 
     async def wait(self, action_ids: Sequence[str], *, seconds: float) -> None:
         """Wait until all of these actions are committed or dropped, but for at most ``seconds``.
@@ -824,41 +832,43 @@ class Waiters:
             return
         self.count += len(action_ids)
         try:
-            await asyncio.wait([self._settled.setdefault(one, asyncio.Future()) for one in action_ids], timeout=seconds)
+            await asyncio.wait(
+                [self._futures.setdefault(action_id, asyncio.Future()) for action_id in action_ids], timeout=seconds
+            )
         finally:
             self.count -= len(action_ids)
 
     def release(self, action_ids: Iterable[str]) -> None:
         """Wake the clients that wait for these actions, which have been committed or dropped."""
         for action_id in action_ids:
-            settled = self._settled.pop(action_id, None)
-            if settled is not None:
-                settled.set_result(None)
+            future = self._futures.pop(action_id, None)
+            if future is not None:
+                future.set_result(None)
 
     def close(self) -> None:
         """Wake all waiting clients, and make later calls of ``wait`` return immediately."""
         self._limit = 0
-        self.release(list(self._settled))
+        self.release(list(self._futures))
 
 
 def _decode_each(payloads: Sequence[bytes]) -> list[tuple[ActionEnvelope, ...] | AgentWorldError]:
     """Decode gossip messages, and return for each one its actions or the decoding error."""
-    found: list[tuple[ActionEnvelope, ...] | AgentWorldError] = []
+    results: list[tuple[ActionEnvelope, ...] | AgentWorldError] = []
     for payload in payloads:
         try:
-            found.append(decode(Actions, payload, limit=MESSAGE_LIMIT).actions)
+            results.append(decode(Actions, payload, limit=MESSAGE_LIMIT).actions)
         except AgentWorldError as error:
             # the traceback would refer to this list, and form a reference cycle
-            found.append(error.with_traceback(None))
-    return found
+            results.append(error.with_traceback(None))
+    return results
 
 
-def _dropped() -> Busy:
+def _original_dropped_error() -> Busy:
     """Return the error for a duplicate that skipped verification, and whose original has been dropped since."""
     return Busy("a copy of the action waited here until just now", field="action_id", remedy="submit it again")
 
 
-def _expired(action_id: str, expiry_ms: int) -> Expired:
+def _expired_error(action_id: str, expiry_ms: int) -> Expired:
     return Expired(
         f"the action has waited here for more than {expiry_ms / 1000:g} s and is forgotten",
         field="action_id",
@@ -867,6 +877,6 @@ def _expired(action_id: str, expiry_ms: int) -> Expired:
     )
 
 
-def _size(action: ActionEnvelope) -> int:
+def _estimate_size(action: ActionEnvelope) -> int:
     """Estimate the encoded size of an action in bytes, without encoding it."""
     return len(action.payload_cbor) + 512

@@ -8,9 +8,9 @@ from collections import OrderedDict, deque
 
 from agentworld_core.dataclass import dataclass
 
-QUEUED_MESSAGES = 1024
-QUEUED_BYTES = 16 * 1024 * 1024
-TOGETHER_BYTES = 192 * 1024
+MAX_QUEUED_MESSAGES = 1024
+MAX_QUEUED_BYTES = 16 * 1024 * 1024
+MAX_VERIFY_BATCH_BYTES = 192 * 1024
 """Queued gossip is verified in batches of up to this size, to amortize the fixed cost of the thread handoff."""
 
 
@@ -35,7 +35,7 @@ class GossipQueue:
         self._arrivals = 0
         self._count = 0
         self._bytes = 0
-        self._filled = asyncio.Event()
+        self._not_empty = asyncio.Event()
 
     def make_room(self, peer_id: str, payload: bytes, *, client: int = 0) -> int:
         """Evict the newest messages of clients with a larger share until ``payload`` fits, and return how many.
@@ -46,15 +46,15 @@ class GossipQueue:
         dropped = 0
         while self._clients and not self._fits(payload):
             own = self._clients.get((peer_id, client)) or _ClientMessages()
-            if self._count >= QUEUED_MESSAGES:
-                name = max(self._clients, key=lambda name: len(self._clients[name].messages))
-                holds_more = len(self._clients[name].messages) > len(own.messages) + 1
+            if self._count >= MAX_QUEUED_MESSAGES:
+                client_key = max(self._clients, key=lambda client_key: len(self._clients[client_key].messages))
+                has_larger_share = len(self._clients[client_key].messages) > len(own.messages) + 1
             else:
-                name = max(self._clients, key=lambda name: self._clients[name].size)
-                holds_more = self._clients[name].size > own.size + len(payload)
-            if not holds_more:
+                client_key = max(self._clients, key=lambda client_key: self._clients[client_key].size)
+                has_larger_share = self._clients[client_key].size > own.size + len(payload)
+            if not has_larger_share:
                 break
-            self._release(name, self._clients[name].messages.pop()[1])
+            self._release(client_key, self._clients[client_key].messages.pop()[1])
             dropped += 1
         return dropped
 
@@ -70,7 +70,7 @@ class GossipQueue:
         self._arrivals += 1
         self._count += 1
         self._bytes += len(payload)
-        self._filled.set()
+        self._not_empty.set()
         return True
 
     async def take(self) -> list[tuple[str, bytes]]:
@@ -80,30 +80,30 @@ class GossipQueue:
         message.
         """
         while not self._clients:
-            self._filled.clear()
-            await self._filled.wait()
-        taken: list[tuple[int, str, bytes]] = []
+            self._not_empty.clear()
+            await self._not_empty.wait()
+        batch: list[tuple[int, str, bytes]] = []
         size = 0
         while self._clients:
-            name, queued = next(iter(self._clients.items()))
-            number, payload = queued.messages[0]
+            client_key, queued = next(iter(self._clients.items()))
+            arrival, payload = queued.messages[0]
             size += len(payload)
-            if taken and size > TOGETHER_BYTES:
+            if batch and size > MAX_VERIFY_BATCH_BYTES:
                 break
-            taken.append((number, name[0], payload))
+            batch.append((arrival, client_key[0], payload))
             queued.messages.popleft()
-            self._clients.move_to_end(name)
-            self._release(name, payload)
-        return [(peer_id, payload) for _, peer_id, payload in sorted(taken)]
+            self._clients.move_to_end(client_key)
+            self._release(client_key, payload)
+        return [(peer_id, payload) for _, peer_id, payload in sorted(batch)]
 
     def _fits(self, payload: bytes) -> bool:
-        return self._count < QUEUED_MESSAGES and self._bytes + len(payload) <= QUEUED_BYTES
+        return self._count < MAX_QUEUED_MESSAGES and self._bytes + len(payload) <= MAX_QUEUED_BYTES
 
-    def _release(self, name: tuple[str, int], payload: bytes) -> None:
+    def _release(self, client_key: tuple[str, int], payload: bytes) -> None:
         """Update the counters after a message has been removed from a client's queue, and delete the queue if empty."""
-        queued = self._clients[name]
+        queued = self._clients[client_key]
         queued.size -= len(payload)
         self._count -= 1
         self._bytes -= len(payload)
         if not queued.messages:
-            del self._clients[name]
+            del self._clients[client_key]

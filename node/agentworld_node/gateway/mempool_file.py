@@ -23,7 +23,7 @@ from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem, free_nam
 
 log = logging.getLogger(__name__)
 
-CHUNK = 512
+RESTORE_CHUNK_ACTIONS = 512
 RETRY_SECONDS = 3.0
 
 
@@ -35,68 +35,68 @@ class MempoolPersistence:
     ``pending_actions`` returns the current content of the mempool.
     """
 
-    file: PoolFile
-    take: Callable[[Sequence[SavedAction]], Awaitable[list[SavedAction]]]
-    waiting: Callable[[], list[SavedAction]]
-    _rest: list[SavedAction] = dataclasses.field(default_factory=list)
+    file: MempoolFile
+    restore_actions: Callable[[Sequence[SavedAction]], Awaitable[list[SavedAction]]]
+    pending_actions: Callable[[], list[SavedAction]]
+    _unrestored: list[SavedAction] = dataclasses.field(default_factory=list)
     _loaded: bool = False
 
-    async def take_up(self) -> None:
+    async def restore(self) -> None:
         """Load the mempool file, verify its actions, and add as many to the mempool as fit. The file is kept."""
-        self._rest = await asyncio.to_thread(self.file.load)
+        self._unrestored = await asyncio.to_thread(self.file.load)
         self._loaded = True
-        if self._rest:
-            log.info("%d actions waited when the node was stopped; they are checked again", len(self._rest))
-            await self._try()
+        if self._unrestored:
+            log.info("%d actions waited when the node was stopped; they are checked again", len(self._unrestored))
+            await self._restore_remaining()
 
     async def run(self) -> None:
         """Retry the saved actions that did not fit into the mempool until none is left, then delete the file.
 
         Call this only after the node has started successfully, so that a failed start keeps the file.
         """
-        while self._rest:
+        while self._unrestored:
             await asyncio.sleep(RETRY_SECONDS)
-            await self._try()
+            await self._restore_remaining()
         try:
             self.file.remove()  # not in a thread, where it could delete the file that a shutdown has just written
         except OSError as error:
             log.warning("%s cannot be removed; it is taken up again, which changes nothing: %s", self.file.path, error)
 
-    async def write_down(self) -> None:
+    async def save(self) -> None:
         """Write the mempool and any actions that are not yet restored to the file, or delete it if there are none.
 
         Do nothing if the file was never loaded, to avoid overwriting it. A write error is logged, not raised.
         """
         if not self._loaded:
             return
-        kept = [*self.waiting(), *self._rest]
+        actions = [*self.pending_actions(), *self._unrestored]
         try:
-            if kept:
-                await asyncio.to_thread(self.file.write, kept)
-                log.info("%d waiting actions are kept for the next start", len(kept))
+            if actions:
+                await asyncio.to_thread(self.file.write, actions)
+                log.info("%d waiting actions are kept for the next start", len(actions))
             else:
                 await asyncio.to_thread(self.file.remove)
         except OSError as error:
-            log.warning("%d waiting actions could not be kept for the next start: %s", len(kept), error)
+            log.warning("%d waiting actions could not be kept for the next start: %s", len(actions), error)
 
-    async def _try(self) -> None:
+    async def _restore_remaining(self) -> None:
         """Try once to restore each remaining saved action, and keep the ones that do not fit yet."""
-        left = len(self._rest)
-        while left > 0:
-            chunk = self._rest[: min(CHUNK, left)]
-            again = await self.take(chunk)
+        remaining = len(self._unrestored)
+        while remaining > 0:
+            chunk = self._unrestored[: min(RESTORE_CHUNK_ACTIONS, remaining)]
+            to_retry = await self.restore_actions(chunk)
             # Remove the chunk only after it has been restored, so that a shutdown in between still saves it.
-            self._rest = [*self._rest[len(chunk) :], *again]
-            left -= len(chunk)
-        if self._rest:
-            log.info("%d actions of the last run wait for room in the mempool", len(self._rest))
+            self._unrestored = [*self._unrestored[len(chunk) :], *to_retry]
+            remaining -= len(chunk)
+        if self._unrestored:
+            log.info("%d actions of the last run wait for room in the mempool", len(self._unrestored))
 
 
 # The file starts with the BLAKE3 digest of the rest, which is a map in deterministic CBOR. Its content is not trusted:
 # the actions are verified again, like the ones from an unknown peer.
 
-FILE_LIMIT = 512 * 1024 * 1024
-_FORMAT, _NUMBER = "agentworld-pool-{}", 1
+MAX_FILE_BYTES = 512 * 1024 * 1024
+_FORMAT, _FORMAT_VERSION = "agentworld-pool-{}", 1
 _DIGEST_BYTES = 32
 
 
@@ -125,7 +125,7 @@ class SavedAction:
 
 
 @dataclass(eq=False)
-class PoolFile:
+class MempoolFile:
     """The file in which a node saves its mempool. Only the process that has locked the data directory may use it."""
 
     path: Path
@@ -139,25 +139,25 @@ class PoolFile:
         counts as empty. A valid file is kept: the caller deletes it once its actions are restored.
         """
         try:
-            found = read_pool(self.path, files=self.files)
-            if found is None:
+            content = read_mempool_file(self.path, files=self.files)
+            if content is None:
                 return []
-            world_id, kept = found
+            world_id, actions = content
             if world_id != self.world_id:
                 raise PoolDamaged("holds actions of another world", field=str(self.path), value=world_id)
         except (AgentWorldError, OSError) as error:
             log.warning("the waiting actions of the last run are not taken up: %s: %s", self.path, error)
             self._set_aside("newer" if isinstance(error, NewerFormat) else "damaged")
             return []
-        return kept
+        return actions
 
-    def write(self, kept: Iterable[SavedAction]) -> None:
+    def write(self, actions: Iterable[SavedAction]) -> None:
         """Atomically and durably replace the file with these actions. On an OSError, the old file is left in place."""
         document = {
-            "format": _FORMAT.format(_NUMBER),
+            "format": _FORMAT.format(_FORMAT_VERSION),
             "world": self.world_id,
             # The field names of SavedAction become the keys in the file.
-            "actions": [{**vars(one), "action": encode(one.action)} for one in kept],
+            "actions": [{**vars(saved), "action": encode(saved.action)} for saved in actions],
         }
         body = encode_value(document)
         put_durably(self.files, self.path, digest(body) + body, temporary=self.path.with_suffix(".new"))
@@ -168,18 +168,18 @@ class PoolFile:
             self.files.remove(self.path)
             self.files.sync_folder(self.path.parent)
 
-    def _set_aside(self, why: str) -> None:
+    def _set_aside(self, reason: str) -> None:
         """Rename an unusable file to a free name that includes ``reason``, so that it can be inspected later."""
         try:
-            place = free_name(self.files, self.path, why)
-            self.files.rename(self.path, place)
+            new_path = free_name(self.files, self.path, reason)
+            self.files.rename(self.path, new_path)
             self.files.sync_folder(self.path.parent)
-            log.warning("it has been set aside as %s", place)
+            log.warning("it has been set aside as %s", new_path)
         except OSError as error:
             log.warning("%s cannot be set aside: %s", self.path, error)
 
 
-def read_pool(path: Path, *, files: FileSystem = LOCAL_FILES) -> tuple[str, list[SavedAction]] | None:
+def read_mempool_file(path: Path, *, files: FileSystem = LOCAL_FILES) -> tuple[str, list[SavedAction]] | None:
     """Read a mempool file, and return its world id and its actions, or None if the file does not exist.
 
     Raises PoolDamaged if it is corrupt or not a mempool file, NewerFormat if a newer release wrote it, and OSError if
@@ -188,27 +188,27 @@ def read_pool(path: Path, *, files: FileSystem = LOCAL_FILES) -> tuple[str, list
     if path.name not in files.names(path.parent):
         return None
     size = files.size(path)
-    if size is None or size > FILE_LIMIT:
-        raise PoolDamaged(f"is no file of at most {FILE_LIMIT} bytes", field=str(path))
+    if size is None or size > MAX_FILE_BYTES:
+        raise PoolDamaged(f"is no file of at most {MAX_FILE_BYTES} bytes", field=str(path))
     data = files.read(path)
     body = data[_DIGEST_BYTES:]
     if digest(body) != data[:_DIGEST_BYTES]:
         raise PoolDamaged("does not have the digest that it says", field=str(path))
     try:
-        document: Any = decode_value(body, limit=FILE_LIMIT)
-        if document["format"] != _FORMAT.format(_NUMBER):
+        document: Any = decode_value(body, limit=MAX_FILE_BYTES)
+        if document["format"] != _FORMAT.format(_FORMAT_VERSION):
             name, _, number = str(document["format"]).rpartition("-")
             if f"{name}-{{}}" == _FORMAT and number.isdecimal():
-                raise NewerFormat("the file of waiting actions", number, known=_NUMBER, field=str(path))
+                raise NewerFormat("the file of waiting actions", number, known=_FORMAT_VERSION, field=str(path))
             raise PoolDamaged("has another format", field=str(path), value=document["format"])
-        return str(document["world"]), [_kept(item) for item in document["actions"]]
+        return str(document["world"]), [_parse_saved_action(item) for item in document["actions"]]
     except (NewerFormat, PoolDamaged):
         raise
     except (AgentWorldError, KeyError, TypeError, ValueError) as error:
         raise PoolDamaged(f"is not what a node writes: {error}", field=str(path)) from error
 
 
-def _kept(item: Mapping[str, Any]) -> SavedAction:
+def _parse_saved_action(item: Mapping[str, Any]) -> SavedAction:
     """Validate one entry of the mempool file and return it as a SavedAction."""
     action = decode(ActionEnvelope, item["action"])
     source, waited_ms, own, accepted_at_ms = (item[name] for name in ("source", "waited_ms", "own", "accepted_at_ms"))

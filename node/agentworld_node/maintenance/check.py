@@ -11,7 +11,7 @@ from pathlib import Path
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import NewerFormat
-from agentworld_node.gateway.mempool_file import PoolDamaged, read_pool
+from agentworld_node.gateway.mempool_file import PoolDamaged, read_mempool_file
 from agentworld_node.ledger.data_dir import POOL, read_votes, resting_world
 from agentworld_node.ledger.rebuild import VOTED
 from agentworld_node.maintenance.inventory import UNREFERENCED, Amount, Finding, Inventory, Problem
@@ -95,7 +95,7 @@ def check(path: Path, *, files: FileSystem = LOCAL_FILES) -> CheckReport:
     except StorageFailed as error:
         report = dataclasses.replace(report, votes_problem=str(error))
     try:
-        pool = read_pool(path / POOL, files=files)
+        pool = read_mempool_file(path / POOL, files=files)
     except (PoolDamaged, NewerFormat, OSError) as error:
         return dataclasses.replace(report, pool_problem=str(error))
     return dataclasses.replace(report, waiting=0 if pool is None else len(pool[1]))

@@ -33,8 +33,8 @@ from agentworld_node.alerts.queue import AlertQueue
 from agentworld_node.consensus import executor
 from agentworld_node.consensus.executor import Executor
 from agentworld_node.consensus.validator import ValidatorRole
-from agentworld_node.gateway.gateway import GatewayRole, Waiters
-from agentworld_node.gateway.mempool_file import PoolFile
+from agentworld_node.gateway.gateway import CommitWaiters, GatewayRole
+from agentworld_node.gateway.mempool_file import MempoolFile
 from agentworld_node.lease.handover import Handover
 from agentworld_node.ledger import ledger as node_ledger
 from agentworld_node.ledger.ledger import Ledger
@@ -173,7 +173,7 @@ def remember_between_calls(patch: pytest.MonkeyPatch) -> None:
 
 def tell_before_applying(patch: pytest.MonkeyPatch) -> None:
     """Says of what waits that it is committed."""
-    known = GatewayRole._known
+    known = GatewayRole._lookup
 
     def boasting(self: GatewayRole, action_id: str) -> Receipt | PendingAction | None:
         found = known(self, action_id)
@@ -182,16 +182,16 @@ def tell_before_applying(patch: pytest.MonkeyPatch) -> None:
         height, none = self.ledger.height + 1, {"position": 0, "code": "", "message": "", "first_event_id": 0}
         return Receipt(action_id=action_id, height=height, ok=True, event_count=0, **none)
 
-    patch.setattr(GatewayRole, "_known", boasting)
+    patch.setattr(GatewayRole, "_lookup", boasting)
 
-    async def wait(_self: Waiters, _action_ids: Sequence[str], *, seconds: float) -> None:
+    async def wait(_self: CommitWaiters, _action_ids: Sequence[str], *, seconds: float) -> None:
         """Takes all for settled."""
 
-    patch.setattr(Waiters, "wait", wait)
+    patch.setattr(CommitWaiters, "wait", wait)
 
 
 def forget_the_pool(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(PoolFile, "write", lambda _self, _kept: None)
+    patch.setattr(MempoolFile, "write", lambda _self, _kept: None)
 
 
 def deny_waiting_actions(patch: pytest.MonkeyPatch) -> None:
@@ -204,7 +204,7 @@ def deny_waiting_actions(patch: pytest.MonkeyPatch) -> None:
 
 
 def never_repeat_actions(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(GatewayRole, "_to_repeat", lambda _self, _now: [])
+    patch.setattr(GatewayRole, "_select_for_repeat", lambda _self, _now: [])
 
 
 def take_actions_unchecked(patch: pytest.MonkeyPatch) -> None:

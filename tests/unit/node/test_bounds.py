@@ -9,7 +9,7 @@ import pytest
 from agentworld_core.consensus.events import WorkPending
 from agentworld_node.consensus import validator as validator_module
 from agentworld_node.consensus.validator import ConsensusInbox, ConsensusMessage
-from agentworld_node.gateway.gateway import Waiters
+from agentworld_node.gateway.gateway import CommitWaiters
 from agentworld_node.metrics import Metrics
 
 
@@ -66,7 +66,7 @@ class TestConsensusInbox:
 
 class TestWaiters:
     async def test_they_wake_when_all_are_settled(self) -> None:
-        waiters = Waiters(10)
+        waiters = CommitWaiters(10)
         waiting = asyncio.create_task(waiters.wait(["x", "y"], seconds=60))
         await asyncio.sleep(0)
         waiters.release(["x"])
@@ -77,7 +77,7 @@ class TestWaiters:
         assert waiters.count == 0
 
     async def test_time_out_and_cancellation_leave_nothing(self) -> None:
-        waiters = Waiters(10)
+        waiters = CommitWaiters(10)
         await waiters.wait(["x", "x"], seconds=0.01)
         waiting = asyncio.create_task(waiters.wait(["x"], seconds=60))
         await asyncio.sleep(0)
@@ -86,7 +86,7 @@ class TestWaiters:
         assert waiters.count == 0
 
     async def test_each_wakes_with_its_own_last_action(self) -> None:
-        waiters = Waiters(10)
+        waiters = CommitWaiters(10)
         both = asyncio.create_task(waiters.wait(["x", "y", "x"], seconds=60))
         one = asyncio.create_task(waiters.wait(["x"], seconds=60))
         await asyncio.sleep(0)
@@ -99,7 +99,7 @@ class TestWaiters:
 
     @pytest.mark.slow
     async def test_more_than_the_limit_are_answered_at_once(self) -> None:
-        waiters = Waiters(2)
+        waiters = CommitWaiters(2)
         waiting = asyncio.create_task(waiters.wait(["x", "y"], seconds=60))
         await asyncio.sleep(0)
         await waiters.wait(["z"], seconds=60)

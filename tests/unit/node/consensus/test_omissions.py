@@ -106,7 +106,7 @@ async def test_a_copy_that_was_still_under_way_does_not_bring_the_action_back(
         await client.submit([failing], wait=True)
         follower = next(world.nodes[name].node for name in world.material.validators if name != world.writer())
         await eventually(lambda: follower.omissions.action_problem)
-        await follower.gateway._take_gossip([("a-gateway", encode(Actions((failing, other))))])
+        await follower.gateway._process_gossip([("a-gateway", encode(Actions((failing, other))))])
         assert [entry.action for entry in follower.mempool] == [other]
 
 

@@ -47,7 +47,7 @@ class Follower:
         await self.it.apply(self.it.chain.bundles[-1])
 
     async def hear(self, *actions: ActionEnvelope, peer_id: str = "peer-x") -> None:
-        await self.gateway._take_gossip([(peer_id, encode(Actions(actions)))])
+        await self.gateway._process_gossip([(peer_id, encode(Actions(actions)))])
 
     @property
     def pooled(self) -> list[ActionEnvelope]:

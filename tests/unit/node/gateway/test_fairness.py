@@ -18,7 +18,7 @@ from agentworld_node.gateway import gateway as gateway_module
 from agentworld_node.gateway import gossip_queue
 from agentworld_node.gateway.gateway import Accepted, GatewayRole
 from agentworld_node.gateway.gossip_queue import GossipQueue
-from agentworld_node.gateway.mempool_file import PoolFile
+from agentworld_node.gateway.mempool_file import MempoolFile
 from tests.unit.core.world.agents import register
 from tests.unit.node.gateway.test_gateway import send
 from tests.unit.node.rig import Rig, rig
@@ -98,18 +98,18 @@ async def test_a_flood_does_not_delay_the_repetition_of_a_lost_action(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, source: str
 ) -> None:
     monkeypatch.setattr(gateway_module, "REPEAT_SECONDS", 3600)
-    monkeypatch.setattr(gateway_module, "REPEAT_ACTIONS", 12)
+    monkeypatch.setattr(gateway_module, "MAX_REPEAT_ACTIONS", 12)
     async with rig(tmp_path) as it:
         role = it.gateway()
         await role.submit(FLOOD, source=FLOODER)
         await role.submit([LIGHT], source=source)
-        groups = role._split_by_client(role._to_repeat(time.monotonic() + 2 * 3600))
+        groups = role._split_by_client(role._select_for_repeat(time.monotonic() + 2 * 3600))
         expected = [[LIGHT], FLOOD[:11]] if source == OTHER else [[*FLOOD[:11], LIGHT]]
         assert [[entry.action for entry in group] for group in groups] == expected
 
 
 async def test_a_restart_keeps_the_senders(tmp_path: Path) -> None:
-    file = PoolFile(tmp_path / "pool.cbor", "aurora")
+    file = MempoolFile(tmp_path / "pool.cbor", "aurora")
     async with rig(tmp_path) as it:
         role = it.gateway()
         await role.submit(FLOOD, source=FLOODER)
@@ -126,7 +126,7 @@ async def test_a_full_gossip_queue_makes_room_for_another_client_and_serves_it_n
     monkeypatch: pytest.MonkeyPatch, limit: str, value: int
 ) -> None:
     monkeypatch.setattr(gossip_queue, limit, value)
-    monkeypatch.setattr(gossip_queue, "TOGETHER_BYTES", 200)
+    monkeypatch.setattr(gossip_queue, "MAX_VERIFY_BATCH_BYTES", 200)
     queue, flood, light = GossipQueue(), [bytes([number]) * 100 for number in range(10)], b"l" * 100
     assert all(queue.put("gateway", payload, client=1) for payload in flood)
     assert queue.make_room("gateway", flood[0], client=1) == 0

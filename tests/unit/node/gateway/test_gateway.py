@@ -183,13 +183,13 @@ class TestGossip:
     async def test_a_turn_takes_what_fits_beside_the_oldest_and_that_in_any_case(
         self, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(gossip_queue, "TOGETHER_BYTES", 100)
+        monkeypatch.setattr(gossip_queue, "MAX_VERIFY_BATCH_BYTES", 100)
         queue = GossipQueue()
         for size in (300, 40, 60, 1, 99):
             assert queue.put("peer", bytes(size))
         turns = [[len(payload) for _, payload in await queue.take()] for _ in range(3)]
         assert turns == [[300], [40, 60], [1, 99]]
-        assert queue.put("peer", bytes(gossip_queue.QUEUED_BYTES)), "all its room is free again"
+        assert queue.put("peer", bytes(gossip_queue.MAX_QUEUED_BYTES)), "all its room is free again"
 
 
 class TestSubmission:
@@ -225,7 +225,7 @@ class TestSubmission:
             results = await role.submit(actions)
             assert all(isinstance(result, Accepted) and isinstance(result.receipt, PendingAction) for result in results)
             await eventually(lambda: len(sizes) >= 4)
-            assert max(sizes) <= gateway_module.GOSSIP_BYTES
+            assert max(sizes) <= gateway_module.MAX_GOSSIP_BYTES
 
     async def test_own_actions_are_repeated_until_they_are_committed(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -248,7 +248,7 @@ class TestSubmission:
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(gateway_module, "REPEAT_SECONDS", 0.02)
-        monkeypatch.setattr(gateway_module, "REPEAT_ACTIONS", 3)
+        monkeypatch.setattr(gateway_module, "MAX_REPEAT_ACTIONS", 3)
         async with rig(tmp_path) as it:
             role = it.gateway()
             names = [f"a{number}" for number in range(5)]
@@ -406,7 +406,7 @@ class TestSubmission:
     async def test_the_actors_that_are_remembered_are_bounded_and_those_of_the_head(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(gateway_module, "ACTORS_KEPT", 10)
+        monkeypatch.setattr(gateway_module, "MAX_CACHED_ACTORS", 10)
         chain = Chain()
         async with rig(tmp_path, chain) as it:
             seen = Deduplicator(ledger=it.ledger, mempool=it.mempool)
@@ -500,7 +500,7 @@ class TestOutcome:
             ada, bob = await role.submit([register("ada"), register("bob")])
             waiting = [asyncio.create_task(role.wait_committed(each, seconds=3600)) for each in ([ada, bob], [bob])]
             await asyncio.sleep(0)
-            role.answer_waiting()
+            role.release_waiters()
             assert await asyncio.gather(*waiting) == [[ada, bob], [bob]]
             assert await role.wait_committed([ada], seconds=3600) == [ada]
 
@@ -520,7 +520,7 @@ class TestOutcome:
             with pytest.raises(NonceUsed):
                 await role.receipt(here.action_id)
             assert len(it.mempool) == 0
-            assert dict(role._own) == {}
+            assert dict(role._own_actions) == {}
 
     async def test_of_what_waits_only_that_is_dropped_which_a_block_has_spoilt(self, tmp_path: Path) -> None:
         chain = Chain()

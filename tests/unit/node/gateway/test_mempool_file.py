@@ -11,7 +11,7 @@ import pytest
 
 from agentworld_core.codec import encode, encode_value
 from agentworld_core.hashing import digest
-from agentworld_node.gateway.mempool_file import PoolDamaged, PoolFile, SavedAction, read_pool
+from agentworld_node.gateway.mempool_file import MempoolFile, PoolDamaged, SavedAction, read_mempool_file
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.maintenance.check import check
 from tests.unit.core.ledger.chains import Chain
@@ -37,7 +37,7 @@ def item(**changes: object) -> dict[str, object]:
 
 
 def test_what_is_written_is_read_back_and_stays_until_it_is_removed(tmp_path: Path) -> None:
-    file = PoolFile(tmp_path / "pool.cbor", "aurora")
+    file = MempoolFile(tmp_path / "pool.cbor", "aurora")
     assert file.load() == []
     file.write(OLD)
     file.write(NEW)
@@ -75,7 +75,7 @@ def test_what_is_written_is_read_back_and_stays_until_it_is_removed(tmp_path: Pa
 def test_what_is_damaged_or_foreign_is_set_aside_with_a_warning_that_names_it(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, spoil: Callable[[bytes], bytes]
 ) -> None:
-    file = PoolFile(tmp_path / "pool.cbor", "aurora")
+    file = MempoolFile(tmp_path / "pool.cbor", "aurora")
     for number in (1, 2):
         file.write(NEW)
         spoiled = spoil(file.path.read_bytes())
@@ -87,7 +87,7 @@ def test_what_is_damaged_or_foreign_is_set_aside_with_a_warning_that_names_it(
 
 
 def test_a_file_of_a_newer_version_is_kept_for_that(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    file = PoolFile(tmp_path / "pool.cbor", "aurora")
+    file = MempoolFile(tmp_path / "pool.cbor", "aurora")
     file.path.write_bytes(document(format="agentworld-pool-2"))
     assert file.load() == []
     assert "format 2 of a newer agent-world" in caplog.text
@@ -98,7 +98,7 @@ def test_a_file_that_cannot_be_read_or_moved_is_told_and_raises_nothing(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     disk = CrashDisk(tmp_path)
-    file = PoolFile(tmp_path / "pool.cbor", "aurora", files=disk)
+    file = MempoolFile(tmp_path / "pool.cbor", "aurora", files=disk)
     file.write(NEW)
     disk.unreadable.add(file.path)
 
@@ -120,7 +120,7 @@ def test_a_power_cut_at_any_step_leaves_the_old_file_or_the_new_one(tmp_path: Pa
     while not finished:
         operation += 1
         disk = CrashDisk(tmp_path, seed=seed)
-        file = PoolFile(tmp_path / "pool.cbor", "aurora", files=disk)
+        file = MempoolFile(tmp_path / "pool.cbor", "aurora", files=disk)
         file.write(OLD)
         disk.cut_power_in(operation)
         try:
@@ -139,7 +139,7 @@ def test_a_power_cut_at_any_step_leaves_the_old_file_or_the_new_one(tmp_path: Pa
 
 def test_when_the_disk_refuses_the_old_file_stays(tmp_path: Path) -> None:
     disk = CrashDisk(tmp_path)
-    file = PoolFile(tmp_path / "pool.cbor", "aurora", files=disk)
+    file = MempoolFile(tmp_path / "pool.cbor", "aurora", files=disk)
     file.write(OLD)
     disk.failing_syncs = 1
     with pytest.raises(OSError, match="Input/output"):
@@ -150,7 +150,7 @@ def test_when_the_disk_refuses_the_old_file_stays(tmp_path: Path) -> None:
 def test_store_check_counts_what_waits_and_tells_a_damaged_file_without_touching_it(tmp_path: Path) -> None:
     Ledger.open(tmp_path, Chain().genesis).close()
     assert (check(tmp_path).waiting, check(tmp_path).pool_problem) == (0, "")
-    file = PoolFile(tmp_path / "pool.cbor", "aurora")
+    file = MempoolFile(tmp_path / "pool.cbor", "aurora")
     file.write(NEW)
     report = check(tmp_path)
     assert (report.waiting, report.pool_problem, report.is_whole) == (2, "", True)
@@ -160,4 +160,4 @@ def test_store_check_counts_what_waits_and_tells_a_damaged_file_without_touching
     assert str(file.path) in report.pool_problem
     assert report.as_dict()["pool_problem"] == report.pool_problem
     with pytest.raises(PoolDamaged):
-        read_pool(file.path)
+        read_mempool_file(file.path)

@@ -14,7 +14,7 @@ from agentworld_core.world import actions as actions_module
 from agentworld_node.gateway import gateway as gateway_module
 from agentworld_node.gateway import mempool_file
 from agentworld_node.gateway.gateway import GatewayRole
-from agentworld_node.gateway.mempool_file import MempoolPersistence, PoolFile, SavedAction
+from agentworld_node.gateway.mempool_file import MempoolFile, MempoolPersistence, SavedAction
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.ordering.actions import from_source
 from tests.unit.core.world.agents import action, register
@@ -23,12 +23,12 @@ from tests.unit.node.rig import rig
 from tests.unit.node.running import eventually, memory_world
 
 
-def keeper(role: GatewayRole, file: PoolFile) -> MempoolPersistence:
-    return MempoolPersistence(file, take=role.take_up, waiting=role.waiting)
+def keeper(role: GatewayRole, file: MempoolFile) -> MempoolPersistence:
+    return MempoolPersistence(file, restore_actions=role.take_up, pending_actions=role.waiting)
 
 
-def pool_file(folder: Path) -> PoolFile:
-    return PoolFile(folder / "pool.cbor", "aurora")
+def pool_file(folder: Path) -> MempoolFile:
+    return MempoolFile(folder / "pool.cbor", "aurora")
 
 
 def kept(*names: str) -> list[SavedAction]:
@@ -111,7 +111,7 @@ async def test_the_file_is_there_until_everything_in_it_is_in_the_pool_and_twice
             seen.append(file.path.exists())
             return again
 
-        pool = MempoolPersistence(file, take=take, waiting=role.waiting)  # type: ignore[arg-type]
+        pool = MempoolPersistence(file, restore_actions=take, pending_actions=role.waiting)  # type: ignore[arg-type]
         await pool.take_up()
         assert (seen, file.path.exists()) == ([True], True), "the start may still fail"
         await pool.run()
@@ -181,7 +181,7 @@ async def test_what_finds_no_room_is_taken_up_when_there_is_some_and_is_in_no_da
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(mempool_file, "RETRY_SECONDS", 0.01)
-    monkeypatch.setattr(mempool_file, "CHUNK", 2)
+    monkeypatch.setattr(mempool_file, "RESTORE_CHUNK_ACTIONS", 2)
     names = ("ada", "bob", "eve", "joe", "kim")
     everything = [register(name) for name in names]
     file = pool_file(tmp_path)
@@ -195,7 +195,7 @@ async def test_what_finds_no_room_is_taken_up_when_there_is_some_and_is_in_no_da
         assert [one.action for one in file.load()] == everything
         it.tasks.create_task(pool.run())
         # Stopped now, it would keep what waits and what has found no room, in their order.
-        await pool.write_down()
+        await pool.save()
         assert [one.action for one in file.load()] == everything
         it.mempool.remove([register("ada").action_id, register("bob").action_id])
         await eventually(lambda: not file.path.exists())
@@ -213,7 +213,7 @@ async def test_the_next_run_knows_who_brought_what_how_long_it_waited_and_what_i
         it.mempool.add(register("bob"), source="peer x", now_ms=gateway_module.monotonic_ms() - 5_000)
         first = keeper(role, file)
         await first.take_up()
-        await first.write_down()
+        await first.save()
     ada, bob = file.load()
     assert (ada.action, ada.source, ada.own) == (register("ada"), "client 192.0.2.1", True)
     assert (bob.action, bob.source, bob.own) == (register("bob"), "peer x", False)
@@ -224,7 +224,7 @@ async def test_the_next_run_knows_who_brought_what_how_long_it_waited_and_what_i
     async with rig(tmp_path / "two") as it:
         role = it.gateway()
         await keeper(role, file).take_up()
-        assert list(role._own) == [register("ada").action_id]
+        assert list(role._own_actions) == [register("ada").action_id]
         assert list(it.mempool)[1].since_ms <= gateway_module.monotonic_ms() - 5_000
         assert from_source(it.mempool, "peer x") == 1
         assert (await role.receipt(register("ada").action_id)).accepted_at_ms == 1234, "not the time of the restart"
@@ -237,7 +237,7 @@ async def test_a_full_disk_at_the_stop_is_told_and_a_run_that_took_nothing_up_ov
     file.write(kept("ada"))
     async with rig(tmp_path / "data") as it:
         role = it.gateway()
-        await keeper(role, file).write_down()
+        await keeper(role, file).save()
         assert [one.action for one in file.load()] == [register("ada")]
         pool = keeper(role, file)
         await pool.take_up()
@@ -246,5 +246,5 @@ async def test_a_full_disk_at_the_stop_is_told_and_a_run_that_took_nothing_up_ov
             raise OSError(28, "No space left on device")
 
         monkeypatch.setattr(file, "write", refuse)
-        await pool.write_down()
+        await pool.save()
     assert "could not be kept for the next start" in caplog.text
