@@ -1,10 +1,12 @@
-"""Objects that a deleted World of the same name left, and their adoption on request.
+"""Adopt the objects that a deleted World of the same name has left behind.
+
+A World gets a new uid if it is deleted (with or without ``--cascade=orphan``) and applied again, or restored from a
+cluster backup. Its keys, volumes and genesis still carry the old uid. The operator never uses or replaces such orphaned
+objects on its own. The new World waits until the user deletes them, or asks for their adoption:
 
     kubectl annotate aw/aurora agentworld.dev/adopt=UID
 
-A World that was deleted and applied again, restored from a backup, or deleted with ``--cascade=orphan`` has a new uid;
-everything that was made for it still names the old one. The annotation may stay: it is a wish that is fulfilled, and
-what is restored later is taken up too.
+The annotation may stay afterwards. Objects with that uid that are restored later are then adopted too.
 """
 
 from __future__ import annotations
@@ -46,7 +48,10 @@ log = logging.getLogger(__name__)
 ADOPT = "agentworld.dev/adopt"
 
 RESTORE_GRACE_MS = 10_000
-"""What was restored so short a time ago is hardly all; a key that is still to come would be replaced by a new one."""
+"""Adoption waits until the newest object is this old, because a backup tool may still be restoring others.
+
+Otherwise the operator would replace a key that is about to arrive with a new one.
+"""
 
 _WITHOUT_OWNERS = "without their ownerReferences, for which Kubernetes would delete them again"
 
@@ -59,9 +64,10 @@ _KIND_DESCRIPTIONS = {
 
 @dataclass(frozen=True, kw_only=True)
 class AdoptionResult:
-    """What came of it: ``adopted`` says what was taken up, ``obstacle`` (reason, message) why the World waits.
+    """The result of adopting orphaned objects, or of restoring a World from a bucket.
 
-    ``ignored`` says what is not taken up, while the World runs on.
+    ``adopted`` is the message for the event if data was adopted. ``ignored`` is a message about data that is not used,
+    although the World keeps running. ``blocker`` is the reason and message if the World must wait.
     """
 
     adopted: str = ""
@@ -75,13 +81,14 @@ class AdoptionResult:
 
 
 async def adopt_orphaned_objects(scope: WorldScope) -> AdoptionResult:
-    """Takes up what the World asks for; one that has not begun waits for a decision while anything is left.
+    """Adopt the orphaned objects whose uid the World's annotation names, or return why the World must wait.
 
-    Once the World has, or must have had, a genesis, what else lies there is no matter of its.
+    A new World is blocked while any orphaned objects exist and have not been adopted. A World that has had a genesis is
+    never blocked, and ignores the objects that its annotation does not name.
     """
     world, begun, left = scope.world, scope.was_initialized, _find_orphaned_objects(scope.applier)
     wanted = world.metadata.annotations.get(ADOPT, "").strip()
-    # What is deleted, or will be because its owner was.
+    # An object that still has its old owner is about to be deleted by the garbage collector.
     lying = [obj for objects in left.values() for obj in objects]
     going = [f"{obj['kind']} {name_of(obj)}" for obj in lying if is_deleting(obj) or owner_of(obj)]
     if going and not begun:
@@ -107,7 +114,7 @@ async def adopt_orphaned_objects(scope: WorldScope) -> AdoptionResult:
 
 
 def _find_orphaned_objects(applier: Applier) -> dict[str, list[Object]]:
-    """Returns what was made for former Worlds of this name, by their uids."""
+    """Return the objects that were created for earlier Worlds of this name, grouped by the uid of their World."""
     left: dict[str, list[Object]] = {}
     for kind, objects in applier.children.items():
         ours = applier.owned(kind)
@@ -122,11 +129,11 @@ def _find_config_map(objects: Iterable[Object], name: str) -> Object | None:
 
 
 def _explain_blocker(objects: list[Object], world: World) -> str:
-    """Returns what is missing or does not fit, empty when the World can go on with the objects."""
+    """Return why the World cannot continue with these orphaned objects, or an empty string if it can."""
     name = names.genesis_config(world.name)
     stored = _find_config_map(objects, name)
     if world.spec.join is not None:
-        return ""  # Genesis and blocks come from the other parties, and they are the quorum.
+        return ""  # a party gets the genesis and the blocks from the other parties, which form the quorum
     if stored is None:
         return (
             f"the world cannot go on yet: of what the annotation {ADOPT} names, ConfigMap {name} is not here. Restore"
@@ -142,7 +149,7 @@ def _explain_blocker(objects: list[Object], world: World) -> str:
             f" continued by a World with spec.worldId {genesis.world_id}"
         )
     claims = [obj for obj in objects if obj["kind"] == "PersistentVolumeClaim"]
-    # A claim that came back without its volume is Lost.
+    # Kubernetes marks a claim as Lost if it was restored without its volume.
     if all((claim.get("status") or {}).get("phase") == "Lost" for claim in claims):
         return (
             "none of the volumes of the former World is here, and without them it would begin again at height 0."
@@ -152,9 +159,12 @@ def _explain_blocker(objects: list[Object], world: World) -> str:
 
 
 def _explain_missing_keys(objects: list[Object], genesis: Genesis, world: World) -> str:
-    """Returns whose keys are missing while those that are here are no quorum: new ones could never be brought in."""
+    """Return a message that names the missing keys if the restored keys do not form a quorum, or else an empty string.
+
+    Without a quorum, the validators could never vote to accept replacement keys.
+    """
     if any(obj["kind"] == "Pod" for obj in objects):
-        return ""  # A running node has its keys, also when their Secrets are lost.
+        return ""  # a running node has its keys in memory, even if their Secrets are lost
     key_ids = {key_id_in(obj, entry) for obj in objects if obj["kind"] == "Secret" for entry in ("key-id", "active")}
     directory = _newest_directory(objects, world) or genesis.directory
     missing = missing_voters(directory, key_ids)
@@ -167,7 +177,7 @@ def _explain_missing_keys(objects: list[Object], genesis: Genesis, world: World)
 
 
 def _newest_directory(objects: list[Object], world: World) -> Directory | None:
-    """Returns the directory that governance signed last, None when that is not here."""
+    """Return the membership directory that governance signed last, or None if it is missing or damaged."""
     signed = _find_config_map(objects, names.membership_config(world.name))
     data = data_of(signed, "binaryData").get(DIRECTORY_FILE) if signed else None
     try:
@@ -177,11 +187,14 @@ def _newest_directory(objects: list[Object], world: World) -> Directory | None:
 
 
 def _describe_options(left: dict[str, list[Object]], world: World) -> str:
-    """Returns what lies there, and both ways on; no command in it destroys anything."""
+    """Return a message that lists the orphaned objects, and explains how to adopt them or to start a new world.
+
+    The message never contains a command that deletes data.
+    """
     genesis = {uid: _find_config_map(objects, names.genesis_config(world.name)) for uid, objects in left.items()}
     uid = max(left, key=lambda uid: (genesis[uid] is not None, len(left[uid]), uid))
     says = f"a former World {world.name} lies here, and nothing is made beside it"
-    # Also a shell that is given the rest of the sentence with the command takes it for what it is.
+    # This text follows the command after a "#", so that a shell ignores it if the user copies the whole line.
     rest = (
         f"{_summarize(left[uid])}. To begin a new world, give it another name; docs/kubernetes.md says how to delete"
         " the former one for good"
@@ -196,6 +209,7 @@ def _describe_options(left: dict[str, list[Object]], world: World) -> str:
 
 
 def _summarize(objects: list[Object]) -> str:
+    """Return the number of objects in words, with separate counts for the kinds that cannot be created again."""
     counts = Counter(_KIND_DESCRIPTIONS.get(obj["kind"], "") if is_irreplaceable(obj) else "" for obj in objects)
     parts = [f"{counts[noun]} {noun}" for noun in _KIND_DESCRIPTIONS.values() if counts[noun]]
     parts += [f"{counts['']} other objects"] if counts[""] else []
@@ -203,12 +217,16 @@ def _summarize(objects: list[Object]) -> str:
 
 
 async def _adopt(scope: WorldScope, objects: list[Object]) -> str:
-    """Makes the objects this World's own, with the owners that its deletionPolicy asks for; what runs runs on."""
+    """Transfer orphaned objects to this World, and return the message for the event, which is empty if there are none.
+
+    The owner references follow ``spec.deletionPolicy``. Running pods are not restarted.
+    """
     world, applier = scope.world, scope.applier
     retain = world.spec.deletion_policy == "Retain"
     housed = [label(claim, VALIDATOR_LABEL) for claim in applier.owned("PersistentVolumeClaim").values()]
     taken = [
-        # A validator that has a volume keeps it: an older one may have forgotten what it has voted.
+        # A validator that already has a volume keeps it. The older volume lacks its latest votes, so it could vote
+        # twice.
         obj
         for obj in objects
         if obj["kind"] != "PersistentVolumeClaim" or label(obj, VALIDATOR_LABEL) not in housed

@@ -1,4 +1,8 @@
-"""Server-side changes of objects: only what differs, never an object of another owner."""
+"""Write the objects of a World with server-side apply, skipping writes that would change nothing.
+
+An object is "owned" if it carries the uid of the World that is being reconciled. Any other object with a name that the
+World needs is "foreign", and is reported instead of overwritten.
+"""
 
 from __future__ import annotations
 
@@ -29,34 +33,37 @@ log = logging.getLogger(__name__)
 
 
 class AppliedVersions:
-    """Remembers what an object looked like right after we applied it.
+    """A cache of the resourceVersion that each object had right after the operator applied it.
 
-    The API server may store a value in another form (a quantity, for one) than it was given; without this memory such
-    an object would be applied again and again. Forgetting it costs one request.
+    The API server may normalize a value, such as a quantity. Without this cache, the object would then never match the
+    desired one, and would be applied in every reconcile. Losing an entry costs one request.
     """
 
     def __init__(self) -> None:
         self._versions: dict[str, str] = {}
 
     def is_unchanged(self, live: Mapping[str, Any]) -> bool:
-        """True when the object is exactly as it was after our last apply."""
+        """Return whether nobody has changed the object since the operator last applied it."""
         version = live["metadata"].get("resourceVersion")
         return version is not None and self._versions.get(uid_of(live)) == version
 
     def remember(self, live: Mapping[str, Any]) -> None:
-        """Notes the object as the API server returned it."""
+        """Record the current version of an object as one that matches the desired state."""
         self._versions[uid_of(live)] = str(live["metadata"].get("resourceVersion"))
 
     def forget_others(self, uids: Collection[str]) -> None:
-        """Drops what is known of all but these objects."""
+        """Drop the entries of all objects except the ones with these uids."""
         self._versions = {uid: version for uid, version in self._versions.items() if uid in uids}
 
 
 class Applier:
-    """Makes the objects of one world during one reconcile, and goes on where one cannot be made.
+    """A write-through cache of one World's objects, which creates, updates and deletes them during one reconcile.
 
-    ``children`` is kept up to date with what was written. ``foreign`` names the objects of others that stand in the
-    way, ``refused`` says what the API server refuses for good.
+    ``children`` holds the objects by kind and name. It starts as a copy of the API snapshot and reflects every write.
+
+    One object that cannot be written does not end the reconcile. ``foreign`` lists the objects of other owners that are
+    in the way, and ``refused`` has a message for each write that the API server has rejected. Transient errors are
+    raised.
     """
 
     def __init__(
@@ -75,26 +82,29 @@ class Applier:
         self.refused: list[str] = []
 
     def get(self, kind: str, name: str) -> Object | None:
-        """Returns an object of ours as it is, None when there is none."""
+        """Return a cached object, or None. It has the World's name as a label, but may belong to an earlier World."""
         return self.children.get(kind, {}).get(name)
 
     def get_owned(self, kind: str, name: str) -> Object | None:
-        """Returns an object that was made for this very World, None when there is none."""
+        """Return a cached object if this World owns it, or else None."""
         live = self.get(kind, name)
         return live if live is not None and self._is_owned(live) else None
 
     def owned(self, kind: str) -> dict[str, Object]:
-        """Returns the objects of a kind that were made for this very World."""
+        """Return the cached objects of a kind that this World owns, by name."""
         return {name: live for name, live in self.children.get(kind, {}).items() if self._is_owned(live)}
 
     def pods_of(self, component: str) -> list[Object]:
-        """Returns the pods of the gateways or observers, which their Deployments have made."""
+        """Return the pods of a component, such as ``gateway``, including pods that a Deployment owns."""
         return [pod for pod in self.children.get("Pod", {}).values() if label(pod, COMPONENT_LABEL) == component]
 
     async def ensure(self, desired: Object) -> Object | None:
-        """Makes our fields of the object as desired; None when it is not ours or was refused."""
+        """Create or update an object so that it has the desired fields, and return it as stored.
+
+        Return None if the object is foreign or being deleted, or if the API server rejects it.
+        """
         desired = with_owner(desired, self._world, retain=self._retain)
-        # By a digest of what we want, a field that we no longer want is noticed.
+        # Comparing fields cannot detect that we have dropped a field since the last apply, but comparing hashes can.
         noted = {**(desired["metadata"].get("annotations") or {}), APPLIED_HASH: digest_of(desired)}
         desired = {**desired, "metadata": {**desired["metadata"], "annotations": noted}}
         kind, name = desired["kind"], name_of(desired)
@@ -115,7 +125,10 @@ class Applier:
         return await self._write(desired, create=False)
 
     async def create(self, desired: Object) -> Object | None:
-        """Makes the object unless it exists, and leaves it alone when it does; None when it is not ours."""
+        """Create an object unless it exists, and return it as stored. An existing object is not updated.
+
+        Return None if the object is foreign, or if the API server rejects it.
+        """
         kind, name = desired["kind"], name_of(desired)
         live = self.get(kind, name) or await self._kube.get(kind, self._world.namespace, name)
         if live is not None:
@@ -126,7 +139,7 @@ class Applier:
         return await self._write(with_owner(desired, self._world, retain=self._retain), create=True)
 
     async def is_taken(self, kind: str, name: str) -> bool:
-        """True when an object that is not ours has the name; it is noted."""
+        """Return whether a foreign object has this name, and if so add it to ``foreign``."""
         live = self.get(kind, name) or await self._kube.get(kind, self._world.namespace, name)
         if live is None or self._is_owned(live):
             return False
@@ -134,10 +147,12 @@ class Applier:
         return True
 
     async def set_owners(self, *, retain: bool) -> None:
-        """Makes everything of ours go with the World, or with ``retain`` outlive it, also what a person has restored.
+        """Set the owner references of all owned objects, including restored ones, and of the objects created from now
+        on.
 
-        What outlives it is what cannot be made again. It has no owner, so that nothing takes it when the World is
-        deleted, also while no operator is there.
+        The garbage collector deletes objects together with the World that owns them. With ``retain``, the objects that
+        cannot be created again (keys, volumes, genesis) get no owner. They then survive the World's deletion even while
+        no operator runs.
         """
         self._retain = retain
         for kind in self.children:
@@ -147,25 +162,25 @@ class Applier:
                     await self.try_patch(live, {"metadata": patch})
 
     async def annotate(self, live: Object, changes: Mapping[str, str]) -> Object:
-        """Sets annotations of an object of ours where they differ."""
+        """Set annotations on an object unless it already has them, and return the object as stored."""
         if all(annotation(live, key) == value for key, value in changes.items()):
             return live
         return await self.patch(live, {"metadata": {"annotations": dict(changes)}})
 
     async def patch(self, live: Object, patch: Mapping[str, Any]) -> Object:
-        """Merges a patch into an object of ours."""
+        """Apply a JSON merge patch to an object and return the result. Raise KubernetesError if that fails."""
         kind, name = live["kind"], name_of(live)
         return self._cache(kind, name, await self._kube.patch(kind, self._world.namespace, name, patch))
 
     async def try_patch(self, live: Object, patch: Mapping[str, Any]) -> None:
-        """Merges a patch that the API server may refuse for good; a refusal is noted."""
+        """Apply a JSON merge patch. If the API server rejects it, add that to ``refused`` instead of raising."""
         try:
             await self.patch(live, patch)
         except KubernetesError as error:
             self._record_refusal(live["kind"], name_of(live), error)
 
     async def delete(self, live: Object) -> None:
-        """Deletes an object of ours, once."""
+        """Delete an object, unless it is already being deleted."""
         if is_deleting(live):
             return
         kind, name = live["kind"], name_of(live)
@@ -174,14 +189,14 @@ class Applier:
         self.children.get(kind, {}).pop(name, None)
 
     async def prune(self, kind: str, keep: Iterable[str]) -> None:
-        """Deletes the world's objects of a kind that are not among those to keep."""
+        """Delete the owned objects of a kind whose names are not in ``keep``."""
         names = frozenset(keep)
         for name, live in self.owned(kind).items():
             if name not in names:
                 await self.delete(live)
 
     async def remove_annotation(self, asked: Object, key: str) -> None:
-        """Takes away an annotation by which an object asked for something, unless it asks for something else by now."""
+        """Remove an annotation whose request has been served, unless the user has changed its value in the meantime."""
         kind, namespace, name = asked["kind"], asked["metadata"]["namespace"], name_of(asked)
         now = await self._kube.get(kind, namespace, name)
         if now is not None and annotation(now, key) == annotation(asked, key):
@@ -204,7 +219,7 @@ class Applier:
         return self._cache(kind, name, stored)
 
     def _record_refusal(self, kind: str, name: str, error: KubernetesError) -> None:
-        """Notes a verdict on one object and goes on; raises what may pass by itself."""
+        """Add a rejection by the API server to ``refused``. Raise any other error, because a retry may succeed."""
         if not error.is_rejection:
             raise error
         log.warning("%s %s was refused: %s", kind, name, error)
@@ -218,6 +233,7 @@ class Applier:
         return belongs_to(live, self._world.uid)
 
     def _record_foreign(self, live: Object) -> None:
+        """Add an object to ``foreign``, with a hint on adoption if it belongs to an earlier World of this name."""
         uid = annotated_world_uid(live)
         former = (
             f" (made for a former World: agentworld.dev/adopt={uid} takes it up)" if not self._is_owned(live) else ""
@@ -226,11 +242,11 @@ class Applier:
 
 
 def covers(live: Any, desired: Any) -> bool:
-    """True when every field that we want has the wanted value; fields of others do not matter."""
-    if live == desired:  # as most parts are, and this is quickly seen
+    """Return whether every field of ``desired`` has the same value in ``live``, which may have further fields."""
+    if live == desired:  # the fast path, which most subtrees take
         return True
     if isinstance(desired, Mapping) and isinstance(live, Mapping):
-        # An empty field need not be there.
+        # The API server omits empty fields.
         wanted = {key: value for key, value in desired.items() if value not in (None, {}, []) or live.get(key)}
         return all(covers(live.get(key), value) for key, value in wanted.items())
     if isinstance(desired, list) and isinstance(live, list) and len(live) == len(desired):

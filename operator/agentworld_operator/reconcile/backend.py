@@ -1,6 +1,7 @@
-"""Home of a world's membership on Kubernetes: Secrets, a ConfigMap, and the HTTP interfaces of its pods.
+"""The Kubernetes backend of the shared control plane, which stores keys in Secrets and documents in ConfigMaps.
 
-Private keys are stored before they are used, and never overwritten.
+Each generation of a MembershipKey has its own Secret. A private key is stored before it is used, and is never
+overwritten. A validator's pod mounts a second Secret, its key directory, with copies of the keys that it may sign with.
 """
 
 from __future__ import annotations
@@ -43,12 +44,15 @@ _REVOCATION_PREFIX = "revocation-"
 
 
 class KubernetesBackend:
-    """The Kubernetes implementation of ``agentworld_control.backend.Home``, for one reconcile of one world.
+    """The Kubernetes implementation of the control plane's ``Backend``, for one reconcile of one World.
 
-    ``held`` are the generations of each MembershipKey, ``identities`` and their ``peer_ids`` those
-    of the validators that have one, ``pods`` what may be asked, as it was when the pass began.
-    InvalidField says why a key or an identity cannot be used or made. A validator's key folder says which of its keys
-    signs; for governance keys the ConfigMap of the signed documents does.
+    - ``stored_keys`` has the generations of each MembershipKey, by name. It is updated when a key is written.
+    - ``identities`` and ``peer_ids`` have the network identities that ``ensure_identity`` has loaded, by validator
+      name.
+    - ``pods`` has the pods that existed when the backend was created, which are the nodes that can be polled.
+
+    A validator's key directory records which of its keys is active. For governance keys, the membership ConfigMap
+    records that. Methods raise InvalidField if a key or identity cannot be used or created.
     """
 
     def __init__(self, context: Context, applier: Applier, topology: Topology):
@@ -69,7 +73,7 @@ class KubernetesBackend:
     # Private keys
 
     def ring(self, key: str) -> KeyRing:
-        """Returns the generations of a key, as its Secrets have them."""
+        """Return the generations of a MembershipKey, together with the id of the active one."""
         validator = self._validator_of_key[key]
         folder = self._applier.get("Secret", objects.key_dir_secret(validator)) if validator else None
         return self.stored_keys[key].ring(
@@ -77,14 +81,15 @@ class KubernetesBackend:
         )
 
     def signers(self, key: str) -> Mapping[int, Ed25519Signer]:
-        """Returns the private keys that exist, by generation."""
+        """Return the private keys of a MembershipKey that have not been destroyed, by generation."""
         return {item.entry.generation: item.signer for item in self.stored_keys[key].usable if item.signer is not None}
 
     async def recover(self, key: MembershipKey, trusted: Sequence[KeyEntry]) -> None:
-        """Makes the Secret of a lost key again from a copy: of the validator's key folder, or one that a person has.
+        """Recreate the Secret of a lost key from a copy. Raise InvalidField if none of the ``trusted`` keys has one.
 
-        A person may put back the private key alone, or have it in the Secret or publicKey of the manifest. No other key
-        is overwritten.
+        The copy may be in the validator's key directory, in ``spec.secretRef`` or in ``spec.publicKey``. The user may
+        also have recreated the Secret with only the private key. A Secret that holds a different key is never
+        overwritten.
         """
         copies = await self._find_copies(key)
         for entry in trusted:
@@ -103,11 +108,13 @@ class KubernetesBackend:
                 await self._applier.patch(live, {"metadata": _labels_and_annotations(wanted), "data": wanted["data"]})
             self._reload_key(key.name)
             return
-        if self.stored_keys[key.name].keys or not key.spec.secret_ref:  # else it is the first key of a person's own
+        # Nothing is lost if no generation was ever stored and the user has yet to provide the key in
+        # ``spec.secretRef``.
+        if self.stored_keys[key.name].keys or not key.spec.secret_ref:
             raise await self._lost_key_error(key, trusted[0])
 
     async def _find_copies(self, key: MembershipKey) -> Mapping[str, Ed25519Signer | bytes]:
-        """Returns what else has keys of a MembershipKey, by key id."""
+        """Return the copies of a MembershipKey's keys that exist outside its own Secrets, by key id."""
         if key.spec.public_key:
             public_key = bytes.fromhex(key.spec.public_key)
             return {key_id_of(public_key): public_key}
@@ -116,7 +123,7 @@ class KubernetesBackend:
         return keys_in(self._applier.get("Secret", objects.key_dir_secret(key.spec.validator)))
 
     async def _lost_key_error(self, key: MembershipKey, entry: KeyEntry) -> InvalidField:
-        """Returns the error that nobody has a key that nodes trust, with the command that restores it."""
+        """Build the error for a lost key that the nodes trust. Its remedy is the command that restores the key."""
         name = objects.key_secret(key.name, entry.generation)
         says = "without it no directory and no revocation can be signed"
         if key.spec.validator:
@@ -125,7 +132,7 @@ class KubernetesBackend:
         state, remedy = "is gone, and with it", "restore it from a backup, or from a copy of its private key:"
         command = f"create secret generic {name} --from-file={files.PRIVATE_KEY}"
         if await self._get_secret(name) is not None:
-            # What is there may be the only copy of another key.
+            # The Secret holds another key, which may have no other copy, so the user must save it first.
             state, remedy = "does not hold", f"keep what is there: kubectl get secret {name} -o json -n"
             remedy += f" {self._world.namespace} > {name}.json; then put a copy of its private key in its place:"
             data = f'{{"data":{{"{files.PRIVATE_KEY}":"$(base64 -w0 {files.PRIVATE_KEY})"}}}}'
@@ -140,7 +147,10 @@ class KubernetesBackend:
         return await self._context.kube.get("Secret", self._world.namespace, secret)
 
     async def make_key(self, key: MembershipKey, generation: int) -> None:
-        """Makes the Secret of a generation, from the person's own Secret or public key when there is one."""
+        """Create the Secret for one generation of a key, from ``spec.publicKey``, ``spec.secretRef`` or a new key.
+
+        Raise InvalidField if the user's key is missing, or is already used by another generation.
+        """
         signer: Ed25519Signer | bytes
         if key.spec.public_key:
             signer = bytes.fromhex(key.spec.public_key)
@@ -164,7 +174,10 @@ class KubernetesBackend:
         self._reload_key(key.name)
 
     async def save_rotation(self, key: str, progress: RotationProgress, active_key_id: str) -> None:
-        """Notes how far a rotation is with the newest generation; ``store`` writes which governance key signs."""
+        """Store the progress of a rotation on the Secret of the key's newest generation.
+
+        For a governance key, also remember the active key id, which the next call of ``store`` writes.
+        """
         newest = self.stored_keys[key].newest
         live = self._applier.get("Secret", newest.secret) if newest is not None else None
         if newest is not None and newest.progress != progress and live is not None:
@@ -174,11 +187,11 @@ class KubernetesBackend:
             self._active_governance_keys[key] = active_key_id
 
     async def write_key_folder(self, node: NodePlan, signers: Mapping[int, Ed25519Signer], active_key_id: str) -> None:
-        """Writes the Secret that a validator's pod mounts as its key folder."""
+        """Write the Secret that a validator's pod mounts as its key directory."""
         await self._applier.ensure(files.key_dir_secret(self._world, node.name, signers, active_key_id))
 
     async def destroy_keys(self, key: str, key_ids: Collection[str]) -> None:
-        """Removes the private half of keys from their Secrets; the public half stays as a record."""
+        """Remove the given private keys from their Secrets. The public keys stay as a record."""
         for held in self.stored_keys[key].usable:
             live = self._applier.get("Secret", held.secret)
             if held.entry.key_id in key_ids and live is not None:
@@ -189,19 +202,20 @@ class KubernetesBackend:
         self.stored_keys.update(read_keys([name], self._applier.owned("Secret")))
 
     async def _read_referenced_key(self, reference: KeyReference, field: str) -> Ed25519Signer:
-        """Returns the key in a Secret that a person brought."""
+        """Return the private key in a Secret of the user. Raise InvalidField if it is missing or malformed."""
         secret = await self._get_secret(reference.name)
         if secret is None:
             says = "names a Secret that does not exist"
             raise InvalidField(says, field=field, value=reference.name, remedy="create it")
         return read_private_key(secret, reference.key, where=f"Secret {reference.name}")
 
-    # Identities
+    # Network identities
 
     async def ensure_identity(self, validator: Validator, *, lost: str = "") -> None:
-        """Makes the network identity of a validator, or reads the one that a person brought.
+        """Load a validator's network identity into ``identities`` and ``peer_ids``, and create its Secret if necessary.
 
-        ``lost`` is the peer id of one that no other can replace: it is taken up where a person has put it back.
+        ``lost`` is the peer id of a missing identity that must not be replaced. If it is given, raise InvalidField
+        unless the user has restored that identity.
         """
         reference = validator.spec.identity.secret_ref
         name = objects.identity_secret(validator.name) if reference is None else reference.name
@@ -226,10 +240,10 @@ class KubernetesBackend:
         self.identities[validator.name] = signer
         self.peer_ids[validator.name] = peer_id_of(signer.public_key)
 
-    # Signed documents, and the nodes that receive them
+    # Governance documents and node clients
 
     def signed(self) -> SignedDocuments:
-        """Returns the documents of the ConfigMap; a damaged entry counts as lost."""
+        """Return the signed documents in the membership ConfigMap. A damaged entry is logged and skipped."""
         config = self._applier.get_owned("ConfigMap", objects.membership_config(self._world.name))
         directory, revocations = None, {}
         for name, data in sorted(data_of(config, "binaryData").items()) if config is not None else ():
@@ -244,7 +258,7 @@ class KubernetesBackend:
         return SignedDocuments(revocations=revocations, directory=directory)
 
     async def store(self, signed: SignedDocuments) -> None:
-        """Writes the ConfigMap, once there is anything to write."""
+        """Write the signed documents and the active governance keys to the membership ConfigMap, if there are any."""
         documents = {
             f"{_REVOCATION_PREFIX}{key_id}.cbor": encode(item) for key_id, item in sorted(signed.revocations.items())
         }
@@ -255,13 +269,13 @@ class KubernetesBackend:
             await self._applier.ensure({**desired, "data": dict(sorted(self._active_governance_keys.items()))})
 
     def unsigned(self) -> Mapping[str, bytes]:
-        """Returns the documents of the ConfigMap that all signers may write."""
+        """Return the drafts that wait for signatures, by file name. Every signer may write their ConfigMap."""
         return data_of(self._unsigned_config_map or {}, "binaryData")
 
     async def save_unsigned(self, files: Mapping[str, bytes]) -> None:
-        """Leaves these documents alone in that ConfigMap; Conflict when it was written since it was read.
+        """Replace the stored drafts with these files. Raise Conflict if their ConfigMap has changed since it was read.
 
-        A party keeps it while it is empty: people hand in there what they have prepared.
+        An empty ConfigMap is deleted, except for a party of a shared world, whose user submits documents through it.
         """
         live = self._unsigned_config_map
         desired = documents_config_map(self._world, objects.unsigned_config(self._world.name), files)
@@ -280,22 +294,22 @@ class KubernetesBackend:
         return self._applier.get_owned("ConfigMap", objects.unsigned_config(self._world.name))
 
     def client(self, node: str, **options: float) -> GatewayClient:
-        """Returns the connection to a pod, with the options of ``node_client``."""
+        """Return an API client for the named pod. ``options`` are passed to ``node_client``."""
         return self._context.nodes(self.pods[node].address, **options)
 
 
 def key_dir_revision(folder: Object | None) -> str:
-    """Returns a word that changes whenever a key folder does, empty while there is none."""
+    """Return a string that changes with the keys in a key directory Secret, or an empty string without the Secret."""
     return "" if folder is None else f"{'.'.join(sorted(data_of(folder)))}.{key_id_in(folder, 'active')[:8]}"
 
 
 def _labels_and_annotations(desired: Object) -> Object:
-    """Returns the metadata by which an object that a person made becomes the World's."""
+    """Return the metadata to patch into an object of the user so that the World owns it."""
     return {part: desired["metadata"][part] for part in ("labels", "annotations")}
 
 
 def keys_in(secret: Object | None) -> dict[str, Ed25519Signer]:
-    """Returns the private keys in a Secret by key id, whatever its entries are called."""
+    """Return the private keys in any entry of a Secret, by key id. Entries that are not keys are ignored."""
     found = {}
     for entry, data in data_of(secret).items() if secret is not None else ():
         with contextlib.suppress(InvalidField):
@@ -305,5 +319,8 @@ def keys_in(secret: Object | None) -> dict[str, Ed25519Signer]:
 
 
 def key_id_in(secret: Object | None, entry: str) -> str:
-    """Returns the key id in a Secret, under ``active`` of a key folder or ``key-id`` of a key; empty without one."""
+    """Return the key id in an entry of a Secret, or an empty string if the Secret or the entry is missing.
+
+    The entry is ``active`` in a key directory, and ``key-id`` in the Secret of a key generation.
+    """
     return "" if secret is None else data_of(secret).get(entry, b"").decode(errors="replace").strip()

@@ -1,4 +1,8 @@
-"""What the operator reads of the buckets of a World: all but the blocks, which the nodes put and take."""
+"""Read a World's object store buckets, to find a restore point or the height of the backup.
+
+The operator reads only the genesis, the key backups, the membership documents and a few block ids. The nodes upload and
+download the blocks.
+"""
 
 from __future__ import annotations
 
@@ -31,10 +35,10 @@ from agentworld_operator.resources.objects import data_of
 log = logging.getLogger(__name__)
 
 RESTORE_TIMEOUT_SECONDS = 100.0
-"""The longest time that a pass takes for a copy: other worlds need its worker."""
+"""The timeout for finding a restore point. The search occupies a worker that other Worlds need."""
 
 HEIGHT_TIMEOUT_SECONDS = 10.0
-"""The longest time that it takes to hear how far a bucket is."""
+"""The timeout for reading the height of a bucket."""
 
 _FROM_FIELD, _STORE_FIELD, _IDENTITY_FIELD = "spec.restore.from", "spec.storage.objectStore", "spec.restore.identityRef"
 
@@ -53,13 +57,16 @@ _MANIFEST_FIELDS = {
     "--identity": (_IDENTITY_FIELD, _KEYS_REMEDY),
     "keys": (_IDENTITY_FIELD, _KEYS_REMEDY),
 }
-"""What a command calls an option is a field here, sometimes with another way out."""
+"""The manifest field, and optionally another remedy, for each field name in errors of the shared restore code.
+
+That code names the options of the ``agentworld restore`` command, which mean nothing in the status of a World.
+"""
 
 
 async def read_restore_point(kube: KubernetesApi, topology: Topology, *, now_ms: int) -> RestoreHandoff:
-    """Returns what the bucket has of a World.
+    """Find the restore point that ``spec.restore`` asks for, and return its genesis, keys and height.
 
-    Raises a typed error that names the field which is wrong, and the way out.
+    Raise an AgentWorldError that names the manifest field to correct, or NotAvailable after a timeout.
     """
     world = topology.world
     try:
@@ -79,7 +86,7 @@ async def read_restore_point(kube: KubernetesApi, topology: Topology, *, now_ms:
 
 @dataclass(frozen=True)
 class _RestorePointSearch:
-    """The search for the copy with which a World begins."""
+    """The search for the point from which a World is restored, in ``spec.restore.from`` and in its own bucket."""
 
     topology: Topology
     secrets: Mapping[SecretEntry, bytes]
@@ -90,6 +97,11 @@ class _RestorePointSearch:
         return self.topology.world
 
     async def run(self, own_keys: Mapping[str, Ed25519Signer]) -> RestoreHandoff:
+        """Return the restore point, and the location of its blocks if the World cannot simply continue in their bucket.
+
+        If an earlier restore from the same point has continued in the World's own bucket, return the newest point of
+        that continuation instead.
+        """
         wanted, own = self.world.spec.restore or RestoreSpec(), self.world.spec.storage.object_store
         identity = None
         if wanted.identity_ref is not None:
@@ -106,7 +118,7 @@ class _RestorePointSearch:
             copy = await find_restore_point(source, height=wanted.height, identity=identity)
             if place == own and not copy.is_past:
                 return await self._build_handoff(source, copy, own_keys)
-        # The own bucket, where new blocks go, may have some already.
+        # The World's own bucket, which will receive the new blocks, may already have some.
         mine: Mapping[int, str | None] = {}
         if own is not None and own.secrets:
             with self._open(own, _STORE_FIELD) as store:
@@ -116,7 +128,7 @@ class _RestorePointSearch:
             if not _has_own_continuation(mine, {height: await source.block_id(height) for height in mine}, copy.height):
                 found = await self._build_handoff(source, copy, own_keys)
                 return dataclasses.replace(found, past=RestoreSpec(from_=place, height=copy.height))
-        # The world was restored once before, and is lost again.
+        # The world was restored from this point before, has committed blocks since, and has been lost again.
         with self._open(own or place, _STORE_FIELD) as store:
             source = BucketSource(store, genesis_hash)
             return await self._build_handoff(
@@ -141,17 +153,19 @@ class _RestorePointSearch:
 
 
 async def _boundary_block_ids(source: BucketSource, height: int) -> dict[int, str | None]:
-    """Returns the ids of the last block up to a height and of the one behind that height, as far as they are there."""
+    """Return the ids of a bucket's last block up to ``height`` and of block ``height + 1``, by height, if they
+    exist.
+    """
     tip = await source.tip()
     wanted = [] if tip is None else [min(tip.height, height), *range(height + 1, min(tip.height, height + 1) + 1)]
     return {number: await source.block_id(number) for number in wanted}
 
 
 def _has_own_continuation(mine: Mapping[int, str | None], there: Mapping[int, str | None], height: int) -> bool:
-    """True when the World's own bucket has what came after a block once the world had been restored there.
+    """Return whether the World's own bucket continues after block ``height`` on a different branch than the source.
 
-    ``mine`` are the ids of blocks in the own bucket, ``there`` those in the bucket that has the copy. Raises
-    InvalidField where the own ones would get into the way of new ones.
+    The first two arguments are block ids by height, in the own bucket and in the bucket to restore from. Raise
+    InvalidField if the own bucket has blocks that the restored world would contradict.
     """
     for number in (number for number in mine if number <= height):
         if mine[number] != there[number]:
@@ -165,7 +179,7 @@ def _has_own_continuation(mine: Mapping[int, str | None], there: Mapping[int, st
 
 
 async def _read_secrets(kube: KubernetesApi, world: World) -> dict[SecretEntry, bytes]:
-    """Returns the entries of Secrets that are needed to read the copy, or raises NotFound for one that is missing."""
+    """Return the bucket credentials and the decryption key for a restore. Raise NotFound if one is missing."""
     wanted, own = world.spec.restore or RestoreSpec(), world.spec.storage.object_store
     fields = dict.fromkeys(own.secrets if own else (), f"{_STORE_FIELD}.secretRef")
     fields |= dict.fromkeys(wanted.from_.secrets if wanted.from_ else (), f"{_FROM_FIELD}.secretRef")
@@ -182,7 +196,7 @@ async def _read_secrets(kube: KubernetesApi, world: World) -> dict[SecretEntry, 
 
 
 async def _read_user_keys(kube: KubernetesApi, topology: Topology) -> dict[str, Ed25519Signer]:
-    """Returns the keys that people have in Secrets of their own, by id."""
+    """Return the private keys in the Secrets that MembershipKeys name in ``spec.secretRef``, by key id."""
     names = [key.spec.secret_ref.name for key in topology.keys if key.spec.secret_ref is not None]
     live = await asyncio.gather(*(kube.get("Secret", topology.world.metadata.namespace, name) for name in names))
     return {key_id: signer for secret in live for key_id, signer in keys_in(secret).items()}
@@ -208,7 +222,7 @@ async def read_hibernated_height(scope: WorldScope, nodes: NodeObservation, clus
             with open_store(own, lambda entry: entries[entry.key], world.spec.world_id) as store:
                 tip = await BucketSource(store, nodes.genesis_hash).tip()
     except (AgentWorldError, KeyError, TimeoutError) as error:
-        # Nodes may reach buckets that we do not.
+        # This is not a fault of the World, because its nodes may reach a bucket that the operator cannot.
         log.info("how far the bucket of %s is cannot be said: %s", world.name, str(error) or type(error).__name__)
         return None
     return 0 if tip is None else tip.height

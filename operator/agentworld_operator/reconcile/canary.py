@@ -1,4 +1,8 @@
-"""Canaries of one world: no validator that runs is taken away before a pod like its next one has started."""
+"""Run canary pods, so that a working validator is deleted only after a pod like its successor has started.
+
+``plan.canary`` builds the pod and interprets its status. The messages of this module continue a sentence that starts
+with the validator's name.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +22,7 @@ _NO_ROOM = "stays until there is room for one pod more than the World has, to tr
 
 
 def explain_canary_failure(scope: WorldScope, node: NodePlan) -> str:
-    """Returns why a validator stays as it is, where its canary shows that the next pod would not start; else empty."""
+    """Return a message if a validator's current canary shows that its next pod would not start, or else ``""``."""
     pod = scope.applier.get_owned("Pod", node.name)
     live = scope.applier.get_owned("Pod", canary.canary_name(node.name))
     if pod is None or live is None or not _is_valid(scope, live, _desired_pod(scope, node, pod)):
@@ -28,9 +32,10 @@ def explain_canary_failure(scope: WorldScope, node: NodePlan) -> str:
 
 
 async def run_canary(scope: WorldScope, node: NodePlan, pod: Object, *, needed: bool, data_format: int) -> str:
-    """Returns what the replacement of a pod that runs waits for; empty once its canary has passed.
+    """Create or check a validator's canary. Return what its replacement waits for, or ``""`` if it may proceed.
 
-    Where a quota leaves no room for a canary, a validator that the quorum does not need is one itself.
+    If a quota leaves no room for a canary, the replacement proceeds without one, unless the validator is ``needed`` for
+    the quorum. ``data_format`` is the version of the data directory that the new image must be able to read.
     """
     applier, desired = scope.applier, _desired_pod(scope, node, pod)
     live = applier.get_owned("Pod", canary.canary_name(node.name))
@@ -40,9 +45,10 @@ async def run_canary(scope: WorldScope, node: NodePlan, pod: Object, *, needed: 
         await applier.delete(live)
         return _IN_PROGRESS
     claim = applier.get("PersistentVolumeClaim", claim_of(pod))
-    # A claim that goes with the pod is followed by another one, which may be anywhere.
+    # If the claim is being deleted, the next pod gets a new volume, which may be on any machine.
     keeps_volume = claim is not None and not is_deleting(claim)
-    for whole in (False, True):  # a LimitRange may want more of each pod than the difference
+    # First request only the resources that the change adds. A LimitRange may reject that, so then request all of them.
+    for whole in (False, True):
         made = canary.canary_pod(
             scope.world.metadata,
             desired,
@@ -61,7 +67,7 @@ async def run_canary(scope: WorldScope, node: NodePlan, pod: Object, *, needed: 
 
 
 async def delete_canaries(scope: WorldScope, *, keep: Collection[str]) -> None:
-    """Takes away all canaries but those of some validators."""
+    """Delete all canary pods, except the ones of the validators in ``keep``."""
     wanted = [canary.canary_name(name) for name in keep]
     for name, pod in scope.applier.owned("Pod").items():
         if label(pod, COMPONENT_LABEL) == canary.COMPONENT and name not in wanted:
@@ -73,5 +79,6 @@ def _desired_pod(scope: WorldScope, node: NodePlan, pod: Object) -> Object:
 
 
 def _is_valid(scope: WorldScope, live: Object, desired: Object) -> bool:
+    """Return whether a canary tests the desired template, is not being deleted, and has no expired result."""
     is_current = annotation(live, TEMPLATE_HASH) == annotation(desired, TEMPLATE_HASH)
     return is_current and not is_deleting(live) and not canary.is_expired(live, now_ms=scope.now_ms)

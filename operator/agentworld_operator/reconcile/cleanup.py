@@ -1,4 +1,8 @@
-"""What leaves a world, or is left by one: taken away once nobody needs it, and never held up by the operator."""
+"""Delete the objects of validators that have left, and clean up after deleted Worlds.
+
+The operator uses no finalizers, so it never blocks a deletion. If a Validator resource is deleted, its pod and keys
+belong to the World, and stay until the validator has left the membership directory.
+"""
 
 from __future__ import annotations
 
@@ -39,18 +43,24 @@ from agentworld_operator.resources.status import merge_patch
 log = logging.getLogger(__name__)
 
 FINALIZER = "agentworld.dev/leave"
-"""Set by older operators on Validators that people made. Nothing needs it: pod and keys of one that is deleted stay
-until it has left the directory. With it they, or their namespace, could not be deleted once the operator is gone."""
+"""The finalizer that older operators set on user-created Validators, and that this operator removes.
+
+It would block the deletion of a Validator, or of its namespace, once the operator is uninstalled.
+"""
 
 
 def orphaned_pods(scope: WorldScope) -> list[str]:
-    """Returns the validators whose resource was deleted while their pod is still there."""
+    """Return the names of the validator pods whose Validator resource has been deleted."""
     pods, validators = scope.applier.owned("Pod"), scope.validators
     return [name for name, pod in pods.items() if label(pod, COMPONENT_LABEL) == "validator" and name not in validators]
 
 
 def with_forced_removal(scope: WorldScope) -> Topology:
-    """Returns the plan with the removal forced where all who leave were deleted with that annotation on them."""
+    """Return the World's topology, with the force-remove annotation added if deleted Validators have asked for it.
+
+    The annotation of a deleted Validator survives on its pod. It takes effect only if all leaving validators were
+    deleted with it.
+    """
     topology, world = scope.topology, scope.world
     existing = [validator.name for validator in topology.validators]
     validators = [pod for pod in scope.applier.owned("Pod").values() if label(pod, VALIDATOR_LABEL)]
@@ -64,8 +74,12 @@ def with_forced_removal(scope: WorldScope) -> Topology:
 
 
 async def delete_departed_validators(scope: WorldScope, directory: Directory) -> list[str]:
-    """Takes away the pods, keys and volumes of validators that left the directory; returns their names."""
-    # A World that is applied again with fewer replicas must not lose what the others need to vote for that.
+    """Delete the pods and Secrets of validators that have left the membership directory. Return the pods' names.
+
+    Their volumes are deleted only if ``spec.deletionPolicy`` is Delete.
+    """
+    # A World that is applied again with fewer replicas has members with neither a Validator nor a pod. Their keys must
+    # stay, because the quorum may need them to vote for the smaller membership.
     trusted = [key.key_id for member in directory.members for key in member.keys]
     folders = [secret for secret in scope.applier.owned("Secret").values() if label(secret, VALIDATOR_LABEL)]
     seated = [label(secret, VALIDATOR_LABEL) for secret in folders if key_id_in(secret, "active") in trusted]
@@ -86,7 +100,10 @@ async def delete_departed_validators(scope: WorldScope, directory: Directory) ->
 
 
 async def clear_force_annotations(scope: WorldScope, nodes: NodeObservation, departed: Sequence[str]) -> None:
-    """Takes away the annotations by which people had something forced that is done: they must not force the next."""
+    """Remove the continue-at, force-remove and force-revoke annotations once their requests have been carried out.
+
+    If an annotation stayed, it would also force the next operation of its kind.
+    """
     applier, raw_world, directory = scope.applier, scope.snapshot.raw_world, nodes.membership.in_force
     highest = max((status.head.height for status in nodes.statuses.values()), default=0)
     if annotation(raw_world, CONTINUE_AT) and max(nodes.reached, scope.status_height) <= highest:
@@ -108,7 +125,11 @@ async def clear_force_annotations(scope: WorldScope, nodes: NodeObservation, dep
 
 
 async def delete_unused_resources(scope: WorldScope, directory: Directory | None) -> None:
-    """Deletes the implied resources of validators that have left the directory and whose pods are gone."""
+    """Delete the implied Validators and MembershipKeys of validators that have left, and the Secrets of unused keys.
+
+    Nothing is deleted while ``directory``, the active membership directory, is unknown. The finalizer of older
+    operators is removed in any case.
+    """
     context, world, topology, pods = scope.context, scope.world, scope.topology, scope.applier.owned("Pod")
     for name, raw in scope.snapshot.raw_validators.items():
         node = scope.validators.get(name)
@@ -122,7 +143,7 @@ async def delete_unused_resources(scope: WorldScope, directory: Directory | None
             await _delete(context, raw)
     if directory is None:
         return
-    # The implied MembershipKeys of validators that are gone, and the Secrets of keys that nothing trusts.
+    # Delete the implied MembershipKeys of deleted validators, and the Secrets of deleted keys that are not trusted.
     validators = [validator.name for validator in topology.validators]
     for raw in scope.snapshot.raw_keys.values():
         implied = label(raw, IMPLIED_LABEL) == "true" and belongs_to(raw, world.metadata.uid)
@@ -138,11 +159,11 @@ async def delete_unused_resources(scope: WorldScope, directory: Directory | None
             await scope.applier.delete(secret)
 
 
-# What Worlds have left that are gone themselves
+# Cleanup after deleted Worlds
 
 
 async def release_orphaned_resources(context: Context, namespace: str, world: str) -> None:
-    """Takes our finalizer from the Validators of a World that goes or is gone, and says so on what remains."""
+    """Mark the Validators and MembershipKeys of a deleted World as WorldMissing, and remove the old finalizer."""
     for kind in ("Validator", "MembershipKey"):
         for raw in resources_of(world, await context.kube.find(kind, namespace)):
             await _drop_finalizer(context, raw)
@@ -154,9 +175,10 @@ async def release_orphaned_resources(context: Context, namespace: str, world: st
 
 
 async def delete_leftovers(context: Context, namespace: str) -> None:
-    """Deletes what Worlds with deletionPolicy Delete have left: one that was just edited to say so had no time for it.
+    """Delete the Secrets, ConfigMaps and volumes that deleted Worlds with deletionPolicy Delete have left behind.
 
-    Without the operator it stays, and the next World of the name tells of it.
+    The garbage collector misses them if the World was deleted right after its policy changed, before a reconcile could
+    add the owner references. If no operator saw the deletion, they stay, and the next World of that name reports them.
     """
     for place, uid in [item for item in context.given_up if item[0] == namespace]:
         try:

@@ -1,4 +1,4 @@
-"""Context of one reconcile: its ports, settings, and what it has read."""
+"""The dependencies and in-memory caches that reconciles share, and the API snapshot that each one starts from."""
 
 from __future__ import annotations
 
@@ -23,31 +23,31 @@ from agentworld_operator.reconcile.apply import AppliedVersions
 from agentworld_operator.resources.objects import Object, uid_of
 from agentworld_operator.settings import Settings
 
-# What was said in statuses of which the API server has kept only a part.
-
 MAX_CACHED_STATUSES = 4096
 
 THROTTLE_INTERVAL_MS = 10_000
-"""Between two statuses of a world that are written only because there are more blocks."""
+"""The shortest interval between two status writes for one World that report nothing but new blocks."""
 
 
 class StatusCache:
-    """Remembers the statuses that were not kept as they were written, each with the version that this made.
+    """A cache of the statuses that the API server did not store as they were written.
 
-    Definitions of an older release drop the fields that they do not know; without this memory such a status would
-    differ, and be written, in every pass. Forgetting one costs one request.
+    The CRDs of an older release prune the fields that they do not know. Without this cache, such a status would always
+    differ from the stored one, and would be written in every reconcile. Losing an entry costs one request.
     """
 
     def __init__(self) -> None:
         self._statuses: BoundedDict[str, tuple[str, Mapping[str, Any]]] = BoundedDict(max_size=MAX_CACHED_STATUSES)
 
     def with_written_status(self, stored: Object) -> Object:
-        """Returns the object with the status that we gave it, as long as it is what the API server made of that."""
+        """Return a resource with the unpruned status that the operator wrote, unless it has changed since that
+        write.
+        """
         version, status = self._statuses.get(uid_of(stored), (None, None))
         return stored if version != stored["metadata"]["resourceVersion"] else {**stored, "status": status}
 
     def remember(self, answer: Mapping[str, Any], status: Mapping[str, Any]) -> None:
-        """Notes the object as the API server returned it for this status."""
+        """Record a written status if it differs from the one in the API server's response."""
         self._statuses.pop(uid_of(answer), None)
         if (answer.get("status") or {}) == status:
             return
@@ -55,16 +55,16 @@ class StatusCache:
 
 
 class StatusThrottle:
-    """Whose status is written next, of those that differ only in how many blocks there are: one every ten seconds.
+    """A rate limit for the status writes of one World that report nothing but new blocks: one every ten seconds.
 
-    That is the World's every other time, and else the one that has waited longest.
+    Every other write goes to the World. The remaining writes go to the resource that has waited longest.
     """
 
     def __init__(self) -> None:
         self._written_at_ms: dict[str, int] = {}
 
     def pick_next(self, waiting: Sequence[Object], *, now_ms: int) -> Object | None:
-        """Returns the object whose status may be written now, None when it is too early for any."""
+        """Return the waiting resource whose status may be written now, or None if no write is due."""
         if not waiting or self.due_ms(now_ms) > now_ms:
             return None
         last = next(reversed(self._written_at_ms), "")
@@ -74,23 +74,23 @@ class StatusThrottle:
         )
 
     def record_write(self, stored: Object, *, now_ms: int) -> None:
-        """Notes that a status was written."""
+        """Record that a throttled status was written, which starts the next interval."""
         self._written_at_ms.pop(uid_of(stored), None)
         self._written_at_ms[uid_of(stored)] = now_ms
 
     def due_ms(self, now_ms: int) -> int:
-        """Returns when the next one may be written."""
+        """Return the earliest time of the next throttled write, in Unix milliseconds."""
         last_ms = next(reversed(self._written_at_ms.values()), 0)
-        # A clock that was set back must not keep all statuses as they are.
+        # If the clock was set back, the last write is in the future. That must not block all further writes.
         return max(last_ms + THROTTLE_INTERVAL_MS, now_ms) if last_ms <= now_ms else now_ms
 
     def forget_others(self, uids: Collection[str]) -> None:
-        """Drops what is known of all but these objects."""
+        """Drop the entries of all resources except the ones with these uids."""
         self._written_at_ms = {uid: at_ms for uid, at_ms in self._written_at_ms.items() if uid in uids}
 
 
 def node_client(session: aiohttp.ClientSession, address: str, *, request_timeout: float = 3) -> GatewayClient:
-    """Returns the connection to a node at ``host:port``; it asks once, as the next pass asks again."""
+    """Create an API client for the node at ``host:port``. It does not retry, because the next reconcile will."""
     return GatewayClient(
         f"http://{address}",
         patience=0,
@@ -103,39 +103,45 @@ def node_client(session: aiohttp.ClientSession, address: str, *, request_timeout
 
 @dataclass(frozen=True, kw_only=True)
 class Context:
-    """The neighbours and the memory of the reconcilers; the memory only saves requests and may be lost."""
+    """The clients, settings and in-memory state that reconciles use.
+
+    None of the state is persistent, and a reconcile must work without it after a restart of the operator. The
+    controller gives each World a copy with its own caches. The last three fields are shared by all Worlds.
+    """
 
     kube: KubernetesApi
     nodes: Callable[..., GatewayClient]
-    """Connects to the node at an address, as ``node_client`` does."""
+    """Creates an API client for the node at an address, like ``node_client``."""
     settings: Settings
     now_ms: Callable[[], int] = unix_ms
     applied_versions: AppliedVersions = dataclasses.field(default_factory=AppliedVersions)
     status_cache: StatusCache = dataclasses.field(default_factory=StatusCache)
     throttle: StatusThrottle = dataclasses.field(default_factory=StatusThrottle)
     membership: dict[str, MembershipResult] = dataclasses.field(default_factory=dict)
-    """The last result of the membership driver for each world, by the hash of its genesis."""
+    """The last result of the membership step that knew the membership directory, by genesis hash."""
     evidence: dict[str, Equivocation | None] = dataclasses.field(default_factory=dict)
-    """Proofs that were checked, by their content ids; None for what proves nothing."""
+    """The equivocation proofs that have been verified, by content id. The value is None for an invalid proof."""
     redeliveries: dict[tuple[str, str], int] = dataclasses.field(default_factory=dict)
-    """When each validator was last told to replay its dead letters, by uid of the World and name."""
+    """When each validator was last told to replay its dead letters, by World uid and validator name."""
     awaiting_pod: set[str] = dataclasses.field(default_factory=set)
-    """Validators without a pod, for which the height that the world has reached was noted."""
+    """The validators that lacked a pod in the last reconcile. The reached height has already been recorded for them."""
     signing: set[str] = dataclasses.field(default_factory=set)
-    """The uids of pods whose nodes sign what they say."""
+    """The uids of the pods that have sent a signed status. An unsigned status from one of them is rejected."""
     startups: dict[str, str] = dataclasses.field(default_factory=dict)
     """The progress of the nodes that were loading their data directories at the last poll, by the uid of the pod."""
     refreshed: set[str] = dataclasses.field(default_factory=set)
     """The uids of the resources whose status the current reconcile has brought up to date."""
     happened: Counter[str] = dataclasses.field(default_factory=Counter)
-    """How many events of Worlds there were, by reason."""
+    """The number of events that were posted on Worlds, by reason, for the metrics."""
     turns: Turns = dataclasses.field(default_factory=Turns)
-    """The Worlds that take up another default image."""
+    """The limit on how many Worlds roll out a new default image at the same time."""
     given_up: set[tuple[str, str]] = dataclasses.field(default_factory=set)
-    """Namespace and uid of Worlds that were deleted with deletionPolicy Delete."""
+    """The namespace and uid of each World that was deleted with deletionPolicy Delete and has yet to be cleaned up."""
 
     def with_empty_caches(self) -> Context:
-        """Returns the same with a memory of its own, so that what is known of a world can go with it."""
+        """Return a copy with its own empty caches for one World, so that they can be dropped when the World is
+        deleted.
+        """
         return dataclasses.replace(
             self,
             applied_versions=AppliedVersions(),
@@ -151,7 +157,7 @@ class Context:
         )
 
     def forget_deleted(self, snapshot: ApiSnapshot) -> None:
-        """Drops what is known of pods and other objects that a world had, and has no more."""
+        """Drop the cache entries of the objects that are not in a World's current snapshot."""
         uids = {uid_of(live) for objects in snapshot.children.values() for live in objects.values()}
         self.applied_versions.forget_others(uids)
         self.throttle.forget_others({*uids, uid_of(snapshot.raw_world)})
@@ -162,7 +168,12 @@ class Context:
 
 @dataclass(frozen=True, kw_only=True)
 class ApiSnapshot:
-    """Everything of one world in the API server, read fresh; manifests that break a rule are in ``invalid``."""
+    """All objects of one World, as read from the API server at the start of a reconcile.
+
+    The ``raw_`` fields have the resources as stored, and ``world``, ``validators`` and ``keys`` have the ones that
+    could be parsed. ``invalid`` has the validation errors by ``Kind name``. ``children`` has the World's Validators,
+    its MembershipKeys and all objects with its label, by kind and name.
+    """
 
     raw_world: Object
     raw_validators: Mapping[str, Object]

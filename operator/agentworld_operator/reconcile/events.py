@@ -1,4 +1,8 @@
-"""Kubernetes events for people: one for each change of fact, found by comparing the stored status with the new one."""
+"""Derive and post Kubernetes Events.
+
+Most events are found by comparing a resource's stored status with its new one. Each transition is therefore reported
+once, without any state in the operator.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ _STALLED_REASONS = (reasons.KEY_REFUSED, reasons.REVOCATION_REFUSED, reasons.REV
 
 @dataclass(frozen=True)
 class EventRecord:
-    """One change of fact."""
+    """A Kubernetes Event that has yet to be posted."""
 
     reason: str
     message: str
@@ -32,7 +36,7 @@ class EventRecord:
 
 
 def world_events(stored: Object, status: Mapping[str, Any]) -> Iterator[EventRecord]:
-    """Yields what changed for a World between its stored status and the new one."""
+    """Yield the events for the transition of a World from its stored status to a new one."""
     before = stored.get("status") or {}
     yield from _invalid_events(before, status)
     initialized = condition_of(status, reasons.INITIALIZED)
@@ -42,7 +46,8 @@ def world_events(stored: Object, status: Mapping[str, Any]) -> Iterator[EventRec
     if quorum.get("reason") == reasons.QUORUM_LOST and had.get("reason") != reasons.QUORUM_LOST:
         yield EventRecord(reasons.QUORUM_LOST, str(quorum.get("message")), type=WARNING)
     degraded, was = condition_of(status, reasons.DEGRADED), condition_of(before, reasons.DEGRADED)
-    # A lost quorum has its event above, and a double vote has one on the Validator.
+    # An invalid spec and a lost quorum have their events above, and a double vote has one on the Validator. A validator
+    # that is merely not ready gets no event, and neither does a reason that has not changed.
     quiet = (
         reasons.INVALID_SPEC,
         reasons.NODES_NOT_READY,
@@ -59,7 +64,10 @@ def world_events(stored: Object, status: Mapping[str, Any]) -> Iterator[EventRec
 
 
 def validator_events(stored: Object, status: Mapping[str, Any], *, epoch: int) -> Iterator[EventRecord]:
-    """Yields what changed for a Validator; ``epoch`` is that of the directory by which it is a member or not."""
+    """Yield the events for the transition of a Validator to a new status.
+
+    ``epoch`` is that of the active membership directory, and appears in the message if the validator has joined.
+    """
     name, before = name_of(stored), stored.get("status") or {}
     yield from _invalid_events(before, status)
     was, is_now = (condition_of(item, reasons.MEMBER).get("status") for item in (before, status))
@@ -78,7 +86,7 @@ def validator_events(stored: Object, status: Mapping[str, Any], *, epoch: int) -
 
 
 def key_events(stored: Object, status: Mapping[str, Any]) -> Iterator[EventRecord]:
-    """Yields what changed for a MembershipKey."""
+    """Yield the events for the transition of a MembershipKey from its stored status to a new one."""
     before = stored.get("status") or {}
     yield from _invalid_events(before, status)
     old, new = before.get("activeKeyId"), status.get("activeKeyId")
@@ -90,7 +98,7 @@ def key_events(stored: Object, status: Mapping[str, Any]) -> Iterator[EventRecor
 
 
 def _invalid_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> Iterator[EventRecord]:
-    """Yields what is wrong with a manifest, a key or the genesis, when that was not said before."""
+    """Yield a warning if Ready reports an invalid manifest, key or genesis with a new reason or message."""
     old, new = (
         (item.get("reason"), item.get("message"))
         for item in (condition_of(before, reasons.READY), condition_of(status, reasons.READY))
@@ -102,13 +110,16 @@ def _invalid_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> Ite
 def _sequencer_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> Iterator[EventRecord]:
     old, new = before.get("sequencer") or {}, status.get("sequencer") or {}
     if int(new.get("term") or 0) < int(old.get("term") or 0):
-        return  # A term without a valid holder: see the condition Degraded.
+        return  # the Lease was edited by hand, which the condition Degraded reports
     if new.get("holder") and (new.get("holder"), new.get("term")) != (old.get("holder"), old.get("term")):
         yield EventRecord(reasons.WRITER_CHANGED, f"{new['holder']} is the writer (term {new.get('term')})")
 
 
 def _party_events(before: Mapping[str, Any], status: Mapping[str, Any], *, own: str) -> Iterator[EventRecord]:
-    """Yields what became of the members of other parties; of a party's own their Validators tell."""
+    """Yield an event for each member of another party that has joined, left or voted twice.
+
+    The events of this party's members are derived from their Validators.
+    """
     old, new = (
         [name for row in item.get("parties") or [] if row["name"] != own for name in row["members"]]
         for item in (before, status)
@@ -147,14 +158,15 @@ def _alert_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> Itera
 
 
 def condition_of(status: Mapping[str, Any], kind: str) -> Mapping[str, Any]:
-    """Returns a condition of a status, empty where it has none."""
+    """Return the condition of a type from a status, or an empty mapping if there is none."""
     return next((item for item in status.get("conditions") or [] if item.get("type") == kind), {})
 
 
 async def post_event(context: Context, about: Object, happened: EventRecord) -> None:
-    """Stores an Event about an object; an event that cannot be stored is logged and lost, the fact is in the status."""
+    """Create an Event about an object. A failure is only logged, because the status has the same information."""
     metadata, now_ms = about["metadata"], context.now_ms()
-    if about["kind"] == "World":  # of which everything is told that happens to its other resources
+    # The events of Validators and MembershipKeys are also posted on their World, and must be counted only once.
+    if about["kind"] == "World":
         context.happened[happened.reason] += 1
     moment = timestamp(now_ms)
     name = f"{name_of(about)[:200]}.{digest_of([uid_of(about), happened.reason, happened.message, now_ms])}"
@@ -187,5 +199,5 @@ async def post_event(context: Context, about: Object, happened: EventRecord) -> 
 
 
 async def post_world_event(scope: WorldScope, reason: str, message: str, *, kind: str = NORMAL) -> None:
-    """Stores an Event about the World."""
+    """Create an Event about the World that is being reconciled. ``kind`` is Normal or Warning."""
     await post_event(scope.context, scope.snapshot.raw_world, EventRecord(reason, message, type=kind))

@@ -1,7 +1,8 @@
-"""Genesis of a world in the cluster: made once, when everything that it names exists.
+"""Create, load or recover the genesis, which is the signed first document of a world.
 
-A world that has begun keeps its genesis even if the ConfigMap is lost: the nodes have it, and a second one would be
-another world under the same name.
+The genesis is created once, when all keys, identities and modules that it lists exist. Its hash identifies the world,
+so a second genesis would start another world under the same name. If the ConfigMap is lost, the operator therefore
+fetches the genesis back from a node, or else waits for the user to restore it.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ PINNED_IMAGE_PROTOCOL_VERSION = 3
 
 
 async def find_modules(kube: KubernetesApi, namespace: str, genesis: GenesisSpec) -> Resolved:
-    """Returns the modules that a genesis names, read from ConfigMaps, and everything that is wrong with them."""
+    """Read the modules and the initial state of ``spec.genesis`` from ConfigMaps, and return them with any errors."""
     names_wanted = named_config_maps(genesis)
     live = await asyncio.gather(*(kube.get("ConfigMap", namespace, name) for name in names_wanted))
     named = {name: _as_source(item) for name, item in zip(names_wanted, live, strict=True) if item is not None}
@@ -55,7 +56,8 @@ async def find_modules(kube: KubernetesApi, namespace: str, genesis: GenesisSpec
         others = [_as_source(item) for item in labelled if name_of(item) not in named]
     found = resolve_modules(genesis, config_maps=named, others=others)
     try:
-        check_size(found.modules, "spec.genesis")  # the state too: a ConfigMap is to hold it all
+        # This includes the initial state, because the whole genesis must fit into one ConfigMap.
+        check_size(found.modules, "spec.genesis")
     except InvalidField as error:
         return dataclasses.replace(found, problems=found.problems or (error,))
     return found
@@ -67,17 +69,17 @@ def _as_source(config_map: Object) -> Source:
 
 @dataclass(frozen=True, kw_only=True)
 class GenesisResult:
-    """Genesis of a world, or what keeps it from being there."""
+    """The genesis of a World, or the reason why it has none. All fields are empty while a prerequisite is missing."""
 
     genesis: Genesis | None = None
     module_errors: tuple[InvalidField, ...] = ()
-    """Modules that are missing or wrong."""
+    """The errors in the modules or the initial state of ``spec.genesis``."""
     config_map_errors: Mapping[str, InvalidField] = dataclasses.field(default_factory=dict)
-    """A ConfigMap that is gone or damaged, by resource."""
+    """The error if the genesis ConfigMap is lost or damaged, under the key ``ConfigMap NAME``."""
     unsigned: tuple[Draft, ...] = ()
-    """The genesis while it lacks signatures."""
+    """The draft that waits for signatures: the genesis, or the membership directory of a restore with new keys."""
     next_step: str = ""
-    """What a party waits for."""
+    """What a party of a shared world waits for, and what the user must do."""
 
     @functools.cached_property
     def genesis_hash(self) -> str:
@@ -86,7 +88,11 @@ class GenesisResult:
 
 
 async def ensure_genesis(scope: WorldScope, *, acting: bool) -> GenesisResult:
-    """Returns the genesis: as stored, made when the world begins, or recovered from its nodes."""
+    """Load the stored genesis. If there is none and ``acting`` is true, create, recover or fetch it.
+
+    A new World creates its genesis, and a World that has lost it recovers it from its nodes. A party of a shared world
+    gets it from the user or from the other parties.
+    """
     live = scope.genesis_config_map
     if live is not None:
         if acting:
@@ -104,7 +110,10 @@ async def ensure_genesis(scope: WorldScope, *, acting: bool) -> GenesisResult:
 
 
 async def _collect_rekey_signatures(scope: WorldScope) -> Draft | None:
-    """Returns the directory without which a restored world cannot go on, while it lacks signatures."""
+    """Collect the signatures for the membership directory of a restore with new keys, and store it once it is complete.
+
+    Return the draft while it lacks signatures, because the world cannot continue until then. Otherwise return None.
+    """
     found = files.read_rekey(scope.applier.get_owned("ConfigMap", objects.rekey_config(scope.world.name)))
     if found is None or not found[1].lacks():
         return None
@@ -131,7 +140,7 @@ def _with_supported_version(topology: Topology, default_image: str) -> Topology:
 
 
 async def _create(scope: WorldScope) -> GenesisResult:
-    """Makes and stores the genesis, once every key, identity and module is there."""
+    """Create and store the genesis of a new World, if all of its keys, identities, modules and signatures exist."""
     world, backend = scope.world, scope.backend
     found = await find_modules(scope.context.kube, world.metadata.namespace, world.spec.genesis)
     if found.problems:
@@ -139,7 +148,7 @@ async def _create(scope: WorldScope) -> GenesisResult:
     topology = _with_supported_version(scope.topology, scope.context.settings.image.reference)
     try:
         made = create_genesis(backend, topology, backend.peer_ids, now_ms=scope.now_ms, modules=found.modules)
-    except InvalidField as error:  # of a state that is not for this world
+    except InvalidField as error:  # the initial state does not fit this world
         return GenesisResult(module_errors=(error,))
     if made is None:
         return GenesisResult()
@@ -154,7 +163,10 @@ async def _create(scope: WorldScope) -> GenesisResult:
 
 
 async def _recover(scope: WorldScope) -> GenesisResult:
-    """Returns the genesis that a node still has, and stores it again."""
+    """Fetch a lost genesis from the first node that has a valid one, and store it again.
+
+    Report an error if none has.
+    """
     name = objects.genesis_config(scope.world.name)
     for pod in (pod for pod, facts in scope.backend.pods.items() if facts.address):
         try:
@@ -173,7 +185,7 @@ async def _recover(scope: WorldScope) -> GenesisResult:
 
 
 def _load_and_verify(scope: WorldScope, live: Object) -> GenesisResult:
-    """Returns the genesis of the ConfigMap, into which others may have written that of another world."""
+    """Return the genesis in a ConfigMap, or an error if it is damaged or has been replaced by that of another world."""
     result = _parse(live)
     known_hash = scope.stored_status.get("genesisHash")
     if result.genesis is not None and known_hash and known_hash != result.genesis_hash:
@@ -188,7 +200,11 @@ def _load_and_verify(scope: WorldScope, live: Object) -> GenesisResult:
 
 
 def _verify_recovered(scope: WorldScope, found: Genesis) -> None:
-    """Raises unless the genesis is the known one, or at least signed by keys that we hold."""
+    """Raise an AgentWorldError unless a genesis that a node has sent belongs to this World.
+
+    Its hash must match ``spec.join`` or the stored status. If neither has a hash, it must be validly signed, and one of
+    the signatures must be from a key of this World.
+    """
     if found.world_id != scope.world.spec.world_id:
         raise InvalidField("is of another world", field="world_id", value=found.world_id)
     check_pinned_genesis(scope, found)
@@ -210,12 +226,13 @@ def _hash_mismatch_error(known_hash: str) -> InvalidField:
 
 
 async def _store(scope: WorldScope, genesis: Genesis) -> GenesisResult:
+    """Create the genesis ConfigMap and return its content. The result is empty if the ConfigMap cannot be created."""
     if await scope.applier.is_taken("ConfigMap", objects.genesis_config(scope.world.name)):
         return GenesisResult()
-    # From here on there is something to lose: first the keys are kept from going with the World.
+    # Once the genesis exists, the keys are irreplaceable. They must be protected from garbage collection first.
     await scope.applier.set_owners(retain=scope.world.spec.deletion_policy == "Retain")
     stored = await scope.applier.create(files.genesis_config_map(scope.world.metadata, encode(genesis)))
-    # Another operator may have been faster: what is stored counts.
+    # Another operator may have stored its genesis first, so return the stored one instead of ours.
     return GenesisResult() if stored is None else _parse(stored)
 
 

@@ -1,4 +1,8 @@
-"""Keys of a world for its bucket, encrypted for people: the operator has the keys, and the nodes have the bucket."""
+"""Build the encrypted backup of a World's keys and manifests.
+
+The operator has the keys, but only the nodes write to the bucket. The operator therefore encrypts the backup for
+``spec.backup.recipients`` and puts it into the nodes' configuration, and the nodes upload it.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,10 @@ log = logging.getLogger(__name__)
 
 
 def build_key_backup(scope: WorldScope, *, genesis_hash: str) -> SealedKeys:
-    """Returns the copy that nodes put into the bucket, signed by governance, and made again only after a change."""
+    """Return the encrypted and signed key backup for the nodes to upload. It is empty if the World has no recipients.
+
+    The previous backup is returned if the keys and manifests are unchanged, or if encryption is not available.
+    """
     backend, topology, snapshot = scope.backend, scope.topology, scope.snapshot
     recipients = scope.world.spec.backup.recipients
     if not recipients:
@@ -29,7 +36,7 @@ def build_key_backup(scope: WorldScope, *, genesis_hash: str) -> SealedKeys:
     kept = KeyBackup(
         manifests=[strip_to_manifest(item) for item in given if label(item, IMPLIED_LABEL) != "true"],
         keys={key.name: BackedUpKey(backend.ring(key.name), backend.signers(key.name)) for key in topology.keys},
-        # One that cannot be read is in an older copy, and the status of the World names it.
+        # An unreadable identity is left out. An older backup has it, and the World's status reports the problem.
         identities={
             node.node_id: backend.identities[node.name] for node in topology.staying if node.name in backend.identities
         },
@@ -44,7 +51,10 @@ def build_key_backup(scope: WorldScope, *, genesis_hash: str) -> SealedKeys:
 
 
 def _read_previous_backup(config: Mapping[str, Any]) -> SealedKeys:
-    """Returns the copy that nodes have; none where that is damaged, or of a later release: both are written again."""
+    """Return the key backup in the nodes' ConfigMap.
+
+    If the settings are missing, damaged or from a later release, return an empty backup, so that a new one is written.
+    """
     try:
         return NodeSettings.from_dict(json.loads(config["data"][SETTINGS_FILE])).sealed
     except (LookupError, TypeError, ValueError, AgentWorldError):

@@ -71,14 +71,18 @@ def _allowed_peer_ids(scope: WorldScope, genesis_hash: str) -> dict[str, set[str
 
 
 async def poll_statuses(context: Context, pods: Iterable[PodState]) -> dict[str, NodeStatus]:
-    """Returns the status of every pod that answers, by pod name; all are asked at the same time."""
+    """Poll the pods concurrently, and return the status of each one that answers, by pod name."""
     asked = [pod for pod in pods if pod.address]
     answers = await asyncio.gather(*(_fetch_status(context, pod) for pod in asked))
     return {pod.name: answer for pod, answer in zip(asked, answers, strict=True) if answer is not None}
 
 
 async def _fetch_status(context: Context, pod: PodState) -> NodeStatus | None:
-    """Returns what a pod says; a node of an older release signs nothing, one that has signed before always does."""
+    """Return the status of a pod, or None if it does not answer, is still starting, or fails the signature check.
+
+    Nodes of an older release do not sign their status. An unsigned status is therefore accepted, unless the same pod
+    has sent a signed one before. The progress of a starting node is recorded in ``context.startups``.
+    """
     try:
         document, signer = await context.nodes(pod.address).signed_status()
         status = NodeStatus.from_json(document)
@@ -102,7 +106,7 @@ async def _fetch_status(context: Context, pod: PodState) -> NodeStatus | None:
 
 
 def startups_of(context: Context, pods: Iterable[PodState]) -> dict[str, str]:
-    """Return the progress of the nodes that were loading their data directories at the last ``poll``, by pod name."""
+    """Return the progress of the nodes that were loading their data directories at the last poll, by pod name."""
     return {pod.name: context.startups[pod.uid] for pod in pods if pod.address and pod.uid in context.startups}
 
 
@@ -113,10 +117,11 @@ def select_authentic(
     validators: Mapping[str, str],
     identities: Mapping[str, Collection[str]],
 ) -> dict[str, NodeStatus]:
-    """Returns the statuses that come from who was asked, in this very world: an address may by now be another pod's.
+    """Return the answers that come from the node that was polled, and from a node with this genesis.
 
-    ``validators`` has their node ids by name; whoever else was asked may say any other id. ``identities`` has the peer
-    ids under which members may speak.
+    The check is needed because another pod may have taken over an IP address. ``validators`` has the expected node id
+    for each validator's pod; any other pod may report any other id. ``identities`` has the allowed peer ids for each
+    member's pod.
     """
 
     def is_own(name: str, status: NodeStatus) -> bool:
@@ -130,14 +135,18 @@ def select_authentic(
 
 
 class Fingerprint(NamedTuple):
-    """What nodes say, by what its change calls for: ``facts`` for a pass at once, ``heights`` for one before long."""
+    """The parts of the nodes' statuses whose change requires a reconcile.
+
+    A change in ``facts`` requires one immediately. ``heights`` change with every block, so they may wait for some
+    seconds.
+    """
 
     facts: tuple[object, ...] = ()
     heights: tuple[tuple[int, ...], ...] = ()
 
 
 def fingerprint(statuses: Mapping[str, NodeStatus]) -> Fingerprint:
-    """Returns what, when it changes, calls for another pass."""
+    """Extract the fingerprint from the statuses of a World's nodes."""
     peers = {status.peer_id for status in statuses.values()}
     own = {status.node_id for status in statuses.values()}
     others = {name: [item for item in status.members if item.node_id not in own] for name, status in statuses.items()}
@@ -165,7 +174,7 @@ def fingerprint(statuses: Mapping[str, NodeStatus]) -> Fingerprint:
             (status.key_problems, status.beat_problem, status.open_proposals),
             bool(size_warning(status.state_bytes, status.state_limit_bytes)),
             [skew.describe() for skew in status.clock_skews],
-            # What changes while blocks are decided would be news all the time.
+            # The progress of a healthy node changes with every block, and would cause a reconcile after every poll.
             status.progress if status.progress is not None and status.progress.stalled else None,
         )
         for name, status in sorted(statuses.items())
@@ -178,7 +187,7 @@ def fingerprint(statuses: Mapping[str, NodeStatus]) -> Fingerprint:
 
 
 async def has_drafts(context: Context, pods: Iterable[PodState]) -> bool:
-    """True when one of these nodes has heard of a document that waits for signatures."""
+    """Return whether the first of these pods that answers knows of a draft that waits for signatures."""
     for pod in pods:
         try:
             return bool(await context.nodes(pod.address).drafts())

@@ -16,7 +16,7 @@ from agentworld_operator.resources.objects import Object, by_name, key_dir_secre
 
 
 async def read_world(kube: KubernetesApi, raw_world: Object) -> ApiSnapshot:
-    """Returns the World with its Validators, MembershipKeys and all objects made for it."""
+    """List a World's Validators, MembershipKeys and labeled objects, and return them with the parsed manifests."""
     namespace, name = raw_world["metadata"]["namespace"], name_of(raw_world)
     mine = {WORLD_LABEL: name}
     raw_validators, raw_keys, *children = await asyncio.gather(
@@ -30,6 +30,8 @@ async def read_world(kube: KubernetesApi, raw_world: Object) -> ApiSnapshot:
     validators = [_parse(raw, invalid) for raw in own_validators]
     keys = [_parse(raw, invalid) for raw in own_keys]
     made = {kind: by_name(found) for kind, found in zip(CHILD_KINDS, children, strict=True)}
+    # A Validator whose name collides with another object of the World is invalid. One that already has a key directory
+    # was created by an earlier release, and keeps running.
     for item in validators:
         if isinstance(world, World) and isinstance(item, Validator):
             problem = why_not_named(world, item)
@@ -52,11 +54,12 @@ async def read_world(kube: KubernetesApi, raw_world: Object) -> ApiSnapshot:
 
 
 def resources_of(world: str, resources: Iterable[Object]) -> list[Object]:
-    """Returns the Validators or MembershipKeys that name a world."""
+    """Return the Validators or MembershipKeys whose ``spec.world`` names this World."""
     return [raw for raw in resources if (raw.get("spec") or {}).get("world") == world]
 
 
 def _parse(raw: Object, invalid: dict[str, InvalidManifest]) -> Resource | None:
+    """Parse a resource. If it is invalid, add its error to ``invalid`` and return None."""
     try:
         return parse_manifest(raw)
     except InvalidManifest as error:
@@ -65,7 +68,10 @@ def _parse(raw: Object, invalid: dict[str, InvalidManifest]) -> Resource | None:
 
 
 async def read_referenced(kube: KubernetesApi, references: Iterable[Reference]) -> dict[Reference, Object | None]:
-    """Returns objects that people have made as they are now, None for one that does not exist."""
+    """Read the user's objects that a World refers to.
+
+    The value is None for an object that does not exist, and ``UNREADABLE`` for one that the operator may not read.
+    """
 
     async def read(kind: str, namespace: str, name: str) -> Object | None:
         try:

@@ -1,10 +1,13 @@
-"""Redelivery of dead letters, when it is due by the status of the World or when an annotation asks for it.
+"""Tell validators to replay their dead letters, which are the alerts that a sink did not accept.
+
+A replay runs when ``spec.replay`` makes it due, or immediately on request:
 
     kubectl annotate aw/aurora agentworld.dev/replay-now=true
 
-The operator takes the replay Lease of a validator in a new term and tells it to run. Both decide by the same rule and
-by the latest run that either knows of. So a status that is lost or edited, or a wrong clock, causes no burst. When the
-node does not run, the operator gives the Lease up, and the node goes on by itself.
+For a scheduled replay, the operator takes the validator's replay Lease in a new term and sends it a signed command. The
+operator and the node compute the due time by the same rule, from the latest replay that either of them knows. A lost or
+edited status or a wrong clock therefore causes no burst of replays. If the node does not replay, the operator releases
+the Lease, and the node continues on its own schedule.
 """
 
 from __future__ import annotations
@@ -36,7 +39,7 @@ log = logging.getLogger(__name__)
 REPLAY_NOW = "agentworld.dev/replay-now"
 
 CLOCK_SLACK_MS = 1_000
-"""How much later than due a node is told: its clock may be a little behind."""
+"""The delay between the due time and the command, because the node's clock may be slightly behind."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -50,7 +53,7 @@ class RedeliveryResult:
 
 
 async def redeliver(scope: WorldScope, statuses: Mapping[str, NodeStatus]) -> RedeliveryResult:
-    """Tells each validator that has something to replay now to do so; returns all statuses afterwards."""
+    """Start a replay on each validator that has dead letters, if one is due or the World's annotation requests it."""
     asked = REPLAY_NOW in (scope.snapshot.raw_world["metadata"].get("annotations") or {})
     dead = [node for name, node in scope.validators.items() if name in statuses and statuses[name].alerts.dead]
     have_run = _send_replay_command if asked else _replay_if_due
@@ -67,22 +70,23 @@ async def redeliver(scope: WorldScope, statuses: Mapping[str, NodeStatus]) -> Re
 
 
 async def _replay_if_due(scope: WorldScope, node: NodePlan, status: NodeStatus) -> NodeStatus | None:
-    """Has a node run if that is due; returns its status afterwards, None when it was not told."""
+    """Start a node's scheduled replay if it is due. Return its new status, or None if it accepted no command."""
     seen = status.alerts
     due_ms = _next_replay_ms(scope, node, seen)
     if due_ms is None or due_ms > scope.now_ms:
         return None
-    # 1. A node that has taken over gives its Lease back by itself, when it has run.
+    # 1. If the node holds the Lease, it is running the replay itself, and releases the Lease afterwards.
     lease = scope.applier.get_owned("Lease", objects.redelivery_lease(scope.world.name, node.name))
     if lease is None or parse_lease_record(lease).holder == node.node_id:
         return None
-    # 2. Each run has a term of its own, so that a coordinator that stood still since then is refused.
+    # 2. Each replay gets a new term, so that the node rejects a late command from an operator that was stalled.
     term = max(parse_lease_record(lease).term, seen.replay.term) + 1
     taken = await _write_lease(scope, lease, f"{scope.context.settings.own_namespace}/{MANAGER}", term)
     if taken is None:
         return None
     scope.context.redeliveries[scope.world.metadata.uid, node.name] = scope.now_ms
-    # 3. The node decides: it may have run in the meantime, or know another time. Then it goes on by itself.
+    # 3. The node may decline, because it has replayed in the meantime or has another due time. Then release the Lease,
+    #    so that the node continues on its own schedule.
     after = await _send_replay_command(scope, node, status, term)
     if after is None or after.alerts.replay.last_ms == seen.replay.last_ms:
         await _write_lease(scope, taken, None, term)
@@ -92,7 +96,11 @@ async def _replay_if_due(scope: WorldScope, node: NodePlan, status: NodeStatus) 
 async def _send_replay_command(
     scope: WorldScope, node: NodePlan, status: NodeStatus, term: int = 0
 ) -> NodeStatus | None:
-    """Tells a node to begin a run, at once without a term; returns its status afterwards, None when it refused."""
+    """Send a node a signed command to replay its dead letters. With ``term`` 0, the node ignores its schedule.
+
+    Return its status with the new alert counters. Return None if the command fails, or if we lack the node's key to
+    sign it.
+    """
     signers = {signer.key_id: signer for signer in scope.backend.signers(node.key).values()}
     signer, record = signers.get(status.active_key_id), _last_replay(scope, node, status.alerts)
     if signer is None:
@@ -113,14 +121,15 @@ async def _send_replay_command(
     try:
         await client.command_alerts(sign(command, signer))
         after = NodeStatus.from_json(await client.status())
-        return dataclasses.replace(status, alerts=after.alerts)  # the rest of this answer is not signed
+        # This answer is not signed, so take only the alert counters from it.
+        return dataclasses.replace(status, alerts=after.alerts)
     except AgentWorldError as error:
         log.warning("%s does not replay its dead letters as told: %s", node.name, error)
         return None
 
 
 async def _write_lease(scope: WorldScope, lease: Object, holder: str | None, term: int) -> Object | None:
-    """Writes the Lease and returns it as stored, None when somebody else has written it since it was read."""
+    """Set the holder and term of a replay Lease and return it, or return None if it has changed since it was read."""
     version = str(lease["metadata"]["resourceVersion"])
     lasts_ms = 5 * scope.world.spec.replay.interval_ms // 2
     wanted = LeaseWrite(holder=holder, term=term, duration_ms=lasts_ms, expected_version=version)
@@ -132,12 +141,16 @@ async def _write_lease(scope: WorldScope, lease: Object, holder: str | None, ter
 
 
 def _last_replay(scope: WorldScope, node: NodePlan, state: AlertsState) -> RedeliveryRecord:
+    """Return a node's latest replay, according to the node itself or to the World's stored status."""
     rows = {row.get("targetNode"): row for row in scope.stored_status.get("replay") or []}
     return latest_replay(rows.get(node.name, {}), state, now_ms=scope.now_ms)
 
 
 def _next_replay_ms(scope: WorldScope, node: NodePlan, state: AlertsState) -> int | None:
-    """Returns when to tell a node, at most once an interval; None while there are no dead letters."""
+    """Return when to start a node's next replay, or None if it has no dead letters.
+
+    A node gets at most one command in each interval, even if it has declined the last one.
+    """
     told_ms = scope.context.redeliveries.get((scope.world.metadata.uid, node.name), 0)
     told = RedeliveryRecord(last_ms=told_ms if told_ms <= scope.now_ms else 0)
     records = (_last_replay(scope, node, state), told)

@@ -1,6 +1,7 @@
-"""Status writes, each only when it differs, and the events that follow from them.
+"""Write the statuses of Worlds, Validators and MembershipKeys, and post the events for their transitions.
 
-A status differs from what was written before, not from what a server with older definitions has kept of it.
+A status is written only if it differs from the one that the operator wrote last. Statuses that report nothing but new
+blocks are throttled, so that a busy world does not flood the API server.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ from agentworld_operator.resources.status import merge_patch, milliseconds_of
 log = logging.getLogger(__name__)
 
 _PROGRESS_FIELDS = {"head", "lag", "lastSeenTime", "reconcile", "storage.bucketHeight", "storage.bucketTime"}
-"""What changes in statuses while a world does nothing but commit blocks."""
+"""The status fields that change while a world does nothing but commit blocks."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -165,7 +166,7 @@ async def _read_referenced_key_id(scope: WorldScope, key: MembershipKey) -> str:
 
 
 def _differs_only_in_progress(context: Context, stored: Object, status: Mapping[str, Any]) -> bool:
-    """True when a status differs from the stored one in nothing but how many blocks there are."""
+    """Return whether a new status differs from the stored one, and only in fields that change with new blocks."""
     before = context.status_cache.with_written_status(stored).get("status") or {}
     patch = merge_patch(before, status)
     old, new = ([{**row, "height": 0} for row in item.get("parties") or []] for item in (before, status))
@@ -177,13 +178,16 @@ def _differs_only_in_progress(context: Context, stored: Object, status: Mapping[
 
 
 def degraded_reason_of(status: Mapping[str, Any]) -> str:
-    """Returns the reason of the condition Degraded of a World while it is True, empty otherwise."""
+    """Return the reason of the condition Degraded if it is True, or else an empty string."""
     degraded = condition_of(status, reasons.DEGRADED)
     return str(degraded["reason"]) if degraded.get("status") == TRUE else ""
 
 
 async def report_invalid(context: Context, snapshot: ApiSnapshot) -> None:
-    """Says what is wrong with the manifests of a world; everything that runs is left as it is."""
+    """Write the validation errors of a World's manifests into the statuses of the World and its resources.
+
+    Resources that are valid themselves are marked as outdated, because the nodes are not polled.
+    """
     world, members = snapshot.raw_world, [*snapshot.raw_validators.values(), *snapshot.raw_keys.values()]
     writes_world_last = _has_failed(world)
     for raw in [*members, world] if writes_world_last else [world, *members]:
@@ -220,7 +224,7 @@ async def report_failure(context: Context, namespace: str, name: str, cause: str
     for kind in ("Validator", "MembershipKey"):
         for member in resources_of(name, await context.kube.find(kind, namespace)):
             if uid_of(member) in context.refreshed:
-                continue  # it is not outdated, and the next retry would only change it back
+                continue  # this reconcile has written its status, and the next retry would only revert the change
             status = outdated_status(member, reasons.RECONCILE_FAILED, message, now_ms=context.now_ms())
             try:
                 await _write_status(context, member, status)
@@ -230,13 +234,14 @@ async def report_failure(context: Context, namespace: str, name: str, cause: str
 
 
 PROBLEM = "agentworld.dev/problem"
-"""The annotation that says what is wrong with a World and what to do."""
+"""The annotation on a World that repeats why it is Degraded or invalid, and what to do about it."""
 
 
 async def _write_problem_annotation(context: Context, world: Object, status: Mapping[str, Any]) -> None:
-    """Keeps in an annotation why a World is Degraded or invalid.
+    """Set the problem annotation of a World that is Degraded or invalid, and remove it from any other World.
 
-    ``kubectl describe`` begins with annotations, while conditions come after the whole spec. It cuts long lines off.
+    ``kubectl describe`` prints annotations first, and conditions only after the whole spec. It truncates long lines, so
+    the text is wrapped.
     """
     ready, degraded = (condition_of(status, kind) for kind in (reasons.READY, reasons.DEGRADED))
     found = ready if ready.get("reason") == reasons.INVALID_SPEC else degraded
@@ -255,9 +260,9 @@ async def _write_problem_annotation(context: Context, world: Object, status: Map
 async def _write_status(
     context: Context, stored: Object, status: Mapping[str, Any], changes: Sequence[EventRecord] = ()
 ) -> bool:
-    """Patches the status where it differs from what we gave it, and tells what changes with it; returns whether it did.
+    """Patch a resource's status and post its events, unless the status is unchanged. Return whether it had changed.
 
-    A resource may be gone by then.
+    It is not an error if the resource has been deleted in the meantime.
     """
     patch = merge_patch(stored.get("status") or {}, status)
     if not patch or status == context.status_cache.with_written_status(stored).get("status"):

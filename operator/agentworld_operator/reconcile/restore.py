@@ -1,4 +1,9 @@
-"""A World that begins with what its bucket has: the operator reads that, or `agentworld restore` has brought it."""
+"""Restore a World from its backup in a bucket.
+
+The operator restores only the genesis, the keys and the manifests. The nodes then download the blocks. There are two
+sources: the operator reads the bucket itself if ``spec.restore`` is set, or ``agentworld restore`` has read it and left
+the result in a handoff Secret.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +42,10 @@ log = logging.getLogger(__name__)
 
 
 async def restore_world(scope: WorldScope) -> AdoptionResult:
-    """Lets a World begin with a copy, if it asks for one or has been brought one; its nodes take the blocks."""
+    """Restore a World from its handoff Secret, or a new World from ``spec.restore``.
+
+    The result is empty if there is nothing to restore, and has a blocker while the restore has failed or is incomplete.
+    """
     world, kube = scope.world, scope.context.kube
     given = scope.applier.get("Secret", handoff_secret_name(world.name))
     if given is not None:
@@ -54,7 +62,8 @@ async def restore_world(scope: WorldScope) -> AdoptionResult:
     if made:
         return AdoptionResult(blocker=(reasons.STARTING, f"made again from the bucket: {', '.join(made)}"))
     if found.renewal is not None:
-        # Others would be made if this operator were killed before the genesis is there, so they are kept first.
+        # The search has generated new validator keys. Store them in a handoff Secret first: if the operator were killed
+        # before the genesis exists, it would generate different ones.
         secret = found.manifest(world.name)
         await kube.create({**secret, "metadata": {**secret["metadata"], "namespace": world.metadata.namespace}})
         return AdoptionResult(blocker=(reasons.STARTING, "the validators get new keys"))
@@ -62,7 +71,10 @@ async def restore_world(scope: WorldScope) -> AdoptionResult:
 
 
 async def _restore_from_handoff(scope: WorldScope, given: Object) -> AdoptionResult:
-    """Takes up what `agentworld restore` has brought; the Secret is deleted then, as keys must not stay in it."""
+    """Restore a World from its handoff Secret, and then delete the Secret, because it contains private keys.
+
+    If the World already has a different genesis, the Secret is kept and reported as ignored.
+    """
     world, begun = scope.world, scope.was_initialized
     try:
         found = RestoreHandoff.read(data_of(given))
@@ -96,9 +108,10 @@ async def _restore_from_handoff(scope: WorldScope, given: Object) -> AdoptionRes
 
 
 async def _initialize(scope: WorldScope, found: RestoreHandoff) -> AdoptionResult:
-    """Makes the keys and the genesis of a restored world.
+    """Create the keys and the genesis of a restored world.
 
-    The genesis comes last, so that an operator which is killed goes on here.
+    The genesis comes last, because it marks the restore as complete. If the operator is killed earlier, the next
+    reconcile repeats the restore.
     """
     world, applier = scope.world, scope.applier
     await applier.set_owners(retain=world.spec.deletion_policy == "Retain")
@@ -127,9 +140,9 @@ def _reject_handoff(world: str, why: str) -> AdoptionResult:
 
 
 async def _create_missing_resources(scope: WorldScope, found: RestoreHandoff) -> list[str]:
-    """Makes the Validators and MembershipKeys that people had made, and have not applied again; returns them.
+    """Create the user's Validators and MembershipKeys that are in the backup but not in the cluster.
 
-    The Secrets that Validators name for their identities come before them.
+    The Secrets with the Validators' network identities are created first. Return ``Kind name`` for each created object.
     """
     topology, kube, namespace = scope.topology, scope.context.kube, scope.world.metadata.namespace
     present = {(type(item).__name__, item.name) for item in (*topology.validators, *topology.keys)}
@@ -145,9 +158,9 @@ async def _create_missing_resources(scope: WorldScope, found: RestoreHandoff) ->
 
 
 async def _create_keys(scope: WorldScope, found: RestoreHandoff) -> list[str]:
-    """Makes the Secrets with keys and identities, and the ConfigMap of what governance has signed.
+    """Create the Secrets with the restored keys and identities, and the ConfigMap with the signed revocations.
 
-    Returns the Secrets that have other keys already.
+    Return the names of the Secrets that already hold a different key. They are not overwritten.
     """
     world, applier, wrong = scope.world, scope.applier, []
     for name, key in found.kept.keys.items():

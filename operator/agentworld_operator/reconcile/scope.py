@@ -1,4 +1,4 @@
-"""One pass over one World: what its steps have in hand."""
+"""The scope of one reconcile, which is the first argument of every step."""
 
 from __future__ import annotations
 
@@ -26,7 +26,12 @@ from agentworld_operator.resources.objects import REACHED_HEIGHT, RESTORED_FROM,
 
 @dataclass(frozen=True, kw_only=True)
 class WorldScope:
-    """What one reconcile of one World has in hand; its steps take this, and return what they have found."""
+    """The World that is being reconciled, and the means to read and write its objects.
+
+    ``snapshot`` has the objects as they were at the start of the reconcile, and ``applier`` has them as they are after
+    its writes so far. ``topology`` is the plan of the World's nodes. All steps use ``now_ms`` (Unix milliseconds) as
+    the current time. Steps store no results here, but return them.
+    """
 
     context: Context
     snapshot: ApiSnapshot
@@ -36,12 +41,14 @@ class WorldScope:
 
     @functools.cached_property
     def backend(self) -> KubernetesBackend:
-        """Keys and nodes of the world, read when they are first needed: what was left for it is taken up before."""
+        """The World's keys and node clients. It reads the Secrets on first use, so adoption and restore must not use
+        it.
+        """
         return KubernetesBackend(self.context, self.applier, self.topology)
 
     @property
     def world(self) -> World:
-        """The World as its manifest says."""
+        """The parsed manifest of the World."""
         return self.topology.world
 
     @property
@@ -56,17 +63,17 @@ class WorldScope:
 
     @property
     def validators(self) -> dict[str, NodePlan]:
-        """The validators by name, also those that are leaving."""
+        """The planned validators by name, including the ones that are leaving."""
         return {node.name: node for node in self.topology.nodes if node.kind == "validator"}
 
     @property
     def stored_status(self) -> Mapping[str, Any]:
-        """The stored status of the World, which may be lost."""
+        """The World's status at the start of the reconcile. It may be empty, for example after a cluster restore."""
         return self.snapshot.raw_world.get("status") or {}
 
     @property
     def status_height(self) -> int:
-        """The height that this status has."""
+        """The head height in the stored status, or 0."""
         return int((self.stored_status.get("head") or {}).get("height") or 0)
 
     @property
@@ -77,42 +84,51 @@ class WorldScope:
 
     @property
     def was_initialized(self) -> bool:
-        """True when the World has had a genesis, also if that is lost."""
+        """Whether the World has ever had a genesis, even if that is now lost."""
         return was_initialized(self.applier, self.snapshot.raw_world)
 
     @property
     def sequencer_lease(self) -> Object | None:
-        """The Lease of whoever writes."""
+        """The Lease of the sequencer (the leader that orders actions), or None if it does not exist."""
         return self.applier.get_owned("Lease", objects.sequencer_lease(self.world.name))
 
-    # What is noted beside the genesis, and lives as long
+    # Facts that are stored with the genesis, because the status may be lost
 
     @property
     def genesis_config_map(self) -> Object | None:
-        """The ConfigMap with the genesis."""
+        """The ConfigMap that holds the genesis, or None if it does not exist."""
         return self.applier.get_owned("ConfigMap", objects.genesis_config(self.world.name))
 
     @property
     def recorded_height(self) -> int:
-        """A height that the world is known to have had; 0 before its first block."""
+        """A height that the world has reached, from an annotation on the genesis. It is 0 before the first block."""
         noted = annotation(self.genesis_config_map, REACHED_HEIGHT) if self.genesis_config_map else ""
         return int(noted) if noted.isdecimal() else 0
 
     @property
     def restored_from(self) -> RestoreSpec | None:
-        """The bucket from which the world came back, where that is not its own; what the World says now is ignored."""
+        """The bucket and height from which the world was restored, or None unless its older blocks are stored there.
+
+        This is recorded during the restore, so later edits of ``spec.restore`` have no effect on it.
+        """
         noted = annotation(self.genesis_config_map, RESTORED_FROM) if self.genesis_config_map else ""
         return read(RestoreSpec, json.loads(noted)) if noted else None
 
     @property
     def rekey(self) -> Renewal:
-        """The directory of new validators, for the nodes of a world whose old ones have lost their keys."""
+        """The membership directory with new validator keys, if the world was restored without the old ones.
+
+        For any other world, the result is empty.
+        """
         found = files.read_rekey(self.applier.get_owned("ConfigMap", objects.rekey_config(self.world.name)))
         return Renewal.of(found[0], cast("Directory", found[1].document)) if found else Renewal()
 
 
 def was_initialized(applier: Applier, raw_world: Mapping[str, Any]) -> bool:
-    """True when a World has had a genesis, also if that is lost: its volumes are made after it."""
+    """Return whether a World has ever had a genesis, even if that is now lost.
+
+    The status, the genesis ConfigMap and the volumes, which are created after the genesis, each prove that it had one.
+    """
     known = (raw_world.get("status") or {}).get("genesisHash")
     stored = objects.genesis_config(str(raw_world["metadata"]["name"])) in applier.owned("ConfigMap")
     return bool(known or stored or applier.owned("PersistentVolumeClaim"))

@@ -1,4 +1,8 @@
-"""Genesis of one party of a shared world: never made here, but taken from people or peers, and only the pinned one."""
+"""Obtain the genesis for a party of a shared world.
+
+All founding parties sign that genesis together, so the operator never creates it. The user submits it as a file, or a
+temporary pod fetches it from a peer. Either way, it is accepted only if it matches ``spec.join.genesisHash``.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +25,10 @@ log = logging.getLogger(__name__)
 
 
 def check_pinned_genesis(scope: WorldScope, genesis: Genesis) -> None:
-    """Raises unless a party has pinned this genesis; a World that is no party has none of a shared world."""
+    """Raise an AgentWorldError unless a genesis is consistent with ``spec.join``.
+
+    A party accepts only the genesis whose hash it has pinned. Any other World rejects the genesis of a shared world.
+    """
     spec = scope.world.spec
     if spec.join is None:
         if is_shared(genesis.directory):
@@ -33,10 +40,13 @@ def check_pinned_genesis(scope: WorldScope, genesis: Genesis) -> None:
 
 
 async def obtain_shared_genesis(scope: WorldScope) -> Genesis | str:
-    """Makes what a party needs before it begins; returns its genesis, or what a person does so that it comes."""
+    """Return a party's genesis, or a message that says what it waits for and what the user must do.
+
+    This also creates the validators' Services, and the ConfigMap through which the user submits documents.
+    """
     world, applier, join = scope.world, scope.applier, scope.world.spec.join
     assert join is not None
-    # A load balancer may have to give the addresses for the card, and people need a place for the genesis.
+    # The party's card needs the addresses of its load balancers, and the user needs a ConfigMap for the genesis.
     for service in services.validator_services(scope.topology):
         await applier.ensure(service)
     await scope.backend.save_unsigned(scope.backend.unsigned())
@@ -60,7 +70,7 @@ async def obtain_shared_genesis(scope: WorldScope) -> Genesis | str:
 
 
 def _read_submitted_genesis(scope: WorldScope) -> Genesis | str:
-    """Returns the genesis that lies where documents wait, or why it does not count; empty where there is none."""
+    """Return the genesis that the user has submitted, a message if it is not valid, or ``""`` if there is none."""
     data = scope.backend.unsigned().get(GENESIS_FILE)
     if data is None:
         return ""
@@ -76,7 +86,10 @@ def _read_submitted_genesis(scope: WorldScope) -> Genesis | str:
 
 
 async def _fetch_from_peers(scope: WorldScope) -> Genesis | str:
-    """Returns the genesis that an observer has fetched: the operator itself does not speak to peers."""
+    """Run an observer pod that fetches the genesis from ``spec.join.peers``. Return it, or a progress message.
+
+    The pod is needed because the operator does not implement the peer protocol.
+    """
     applier, settings = scope.applier, scope.context.settings
     desired = genesis_pod(scope.topology, settings.image)
     name = name_of(desired)
@@ -104,7 +117,7 @@ async def _fetch_from_peers(scope: WorldScope) -> Genesis | str:
 
 
 async def delete_genesis_pod(scope: WorldScope) -> None:
-    """Takes away what has fetched the genesis."""
+    """Delete the pod that fetches the genesis and its NetworkPolicy, if they exist."""
     for kind in ("Pod", "NetworkPolicy"):
         if live := scope.applier.get_owned(kind, objects.genesis_pod(scope.world.name)):
             await scope.applier.delete(live)

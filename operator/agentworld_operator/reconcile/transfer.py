@@ -1,10 +1,11 @@
-"""Transfer of the writer lease that an annotation of the World requests.
+"""Move the sequencer role (the leader that orders actions) to another validator on request.
 
     kubectl annotate aw/aurora agentworld.dev/transfer-to=aurora-2
 
-The operator signs the transfer with the governance keys, the nodes carry it out, an event says how it ended, and the
-annotation goes. It stays, and the condition Progressing says why, only while there is no node to hand the lease over or
-while the outcome is not known; its term keeps it from being carried out twice.
+The operator signs the transfer with the governance keys, and the nodes hand over the Lease. An event then reports the
+outcome, and the annotation is removed. While no node can carry out the transfer or its outcome is unknown, the
+annotation stays and the condition Progressing says why. A signed transfer names the current term, so it cannot take
+effect twice.
 """
 
 from __future__ import annotations
@@ -27,18 +28,22 @@ from agentworld_operator.reconcile.scope import WorldScope
 log = logging.getLogger(__name__)
 
 TRANSFER_VALIDITY_MS = 60_000
-"""How long a signed transfer may be carried out, by the nodes' clocks."""
+"""How long a signed transfer is valid, by the nodes' clocks."""
 
 REQUEST_TIMEOUT_SECONDS = 20
-"""Longer than a node takes at most to carry a transfer out, or to give it up."""
+"""This exceeds the longest time that a node takes to complete or abort a transfer."""
 
 _TRANSIENT_ERROR_CODE = "state_mismatch"
-"""The refusal because the lease has moved, or has no holder, at this moment."""
+"""The error code with which a node reports that the Lease has just moved, or has no holder at the moment."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class TransferResult:
-    """Where a transfer is: ``waits`` says for what, ``done`` what came of it; ``asked`` to ask a node again soon."""
+    """The state of a requested transfer. All fields are empty if none is pending.
+
+    ``waiting_for`` says why the transfer has not finished, and ``done`` is the message if it has succeeded.
+    ``retry_soon`` is true if a request to a node has failed in a way that may not last.
+    """
 
     waiting_for: str = ""
     done: str = ""
@@ -46,11 +51,11 @@ class TransferResult:
 
 
 class _Refused(Exception):
-    """The lease stays where it is; the message says why."""
+    """The transfer cannot be carried out, and is not retried. The message says why."""
 
 
 async def reconcile_transfer(scope: WorldScope, nodes: NodeObservation) -> TransferResult:
-    """Carries out the transfer that the World asks for."""
+    """Carry out the transfer that the World's annotation requests, if any. Return what it still waits for."""
     raw_world = scope.snapshot.raw_world
     asked = (raw_world["metadata"].get("annotations") or {}).get(TRANSFER_TO)
     if asked is None:
@@ -72,7 +77,10 @@ async def reconcile_transfer(scope: WorldScope, nodes: NodeObservation) -> Trans
 
 
 async def _request_transfer(scope: WorldScope, nodes: NodeObservation, wanted: str) -> TransferResult:
-    """Signs the transfer and has the holder carry it out, or else one other node, which may know better who writes."""
+    """Sign a transfer and send it to the current sequencer. Raise _Refused if it is impossible.
+
+    If the sequencer is unreachable, one other node is tried, which may know of a newer sequencer.
+    """
     if scope.topology.party:
         raise _Refused("a shared world has no writer, its members propose in turn")
     target, directory = _resolve_target(scope, wanted), nodes.membership.directory
@@ -113,7 +121,7 @@ async def _request_transfer(scope: WorldScope, nodes: NodeObservation, wanted: s
 
 
 def _resolve_target(scope: WorldScope, wanted: str) -> str:
-    """Returns the id of the validator that is named, by its resource or by its id."""
+    """Return the id of the validator with this resource name or id. Raise _Refused if there is none."""
     by_name = {name: node.node_id for name, node in scope.validators.items()}
     if wanted in by_name:
         return by_name[wanted]

@@ -1,4 +1,8 @@
-"""Volumes of validators: made, grown, labelled, and given up with a machine that is gone."""
+"""Reconcile the PersistentVolumeClaims of validators: create, expand and relabel them, and abandon unreachable ones.
+
+A volume may be bound to one machine, so its pod cannot be scheduled if that machine is lost. If the other validators
+have all blocks, the operator deletes the claim after a timeout, and the validator syncs onto a new volume.
+"""
 
 from __future__ import annotations
 
@@ -34,14 +38,14 @@ from agentworld_operator.resources.status import milliseconds_of
 log = logging.getLogger(__name__)
 
 ABANDON_AFTER_MS = 300_000
-"""How long a machine may be away or take no pods before a validator leaves its volume there; a reboot takes less."""
+"""How long a pod may be unable to reach its volume before the volume is abandoned. A reboot takes less time."""
 
 
 GROWTH_RETRY_MS = 300_000
-"""When a volume that could not grow is looked at again: nothing tells us what a person has changed about its class."""
+"""The delay before a volume that cannot grow is checked again. No watch reports a change of its storage class."""
 
 RESIZE_DEADLINE = "agentworld.dev/resize-deadline"
-"""On a claim: the deadline of its pending resize, which thus survives a restart of the operator."""
+"""The annotation on a claim with the deadline of its pending resize, which thus survives a restart of the operator."""
 
 _STORAGE_CLASS_ADVICE = (
     'docs/kubernetes.md, "Size and place pods", says how a world moves to a storage class that allows expansion'
@@ -106,14 +110,17 @@ async def _reconcile_claim(
 
 
 def selected_node_of(scope: WorldScope, pod: Object | None) -> str:
-    """Returns the Kubernetes node for which the volume of a pod was made, empty where nothing tells it."""
+    """Return the name of the Kubernetes node for which a pod's volume was provisioned, or ``""`` if it is unknown."""
     claim = scope.applier.get("PersistentVolumeClaim", claim_of(pod)) if pod is not None else None
     place = annotation(claim, SELECTED_NODE) if claim is not None else ""
     return place if is_name(place) else ""
 
 
 async def _delete_if_unbound_and_outdated(scope: WorldScope, node: NodePlan, claim: Object) -> bool:
-    """Takes away a claim that never got a volume and would be made another way by now, with the pod that waits."""
+    """Delete a claim that never got a volume, and its pod, if the requested class or size has changed since.
+
+    Return whether the claim was deleted. The next reconcile creates it with the new settings.
+    """
     if claim["spec"].get("volumeName") or (claim.get("status") or {}).get("phase") != "Pending":
         return False
     storage = scope.topology.validator(node.name).spec.storage
@@ -122,7 +129,7 @@ async def _delete_if_unbound_and_outdated(scope: WorldScope, node: NodePlan, cla
     same_class = wanted == (chosen or (wanted and claim["spec"].get("storageClassName", "")))
     if same_class and bytes_of(size) == bytes_of(storage.size):
         if wanted:
-            # The API server writes the default class into a claim: this marks a class that a person chose.
+            # The API server fills in the default class, so record that the user has chosen this class explicitly.
             await scope.applier.annotate(claim, {CHOSEN_CLASS: wanted})
         return False
     await _delete_pod_and_claim(scope, node, claim)
@@ -137,9 +144,9 @@ async def _delete_pod_and_claim(scope: WorldScope, node: NodePlan, claim: Object
 
 
 async def _grow(scope: WorldScope, node: NodePlan, claim: Object, status: NodeStatus | None) -> Growth:
-    """Asks for a larger volume when the template does, or when it is nearly full and may grow; returns what hinders it.
+    """Expand a claim if the template asks for more, or if it is nearly full and may grow. Return the growth decision.
 
-    Whether it can is up to its storage class: the API server refuses the patch where that allows no expansion.
+    The API server rejects the patch if the storage class does not allow expansion.
     """
     storage = scope.topology.validator(node.name).spec.storage
     if bytes_of(storage.size) > bytes_of(requested_storage(claim) or storage.size):
@@ -189,7 +196,10 @@ def _check_deletion(scope: WorldScope, node: NodePlan, claim: Object) -> VolumeR
 
 
 async def _sync_metadata(scope: WorldScope, node: NodePlan, claim: Object) -> None:
-    """Gives a volume the labels and annotations of the template, and takes back those that are no longer in it."""
+    """Set the template's labels and annotations on a claim, and remove the ones that the template has dropped.
+
+    Two annotations on the claim list the keys that came from the template, so that keys of other owners are left alone.
+    """
     storage = scope.topology.validator(node.name).spec.storage
     patch: dict[str, dict[str, str | None]] = {"labels": {}, "annotations": {}}
     for kind, wanted in (("labels", storage.labels), ("annotations", storage.annotations)):

@@ -1,4 +1,8 @@
-"""Objects of a world in the cluster: made, changed, and taken away when nodes have left."""
+"""Create and update the Kubernetes objects that run a World: configuration, Services, volumes and pods.
+
+``ensure_workloads`` is the entry point. A validator's pod is created in ``_ensure_pod``. A running pod that has become
+outdated is only reported here, and is replaced by the ``rollout`` module.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +52,7 @@ from agentworld_operator.resources.objects import (
 _PRUNED_KINDS = ("Service", "ServiceAccount", "Role", "RoleBinding", "Lease", "PodDisruptionBudget", "NetworkPolicy")
 
 START_GRACE_MS = 60_000
-"""How long a pod is left to start without a sign of trouble, although it would be made another way by now."""
+"""How long an outdated pod that shows no error may take to start, before it is deleted and created again."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -66,10 +70,11 @@ class WorkloadResult:
 
 
 async def ensure_implied_resources(scope: WorldScope) -> tuple[str, ...]:
-    """Makes the Validators and MembershipKeys that follow from the World.
+    """Apply the Validators and MembershipKeys that the World implies. Return the user's edits that have no effect.
 
-    A MembershipKey that is made again continues at the generation of its keys: a person counts on from there.
-    Returns what people have set on such Validators about which the World's template decides.
+    Each returned entry names a field that the user has set on an implied Validator, although the World's template
+    decides it. A recreated MembershipKey gets the generation of its stored keys, so that raising it by one starts a
+    rotation.
     """
     overruled: list[str] = []
     for resource in scope.topology.implied:
@@ -78,7 +83,8 @@ async def ensure_implied_resources(scope: WorldScope) -> tuple[str, ...]:
             spec = dataclasses.replace(resource.spec, generation=newest.spec_generation)
             resource = dataclasses.replace(resource, spec=spec)  # noqa: PLW2901
         stored = await scope.applier.ensure(implied_manifest(scope.world.metadata, resource))
-        # What we have only just changed is compared in the next pass.
+        # If this reconcile has just changed the Validator, the snapshot is outdated, so leave the comparison to the
+        # next.
         if stored is not None and stored is scope.snapshot.raw_validators.get(resource.name):
             given = next(item for item in scope.snapshot.validators if item.name == resource.name)
             overruled += [f"Validator {given.name} {path}" for path in set_fields(given.spec, resource.spec)]
@@ -86,12 +92,10 @@ async def ensure_implied_resources(scope: WorldScope) -> tuple[str, ...]:
 
 
 async def ensure_workloads(scope: WorldScope, nodes: NodeObservation, sinks: Sinks) -> WorkloadResult:
-    """Makes all objects as they should be, and takes away those of nodes that left.
-
-    Returns the facts with what has yet to follow a change.
-    """
-    # A lower height is noted once the status says it too: nodes then make blocks, and whoever took over from an
-    # operator that was killed in between would think that those are lost again.
+    """Apply the shared objects, volumes, pods and Deployments of a World, and delete those of departed validators."""
+    # After the user has accepted a loss of blocks, record the lower height only once the status has it too. Recording
+    # it lets the nodes commit again. If the operator were killed before the status write, its successor would find the
+    # old height there and report the blocks as lost again.
     if nodes.reached >= min(scope.recorded_height, scope.status_height):
         await _record_reached_height(scope, nodes)
     await _ensure_shared_objects(scope, nodes, sinks)
@@ -104,9 +108,11 @@ async def ensure_workloads(scope: WorldScope, nodes: NodeObservation, sinks: Sin
 
 
 async def _record_reached_height(scope: WorldScope, nodes: NodeObservation) -> None:
-    """Notes on the genesis which height the world has had; whoever takes up the genesis learns it too.
+    """Record the height that the world has reached in an annotation on the genesis ConfigMap.
 
-    That matters to validators that start, so it is not written for each block, nor for each try to make a pod.
+    Validators that start with an empty volume need this height, so that they do not vote on blocks that already exist.
+    It is raised only when a validator's pod is about to be created, and not for every block or for every failed
+    attempt.
     """
     pods, known = scope.applier.owned("Pod"), scope.context.awaiting_pod
     able = [node for name, node in scope.validators.items() if name in scope.backend.peer_ids and name not in pods]
@@ -120,7 +126,7 @@ async def _record_reached_height(scope: WorldScope, nodes: NodeObservation) -> N
 
 
 async def _ensure_shared_objects(scope: WorldScope, nodes: NodeObservation, sinks: Sinks) -> None:
-    """Makes what all nodes share: configuration, Services, access, Leases, policies."""
+    """Apply the nodes' ConfigMap, Services, NetworkPolicies, sinks Secret, disruption budget, RBAC and Leases."""
     applier, topology, settings, membership = scope.applier, scope.topology, scope.context.settings, nodes.membership
     pods = applier.children.get("Pod", {})
     peer_ports = {name: port for name, pod in pods.items() if (port := peer_port(pod)) is not None}
@@ -136,7 +142,8 @@ async def _ensure_shared_objects(scope: WorldScope, nodes: NodeObservation, sink
         renewal=scope.rekey,
         elsewhere=elsewhere,
     )
-    # Pods whose Validator was deleted run on until they have left, and their containers may start again.
+    # The pod of a deleted Validator runs until it has left the membership directory. It needs its configuration file if
+    # its container restarts.
     leaving = orphaned_pods(scope)
     config["data"].update({f"{name}.json": before[f"{name}.json"] for name in leaving if f"{name}.json" in before})
     desired = [
@@ -170,12 +177,16 @@ async def _ensure_shared_objects(scope: WorldScope, nodes: NodeObservation, sink
 
 
 def _peers_of_other_parties(topology: Topology, nodes: NodeObservation, before: str) -> list[Object]:
-    """Returns the peers at other parties; while no node knows the members, those of the list from before stay."""
+    """Return the entries for other parties' validators in the peers file, given that file's current content.
+
+    While the active membership directory is unknown, the existing entries are kept, because the genesis may be
+    outdated.
+    """
     directory = nodes.membership.in_force
     if not topology.party or nodes.genesis is None:
         return []
     rows = peers_elsewhere(topology, directory or nodes.genesis.directory)
-    with contextlib.suppress(ValueError, TypeError, AttributeError):  # a list that was damaged is made again
+    with contextlib.suppress(ValueError, TypeError, AttributeError):  # a damaged file is rebuilt
         known = [row for row in json.loads(before) if party_of_id(row.get("node_id", "")) not in ("", topology.party)]
         if known and directory is None:
             return [*known, *(row for row in rows if not row["peer_id"])]
@@ -183,9 +194,9 @@ def _peers_of_other_parties(topology: Topology, nodes: NodeObservation, before: 
 
 
 async def _ensure_leases(scope: WorldScope, nodes: NodeObservation, *, keep: list[Object]) -> None:
-    """Makes the Leases, and takes away all else that nodes share and need no more.
+    """Create the missing Leases, and delete the shared objects that are neither such a Lease nor in ``keep``.
 
-    A writer's Lease that was deleted is made again with the last term that is known, so that terms only grow.
+    If the sequencer's Lease was deleted, it is recreated with the last known term, so that terms never decrease.
     """
     applier, leaving = scope.applier, orphaned_pods(scope)
     terms = [max(status.writer_term, status.head.term) for status in nodes.statuses.values()]
@@ -205,9 +216,9 @@ async def _ensure_leases(scope: WorldScope, nodes: NodeObservation, *, keep: lis
 
 
 async def _ensure_nodes(scope: WorldScope, nodes: NodeObservation) -> WorkloadResult:
-    """Makes volumes and pods of the validators that should run, and the followers; adds what waits to the nodes."""
+    """Reconcile the volume and pod of each validator, and then the Deployments of the gateways and observers."""
     config = (scope.applier.get("ConfigMap", objects.node_config(scope.world.name)) or {}).get("data") or {}
-    # The version of the Secret, not its content: whoever sees a pod could try to guess that.
+    # Hash the version of the Secret instead of its content. Anyone who can read a pod could brute-force that hash.
     sinks = (scope.applier.get("Secret", objects.sinks_secret(scope.world.name)) or {}).get("metadata") or {}
     shared = digest_of([config.get(PEERS_FILE), config.get(SETTINGS_FILE), sinks.get("resourceVersion")])
     outdated, volumes = [], {}
@@ -228,7 +239,7 @@ async def _ensure_nodes(scope: WorldScope, nodes: NodeObservation) -> WorkloadRe
                 " one: the others have all blocks"
             )
             await post_world_event(scope, reasons.VOLUME_GIVEN_UP, message, kind=WARNING)
-    # Who has another identity by now has to start again with it.
+    # A node reads its network identity only when it starts, so it must restart if the identity has been replaced.
     identities = scope.backend.peer_ids
     reported = {name: status.peer_id for name, status in nodes.statuses.items() if name in identities}
     outdated += [name for name, peer_id in reported.items() if peer_id not in ("", identities[name])]
@@ -241,10 +252,11 @@ async def _ensure_nodes(scope: WorldScope, nodes: NodeObservation) -> WorkloadRe
 
 
 async def _ensure_pod(scope: WorldScope, node: NodePlan, *, claim: str, shared: str) -> bool:
-    """Makes the pod of a validator unless it has one; returns whether that was made before a change.
+    """Create a validator's pod if it is missing. Return whether an existing pod is outdated and needs a rollout.
 
-    A pod that runs is replaced by the roll alone. One that does not run has nothing to lose. ``shared`` stands for the
-    files that all nodes mount.
+    A pod that has ended, or is outdated and does not run, has nothing to lose, so it is deleted without a rollout.
+    ``claim`` is empty if there is no volume to mount yet. ``shared_revision`` is a hash of the files that all nodes
+    mount.
     """
     applier, topology, image = scope.applier, scope.topology, scope.context.settings.image
     folder = key_dir_revision(applier.get("Secret", objects.key_dir_secret(node.name)))
@@ -254,27 +266,28 @@ async def _ensure_pod(scope: WorldScope, node: NodePlan, *, claim: str, shared: 
         if node.name not in scope.backend.peer_ids or not claim or applier.foreign:
             return False
         if not folder:
-            # Its key is lost. It starts without one, so that it can say which keys nodes trust.
+            # The validator's key is lost. Start it with an empty key directory, so that it can report which keys the
+            # nodes trust.
             await applier.create(files.key_dir_secret(scope.world.metadata, node.name, {}, ""))
         desired = validator_pod(topology, node, image, claim=claim)
         desired["metadata"]["annotations"] |= revision
         await applier.create(desired)
         return False
     is_outdated = annotation(pod, TEMPLATE_HASH) != template_hash(topology, node, image)
-    # Its claim may have been given up, and the new one have another name.
+    # The pod's claim may have been abandoned, and the new claim may have another name.
     has_volume = applier.get("PersistentVolumeClaim", claim_of(pod)) is not None
     if _is_dead_end(pod, outdated=is_outdated or not has_volume, now_ms=scope.now_ms):
         await applier.delete(pod)
         return False
-    # By this annotation it may leave at any price, also once its Validator is gone.
+    # Copy this annotation to the pod, so that it still forces the removal after the Validator has been deleted.
     force = topology.validator(node.name).metadata.annotations.get(FORCE_REMOVE)
-    # The kubelet takes up changed files at once when the pod itself changes, else only after a minute or so.
+    # The kubelet refreshes mounted files immediately when the pod changes, but otherwise only after about a minute.
     await applier.annotate(pod, revision if force is None else {**revision, FORCE_REMOVE: force})
     return is_outdated
 
 
 def _should_run(scope: WorldScope, nodes: NodeObservation, node: NodePlan) -> bool:
-    """True when the validator's pod should be there: not after it has left, nor while it is suspended."""
+    """Return whether a validator needs a pod, which it does unless it is suspended or has finished leaving."""
     directory = nodes.membership.in_force
     if scope.topology.is_suspended(node):
         return False
@@ -282,7 +295,7 @@ def _should_run(scope: WorldScope, nodes: NodeObservation, node: NodePlan) -> bo
 
 
 def _is_dead_end(pod: Object, *, outdated: bool, now_ms: int) -> bool:
-    """True when a pod has ended, or does not start and would be made another way by now."""
+    """Return whether a pod has ended, or is outdated and crashes or fails to start."""
     facts = read_pod_state(name_of(pod), pod)
     is_starting = not facts.reason and 0 <= now_ms - facts.since_ms < START_GRACE_MS
     never_runs = not facts.has_run and not is_starting
