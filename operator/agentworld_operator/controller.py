@@ -123,7 +123,7 @@ class Controller:
         )
         # With ``kubectl delete --cascade=orphan`` the user keeps all objects, regardless of the policy.
         if deletes_data and "orphan" not in (obj["metadata"].get("finalizers") or []):
-            self._context.given_up.add((str(obj["metadata"]["namespace"]), uid_of(obj)))
+            self._context.pending_cleanups.add((str(obj["metadata"]["namespace"]), uid_of(obj)))
         if key is not None:
             self.queue.add(key)
 
@@ -203,7 +203,7 @@ class Controller:
     @property
     def degraded_reasons(self) -> dict[str, str]:
         """The condition reason of each World that is invalid, degraded or fails to reconcile, by ``namespace/name``."""
-        reason_by_key = {key: last.outcome.trouble for key, last in self._last_reconciles.items()}
+        reason_by_key = {key: last.outcome.degraded_reason for key, last in self._last_reconciles.items()}
         reason_by_key |= {key: reasons.RECONCILE_FAILED for key in self._failing_since if self._keeps_failing(key)}
         return {f"{key.namespace}/{key.name}": reason for key, reason in reason_by_key.items() if reason}
 
@@ -224,7 +224,7 @@ class Controller:
     @property
     def event_counts(self) -> Mapping[str, int]:
         """The number of Kubernetes Events that reconciles have emitted for Worlds, by reason."""
-        return self._context.happened
+        return self._context.event_counts
 
     async def relist(self, namespace: str | None = None) -> None:
         """List the custom resources of a watched namespace (None for the whole cluster) and queue every World.

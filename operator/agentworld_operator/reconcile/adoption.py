@@ -86,42 +86,44 @@ async def adopt_orphaned_objects(scope: WorldScope) -> AdoptionResult:
     A new World is blocked while any orphaned objects exist and have not been adopted. A World that has had a genesis is
     never blocked, and ignores the objects that its annotation does not name.
     """
-    world, begun, left = scope.world, scope.was_initialized, _find_orphaned_objects(scope.applier)
-    wanted = world.metadata.annotations.get(ADOPT, "").strip()
+    world, initialized, orphans_by_uid = scope.world, scope.was_initialized, _find_orphaned_objects(scope.applier)
+    requested_uid = world.metadata.annotations.get(ADOPT, "").strip()
     # An object that still has its old owner is about to be deleted by the garbage collector.
-    lying = [obj for objects in left.values() for obj in objects]
-    going = [f"{obj['kind']} {name_of(obj)}" for obj in lying if is_deleting(obj) or owner_of(obj)]
-    if going and not begun:
-        says = f"what was made for a former World {world.name} is still being deleted: {listing(going)}"
-        return AdoptionResult(blocker=(reasons.STARTING, says))
-    if wanted in left:
-        problem = "" if begun else _explain_blocker(left[wanted], world)
+    orphans = [obj for objects in orphans_by_uid.values() for obj in objects]
+    being_deleted = [f"{obj['kind']} {name_of(obj)}" for obj in orphans if is_deleting(obj) or owner_of(obj)]
+    if being_deleted and not initialized:
+        message = f"what was made for a former World {world.name} is still being deleted: {listing(being_deleted)}"
+        return AdoptionResult(blocker=(reasons.STARTING, message))
+    if requested_uid in orphans_by_uid:
+        problem = "" if initialized else _explain_blocker(orphans_by_uid[requested_uid], world)
         if problem:
             return AdoptionResult(blocker=(reasons.FORMER_WORLD, problem))
-        newest = max(milliseconds_of(obj["metadata"].get("creationTimestamp")) for obj in left[wanted])
-        if not begun and 0 <= scope.now_ms - newest < RESTORE_GRACE_MS:
+        newest_ms = max(
+            milliseconds_of(obj["metadata"].get("creationTimestamp")) for obj in orphans_by_uid[requested_uid]
+        )
+        if not initialized and 0 <= scope.now_ms - newest_ms < RESTORE_GRACE_MS:
             return AdoptionResult(blocker=(reasons.STARTING, "what the former World has left is still being restored"))
-        return AdoptionResult(adopted=await _adopt(scope, left[wanted]))
-    if begun or not (left or wanted):
+        return AdoptionResult(adopted=await _adopt(scope, orphans_by_uid[requested_uid]))
+    if initialized or not (orphans_by_uid or requested_uid):
         return AdoptionResult()
-    if left:
-        return AdoptionResult(blocker=(reasons.FORMER_WORLD, _describe_options(left, world)))
-    says = (
-        f"nothing of the World with uid {wanted}, which the annotation {ADOPT} names, is here. Restore its Secrets,"
+    if orphans_by_uid:
+        return AdoptionResult(blocker=(reasons.FORMER_WORLD, _describe_options(orphans_by_uid, world)))
+    message = (
+        f"nothing of the World with uid {requested_uid}, which the annotation {ADOPT} names, is here. Restore its Secrets,"
         " ConfigMaps and volumes from a backup, or remove the annotation to begin a new world"
     )
-    return AdoptionResult(blocker=(reasons.FORMER_WORLD, says))
+    return AdoptionResult(blocker=(reasons.FORMER_WORLD, message))
 
 
 def _find_orphaned_objects(applier: Applier) -> dict[str, list[Object]]:
     """Return the objects that were created for earlier Worlds of this name, grouped by the uid of their World."""
-    left: dict[str, list[Object]] = {}
+    orphans_by_uid: dict[str, list[Object]] = {}
     for kind, objects in applier.children.items():
-        ours = applier.owned(kind)
+        owned = applier.owned(kind)
         for name, obj in objects.items():
-            if annotated_world_uid(obj) and name not in ours:
-                left.setdefault(annotated_world_uid(obj), []).append(obj)
-    return left
+            if annotated_world_uid(obj) and name not in owned:
+                orphans_by_uid.setdefault(annotated_world_uid(obj), []).append(obj)
+    return orphans_by_uid
 
 
 def _find_config_map(objects: Iterable[Object], name: str) -> Object | None:
@@ -131,16 +133,16 @@ def _find_config_map(objects: Iterable[Object], name: str) -> Object | None:
 def _explain_blocker(objects: list[Object], world: World) -> str:
     """Return why the World cannot continue with these orphaned objects, or an empty string if it can."""
     name = names.genesis_config(world.name)
-    stored = _find_config_map(objects, name)
+    genesis_config_map = _find_config_map(objects, name)
     if world.spec.join is not None:
         return ""  # a party gets the genesis and the blocks from the other parties, which form the quorum
-    if stored is None:
+    if genesis_config_map is None:
         return (
             f"the world cannot go on yet: of what the annotation {ADOPT} names, ConfigMap {name} is not here. Restore"
             f" it from a backup, with all Secrets, {_WITHOUT_OWNERS}"
         )
     try:
-        genesis = read_genesis(stored)
+        genesis = read_genesis(genesis_config_map)
     except AgentWorldError as error:
         return f"ConfigMap {name} does not hold a genesis: {error}; restore it from a backup"
     if genesis.world_id != world.spec.world_id:
@@ -178,34 +180,36 @@ def _explain_missing_keys(objects: list[Object], genesis: Genesis, world: World)
 
 def _newest_directory(objects: list[Object], world: World) -> Directory | None:
     """Return the membership directory that governance signed last, or None if it is missing or damaged."""
-    signed = _find_config_map(objects, names.membership_config(world.name))
-    data = data_of(signed, "binaryData").get(DIRECTORY_FILE) if signed else None
+    config_map = _find_config_map(objects, names.membership_config(world.name))
+    data = data_of(config_map, "binaryData").get(DIRECTORY_FILE) if config_map else None
     try:
         return decode(Directory, data) if data else None
     except AgentWorldError:
         return None
 
 
-def _describe_options(left: dict[str, list[Object]], world: World) -> str:
+def _describe_options(orphans_by_uid: dict[str, list[Object]], world: World) -> str:
     """Return a message that lists the orphaned objects, and explains how to adopt them or to start a new world.
 
     The message never contains a command that deletes data.
     """
-    genesis = {uid: _find_config_map(objects, names.genesis_config(world.name)) for uid, objects in left.items()}
-    uid = max(left, key=lambda uid: (genesis[uid] is not None, len(left[uid]), uid))
-    says = f"a former World {world.name} lies here, and nothing is made beside it"
+    genesis_by_uid = {
+        uid: _find_config_map(objects, names.genesis_config(world.name)) for uid, objects in orphans_by_uid.items()
+    }
+    uid = max(orphans_by_uid, key=lambda uid: (genesis_by_uid[uid] is not None, len(orphans_by_uid[uid]), uid))
+    summary = f"a former World {world.name} lies here, and nothing is made beside it"
     # This text follows the command after a "#", so that a shell ignores it if the user copies the whole line.
-    rest = (
-        f"{_summarize(left[uid])}. To begin a new world, give it another name; docs/kubernetes.md says how to delete"
+    details = (
+        f"{_summarize(orphans_by_uid[uid])}. To begin a new world, give it another name; docs/kubernetes.md says how to delete"
         " the former one for good"
     )
-    if genesis[uid] is None and world.spec.join is None:
+    if genesis_by_uid[uid] is None and world.spec.join is None:
         return (
-            f"{says}. To go on with it, restore its Secrets and ConfigMaps from a backup, {_WITHOUT_OWNERS}. It has"
-            f" left {rest}"
+            f"{summary}. To go on with it, restore its Secrets and ConfigMaps from a backup, {_WITHOUT_OWNERS}. It has"
+            f" left {details}"
         )
     command = f"kubectl -n {world.metadata.namespace} annotate --overwrite aw/{world.name} {ADOPT}={uid}"
-    return f"{says}. To go on with it: {command} # it has left {rest}"
+    return f"{summary}. To go on with it: {command} # it has left {details}"
 
 
 def _summarize(objects: list[Object]) -> str:
@@ -223,17 +227,19 @@ async def _adopt(scope: WorldScope, objects: list[Object]) -> str:
     """
     world, applier = scope.world, scope.applier
     retain = world.spec.deletion_policy == "Retain"
-    housed = [label(claim, VALIDATOR_LABEL) for claim in applier.owned("PersistentVolumeClaim").values()]
-    taken = [
+    validators_with_volume = [
+        label(claim, VALIDATOR_LABEL) for claim in applier.owned("PersistentVolumeClaim").values()
+    ]
+    adopted = [
         # A validator that already has a volume keeps it. The older volume lacks its latest votes, so it could vote
         # twice.
         obj
         for obj in objects
-        if obj["kind"] != "PersistentVolumeClaim" or label(obj, VALIDATOR_LABEL) not in housed
+        if obj["kind"] != "PersistentVolumeClaim" or label(obj, VALIDATOR_LABEL) not in validators_with_volume
     ]
-    for obj in taken:
+    for obj in adopted:
         patch = owner_patch(obj, world.metadata, retain=retain)
         await applier.patch(obj, {"metadata": {**patch, "annotations": {WORLD_UID: world.metadata.uid}}})
     await applier.set_owners(retain=retain)
-    log.info("World %s/%s takes up %d objects of a former one", world.metadata.namespace, world.name, len(taken))
-    return f"goes on with what the former World {world.name} has left: {_summarize(taken)}" if taken else ""
+    log.info("World %s/%s takes up %d objects of a former one", world.metadata.namespace, world.name, len(adopted))
+    return f"goes on with what the former World {world.name} has left: {_summarize(adopted)}" if adopted else ""

@@ -105,8 +105,8 @@ class Applier:
         """
         desired = with_owner(desired, self._world, retain=self._retain)
         # Comparing fields cannot detect that we have dropped a field since the last apply, but comparing hashes can.
-        noted = {**(desired["metadata"].get("annotations") or {}), APPLIED_HASH: digest_of(desired)}
-        desired = {**desired, "metadata": {**desired["metadata"], "annotations": noted}}
+        annotations = {**(desired["metadata"].get("annotations") or {}), APPLIED_HASH: digest_of(desired)}
+        desired = {**desired, "metadata": {**desired["metadata"], "annotations": annotations}}
         kind, name = desired["kind"], name_of(desired)
         live = self.get(kind, name) or await self._kube.get(kind, self._world.namespace, name)
         if live is not None:
@@ -195,12 +195,12 @@ class Applier:
             if name not in names:
                 await self.delete(live)
 
-    async def remove_annotation(self, asked: Object, key: str) -> None:
+    async def remove_annotation(self, resource: Object, key: str) -> None:
         """Remove an annotation whose request has been served, unless the user has changed its value in the meantime."""
-        kind, namespace, name = asked["kind"], asked["metadata"]["namespace"], name_of(asked)
-        now = await self._kube.get(kind, namespace, name)
-        if now is not None and annotation(now, key) == annotation(asked, key):
-            version = now["metadata"].get("resourceVersion")
+        kind, namespace, name = resource["kind"], resource["metadata"]["namespace"], name_of(resource)
+        current = await self._kube.get(kind, namespace, name)
+        if current is not None and annotation(current, key) == annotation(resource, key):
+            version = current["metadata"].get("resourceVersion")
             patch = {"metadata": {"resourceVersion": version, "annotations": {key: None}}}
             await self._kube.patch(kind, namespace, name, patch)
 
@@ -247,8 +247,8 @@ def covers(live: Any, desired: Any) -> bool:
         return True
     if isinstance(desired, Mapping) and isinstance(live, Mapping):
         # The API server omits empty fields.
-        wanted = {key: value for key, value in desired.items() if value not in (None, {}, []) or live.get(key)}
-        return all(covers(live.get(key), value) for key, value in wanted.items())
+        required = {key: value for key, value in desired.items() if value not in (None, {}, []) or live.get(key)}
+        return all(covers(live.get(key), value) for key, value in required.items())
     if isinstance(desired, list) and isinstance(live, list) and len(live) == len(desired):
-        return all(covers(have, want) for have, want in zip(live, desired, strict=True))
+        return all(covers(live_item, desired_item) for live_item, desired_item in zip(live, desired, strict=True))
     return False

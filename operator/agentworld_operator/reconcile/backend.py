@@ -67,22 +67,26 @@ class KubernetesBackend:
         self.peer_ids: dict[str, str] = {}
         self.identities: dict[str, Ed25519Signer] = {}
         validators = [applier.get_owned("Pod", node.name) for node in topology.nodes if node.kind == "validator"]
-        live = [*validators, *(pod for kind in FOLLOWERS for pod in applier.pods_of(kind))]
-        self.pods = {name_of(pod): read_pod_state(name_of(pod), pod) for pod in live if pod is not None}
+        pods = [*validators, *(pod for kind in FOLLOWERS for pod in applier.pods_of(kind))]
+        self.pods = {name_of(pod): read_pod_state(name_of(pod), pod) for pod in pods if pod is not None}
 
     # Private keys
 
     def ring(self, key: str) -> KeyRing:
         """Return the generations of a MembershipKey, together with the id of the active one."""
         validator = self._validator_of_key[key]
-        folder = self._applier.get("Secret", objects.key_dir_secret(validator)) if validator else None
+        key_dir = self._applier.get("Secret", objects.key_dir_secret(validator)) if validator else None
         return self.stored_keys[key].ring(
-            key_id_in(folder, "active") if validator else self._active_governance_keys.get(key, "")
+            key_id_in(key_dir, "active") if validator else self._active_governance_keys.get(key, "")
         )
 
     def signers(self, key: str) -> Mapping[int, Ed25519Signer]:
         """Return the private keys of a MembershipKey that have not been destroyed, by generation."""
-        return {item.entry.generation: item.signer for item in self.stored_keys[key].usable if item.signer is not None}
+        return {
+            stored.entry.generation: stored.signer
+            for stored in self.stored_keys[key].usable
+            if stored.signer is not None
+        }
 
     async def recover(self, key: MembershipKey, trusted: Sequence[KeyEntry]) -> None:
         """Recreate the Secret of a lost key from a copy. Raise InvalidField if none of the ``trusted`` keys has one.
@@ -95,17 +99,17 @@ class KubernetesBackend:
         for entry in trusted:
             name = objects.key_secret(key.name, entry.generation)
             live = await self._get_secret(name)
-            there = keys_in(live)
-            copy = there.get(entry.key_id) or copies.get(entry.key_id)
-            if copy is None or (there and entry.key_id not in there):
+            existing_keys = keys_in(live)
+            copy = existing_keys.get(entry.key_id) or copies.get(entry.key_id)
+            if copy is None or (existing_keys and entry.key_id not in existing_keys):
                 continue
             log.warning("Secret %s was lost, and is made again from a copy of its key", name)
-            wanted = files.key_secret(self._world, key.name, entry.generation, copy)
-            wanted["metadata"]["annotations"][SPEC_GENERATION] = str(key.spec.generation)
+            desired = files.key_secret(self._world, key.name, entry.generation, copy)
+            desired["metadata"]["annotations"][SPEC_GENERATION] = str(key.spec.generation)
             if live is None:
-                await self._applier.create(wanted)
+                await self._applier.create(desired)
             else:
-                await self._applier.patch(live, {"metadata": _labels_and_annotations(wanted), "data": wanted["data"]})
+                await self._applier.patch(live, {"metadata": _labels_and_annotations(desired), "data": desired["data"]})
             self._reload_key(key.name)
             return
         # Nothing is lost if no generation was ever stored and the user has yet to provide the key in
@@ -125,10 +129,12 @@ class KubernetesBackend:
     async def _lost_key_error(self, key: MembershipKey, entry: KeyEntry) -> InvalidField:
         """Build the error for a lost key that the nodes trust. Its remedy is the command that restores the key."""
         name = objects.key_secret(key.name, entry.generation)
-        says = "without it no directory and no revocation can be signed"
+        consequence = "without it no directory and no revocation can be signed"
         if key.spec.validator:
-            says = f"{key.spec.validator} can vote until its pod restarts. A new key replaces it if a quorum votes and"
-            says += " governance can sign"
+            consequence = (
+                f"{key.spec.validator} can vote until its pod restarts. A new key replaces it if a quorum votes and"
+            )
+            consequence += " governance can sign"
         state, remedy = "is gone, and with it", "restore it from a backup, or from a copy of its private key:"
         command = f"create secret generic {name} --from-file={files.PRIVATE_KEY}"
         if await self._get_secret(name) is not None:
@@ -138,7 +144,7 @@ class KubernetesBackend:
             data = f'{{"data":{{"{files.PRIVATE_KEY}":"$(base64 -w0 {files.PRIVATE_KEY})"}}}}'
             command = f"patch secret {name} -p {json.dumps(data)}"
         return InvalidField(
-            f"{state} key {entry.key_id} of generation {entry.generation}, which nodes trust: {says}",
+            f"{state} key {entry.key_id} of generation {entry.generation}, which nodes trust: {consequence}",
             field=f"Secret {name}",
             remedy=f"{remedy} kubectl {command} -n {self._world.namespace}",
         )
@@ -154,9 +160,9 @@ class KubernetesBackend:
         signer: Ed25519Signer | bytes
         if key.spec.public_key:
             signer = bytes.fromhex(key.spec.public_key)
-            known = self.stored_keys[key.name].by_id(key_id_of(signer))
-            if known is not None and known.entry.generation != generation:
-                raise key_reuse_error(key.name, known.entry.key_id, generation)
+            existing = self.stored_keys[key.name].by_id(key_id_of(signer))
+            if existing is not None and existing.entry.generation != generation:
+                raise key_reuse_error(key.name, existing.entry.key_id, generation)
         elif key.spec.secret_ref is not None:
             signer = await self._read_referenced_key(key.spec.secret_ref, f"MembershipKey {key.name} spec.secretRef")
             if self.stored_keys[key.name].by_id(signer.key_id):
@@ -192,9 +198,9 @@ class KubernetesBackend:
 
     async def destroy_keys(self, key: str, key_ids: Collection[str]) -> None:
         """Remove the given private keys from their Secrets. The public keys stay as a record."""
-        for held in self.stored_keys[key].usable:
-            live = self._applier.get("Secret", held.secret)
-            if held.entry.key_id in key_ids and live is not None:
+        for stored in self.stored_keys[key].usable:
+            live = self._applier.get("Secret", stored.secret)
+            if stored.entry.key_id in key_ids and live is not None:
                 await self._applier.patch(live, {"data": {files.PRIVATE_KEY: None}})
         self._reload_key(key)
 
@@ -205,8 +211,8 @@ class KubernetesBackend:
         """Return the private key in a Secret of the user. Raise InvalidField if it is missing or malformed."""
         secret = await self._get_secret(reference.name)
         if secret is None:
-            says = "names a Secret that does not exist"
-            raise InvalidField(says, field=field, value=reference.name, remedy="create it")
+            message = "names a Secret that does not exist"
+            raise InvalidField(message, field=field, value=reference.name, remedy="create it")
         return read_private_key(secret, reference.key, where=f"Secret {reference.name}")
 
     # Network identities
@@ -221,9 +227,9 @@ class KubernetesBackend:
         name = objects.identity_secret(validator.name) if reference is None else reference.name
         live = await self._get_secret(name) if lost else None
         if lost and lost not in [peer_id_of(signer.public_key) for signer in keys_in(live).values()]:
-            says = "gone" if live is None else "of another identity"
+            state = "gone" if live is None else "of another identity"
             raise InvalidField(
-                f"is {says}: the others know {validator.name} as {lost}, and cannot decide on another one without it",
+                f"is {state}: the others know {validator.name} as {lost}, and cannot decide on another one without it",
                 field=f"Secret {name}",
                 remedy=f"restore it from a backup, and do not restart pod {validator.name} before",
             )
@@ -260,7 +266,8 @@ class KubernetesBackend:
     async def store(self, signed: SignedDocuments) -> None:
         """Write the signed documents and the active governance keys to the membership ConfigMap, if there are any."""
         documents = {
-            f"{_REVOCATION_PREFIX}{key_id}.cbor": encode(item) for key_id, item in sorted(signed.revocations.items())
+            f"{_REVOCATION_PREFIX}{key_id}.cbor": encode(statement)
+            for key_id, statement in sorted(signed.revocations.items())
         }
         if signed.directory is not None:
             documents[files.DIRECTORY_FILE] = encode(signed.directory)
@@ -285,9 +292,9 @@ class KubernetesBackend:
         elif not (files or self._is_party):
             await self._applier.delete(live)
         elif self.unsigned() != files:
-            gone = dict.fromkeys(live.get("binaryData") or {})
+            removals = dict.fromkeys(live.get("binaryData") or {})
             version = {"resourceVersion": live["metadata"]["resourceVersion"]}
-            await self._applier.patch(live, {"metadata": version, "binaryData": {**gone, **desired["binaryData"]}})
+            await self._applier.patch(live, {"metadata": version, "binaryData": {**removals, **desired["binaryData"]}})
 
     @property
     def _unsigned_config_map(self) -> Object | None:
@@ -298,9 +305,9 @@ class KubernetesBackend:
         return self._context.nodes(self.pods[node].address, **options)
 
 
-def key_dir_revision(folder: Object | None) -> str:
+def key_dir_revision(secret: Object | None) -> str:
     """Return a string that changes with the keys in a key directory Secret, or an empty string without the Secret."""
-    return "" if folder is None else f"{'.'.join(sorted(data_of(folder)))}.{key_id_in(folder, 'active')[:8]}"
+    return "" if secret is None else f"{'.'.join(sorted(data_of(secret)))}.{key_id_in(secret, 'active')[:8]}"
 
 
 def _labels_and_annotations(desired: Object) -> Object:
@@ -310,12 +317,12 @@ def _labels_and_annotations(desired: Object) -> Object:
 
 def keys_in(secret: Object | None) -> dict[str, Ed25519Signer]:
     """Return the private keys in any entry of a Secret, by key id. Entries that are not keys are ignored."""
-    found = {}
+    signers = {}
     for entry, data in data_of(secret).items() if secret is not None else ():
         with contextlib.suppress(InvalidField):
             signer = Ed25519Signer.from_pem(data, field=entry)
-            found[signer.key_id] = signer
-    return found
+            signers[signer.key_id] = signer
+    return signers
 
 
 def key_id_in(secret: Object | None, entry: str) -> str:

@@ -71,13 +71,13 @@ async def read_restore_point(kube: KubernetesApi, topology: Topology, *, now_ms:
     world = topology.world
     try:
         secrets = await _read_secrets(kube, world)
-        own_keys = await _read_user_keys(kube, topology)
+        user_keys = await _read_user_keys(kube, topology)
         async with asyncio.timeout(RESTORE_TIMEOUT_SECONDS):
-            return await _RestorePointSearch(topology, secrets, now_ms).run(own_keys)
+            return await _RestorePointSearch(topology, secrets, now_ms).run(user_keys)
     except TimeoutError:
-        place = _FROM_FIELD if world.spec.restore and world.spec.restore.from_ else _STORE_FIELD
-        says = f"has not given the copy within {RESTORE_TIMEOUT_SECONDS:g} s"
-        raise NotAvailable(says, field=place, remedy="see the log of the object store") from None
+        bucket_field = _FROM_FIELD if world.spec.restore and world.spec.restore.from_ else _STORE_FIELD
+        message = f"has not given the copy within {RESTORE_TIMEOUT_SECONDS:g} s"
+        raise NotAvailable(message, field=bucket_field, remedy="see the log of the object store") from None
     except AgentWorldError as error:
         field, remedy = _MANIFEST_FIELDS.get(error.field or "", (error.field, None))
         error.field, error.remedy = field, remedy or error.remedy
@@ -96,60 +96,64 @@ class _RestorePointSearch:
     def world(self) -> World:
         return self.topology.world
 
-    async def run(self, own_keys: Mapping[str, Ed25519Signer]) -> RestoreHandoff:
+    async def run(self, user_keys: Mapping[str, Ed25519Signer]) -> RestoreHandoff:
         """Return the restore point, and the location of its blocks if the World cannot simply continue in their bucket.
 
         If an earlier restore from the same point has continued in the World's own bucket, return the newest point of
         that continuation instead.
         """
-        wanted, own = self.world.spec.restore or RestoreSpec(), self.world.spec.storage.object_store
+        restore, own_bucket = self.world.spec.restore or RestoreSpec(), self.world.spec.storage.object_store
         identity = None
-        if wanted.identity_ref is not None:
-            secret = self.secrets[SecretEntry(**vars(wanted.identity_ref))]
+        if restore.identity_ref is not None:
+            secret = self.secrets[SecretEntry(**vars(restore.identity_ref))]
             identity = decode_text(secret, field=_IDENTITY_FIELD)
-        place = wanted.from_ or own
-        if place is None:
+        source_bucket = restore.from_ or own_bucket
+        if source_bucket is None:
             raise InvalidField(
                 "is missing, as is spec.storage.objectStore", field=_FROM_FIELD, remedy="name the bucket"
             )
-        with self._open(place, _STORE_FIELD if place == own else _FROM_FIELD) as store:
-            genesis_hash = await find_genesis(store, wanted.genesis_hash or None)
+        with self._open(source_bucket, _STORE_FIELD if source_bucket == own_bucket else _FROM_FIELD) as store:
+            genesis_hash = await find_genesis(store, restore.genesis_hash or None)
             source = BucketSource(store, genesis_hash)
-            copy = await find_restore_point(source, height=wanted.height, identity=identity)
-            if place == own and not copy.is_past:
-                return await self._build_handoff(source, copy, own_keys)
+            point = await find_restore_point(source, height=restore.height, identity=identity)
+            if source_bucket == own_bucket and not point.is_past:
+                return await self._build_handoff(source, point, user_keys)
         # The World's own bucket, which will receive the new blocks, may already have some.
-        mine: Mapping[int, str | None] = {}
-        if own is not None and own.secrets:
-            with self._open(own, _STORE_FIELD) as store:
-                mine = await _boundary_block_ids(BucketSource(store, genesis_hash), copy.height)
-        with self._open(place, _FROM_FIELD) as store:
+        own_ids: Mapping[int, str | None] = {}
+        if own_bucket is not None and own_bucket.secrets:
+            with self._open(own_bucket, _STORE_FIELD) as store:
+                own_ids = await _boundary_block_ids(BucketSource(store, genesis_hash), point.height)
+        with self._open(source_bucket, _FROM_FIELD) as store:
             source = BucketSource(store, genesis_hash)
-            if not _has_own_continuation(mine, {height: await source.block_id(height) for height in mine}, copy.height):
-                found = await self._build_handoff(source, copy, own_keys)
-                return dataclasses.replace(found, past=RestoreSpec(from_=place, height=copy.height))
+            if not _has_own_continuation(
+                own_ids, {height: await source.block_id(height) for height in own_ids}, point.height
+            ):
+                handoff = await self._build_handoff(source, point, user_keys)
+                return dataclasses.replace(handoff, past=RestoreSpec(from_=source_bucket, height=point.height))
         # The world was restored from this point before, has committed blocks since, and has been lost again.
-        with self._open(own or place, _STORE_FIELD) as store:
+        with self._open(own_bucket or source_bucket, _STORE_FIELD) as store:
             source = BucketSource(store, genesis_hash)
             return await self._build_handoff(
-                source, await find_restore_point(source, height=None, identity=identity), own_keys
+                source, await find_restore_point(source, height=None, identity=identity), user_keys
             )
 
     async def _build_handoff(
-        self, source: BucketSource, copy: RestorePoint, own_keys: Mapping[str, Ed25519Signer]
+        self, source: BucketSource, point: RestorePoint, user_keys: Mapping[str, Ed25519Signer]
     ) -> RestoreHandoff:
-        wanted, others = self.world.spec.restore or RestoreSpec(), [*own_keys.values()]
-        kept, renewal = await prepare_restore_keys(
-            source, copy, self.topology, new_keys=wanted.new_keys, now_ms=self.now_ms, others=others
+        restore, extra_keys = self.world.spec.restore or RestoreSpec(), [*user_keys.values()]
+        key_backup, rekey = await prepare_restore_keys(
+            source, point, self.topology, new_keys=restore.new_keys, now_ms=self.now_ms, others=extra_keys
         )
         genesis = await source.genesis()
-        revocations = Revocations(genesis.world_id, copy.revocations)
-        for says in copy.ignored:
-            log.warning("%s/%s: %s", self.world.metadata.namespace, self.world.name, says)
-        return RestoreHandoff(genesis=genesis, kept=kept, revocations=revocations, height=copy.height, renewal=renewal)
+        revocations = Revocations(genesis.world_id, point.revocations)
+        for warning in point.ignored:
+            log.warning("%s/%s: %s", self.world.metadata.namespace, self.world.name, warning)
+        return RestoreHandoff(
+            genesis=genesis, kept=key_backup, revocations=revocations, height=point.height, renewal=rekey
+        )
 
-    def _open(self, place: ObjectStoreSpec, field: str) -> AbstractContextManager[ObjectStore]:
-        return open_store(place, self.secrets.__getitem__, self.world.spec.world_id, field=field)
+    def _open(self, bucket: ObjectStoreSpec, field: str) -> AbstractContextManager[ObjectStore]:
+        return open_store(bucket, self.secrets.__getitem__, self.world.spec.world_id, field=field)
 
 
 async def _boundary_block_ids(source: BucketSource, height: int) -> dict[int, str | None]:
@@ -157,49 +161,51 @@ async def _boundary_block_ids(source: BucketSource, height: int) -> dict[int, st
     exist.
     """
     tip = await source.tip()
-    wanted = [] if tip is None else [min(tip.height, height), *range(height + 1, min(tip.height, height + 1) + 1)]
-    return {number: await source.block_id(number) for number in wanted}
+    heights = [] if tip is None else [min(tip.height, height), *range(height + 1, min(tip.height, height + 1) + 1)]
+    return {number: await source.block_id(number) for number in heights}
 
 
-def _has_own_continuation(mine: Mapping[int, str | None], there: Mapping[int, str | None], height: int) -> bool:
+def _has_own_continuation(own_ids: Mapping[int, str | None], source_ids: Mapping[int, str | None], height: int) -> bool:
     """Return whether the World's own bucket continues after block ``height`` on a different branch than the source.
 
     The first two arguments are block ids by height, in the own bucket and in the bucket to restore from. Raise
     InvalidField if the own bucket has blocks that the restored world would contradict.
     """
-    for number in (number for number in mine if number <= height):
-        if mine[number] != there[number]:
-            says = f"the bucket has other blocks of this world, up to {number} at least, which do not lead to {height}"
-            raise InvalidField(says, field=_STORE_FIELD, remedy="name another prefix there")
-    if height + 1 in mine and mine[height + 1] == there[height + 1]:
-        says = f"the bucket also has the blocks after {height}, and this world would make others in their place"
+    for number in (number for number in own_ids if number <= height):
+        if own_ids[number] != source_ids[number]:
+            message = (
+                f"the bucket has other blocks of this world, up to {number} at least, which do not lead to {height}"
+            )
+            raise InvalidField(message, field=_STORE_FIELD, remedy="name another prefix there")
+    if height + 1 in own_ids and own_ids[height + 1] == source_ids[height + 1]:
+        message = f"the bucket also has the blocks after {height}, and this world would make others in their place"
         remedy = "name that bucket in spec.restore.from, and here one with another prefix"
-        raise InvalidField(says, field=_STORE_FIELD, remedy=remedy)
-    return height + 1 in mine
+        raise InvalidField(message, field=_STORE_FIELD, remedy=remedy)
+    return height + 1 in own_ids
 
 
 async def _read_secrets(kube: KubernetesApi, world: World) -> dict[SecretEntry, bytes]:
     """Return the bucket credentials and the decryption key for a restore. Raise NotFound if one is missing."""
-    wanted, own = world.spec.restore or RestoreSpec(), world.spec.storage.object_store
-    fields = dict.fromkeys(own.secrets if own else (), f"{_STORE_FIELD}.secretRef")
-    fields |= dict.fromkeys(wanted.from_.secrets if wanted.from_ else (), f"{_FROM_FIELD}.secretRef")
-    if wanted.identity_ref is not None:
-        fields[SecretEntry(**vars(wanted.identity_ref))] = _IDENTITY_FIELD
+    restore, own_bucket = world.spec.restore or RestoreSpec(), world.spec.storage.object_store
+    fields = dict.fromkeys(own_bucket.secrets if own_bucket else (), f"{_STORE_FIELD}.secretRef")
+    fields |= dict.fromkeys(restore.from_.secrets if restore.from_ else (), f"{_FROM_FIELD}.secretRef")
+    if restore.identity_ref is not None:
+        fields[SecretEntry(**vars(restore.identity_ref))] = _IDENTITY_FIELD
     names = list(dict.fromkeys(entry.name for entry in fields))
-    live = await asyncio.gather(*(kube.get("Secret", world.metadata.namespace, name) for name in names))
-    data = {name: None if secret is None else data_of(secret) for name, secret in zip(names, live, strict=True)}
+    secrets = await asyncio.gather(*(kube.get("Secret", world.metadata.namespace, name) for name in names))
+    data = {name: None if secret is None else data_of(secret) for name, secret in zip(names, secrets, strict=True)}
     for entry, field in fields.items():
         if entry.key not in (data[entry.name] or {}):
-            says = f"there is no Secret {entry.name}" if data[entry.name] is None else f"has no entry {entry.key}"
-            raise NotFound(says, field=field, remedy=f"make it, with the entry {entry.key}")
+            message = f"there is no Secret {entry.name}" if data[entry.name] is None else f"has no entry {entry.key}"
+            raise NotFound(message, field=field, remedy=f"make it, with the entry {entry.key}")
     return {entry: (data[entry.name] or {})[entry.key] for entry in fields}
 
 
 async def _read_user_keys(kube: KubernetesApi, topology: Topology) -> dict[str, Ed25519Signer]:
     """Return the private keys in the Secrets that MembershipKeys name in ``spec.secretRef``, by key id."""
     names = [key.spec.secret_ref.name for key in topology.keys if key.spec.secret_ref is not None]
-    live = await asyncio.gather(*(kube.get("Secret", topology.world.metadata.namespace, name) for name in names))
-    return {key_id: signer for secret in live for key_id, signer in keys_in(secret).items()}
+    secrets = await asyncio.gather(*(kube.get("Secret", topology.world.metadata.namespace, name) for name in names))
+    return {key_id: signer for secret in secrets for key_id, signer in keys_in(secret).items()}
 
 
 async def read_hibernated_height(scope: WorldScope, nodes: NodeObservation, cluster: ClusterObservation) -> int | None:
@@ -212,14 +218,14 @@ async def read_hibernated_height(scope: WorldScope, nodes: NodeObservation, clus
     has_validator_pods = any(pod.exists for pod in cluster.validators.values())
     if nodes.genesis is None or not world.spec.hibernated or has_validator_pods:
         return None
-    own = world.spec.storage.object_store
-    if own is None or own.secret_ref is None:
+    bucket = world.spec.storage.object_store
+    if bucket is None or bucket.secret_ref is None:
         return None
     try:
         async with asyncio.timeout(HEIGHT_TIMEOUT_SECONDS):
-            secret = await kube.get("Secret", world.metadata.namespace, own.secret_ref.name)
+            secret = await kube.get("Secret", world.metadata.namespace, bucket.secret_ref.name)
             entries = {} if secret is None else data_of(secret)
-            with open_store(own, lambda entry: entries[entry.key], world.spec.world_id) as store:
+            with open_store(bucket, lambda entry: entries[entry.key], world.spec.world_id) as store:
                 tip = await BucketSource(store, nodes.genesis_hash).tip()
     except (AgentWorldError, KeyError, TimeoutError) as error:
         # This is not a fault of the World, because its nodes may reach a bucket that the operator cannot.

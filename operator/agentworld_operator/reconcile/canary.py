@@ -24,11 +24,11 @@ _NO_ROOM = "stays until there is room for one pod more than the World has, to tr
 def explain_canary_failure(scope: WorldScope, node: NodePlan) -> str:
     """Return a message if a validator's current canary shows that its next pod would not start, or else ``""``."""
     pod = scope.applier.get_owned("Pod", node.name)
-    live = scope.applier.get_owned("Pod", canary.canary_name(node.name))
-    if pod is None or live is None or not _is_valid(scope, live, _desired_pod(scope, node, pod)):
+    canary_pod = scope.applier.get_owned("Pod", canary.canary_name(node.name))
+    if pod is None or canary_pod is None or not _is_valid(scope, canary_pod, _desired_pod(scope, node, pod)):
         return ""
-    trouble = canary.describe_failure(live)
-    return f"{_FAILED}: {trouble}" if trouble else ""
+    failure = canary.describe_failure(canary_pod)
+    return f"{_FAILED}: {failure}" if failure else ""
 
 
 async def run_canary(scope: WorldScope, node: NodePlan, pod: Object, *, needed: bool, data_format: int) -> str:
@@ -38,27 +38,27 @@ async def run_canary(scope: WorldScope, node: NodePlan, pod: Object, *, needed: 
     the quorum. ``data_format`` is the version of the data directory that the new image must be able to read.
     """
     applier, desired = scope.applier, _desired_pod(scope, node, pod)
-    live = applier.get_owned("Pod", canary.canary_name(node.name))
-    if live is not None and _is_valid(scope, live, desired):
-        return "" if canary.has_passed(live) else _IN_PROGRESS
-    if live is not None:
-        await applier.delete(live)
+    existing = applier.get_owned("Pod", canary.canary_name(node.name))
+    if existing is not None and _is_valid(scope, existing, desired):
+        return "" if canary.has_passed(existing) else _IN_PROGRESS
+    if existing is not None:
+        await applier.delete(existing)
         return _IN_PROGRESS
     claim = applier.get("PersistentVolumeClaim", claim_of(pod))
     # If the claim is being deleted, the next pod gets a new volume, which may be on any machine.
     keeps_volume = claim is not None and not is_deleting(claim)
     # First request only the resources that the change adds. A LimitRange may reject that, so then request all of them.
-    for whole in (False, True):
-        made = canary.canary_pod(
+    for full_resources in (False, True):
+        new_canary = canary.canary_pod(
             scope.world.metadata,
             desired,
             pod,
             keeps_volume=keeps_volume,
             now_ms=scope.now_ms,
-            whole=whole,
+            whole=full_resources,
             data_format=data_format,
         )
-        if await applier.create(made) is not None:
+        if await applier.create(new_canary) is not None:
             return _IN_PROGRESS
     refusal = [*applier.foreign, *applier.refused][-1]
     if FULL_QUOTA not in refusal:
@@ -68,9 +68,9 @@ async def run_canary(scope: WorldScope, node: NodePlan, pod: Object, *, needed: 
 
 async def delete_canaries(scope: WorldScope, *, keep: Collection[str]) -> None:
     """Delete all canary pods, except the ones of the validators in ``keep``."""
-    wanted = [canary.canary_name(name) for name in keep]
+    kept_names = [canary.canary_name(name) for name in keep]
     for name, pod in scope.applier.owned("Pod").items():
-        if label(pod, COMPONENT_LABEL) == canary.COMPONENT and name not in wanted:
+        if label(pod, COMPONENT_LABEL) == canary.COMPONENT and name not in kept_names:
             await scope.applier.delete(pod)
 
 
@@ -78,7 +78,7 @@ def _desired_pod(scope: WorldScope, node: NodePlan, pod: Object) -> Object:
     return validator_pod(scope.topology, node, scope.context.settings.image, claim=claim_of(pod))
 
 
-def _is_valid(scope: WorldScope, live: Object, desired: Object) -> bool:
+def _is_valid(scope: WorldScope, canary_pod: Object, desired: Object) -> bool:
     """Return whether a canary tests the desired template, is not being deleted, and has no expired result."""
-    is_current = annotation(live, TEMPLATE_HASH) == annotation(desired, TEMPLATE_HASH)
-    return is_current and not is_deleting(live) and not canary.is_expired(live, now_ms=scope.now_ms)
+    is_current = annotation(canary_pod, TEMPLATE_HASH) == annotation(desired, TEMPLATE_HASH)
+    return is_current and not is_deleting(canary_pod) and not canary.is_expired(canary_pod, now_ms=scope.now_ms)

@@ -63,10 +63,10 @@ def with_forced_removal(scope: WorldScope) -> Topology:
     """
     topology, world = scope.topology, scope.world
     existing = [validator.name for validator in topology.validators]
-    validators = [pod for pod in scope.applier.owned("Pod").values() if label(pod, VALIDATOR_LABEL)]
-    deleted = [pod for pod in validators if name_of(pod) not in existing]
-    forced = bool(deleted) and all(annotation(pod, FORCE_REMOVE) == "true" for pod in deleted)
-    if not forced or any(node.leaving for node in topology.nodes):
+    validator_pods = [pod for pod in scope.applier.owned("Pod").values() if label(pod, VALIDATOR_LABEL)]
+    deleted = [pod for pod in validator_pods if name_of(pod) not in existing]
+    is_forced = bool(deleted) and all(annotation(pod, FORCE_REMOVE) == "true" for pod in deleted)
+    if not is_forced or any(node.leaving for node in topology.nodes):
         return topology
     annotations = {**world.metadata.annotations, FORCE_REMOVE: "true"}
     metadata = dataclasses.replace(world.metadata, annotations=annotations)
@@ -80,23 +80,25 @@ async def delete_departed_validators(scope: WorldScope, directory: Directory) ->
     """
     # A World that is applied again with fewer replicas has members with neither a Validator nor a pod. Their keys must
     # stay, because the quorum may need them to vote for the smaller membership.
-    trusted = [key.key_id for member in directory.members for key in member.keys]
-    folders = [secret for secret in scope.applier.owned("Secret").values() if label(secret, VALIDATOR_LABEL)]
-    seated = [label(secret, VALIDATOR_LABEL) for secret in folders if key_id_in(secret, "active") in trusted]
-    staying, gone = [*scope.validators, *orphaned_pods(scope), *seated], []
+    trusted_ids = [key.key_id for member in directory.members for key in member.keys]
+    validator_secrets = [secret for secret in scope.applier.owned("Secret").values() if label(secret, VALIDATOR_LABEL)]
+    still_members = [
+        label(secret, VALIDATOR_LABEL) for secret in validator_secrets if key_id_in(secret, "active") in trusted_ids
+    ]
+    staying, departed = [*scope.validators, *orphaned_pods(scope), *still_members], []
     for name in orphaned_pods(scope):
         pod = scope.applier.children["Pod"][name]
         if find_member(directory, annotation(pod, NODE_ID)) is None:
             await scope.applier.delete(pod)
-            gone.append(name)
+            departed.append(name)
     for kind in ("Secret", "PersistentVolumeClaim") if scope.world.spec.deletion_policy == "Delete" else ("Secret",):
         for obj in scope.applier.owned(kind).values():
             validator = label(obj, VALIDATOR_LABEL)
             if validator and validator not in staying:
                 await scope.applier.delete(obj)
-    for name in gone:
+    for name in departed:
         await post_world_event(scope, reasons.VALIDATOR_LEFT, f"{name} has left the directory")
-    return gone
+    return departed
 
 
 async def clear_force_annotations(scope: WorldScope, nodes: NodeObservation, departed: Sequence[str]) -> None:
@@ -105,22 +107,22 @@ async def clear_force_annotations(scope: WorldScope, nodes: NodeObservation, dep
     If an annotation stayed, it would also force the next operation of its kind.
     """
     applier, raw_world, directory = scope.applier, scope.snapshot.raw_world, nodes.membership.in_force
-    highest = max((status.head.height for status in nodes.statuses.values()), default=0)
-    if annotation(raw_world, CONTINUE_AT) and max(nodes.reached, scope.status_height) <= highest:
+    max_height = max((status.head.height for status in nodes.statuses.values()), default=0)
+    if annotation(raw_world, CONTINUE_AT) and max(nodes.reached, scope.status_height) <= max_height:
         await applier.remove_annotation(raw_world, CONTINUE_AT)
     leaving = [name for name, node in scope.validators.items() if node.leaving]
-    staying = [node.node_id for node in scope.topology.members]
-    staying += nodes.membership.elsewhere
-    have_left = directory is not None and all(member.member_id in staying for member in directory.members)
+    staying_ids = [node.node_id for node in scope.topology.members]
+    staying_ids += nodes.membership.elsewhere
+    have_left = directory is not None and all(member.member_id in staying_ids for member in directory.members)
     if have_left and (leaving or departed):
         raw_validators = scope.snapshot.raw_validators
         for raw in (raw_world, *(raw_validators[name] for name in leaving if name in raw_validators)):
             if annotation(raw, FORCE_REMOVE):
                 await applier.remove_annotation(raw, FORCE_REMOVE)
-    confirmed = {key_id for status in nodes.statuses.values() for key_id in status.revoked}
+    confirmed_ids = {key_id for status in nodes.statuses.values() for key_id in status.revoked}
     for key in scope.topology.keys:
-        asked = {entry.key_id for entry in key.spec.revoked}.difference(nodes.membership.revocations.unknown)
-        if FORCE_REVOKE in key.metadata.annotations and asked and asked <= confirmed:
+        requested_ids = {entry.key_id for entry in key.spec.revoked}.difference(nodes.membership.revocations.unknown)
+        if FORCE_REVOKE in key.metadata.annotations and requested_ids and requested_ids <= confirmed_ids:
             await applier.remove_annotation(scope.snapshot.raw_keys[key.name], FORCE_REVOKE)
 
 
@@ -136,8 +138,8 @@ async def delete_unused_resources(scope: WorldScope, directory: Directory | None
         if node is None:
             continue
         await _drop_finalizer(context, raw)
-        member = directory is None or find_member(directory, node.node_id) is not None
-        if member or name in pods or not node.leaving or is_deleting(raw):
+        may_be_member = directory is None or find_member(directory, node.node_id) is not None
+        if may_be_member or name in pods or not node.leaving or is_deleting(raw):
             continue
         if label(raw, IMPLIED_LABEL) == "true" and is_surplus(world, topology.validator(name)):
             await _delete(context, raw)
@@ -146,16 +148,16 @@ async def delete_unused_resources(scope: WorldScope, directory: Directory | None
     # Delete the implied MembershipKeys of deleted validators, and the Secrets of deleted keys that are not trusted.
     validators = [validator.name for validator in topology.validators]
     for raw in scope.snapshot.raw_keys.values():
-        implied = label(raw, IMPLIED_LABEL) == "true" and belongs_to(raw, world.metadata.uid)
+        is_implied = label(raw, IMPLIED_LABEL) == "true" and belongs_to(raw, world.metadata.uid)
         owner = str((raw.get("spec") or {}).get("validator", ""))
-        if implied and owner and owner not in validators and not is_deleting(raw):
+        if is_implied and owner and owner not in validators and not is_deleting(raw):
             await _delete(context, raw)
-    trusted = [entry.key_id for member in directory.members for entry in member.keys]
-    trusted += [entry.key_id for entry in directory.governance]
+    trusted_ids = [entry.key_id for may_be_member in directory.members for entry in may_be_member.keys]
+    trusted_ids += [entry.key_id for entry in directory.governance]
     existing = [key.name for key in topology.keys]
     for secret in scope.applier.owned("Secret").values():
         key = label(secret, KEY_LABEL)
-        if key and key not in existing and key_id_in(secret, "key-id") not in trusted:
+        if key and key not in existing and key_id_in(secret, "key-id") not in trusted_ids:
             await scope.applier.delete(secret)
 
 
@@ -180,7 +182,7 @@ async def delete_leftovers(context: Context, namespace: str) -> None:
     The garbage collector misses them if the World was deleted right after its policy changed, before a reconcile could
     add the owner references. If no operator saw the deletion, they stay, and the next World of that name reports them.
     """
-    for place, uid in [item for item in context.given_up if item[0] == namespace]:
+    for world_namespace, uid in [item for item in context.pending_cleanups if item[0] == namespace]:
         try:
             await _delete_children(context, namespace, uid)
         except KubernetesError as error:
@@ -189,7 +191,7 @@ async def delete_leftovers(context: Context, namespace: str) -> None:
             # A policy may protect such an object. The other Worlds of the namespace must still be reconciled.
             log.warning("the cleanup after a former World in namespace %s failed: %s", namespace, error)
         else:
-            context.given_up.discard((place, uid))
+            context.pending_cleanups.discard((world_namespace, uid))
 
 
 async def _delete_children(context: Context, namespace: str, world_uid: str) -> None:

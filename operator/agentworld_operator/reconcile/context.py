@@ -46,12 +46,12 @@ class StatusCache:
         version, status = self._statuses.get(uid_of(stored), (None, None))
         return stored if version != stored["metadata"]["resourceVersion"] else {**stored, "status": status}
 
-    def remember(self, answer: Mapping[str, Any], status: Mapping[str, Any]) -> None:
+    def remember(self, response: Mapping[str, Any], status: Mapping[str, Any]) -> None:
         """Record a written status if it differs from the one in the API server's response."""
-        self._statuses.pop(uid_of(answer), None)
-        if (answer.get("status") or {}) == status:
+        self._statuses.pop(uid_of(response), None)
+        if (response.get("status") or {}) == status:
             return
-        self._statuses[uid_of(answer)] = (answer["metadata"]["resourceVersion"], status)
+        self._statuses[uid_of(response)] = (response["metadata"]["resourceVersion"], status)
 
 
 class StatusThrottle:
@@ -67,10 +67,11 @@ class StatusThrottle:
         """Return the waiting resource whose status may be written now, or None if no write is due."""
         if not waiting or self.due_ms(now_ms) > now_ms:
             return None
-        last = next(reversed(self._written_at_ms), "")
-        others = [item for item in waiting if uid_of(item) != last]
+        last_uid = next(reversed(self._written_at_ms), "")
+        others = [resource for resource in waiting if uid_of(resource) != last_uid]
         return min(
-            others or waiting, key=lambda item: (item["kind"] != "World", self._written_at_ms.get(uid_of(item), 0))
+            others or waiting,
+            key=lambda resource: (resource["kind"] != "World", self._written_at_ms.get(uid_of(resource), 0)),
         )
 
     def record_write(self, stored: Object, *, now_ms: int) -> None:
@@ -125,17 +126,17 @@ class Context:
     """When each validator was last told to replay its dead letters, by World uid and validator name."""
     awaiting_pod: set[str] = dataclasses.field(default_factory=set)
     """The validators that lacked a pod in the last reconcile. The reached height has already been recorded for them."""
-    signing: set[str] = dataclasses.field(default_factory=set)
+    signing_pods: set[str] = dataclasses.field(default_factory=set)
     """The uids of the pods that have sent a signed status. An unsigned status from one of them is rejected."""
     startups: dict[str, str] = dataclasses.field(default_factory=dict)
     """The progress of the nodes that were loading their data directories at the last poll, by the uid of the pod."""
     refreshed: set[str] = dataclasses.field(default_factory=set)
     """The uids of the resources whose status the current reconcile has brought up to date."""
-    happened: Counter[str] = dataclasses.field(default_factory=Counter)
+    event_counts: Counter[str] = dataclasses.field(default_factory=Counter)
     """The number of events that were posted on Worlds, by reason, for the metrics."""
     turns: Turns = dataclasses.field(default_factory=Turns)
     """The limit on how many Worlds roll out a new default image at the same time."""
-    given_up: set[tuple[str, str]] = dataclasses.field(default_factory=set)
+    pending_cleanups: set[tuple[str, str]] = dataclasses.field(default_factory=set)
     """The namespace and uid of each World that was deleted with deletionPolicy Delete and has yet to be cleaned up."""
 
     def with_empty_caches(self) -> Context:
@@ -151,7 +152,7 @@ class Context:
             evidence={},
             redeliveries={},
             awaiting_pod=set(),
-            signing=set(),
+            signing_pods=set(),
             startups={},
             refreshed=set(),
         )
@@ -161,7 +162,7 @@ class Context:
         uids = {uid_of(live) for objects in snapshot.children.values() for live in objects.values()}
         self.applied_versions.forget_others(uids)
         self.throttle.forget_others({*uids, uid_of(snapshot.raw_world)})
-        self.signing.intersection_update(uids)
+        self.signing_pods.intersection_update(uids)
         for uid in self.startups.keys() - uids:
             del self.startups[uid]
 

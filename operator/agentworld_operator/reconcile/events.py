@@ -42,23 +42,23 @@ def world_events(stored: Object, status: Mapping[str, Any]) -> Iterator[EventRec
     initialized = condition_of(status, reasons.INITIALIZED)
     if initialized.get("status") == TRUE and condition_of(before, reasons.INITIALIZED).get("status") != TRUE:
         yield EventRecord(reasons.WORLD_INITIALIZED, str(initialized.get("message")))
-    quorum, had = condition_of(status, reasons.QUORUM_AVAILABLE), condition_of(before, reasons.QUORUM_AVAILABLE)
-    if quorum.get("reason") == reasons.QUORUM_LOST and had.get("reason") != reasons.QUORUM_LOST:
+    quorum, old_quorum = condition_of(status, reasons.QUORUM_AVAILABLE), condition_of(before, reasons.QUORUM_AVAILABLE)
+    if quorum.get("reason") == reasons.QUORUM_LOST and old_quorum.get("reason") != reasons.QUORUM_LOST:
         yield EventRecord(reasons.QUORUM_LOST, str(quorum.get("message")), type=WARNING)
-    degraded, was = condition_of(status, reasons.DEGRADED), condition_of(before, reasons.DEGRADED)
+    degraded, old_degraded = condition_of(status, reasons.DEGRADED), condition_of(before, reasons.DEGRADED)
     # An invalid spec and a lost quorum have their events above, and a double vote has one on the Validator. A validator
     # that is merely not ready gets no event, and neither does a reason that has not changed.
-    quiet = (
+    quiet_reasons = (
         reasons.INVALID_SPEC,
         reasons.NODES_NOT_READY,
         reasons.QUORUM_LOST,
         reasons.EQUIVOCATION,
-        was.get("reason"),
+        old_degraded.get("reason"),
     )
-    if degraded.get("status") == TRUE and degraded.get("reason") not in quiet:
+    if degraded.get("status") == TRUE and degraded.get("reason") not in quiet_reasons:
         yield EventRecord(str(degraded.get("reason")), str(degraded.get("message")), type=WARNING)
     yield from _sequencer_events(before, status)
-    yield from _party_events(before, status, own=name_of(stored))
+    yield from _party_events(before, status, own_party=name_of(stored))
     yield from _revocation_events(before, status)
     yield from _alert_events(before, status)
 
@@ -70,31 +70,33 @@ def validator_events(stored: Object, status: Mapping[str, Any], *, epoch: int) -
     """
     name, before = name_of(stored), stored.get("status") or {}
     yield from _invalid_events(before, status)
-    was, is_now = (condition_of(item, reasons.MEMBER).get("status") for item in (before, status))
-    if is_now == TRUE and was != TRUE:
+    old_member, new_member = (condition_of(item, reasons.MEMBER).get("status") for item in (before, status))
+    if new_member == TRUE and old_member != TRUE:
         yield EventRecord(reasons.VALIDATOR_JOINED, f"{name} is a member of the directory of epoch {epoch}")
-    if is_now == FALSE and was == TRUE:
+    if new_member == FALSE and old_member == TRUE:
         yield EventRecord(reasons.VALIDATOR_LEFT, f"{name} has left the directory")
-    known = [row.get("hash") for row in before.get("evidence") or []]
+    known_hashes = [row.get("hash") for row in before.get("evidence") or []]
     for row in status.get("evidence") or []:
-        if row["hash"] not in known:
-            says = (
+        if row["hash"] not in known_hashes:
+            message = (
                 f"{name} signed twice at height {row['height']} (evidence {row['hash']}): revoke its key"
                 f" (spec.revoked of its MembershipKey) and find out who else holds it"
             )
-            yield EventRecord(reasons.EQUIVOCATION, says, type=WARNING)
+            yield EventRecord(reasons.EQUIVOCATION, message, type=WARNING)
 
 
 def key_events(stored: Object, status: Mapping[str, Any]) -> Iterator[EventRecord]:
     """Yield the events for the transition of a MembershipKey from its stored status to a new one."""
     before = stored.get("status") or {}
     yield from _invalid_events(before, status)
-    old, new = before.get("activeKeyId"), status.get("activeKeyId")
-    if old and new and old != new:
-        yield EventRecord(reasons.KEY_ROTATED, f"{name_of(stored)} signs with key {new} instead of {old}")
-    found, was = (condition_of(item, reasons.REVOCATIONS_CONVERGED) for item in (status, before))
-    if found.get("reason") == reasons.UNKNOWN_KEY and found.get("message") != was.get("message"):
-        yield EventRecord(reasons.UNKNOWN_KEY, str(found.get("message")), type=WARNING)
+    old_key_id, new_key_id = before.get("activeKeyId"), status.get("activeKeyId")
+    if old_key_id and new_key_id and old_key_id != new_key_id:
+        yield EventRecord(reasons.KEY_ROTATED, f"{name_of(stored)} signs with key {new_key_id} instead of {old_key_id}")
+    revocations, old_revocations = (condition_of(item, reasons.REVOCATIONS_CONVERGED) for item in (status, before))
+    if revocations.get("reason") == reasons.UNKNOWN_KEY and revocations.get("message") != old_revocations.get(
+        "message"
+    ):
+        yield EventRecord(reasons.UNKNOWN_KEY, str(revocations.get("message")), type=WARNING)
 
 
 def _invalid_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> Iterator[EventRecord]:
@@ -115,45 +117,51 @@ def _sequencer_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> I
         yield EventRecord(reasons.WRITER_CHANGED, f"{new['holder']} is the writer (term {new.get('term')})")
 
 
-def _party_events(before: Mapping[str, Any], status: Mapping[str, Any], *, own: str) -> Iterator[EventRecord]:
+def _party_events(before: Mapping[str, Any], status: Mapping[str, Any], *, own_party: str) -> Iterator[EventRecord]:
     """Yield an event for each member of another party that has joined, left or voted twice.
 
     The events of this party's members are derived from their Validators.
     """
-    old, new = (
-        [name for row in item.get("parties") or [] if row["name"] != own for name in row["members"]]
+    old_members, new_members = (
+        [name for row in item.get("parties") or [] if row["name"] != own_party for name in row["members"]]
         for item in (before, status)
     )
-    for name in (name for name in new if old and name not in old):
+    for name in (name for name in new_members if old_members and name not in old_members):
         yield EventRecord(reasons.VALIDATOR_JOINED, f"{name}, of another party, is a member of the directory")
-    for name in (name for name in old if name not in new):
+    for name in (name for name in old_members if name not in new_members):
         yield EventRecord(reasons.VALIDATOR_LEFT, f"{name}, of another party, has left the directory")
-    known = [row.get("hash") for row in before.get("evidence") or []]
-    for row in (row for row in status.get("evidence") or [] if row["hash"] not in known and row["validator"] in new):
-        says = f"{row['validator']}, of another party, signed twice at height {row['height']} (evidence {row['hash']})"
-        yield EventRecord(reasons.EQUIVOCATION, says, type=WARNING)
+    known_hashes = [row.get("hash") for row in before.get("evidence") or []]
+    for row in (
+        row
+        for row in status.get("evidence") or []
+        if row["hash"] not in known_hashes and row["validator"] in new_members
+    ):
+        message = (
+            f"{row['validator']}, of another party, signed twice at height {row['height']} (evidence {row['hash']})"
+        )
+        yield EventRecord(reasons.EQUIVOCATION, message, type=WARNING)
 
 
 def _revocation_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> Iterator[EventRecord]:
-    old = {row.get("keyId"): row for row in before.get("revocations") or []}
+    old_rows = {row.get("keyId"): row for row in before.get("revocations") or []}
     for row in status.get("revocations") or []:
-        known = old.get(row["keyId"])
-        if known is None:
-            says = f"key {row['keyId']} is revoked ({row.get('reason', 'unspecified')})"
-            yield EventRecord(reasons.KEY_REVOKED, says)
-        if not row.get("pendingNodes") and (known is None or known.get("pendingNodes")):
-            says = f"key {row['keyId']} is refused by all {row.get('appliedBy', 0)} nodes"
-            yield EventRecord(reasons.REVOCATION_CONVERGED, says)
-    new, was = (condition_of(item, reasons.REVOCATIONS_CONVERGED) for item in (status, before))
-    if new.get("reason") in _STALLED_REASONS and new.get("reason") != was.get("reason"):
-        yield EventRecord(reasons.REVOCATION_STALLED, str(new.get("message")), type=WARNING)
+        old_row = old_rows.get(row["keyId"])
+        if old_row is None:
+            message = f"key {row['keyId']} is revoked ({row.get('reason', 'unspecified')})"
+            yield EventRecord(reasons.KEY_REVOKED, message)
+        if not row.get("pendingNodes") and (old_row is None or old_row.get("pendingNodes")):
+            message = f"key {row['keyId']} is refused by all {row.get('appliedBy', 0)} nodes"
+            yield EventRecord(reasons.REVOCATION_CONVERGED, message)
+    condition, old_condition = (condition_of(item, reasons.REVOCATIONS_CONVERGED) for item in (status, before))
+    if condition.get("reason") in _STALLED_REASONS and condition.get("reason") != old_condition.get("reason"):
+        yield EventRecord(reasons.REVOCATION_STALLED, str(condition.get("message")), type=WARNING)
 
 
 def _alert_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> Iterator[EventRecord]:
-    new, was = (condition_of(item, reasons.ALERTS_DELIVERED) for item in (status, before))
-    if new.get("status") == FALSE and new.get("reason") != was.get("reason"):
-        yield EventRecord(str(new.get("reason")), str(new.get("message")), type=WARNING)
-    if new.get("status") == TRUE and was.get("reason") == reasons.DEAD_LETTERS_GROWING:
+    condition, old_condition = (condition_of(item, reasons.ALERTS_DELIVERED) for item in (status, before))
+    if condition.get("status") == FALSE and condition.get("reason") != old_condition.get("reason"):
+        yield EventRecord(str(condition.get("reason")), str(condition.get("message")), type=WARNING)
+    if condition.get("status") == TRUE and old_condition.get("reason") == reasons.DEAD_LETTERS_GROWING:
         yield EventRecord(reasons.DEAD_LETTERS_REPLAYED, "all alerts that were dead letters have been sent or dropped")
 
 
@@ -162,32 +170,32 @@ def condition_of(status: Mapping[str, Any], kind: str) -> Mapping[str, Any]:
     return next((item for item in status.get("conditions") or [] if item.get("type") == kind), {})
 
 
-async def post_event(context: Context, about: Object, happened: EventRecord) -> None:
+async def post_event(context: Context, subject: Object, record: EventRecord) -> None:
     """Create an Event about an object. A failure is only logged, because the status has the same information."""
-    metadata, now_ms = about["metadata"], context.now_ms()
+    metadata, now_ms = subject["metadata"], context.now_ms()
     # The events of Validators and MembershipKeys are also posted on their World, and must be counted only once.
-    if about["kind"] == "World":
-        context.happened[happened.reason] += 1
-    moment = timestamp(now_ms)
-    name = f"{name_of(about)[:200]}.{digest_of([uid_of(about), happened.reason, happened.message, now_ms])}"
+    if subject["kind"] == "World":
+        context.event_counts[record.reason] += 1
+    event_time = timestamp(now_ms)
+    name = f"{name_of(subject)[:200]}.{digest_of([uid_of(subject), record.reason, record.message, now_ms])}"
     event: Object = {
         "apiVersion": "v1",
         "kind": "Event",
         "metadata": {"name": name, "namespace": metadata["namespace"]},
         "involvedObject": {
-            "apiVersion": about["apiVersion"],
-            "kind": about["kind"],
-            "name": name_of(about),
+            "apiVersion": subject["apiVersion"],
+            "kind": subject["kind"],
+            "name": name_of(subject),
             "namespace": metadata["namespace"],
-            "uid": uid_of(about),
+            "uid": uid_of(subject),
             "resourceVersion": metadata.get("resourceVersion", ""),
         },
-        "type": happened.type,
-        "reason": happened.reason,
-        "message": happened.message[:1000],
+        "type": record.type,
+        "reason": record.reason,
+        "message": record.message[:1000],
         "count": 1,
-        "firstTimestamp": moment,
-        "lastTimestamp": moment,
+        "firstTimestamp": event_time,
+        "lastTimestamp": event_time,
         "source": {"component": MANAGER},
         "reportingComponent": MANAGER,
         "reportingInstance": MANAGER,
@@ -195,7 +203,7 @@ async def post_event(context: Context, about: Object, happened: EventRecord) -> 
     try:
         await context.kube.create(event)
     except KubernetesError as error:
-        log.warning("event %s of %s: %s", happened.reason, name_of(about), error)
+        log.warning("event %s of %s: %s", record.reason, name_of(subject), error)
 
 
 async def post_world_event(scope: WorldScope, reason: str, message: str, *, kind: str = NORMAL) -> None:

@@ -47,20 +47,24 @@ PINNED_IMAGE_PROTOCOL_VERSION = 3
 
 async def find_modules(kube: KubernetesApi, namespace: str, genesis: GenesisSpec) -> Resolved:
     """Read the modules and the initial state of ``spec.genesis`` from ConfigMaps, and return them with any errors."""
-    names_wanted = named_config_maps(genesis)
-    live = await asyncio.gather(*(kube.get("ConfigMap", namespace, name) for name in names_wanted))
-    named = {name: _as_source(item) for name, item in zip(names_wanted, live, strict=True) if item is not None}
+    names = named_config_maps(genesis)
+    config_maps = await asyncio.gather(*(kube.get("ConfigMap", namespace, name) for name in names))
+    named = {
+        name: _as_source(config_map)
+        for name, config_map in zip(names, config_maps, strict=True)
+        if config_map is not None
+    }
     others = []
     if names_blobs(genesis):
-        labelled = await kube.find("ConfigMap", namespace, labels={ARTIFACT_LABEL: "true"})
-        others = [_as_source(item) for item in labelled if name_of(item) not in named]
-    found = resolve_modules(genesis, config_maps=named, others=others)
+        labeled = await kube.find("ConfigMap", namespace, labels={ARTIFACT_LABEL: "true"})
+        others = [_as_source(config_map) for config_map in labeled if name_of(config_map) not in named]
+    resolved = resolve_modules(genesis, config_maps=named, others=others)
     try:
         # This includes the initial state, because the whole genesis must fit into one ConfigMap.
-        check_size(found.modules, "spec.genesis")
+        check_size(resolved.modules, "spec.genesis")
     except InvalidField as error:
-        return dataclasses.replace(found, problems=found.problems or (error,))
-    return found
+        return dataclasses.replace(resolved, problems=resolved.problems or (error,))
+    return resolved
 
 
 def _as_source(config_map: Object) -> Source:
@@ -93,20 +97,26 @@ async def ensure_genesis(scope: WorldScope, *, acting: bool) -> GenesisResult:
     A new World creates its genesis, and a World that has lost it recovers it from its nodes. A party of a shared world
     gets it from the user or from the other parties.
     """
-    live = scope.genesis_config_map
-    if live is not None:
+    config_map = scope.genesis_config_map
+    if config_map is not None:
         if acting:
             await delete_genesis_pod(scope)
-        waiting = await _collect_rekey_signatures(scope) if acting else None
-        return _load_and_verify(scope, live) if waiting is None else GenesisResult(unsigned=(waiting,))
+        unsigned_rekey = await _collect_rekey_signatures(scope) if acting else None
+        return (
+            _load_and_verify(scope, config_map) if unsigned_rekey is None else GenesisResult(unsigned=(unsigned_rekey,))
+        )
     if not acting:
         return GenesisResult()
     if not scope.topology.party:
         return await (_recover(scope) if scope.was_initialized else _create(scope))
     if scope.was_initialized and (recovered := await _recover(scope)).genesis is not None:
         return recovered
-    found = await obtain_shared_genesis(scope)
-    return GenesisResult(next_step=found) if isinstance(found, str) else await _store(scope, found)
+    genesis_or_advice = await obtain_shared_genesis(scope)
+    return (
+        GenesisResult(next_step=genesis_or_advice)
+        if isinstance(genesis_or_advice, str)
+        else await _store(scope, genesis_or_advice)
+    )
 
 
 async def _collect_rekey_signatures(scope: WorldScope) -> Draft | None:
@@ -114,14 +124,14 @@ async def _collect_rekey_signatures(scope: WorldScope) -> Draft | None:
 
     Return the draft while it lacks signatures, because the world cannot continue until then. Otherwise return None.
     """
-    found = files.read_rekey(scope.applier.get_owned("ConfigMap", objects.rekey_config(scope.world.name)))
-    if found is None or not found[1].lacks():
+    stored = files.read_rekey(scope.applier.get_owned("ConfigMap", objects.rekey_config(scope.world.name)))
+    if stored is None or not stored[1].lacks():
         return None
-    draft = merge_stored_signatures(scope.backend, scope.topology, found[1])
+    draft = merge_stored_signatures(scope.backend, scope.topology, stored[1])
     if draft.lacks():
         await scope.backend.save_unsigned({draft.file_name: draft.encode()})
         return draft
-    await scope.applier.ensure(files.rekey_config_map(scope.world.metadata, draft, after=found[0]))
+    await scope.applier.ensure(files.rekey_config_map(scope.world.metadata, draft, after=stored[0]))
     return None
 
 
@@ -142,24 +152,24 @@ def _with_supported_version(topology: Topology, default_image: str) -> Topology:
 async def _create(scope: WorldScope) -> GenesisResult:
     """Create and store the genesis of a new World, if all of its keys, identities, modules and signatures exist."""
     world, backend = scope.world, scope.backend
-    found = await find_modules(scope.context.kube, world.metadata.namespace, world.spec.genesis)
-    if found.problems:
-        return GenesisResult(module_errors=found.problems)
+    resolved = await find_modules(scope.context.kube, world.metadata.namespace, world.spec.genesis)
+    if resolved.problems:
+        return GenesisResult(module_errors=resolved.problems)
     topology = _with_supported_version(scope.topology, scope.context.settings.image.reference)
     try:
-        made = create_genesis(backend, topology, backend.peer_ids, now_ms=scope.now_ms, modules=found.modules)
+        genesis = create_genesis(backend, topology, backend.peer_ids, now_ms=scope.now_ms, modules=resolved.modules)
     except InvalidField as error:  # the initial state does not fit this world
         return GenesisResult(module_errors=(error,))
-    if made is None:
+    if genesis is None:
         return GenesisResult()
-    draft = draft_of_genesis(backend, scope.topology, made)
+    draft = draft_of_genesis(backend, scope.topology, genesis)
     if draft.lacks():
         await backend.save_unsigned({draft.file_name: draft.encode()})
         return GenesisResult(unsigned=(draft,))
-    members, modules = len(made.directory.members), len(split_modules(made.modules)[0])
-    name, version = f"{world.metadata.namespace}/{world.name}", made.parameters.rules
+    members, modules = len(genesis.directory.members), len(split_modules(genesis.modules)[0])
+    name, version = f"{world.metadata.namespace}/{world.name}", genesis.parameters.rules
     log.info("genesis of %s: %d members, %d modules, protocol version %d", name, members, modules, version)
-    return await _store(scope, made)
+    return await _store(scope, genesis)
 
 
 async def _recover(scope: WorldScope) -> GenesisResult:
@@ -168,15 +178,15 @@ async def _recover(scope: WorldScope) -> GenesisResult:
     Report an error if none has.
     """
     name = objects.genesis_config(scope.world.name)
-    for pod in (pod for pod, facts in scope.backend.pods.items() if facts.address):
+    for pod in (pod for pod, state in scope.backend.pods.items() if state.address):
         try:
-            found = await scope.backend.client(pod).genesis()
-            _verify_recovered(scope, found)
+            genesis = await scope.backend.client(pod).genesis()
+            _verify_recovered(scope, genesis)
         except AgentWorldError as error:
             log.warning("genesis of pod %s: %s", pod, error)
             continue
         log.warning("ConfigMap %s was lost; recovered from pod %s", name, pod)
-        return await _store(scope, found)
+        return await _store(scope, genesis)
     problem = InvalidField(
         "is gone and no node can give the genesis back",
         remedy="restore it from a backup; a new one would be another world",
@@ -184,40 +194,40 @@ async def _recover(scope: WorldScope) -> GenesisResult:
     return GenesisResult(config_map_errors={f"ConfigMap {name}": problem})
 
 
-def _load_and_verify(scope: WorldScope, live: Object) -> GenesisResult:
+def _load_and_verify(scope: WorldScope, config_map: Object) -> GenesisResult:
     """Return the genesis in a ConfigMap, or an error if it is damaged or has been replaced by that of another world."""
-    result = _parse(live)
+    result = _parse(config_map)
     known_hash = scope.stored_status.get("genesisHash")
     if result.genesis is not None and known_hash and known_hash != result.genesis_hash:
-        return _damaged_result(live, _hash_mismatch_error(known_hash))
+        return _damaged_result(config_map, _hash_mismatch_error(known_hash))
     try:
         if result.genesis is not None:
             check_pinned_genesis(scope, result.genesis)
     except AgentWorldError as error:
         problem = InvalidField(f"holds a genesis that this World may not run: {error}", remedy="correct spec.join")
-        return GenesisResult(config_map_errors={f"ConfigMap {name_of(live)}": problem})
+        return GenesisResult(config_map_errors={f"ConfigMap {name_of(config_map)}": problem})
     return result
 
 
-def _verify_recovered(scope: WorldScope, found: Genesis) -> None:
+def _verify_recovered(scope: WorldScope, genesis: Genesis) -> None:
     """Raise an AgentWorldError unless a genesis that a node has sent belongs to this World.
 
     Its hash must match ``spec.join`` or the stored status. If neither has a hash, it must be validly signed, and one of
     the signatures must be from a key of this World.
     """
-    if found.world_id != scope.world.spec.world_id:
-        raise InvalidField("is of another world", field="world_id", value=found.world_id)
-    check_pinned_genesis(scope, found)
+    if genesis.world_id != scope.world.spec.world_id:
+        raise InvalidField("is of another world", field="world_id", value=genesis.world_id)
+    check_pinned_genesis(scope, genesis)
     if scope.topology.party:
         return
     if known_hash := scope.stored_status.get("genesisHash"):
-        if known_hash != content_id(encode(found)):
+        if known_hash != content_id(encode(genesis)):
             raise _hash_mismatch_error(known_hash)
         return
-    check_first_directory(found.directory)
-    check_threshold(found, found.directory)
-    held = [key.entry.key_id for item in scope.backend.stored_keys.values() for key in item.keys]
-    if not any(item.key_id in held for item in found.signatures):
+    check_first_directory(genesis.directory)
+    check_threshold(genesis, genesis.directory)
+    own_key_ids = [key.entry.key_id for item in scope.backend.stored_keys.values() for key in item.keys]
+    if not any(item.key_id in own_key_ids for item in genesis.signatures):
         raise InvalidField("is not signed by any key that we hold", field="genesis")
 
 
@@ -236,16 +246,16 @@ async def _store(scope: WorldScope, genesis: Genesis) -> GenesisResult:
     return GenesisResult() if stored is None else _parse(stored)
 
 
-def _parse(live: Object) -> GenesisResult:
+def _parse(config_map: Object) -> GenesisResult:
     try:
-        return GenesisResult(genesis=files.read_genesis(live))
+        return GenesisResult(genesis=files.read_genesis(config_map))
     except AgentWorldError as error:
-        return _damaged_result(live, error)
+        return _damaged_result(config_map, error)
 
 
-def _damaged_result(live: Object, error: AgentWorldError) -> GenesisResult:
+def _damaged_result(config_map: Object, error: AgentWorldError) -> GenesisResult:
     problem = InvalidField(
         f"does not hold the genesis that was stored in it: {error}",
         remedy="restore it from a backup, or keep a copy and delete it while a node runs, which gives it back",
     )
-    return GenesisResult(config_map_errors={f"ConfigMap {name_of(live)}": problem})
+    return GenesisResult(config_map_errors={f"ConfigMap {name_of(config_map)}": problem})

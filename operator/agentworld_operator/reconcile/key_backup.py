@@ -32,22 +32,24 @@ def build_key_backup(scope: WorldScope, *, genesis_hash: str) -> SealedKeys:
     recipients = scope.world.spec.backup.recipients
     if not recipients:
         return SealedKeys()
-    given = [snapshot.raw_world, *snapshot.raw_validators.values(), *snapshot.raw_keys.values()]
-    kept = KeyBackup(
-        manifests=[strip_to_manifest(item) for item in given if label(item, IMPLIED_LABEL) != "true"],
+    resources = [snapshot.raw_world, *snapshot.raw_validators.values(), *snapshot.raw_keys.values()]
+    backup = KeyBackup(
+        manifests=[strip_to_manifest(resource) for resource in resources if label(resource, IMPLIED_LABEL) != "true"],
         keys={key.name: BackedUpKey(backend.ring(key.name), backend.signers(key.name)) for key in topology.keys},
         # An unreadable identity is left out. An older backup has it, and the World's status reports the problem.
         identities={
             node.node_id: backend.identities[node.name] for node in topology.staying if node.name in backend.identities
         },
     )
-    before = _read_previous_backup(scope.applier.get_owned("ConfigMap", objects.node_config(scope.world.name)) or {})
+    previous = _read_previous_backup(scope.applier.get_owned("ConfigMap", objects.node_config(scope.world.name)) or {})
     try:
         signers = governance_signers(backend, topology)
-        return seal(kept, recipients, before=before, now_ms=scope.now_ms, genesis_hash=genesis_hash, signers=signers)
+        return seal(
+            backup, recipients, before=previous, now_ms=scope.now_ms, genesis_hash=genesis_hash, signers=signers
+        )
     except NotAvailable as error:
         log.warning("%s", error)
-        return before
+        return previous
 
 
 def _read_previous_backup(config: Mapping[str, Any]) -> SealedKeys:

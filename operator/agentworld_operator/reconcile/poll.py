@@ -72,9 +72,9 @@ def _allowed_peer_ids(scope: WorldScope, genesis_hash: str) -> dict[str, set[str
 
 async def poll_statuses(context: Context, pods: Iterable[PodState]) -> dict[str, NodeStatus]:
     """Poll the pods concurrently, and return the status of each one that answers, by pod name."""
-    asked = [pod for pod in pods if pod.address]
-    answers = await asyncio.gather(*(_fetch_status(context, pod) for pod in asked))
-    return {pod.name: answer for pod, answer in zip(asked, answers, strict=True) if answer is not None}
+    reachable = [pod for pod in pods if pod.address]
+    answers = await asyncio.gather(*(_fetch_status(context, pod) for pod in reachable))
+    return {pod.name: answer for pod, answer in zip(reachable, answers, strict=True) if answer is not None}
 
 
 async def _fetch_status(context: Context, pod: PodState) -> NodeStatus | None:
@@ -98,8 +98,8 @@ async def _fetch_status(context: Context, pod: PodState) -> NodeStatus | None:
         return None
     context.startups.pop(pod.uid, None)
     if signer:
-        context.signing.add(pod.uid)
-    elif pod.uid in context.signing:
+        context.signing_pods.add(pod.uid)
+    elif pod.uid in context.signing_pods:
         log.warning("pod %s is not believed: it signs what it says, and this answer is not signed", pod.name)
         return None
     return status
@@ -124,14 +124,14 @@ def select_authentic(
     member's pod.
     """
 
-    def is_own(name: str, status: NodeStatus) -> bool:
-        is_asked = (
+    def is_authentic(name: str, status: NodeStatus) -> bool:
+        has_expected_id = (
             status.node_id == validators[name] if name in validators else status.node_id not in validators.values()
         )
-        is_known = name not in identities or status.peer_id in ("", *identities[name])
-        return is_asked and is_known and status.genesis_hash in ("", genesis_hash)
+        has_allowed_identity = name not in identities or status.peer_id in ("", *identities[name])
+        return has_expected_id and has_allowed_identity and status.genesis_hash in ("", genesis_hash)
 
-    return {name: status for name, status in answers.items() if is_own(name, status)}
+    return {name: status for name, status in answers.items() if is_authentic(name, status)}
 
 
 class Fingerprint(NamedTuple):
@@ -148,13 +148,16 @@ class Fingerprint(NamedTuple):
 def fingerprint(statuses: Mapping[str, NodeStatus]) -> Fingerprint:
     """Extract the fingerprint from the statuses of a World's nodes."""
     peers = {status.peer_id for status in statuses.values()}
-    own = {status.node_id for status in statuses.values()}
-    others = {name: [item for item in status.members if item.node_id not in own] for name, status in statuses.items()}
+    own_ids = {status.node_id for status in statuses.values()}
+    remote_members = {
+        name: [member for member in status.members if member.node_id not in own_ids]
+        for name, status in statuses.items()
+    }
     facts = tuple(
         (
             name,
             peers.intersection(status.connected_peers),
-            [(item.node_id, item.connected, item.in_step) for item in others[name]],
+            [(member.node_id, member.connected, member.in_step) for member in remote_members[name]],
             status.node_id,
             status.head.height > 0,
             status.directory,
@@ -180,7 +183,7 @@ def fingerprint(statuses: Mapping[str, NodeStatus]) -> Fingerprint:
         for name, status in sorted(statuses.items())
     )
     heights = (
-        (status.head.height, status.bucket_height, *(item.height for item in others[name]))
+        (status.head.height, status.bucket_height, *(member.height for member in remote_members[name]))
         for name, status in sorted(statuses.items())
     )
     return Fingerprint(facts, tuple(heights))

@@ -18,24 +18,24 @@ from agentworld_operator.resources.objects import Object, by_name, key_dir_secre
 async def read_world(kube: KubernetesApi, raw_world: Object) -> ApiSnapshot:
     """List a World's Validators, MembershipKeys and labeled objects, and return them with the parsed manifests."""
     namespace, name = raw_world["metadata"]["namespace"], name_of(raw_world)
-    mine = {WORLD_LABEL: name}
+    labels = {WORLD_LABEL: name}
     raw_validators, raw_keys, *children = await asyncio.gather(
         kube.find("Validator", namespace),
         kube.find("MembershipKey", namespace),
-        *(kube.find(kind, namespace, labels=mine) for kind in CHILD_KINDS),
+        *(kube.find(kind, namespace, labels=labels) for kind in CHILD_KINDS),
     )
     invalid: dict[str, InvalidManifest] = {}
     world = _parse(raw_world, invalid)
     own_validators, own_keys = resources_of(name, raw_validators), resources_of(name, raw_keys)
     validators = [_parse(raw, invalid) for raw in own_validators]
     keys = [_parse(raw, invalid) for raw in own_keys]
-    made = {kind: by_name(found) for kind, found in zip(CHILD_KINDS, children, strict=True)}
+    labeled = {kind: by_name(listed) for kind, listed in zip(CHILD_KINDS, children, strict=True)}
     # A Validator whose name collides with another object of the World is invalid. One that already has a key directory
     # was created by an earlier release, and keeps running.
     for item in validators:
         if isinstance(world, World) and isinstance(item, Validator):
             problem = why_not_named(world, item)
-            if problem is not None and key_dir_secret(item.name) not in made["Secret"]:
+            if problem is not None and key_dir_secret(item.name) not in labeled["Secret"]:
                 invalid[f"Validator {item.name}"] = InvalidManifest(f"Validator {item.name}", [problem])
     return ApiSnapshot(
         raw_world=raw_world,
@@ -48,7 +48,7 @@ async def read_world(kube: KubernetesApi, raw_world: Object) -> ApiSnapshot:
         children={
             "Validator": by_name(own_validators),
             "MembershipKey": by_name(own_keys),
-            **made,
+            **labeled,
         },
     )
 

@@ -54,25 +54,32 @@ class RedeliveryResult:
 
 async def redeliver(scope: WorldScope, statuses: Mapping[str, NodeStatus]) -> RedeliveryResult:
     """Start a replay on each validator that has dead letters, if one is due or the World's annotation requests it."""
-    asked = REPLAY_NOW in (scope.snapshot.raw_world["metadata"].get("annotations") or {})
-    dead = [node for name, node in scope.validators.items() if name in statuses and statuses[name].alerts.dead]
-    have_run = _send_replay_command if asked else _replay_if_due
-    answers = await asyncio.gather(*(have_run(scope, node, statuses[node.name]) for node in dead))
-    after = {**statuses, **{node.name: said for node, said in zip(dead, answers, strict=True) if said is not None}}
-    if asked:
-        counts = {name: after[name].alerts.replay.replayed - statuses[name].alerts.replay.replayed for name in statuses}
-        says = ", ".join(f"{count} of {name}" for name, count in sorted(counts.items()) if count > 0)
-        message = f"dead letters that are sent again, as the World asked: {says or 'none'}"
+    is_requested = REPLAY_NOW in (scope.snapshot.raw_world["metadata"].get("annotations") or {})
+    with_dead_letters = [
+        node for name, node in scope.validators.items() if name in statuses and statuses[name].alerts.dead
+    ]
+    replay = _send_replay_command if is_requested else _replay_if_due
+    answers = await asyncio.gather(*(replay(scope, node, statuses[node.name]) for node in with_dead_letters))
+    new_statuses = {
+        **statuses,
+        **{node.name: answer for node, answer in zip(with_dead_letters, answers, strict=True) if answer is not None},
+    }
+    if is_requested:
+        counts = {
+            name: new_statuses[name].alerts.replay.replayed - statuses[name].alerts.replay.replayed for name in statuses
+        }
+        summary = ", ".join(f"{count} of {name}" for name, count in sorted(counts.items()) if count > 0)
+        message = f"dead letters that are sent again, as the World asked: {summary or 'none'}"
         await post_world_event(scope, reasons.DEAD_LETTERS_REPLAYED, message)
         await scope.applier.remove_annotation(scope.snapshot.raw_world, REPLAY_NOW)
-    due = [_next_replay_ms(scope, node, after[node.name].alerts) for node in dead]
-    return RedeliveryResult(statuses=after, due_ms=tuple(due_ms for due_ms in due if due_ms is not None))
+    due = [_next_replay_ms(scope, node, new_statuses[node.name].alerts) for node in with_dead_letters]
+    return RedeliveryResult(statuses=new_statuses, due_ms=tuple(due_ms for due_ms in due if due_ms is not None))
 
 
 async def _replay_if_due(scope: WorldScope, node: NodePlan, status: NodeStatus) -> NodeStatus | None:
     """Start a node's scheduled replay if it is due. Return its new status, or None if it accepted no command."""
-    seen = status.alerts
-    due_ms = _next_replay_ms(scope, node, seen)
+    alerts = status.alerts
+    due_ms = _next_replay_ms(scope, node, alerts)
     if due_ms is None or due_ms > scope.now_ms:
         return None
     # 1. If the node holds the Lease, it is running the replay itself, and releases the Lease afterwards.
@@ -80,17 +87,17 @@ async def _replay_if_due(scope: WorldScope, node: NodePlan, status: NodeStatus) 
     if lease is None or parse_lease_record(lease).holder == node.node_id:
         return None
     # 2. Each replay gets a new term, so that the node rejects a late command from an operator that was stalled.
-    term = max(parse_lease_record(lease).term, seen.replay.term) + 1
-    taken = await _write_lease(scope, lease, f"{scope.context.settings.own_namespace}/{MANAGER}", term)
-    if taken is None:
+    term = max(parse_lease_record(lease).term, alerts.replay.term) + 1
+    held_lease = await _write_lease(scope, lease, f"{scope.context.settings.own_namespace}/{MANAGER}", term)
+    if held_lease is None:
         return None
     scope.context.redeliveries[scope.world.metadata.uid, node.name] = scope.now_ms
     # 3. The node may decline, because it has replayed in the meantime or has another due time. Then release the Lease,
     #    so that the node continues on its own schedule.
-    after = await _send_replay_command(scope, node, status, term)
-    if after is None or after.alerts.replay.last_ms == seen.replay.last_ms:
-        await _write_lease(scope, taken, None, term)
-    return after
+    new_status = await _send_replay_command(scope, node, status, term)
+    if new_status is None or new_status.alerts.replay.last_ms == alerts.replay.last_ms:
+        await _write_lease(scope, held_lease, None, term)
+    return new_status
 
 
 async def _send_replay_command(
@@ -120,9 +127,9 @@ async def _send_replay_command(
     client = scope.backend.client(node.name)
     try:
         await client.command_alerts(sign(command, signer))
-        after = NodeStatus.from_json(await client.status())
+        new_status = NodeStatus.from_json(await client.status())
         # This answer is not signed, so take only the alert counters from it.
-        return dataclasses.replace(status, alerts=after.alerts)
+        return dataclasses.replace(status, alerts=new_status.alerts)
     except AgentWorldError as error:
         log.warning("%s does not replay its dead letters as told: %s", node.name, error)
         return None
@@ -131,9 +138,9 @@ async def _send_replay_command(
 async def _write_lease(scope: WorldScope, lease: Object, holder: str | None, term: int) -> Object | None:
     """Set the holder and term of a replay Lease and return it, or return None if it has changed since it was read."""
     version = str(lease["metadata"]["resourceVersion"])
-    lasts_ms = 5 * scope.world.spec.replay.interval_ms // 2
-    wanted = LeaseWrite(holder=holder, term=term, duration_ms=lasts_ms, expected_version=version)
-    spec = lease_spec(lease.get("spec") or {}, wanted, now=lease_time())
+    duration_ms = 5 * scope.world.spec.replay.interval_ms // 2
+    write = LeaseWrite(holder=holder, term=term, duration_ms=duration_ms, expected_version=version)
+    spec = lease_spec(lease.get("spec") or {}, write, now=lease_time())
     try:
         return await scope.applier.patch(lease, {"metadata": {"resourceVersion": version}, "spec": spec})
     except Conflict:
@@ -151,8 +158,8 @@ def _next_replay_ms(scope: WorldScope, node: NodePlan, state: AlertsState) -> in
 
     A node gets at most one command in each interval, even if it has declined the last one.
     """
-    told_ms = scope.context.redeliveries.get((scope.world.metadata.uid, node.name), 0)
-    told = RedeliveryRecord(last_ms=told_ms if told_ms <= scope.now_ms else 0)
-    records = (_last_replay(scope, node, state), told)
+    last_command_ms = scope.context.redeliveries.get((scope.world.metadata.uid, node.name), 0)
+    last_command = RedeliveryRecord(last_ms=last_command_ms if last_command_ms <= scope.now_ms else 0)
+    records = (_last_replay(scope, node, state), last_command)
     due = [next_run_ms(record, scope.world.spec.replay, dead=state.dead) for record in records]
     return max((due_ms + CLOCK_SLACK_MS for due_ms in due if due_ms is not None), default=None)

@@ -244,13 +244,13 @@ async def _write_problem_annotation(context: Context, world: Object, status: Map
     the text is wrapped.
     """
     ready, degraded = (condition_of(status, kind) for kind in (reasons.READY, reasons.DEGRADED))
-    found = ready if ready.get("reason") == reasons.INVALID_SPEC else degraded
-    wrong = f"{found['reason']}: {found['message']}" if found.get("message") else ""
-    says = "\n".join(textwrap.wrap(wrong, 130, break_long_words=False, break_on_hyphens=False))
-    if annotation(world, PROBLEM) == says:
+    condition = ready if ready.get("reason") == reasons.INVALID_SPEC else degraded
+    problem = f"{condition['reason']}: {condition['message']}" if condition.get("message") else ""
+    text = "\n".join(textwrap.wrap(problem, 130, break_long_words=False, break_on_hyphens=False))
+    if annotation(world, PROBLEM) == text:
         return
     try:
-        patch = {"metadata": {"annotations": {PROBLEM: says or None}}}
+        patch = {"metadata": {"annotations": {PROBLEM: text or None}}}
         await context.kube.patch("World", world["metadata"]["namespace"], name_of(world), patch)
     except KubernetesError as error:
         if error.status != 404:
@@ -258,7 +258,7 @@ async def _write_problem_annotation(context: Context, world: Object, status: Map
 
 
 async def _write_status(
-    context: Context, stored: Object, status: Mapping[str, Any], changes: Sequence[EventRecord] = ()
+    context: Context, stored: Object, status: Mapping[str, Any], events: Sequence[EventRecord] = ()
 ) -> bool:
     """Patch a resource's status and post its events, unless the status is unchanged. Return whether it had changed.
 
@@ -269,13 +269,13 @@ async def _write_status(
         return False
     kind, namespace = stored["kind"], stored["metadata"]["namespace"]
     try:
-        answer = await context.kube.patch_status(kind, namespace, name_of(stored), patch)
+        response = await context.kube.patch_status(kind, namespace, name_of(stored), patch)
     except KubernetesError as error:
         if error.status != 404:
             raise
         log.debug("%s %s went before its status was written", kind, name_of(stored))
     else:
-        context.status_cache.remember(answer, status)
-    for happened in changes:
-        await post_event(context, stored, happened)
+        context.status_cache.remember(response, status)
+    for event in events:
+        await post_event(context, stored, event)
     return True

@@ -47,67 +47,69 @@ async def restore_world(scope: WorldScope) -> AdoptionResult:
     The result is empty if there is nothing to restore, and has a blocker while the restore has failed or is incomplete.
     """
     world, kube = scope.world, scope.context.kube
-    given = scope.applier.get("Secret", handoff_secret_name(world.name))
-    if given is not None:
-        return await _restore_from_handoff(scope, given)
+    handoff_secret = scope.applier.get("Secret", handoff_secret_name(world.name))
+    if handoff_secret is not None:
+        return await _restore_from_handoff(scope, handoff_secret)
     if scope.was_initialized or world.spec.restore is None or world.spec.paused:
         return AdoptionResult()
     try:
-        found = await read_restore_point(kube, scope.topology, now_ms=scope.now_ms)
-        made = await _create_missing_resources(scope, found)
+        handoff = await read_restore_point(kube, scope.topology, now_ms=scope.now_ms)
+        created = await _create_missing_resources(scope, handoff)
     except KubernetesError:
         raise
     except AgentWorldError as error:
         return AdoptionResult(blocker=(reasons.NOT_RESTORED, f"nothing is made before the copy can be used: {error}"))
-    if made:
-        return AdoptionResult(blocker=(reasons.STARTING, f"made again from the bucket: {', '.join(made)}"))
-    if found.renewal is not None:
+    if created:
+        return AdoptionResult(blocker=(reasons.STARTING, f"made again from the bucket: {', '.join(created)}"))
+    if handoff.renewal is not None:
         # The search has generated new validator keys. Store them in a handoff Secret first: if the operator were killed
         # before the genesis exists, it would generate different ones.
-        secret = found.manifest(world.name)
+        secret = handoff.manifest(world.name)
         await kube.create({**secret, "metadata": {**secret["metadata"], "namespace": world.metadata.namespace}})
         return AdoptionResult(blocker=(reasons.STARTING, "the validators get new keys"))
-    return await _initialize(scope, found)
+    return await _initialize(scope, handoff)
 
 
-async def _restore_from_handoff(scope: WorldScope, given: Object) -> AdoptionResult:
+async def _restore_from_handoff(scope: WorldScope, secret: Object) -> AdoptionResult:
     """Restore a World from its handoff Secret, and then delete the Secret, because it contains private keys.
 
     If the World already has a different genesis, the Secret is kept and reported as ignored.
     """
-    world, begun = scope.world, scope.was_initialized
+    world, initialized = scope.world, scope.was_initialized
     try:
-        found = RestoreHandoff.read(data_of(given))
+        handoff = RestoreHandoff.read(data_of(secret))
     except AgentWorldError as error:
-        return AdoptionResult() if begun else _reject_handoff(world.name, str(error))
-    if begun:
-        stored = scope.genesis_config_map
-        if stored is None:
+        return AdoptionResult() if initialized else _reject_handoff(world.name, str(error))
+    if initialized:
+        config_map = scope.genesis_config_map
+        if config_map is None:
             return AdoptionResult()
-        if data_of(stored, "binaryData").get(files.GENESIS_FILE) == encode(found.genesis):
-            await scope.applier.delete(given)
+        if data_of(config_map, "binaryData").get(files.GENESIS_FILE) == encode(handoff.genesis):
+            await scope.applier.delete(secret)
             return AdoptionResult()
-        says = "is not taken up: this World had begun anew before it came, and is another. To go on with the restored"
-        says += " one, apply what `agentworld restore --manifests` prints in another namespace"
-        return AdoptionResult(ignored=f"Secret {name_of(given)} {says}")
-    if found.genesis.world_id != world.spec.world_id:
-        return _reject_handoff(
-            world.name, f"it is of the world {found.genesis.world_id}: give the World that spec.worldId"
+        message = (
+            "is not taken up: this World had begun anew before it came, and is another. To go on with the restored"
         )
-    if found.past is None and found.renewal is None and world.spec.restore and world.spec.restore.from_:
-        past = RestoreSpec(from_=world.spec.restore.from_, height=found.height)
-        found = dataclasses.replace(found, past=past)
-    if found.past is None and world.spec.storage.object_store is None:
+        message += " one, apply what `agentworld restore --manifests` prints in another namespace"
+        return AdoptionResult(ignored=f"Secret {name_of(secret)} {message}")
+    if handoff.genesis.world_id != world.spec.world_id:
+        return _reject_handoff(
+            world.name, f"it is of the world {handoff.genesis.world_id}: give the World that spec.worldId"
+        )
+    if handoff.past is None and handoff.renewal is None and world.spec.restore and world.spec.restore.from_:
+        past = RestoreSpec(from_=world.spec.restore.from_, height=handoff.height)
+        handoff = dataclasses.replace(handoff, past=past)
+    if handoff.past is None and world.spec.storage.object_store is None:
         return _reject_handoff(
             world.name, "the World names no bucket in spec.storage.objectStore, where its blocks are"
         )
-    result = await _initialize(scope, found)
+    result = await _initialize(scope, handoff)
     if result.adopted:
-        await scope.applier.delete(given)
+        await scope.applier.delete(secret)
     return result
 
 
-async def _initialize(scope: WorldScope, found: RestoreHandoff) -> AdoptionResult:
+async def _initialize(scope: WorldScope, handoff: RestoreHandoff) -> AdoptionResult:
     """Create the keys and the genesis of a restored world.
 
     The genesis comes last, because it marks the restore as complete. If the operator is killed earlier, the next
@@ -115,71 +117,75 @@ async def _initialize(scope: WorldScope, found: RestoreHandoff) -> AdoptionResul
     """
     world, applier = scope.world, scope.applier
     await applier.set_owners(retain=world.spec.deletion_policy == "Retain")
-    if wrong := await _create_keys(scope, found):
-        says = f"there are other keys in {listing(wrong)}, made before this one was asked for"
-        says += "; keep a copy of these Secrets elsewhere, then delete them"
-        return AdoptionResult(blocker=(reasons.NOT_RESTORED, says))
-    genesis = files.genesis_config_map(world.metadata, encode(found.genesis))
-    genesis["metadata"]["annotations"][REACHED_HEIGHT] = str(found.height)
-    if found.past is not None:
-        genesis["metadata"]["annotations"][RESTORED_FROM] = json.dumps(as_manifest(found.past))
-    if found.renewal is not None:
-        await applier.create(files.rekey_config_map(world.metadata, found.renewal, after=found.height))
+    if conflicting := await _create_keys(scope, handoff):
+        message = f"there are other keys in {listing(conflicting)}, made before this one was asked for"
+        message += "; keep a copy of these Secrets elsewhere, then delete them"
+        return AdoptionResult(blocker=(reasons.NOT_RESTORED, message))
+    genesis = files.genesis_config_map(world.metadata, encode(handoff.genesis))
+    genesis["metadata"]["annotations"][REACHED_HEIGHT] = str(handoff.height)
+    if handoff.past is not None:
+        genesis["metadata"]["annotations"][RESTORED_FROM] = json.dumps(as_manifest(handoff.past))
+    if handoff.renewal is not None:
+        await applier.create(files.rekey_config_map(world.metadata, handoff.renewal, after=handoff.height))
     if await applier.create(genesis) is None:
         return AdoptionResult(blocker=(reasons.NOT_RESTORED, f"ConfigMap {genesis_config(world.name)} cannot be made"))
-    log.info("World %s/%s is restored at block %d", world.metadata.namespace, world.name, found.height)
-    says = f"goes on from its bucket, at block {found.height}. Its genesis is {content_id(encode(found.genesis))}"
+    log.info("World %s/%s is restored at block %d", world.metadata.namespace, world.name, handoff.height)
+    message = (
+        f"goes on from its bucket, at block {handoff.height}. Its genesis is {content_id(encode(handoff.genesis))}"
+    )
     if not (world.spec.restore and world.spec.restore.genesis_hash):
-        says += ": compare that with the one that you know, as spec.restore.genesisHash names none"
-    return AdoptionResult(adopted=says)
+        message += ": compare that with the one that you know, as spec.restore.genesisHash names none"
+    return AdoptionResult(adopted=message)
 
 
-def _reject_handoff(world: str, why: str) -> AdoptionResult:
-    says = f"Secret {handoff_secret_name(world)} cannot be used: {why}"
-    return AdoptionResult(blocker=(reasons.FORMER_WORLD, says))
+def _reject_handoff(world: str, cause: str) -> AdoptionResult:
+    message = f"Secret {handoff_secret_name(world)} cannot be used: {cause}"
+    return AdoptionResult(blocker=(reasons.FORMER_WORLD, message))
 
 
-async def _create_missing_resources(scope: WorldScope, found: RestoreHandoff) -> list[str]:
+async def _create_missing_resources(scope: WorldScope, handoff: RestoreHandoff) -> list[str]:
     """Create the user's Validators and MembershipKeys that are in the backup but not in the cluster.
 
     The Secrets with the Validators' network identities are created first. Return ``Kind name`` for each created object.
     """
     topology, kube, namespace = scope.topology, scope.context.kube, scope.world.metadata.namespace
     present = {(type(item).__name__, item.name) for item in (*topology.validators, *topology.keys)}
-    lacking = [item for item in found.kept.manifests if (item["kind"], name_of(item)) not in present]
-    members = [item for item in lacking if item["kind"] != "World"]
-    secrets = identity_secrets([*topology.validators, *map(parse_manifest, members)], found.kept)
-    made = []
+    missing = [item for item in handoff.kept.manifests if (item["kind"], name_of(item)) not in present]
+    members = [item for item in missing if item["kind"] != "World"]
+    secrets = identity_secrets([*topology.validators, *map(parse_manifest, members)], handoff.kept)
+    created = []
     for manifest in (*secrets, *members):
         if await kube.get(manifest["kind"], namespace, name_of(manifest)) is None:
             await kube.create({**manifest, "metadata": {**manifest["metadata"], "namespace": namespace}})
-            made.append(f"{manifest['kind']} {name_of(manifest)}")
-    return made
+            created.append(f"{manifest['kind']} {name_of(manifest)}")
+    return created
 
 
-async def _create_keys(scope: WorldScope, found: RestoreHandoff) -> list[str]:
+async def _create_keys(scope: WorldScope, handoff: RestoreHandoff) -> list[str]:
     """Create the Secrets with the restored keys and identities, and the ConfigMap with the signed revocations.
 
     Return the names of the Secrets that already hold a different key. They are not overwritten.
     """
-    world, applier, wrong = scope.world, scope.applier, []
-    for name, key in found.kept.keys.items():
+    world, applier, conflicting = scope.world, scope.applier, []
+    for name, key in handoff.kept.keys.items():
         for entry in key.ring.generations:
             signer = key.signers.get(entry.generation, entry.public_key)
             secret = files.key_secret(world.metadata, name, entry.generation, signer)
             secret["metadata"]["annotations"][SPEC_GENERATION] = str(key.ring.asked[entry.generation])
             stored = await applier.create(secret)
             if stored is not None and key_id_in(stored, "key-id") != entry.key_id:
-                wrong.append(name_of(secret))
-    signing = {name: key.ring.active_key_id for name, key in found.kept.keys.items()}
+                conflicting.append(name_of(secret))
+    active_key_ids = {name: key.ring.active_key_id for name, key in handoff.kept.keys.items()}
     for node in scope.topology.staying:
-        if (identity := found.kept.identities.get(node.node_id)) is not None:
+        if (identity := handoff.kept.identities.get(node.node_id)) is not None:
             await applier.create(files.identity_secret(world.metadata, node.name, identity))
-        if (held := found.kept.keys.get(node.key)) is not None:
-            folder = files.key_dir_secret(world.metadata, node.name, held.signers, signing[node.key])
-            await applier.create(folder)
-    statements = {f"revocation-{item.key_id}.cbor": encode(item) for item in found.revocations.statements}
-    governance = {name: signing[name] for name in scope.topology.governance_keys if name in signing}
-    signed = files.documents_config_map(world.metadata, membership_config(world.name), statements)
-    await applier.create({**signed, "data": governance})
-    return wrong
+        if (backed_up := handoff.kept.keys.get(node.key)) is not None:
+            key_dir = files.key_dir_secret(world.metadata, node.name, backed_up.signers, active_key_ids[node.key])
+            await applier.create(key_dir)
+    statements = {
+        f"revocation-{statement.key_id}.cbor": encode(statement) for statement in handoff.revocations.statements
+    }
+    governance = {name: active_key_ids[name] for name in scope.topology.governance_keys if name in active_key_ids}
+    config_map = files.documents_config_map(world.metadata, membership_config(world.name), statements)
+    await applier.create({**config_map, "data": governance})
+    return conflicting

@@ -102,8 +102,8 @@ class WorldScope:
     @property
     def recorded_height(self) -> int:
         """A height that the world has reached, from an annotation on the genesis. It is 0 before the first block."""
-        noted = annotation(self.genesis_config_map, REACHED_HEIGHT) if self.genesis_config_map else ""
-        return int(noted) if noted.isdecimal() else 0
+        value = annotation(self.genesis_config_map, REACHED_HEIGHT) if self.genesis_config_map else ""
+        return int(value) if value.isdecimal() else 0
 
     @property
     def restored_from(self) -> RestoreSpec | None:
@@ -111,8 +111,8 @@ class WorldScope:
 
         This is recorded during the restore, so later edits of ``spec.restore`` have no effect on it.
         """
-        noted = annotation(self.genesis_config_map, RESTORED_FROM) if self.genesis_config_map else ""
-        return read(RestoreSpec, json.loads(noted)) if noted else None
+        value = annotation(self.genesis_config_map, RESTORED_FROM) if self.genesis_config_map else ""
+        return read(RestoreSpec, json.loads(value)) if value else None
 
     @property
     def rekey(self) -> Renewal:
@@ -120,8 +120,8 @@ class WorldScope:
 
         For any other world, the result is empty.
         """
-        found = files.read_rekey(self.applier.get_owned("ConfigMap", objects.rekey_config(self.world.name)))
-        return Renewal.of(found[0], cast("Directory", found[1].document)) if found else Renewal()
+        stored = files.read_rekey(self.applier.get_owned("ConfigMap", objects.rekey_config(self.world.name)))
+        return Renewal.of(stored[0], cast("Directory", stored[1].document)) if stored else Renewal()
 
 
 def was_initialized(applier: Applier, raw_world: Mapping[str, Any]) -> bool:
@@ -129,6 +129,6 @@ def was_initialized(applier: Applier, raw_world: Mapping[str, Any]) -> bool:
 
     The status, the genesis ConfigMap and the volumes, which are created after the genesis, each prove that it had one.
     """
-    known = (raw_world.get("status") or {}).get("genesisHash")
-    stored = objects.genesis_config(str(raw_world["metadata"]["name"])) in applier.owned("ConfigMap")
-    return bool(known or stored or applier.owned("PersistentVolumeClaim"))
+    status_hash = (raw_world.get("status") or {}).get("genesisHash")
+    has_config_map = objects.genesis_config(str(raw_world["metadata"]["name"])) in applier.owned("ConfigMap")
+    return bool(status_hash or has_config_map or applier.owned("PersistentVolumeClaim"))

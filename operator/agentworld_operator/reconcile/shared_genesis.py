@@ -50,23 +50,23 @@ async def obtain_shared_genesis(scope: WorldScope) -> Genesis | str:
     for service in services.validator_services(scope.topology):
         await applier.ensure(service)
     await scope.backend.save_unsigned(scope.backend.unsigned())
-    place = f"{world.name} -n {world.metadata.namespace}"
-    hand_in = f"hand its file in: kubectl agentworld sign {place} --filename {GENESIS_FILE}"
-    if lacking := services.services_without_address(scope.topology):
-        says = f"the card waits until a load balancer gives an address to Service {', '.join(lacking)}"
-        found: Genesis | str = f"{says}; where there is none, set spec.join.addresses and spec.join.service.type"
+    kubectl_target = f"{world.name} -n {world.metadata.namespace}"
+    how_to_submit = f"hand its file in: kubectl agentworld sign {kubectl_target} --filename {GENESIS_FILE}"
+    if pending_services := services.services_without_address(scope.topology):
+        advice = f"the card waits until a load balancer gives an address to Service {', '.join(pending_services)}"
+        result: Genesis | str = f"{advice}; where there is none, set spec.join.addresses and spec.join.service.type"
     elif not join.genesis_hash:
-        says = f"send the card to the other parties: kubectl get aw {place} -o jsonpath='{{.status.card}}'"
-        found = f"{says} # then set spec.join.genesisHash and spec.join.peers, as `agentworld invite` prints them"
+        advice = f"send the card to the other parties: kubectl get aw {kubectl_target} -o jsonpath='{{.status.card}}'"
+        result = f"{advice} # then set spec.join.genesisHash and spec.join.peers, as `agentworld invite` prints them"
     else:
-        found = (
+        result = (
             _read_submitted_genesis(scope)
-            or f"name a node of the world in spec.join.peers to get the genesis from, or {hand_in}"
+            or f"name a node of the world in spec.join.peers to get the genesis from, or {how_to_submit}"
         )
-        if isinstance(found, str) and join.peers and not world.spec.hibernated:
+        if isinstance(result, str) and join.peers and not world.spec.hibernated:
             return await _fetch_from_peers(scope)
     await delete_genesis_pod(scope)
-    return found
+    return result
 
 
 def _read_submitted_genesis(scope: WorldScope) -> Genesis | str:
@@ -80,8 +80,8 @@ def _read_submitted_genesis(scope: WorldScope) -> Genesis | str:
             raise InvalidField("is no genesis")
         check_pinned_genesis(scope, document)
     except AgentWorldError as error:
-        says = f"{GENESIS_FILE} in ConfigMap {objects.unsigned_config(scope.world.name)} does not count: {error}"
-        return f"{says}. Hand in the one that all have signed, or name a node of the world in spec.join.peers"
+        problem = f"{GENESIS_FILE} in ConfigMap {objects.unsigned_config(scope.world.name)} does not count: {error}"
+        return f"{problem}. Hand in the one that all have signed, or name a node of the world in spec.join.peers"
     return document
 
 
@@ -97,23 +97,23 @@ async def _fetch_from_peers(scope: WorldScope) -> Genesis | str:
         await applier.ensure(policy)
     live = await applier.create(desired)
     pod = read_pod_state(name, live, template="spec.gateway.template of the World")
-    says = f"pod {name} fetches the genesis from spec.join.peers"
+    progress = f"pod {name} fetches the genesis from spec.join.peers"
     if live is not None and (pod.finished or annotation(live, TEMPLATE_HASH) != annotation(desired, TEMPLATE_HASH)):
         await applier.delete(live)
     elif pod.reason:
-        return f"{says}, and has not got it: {pod.message}"
+        return f"{progress}, and has not got it: {pod.message}"
     elif pod.address:
         try:
-            found = await scope.context.nodes(pod.address).genesis()
+            genesis = await scope.context.nodes(pod.address).genesis()
         except AgentWorldError as error:
             log.debug("pod %s has no genesis yet: %s", name, error)
-            return says
+            return progress
         try:
-            check_pinned_genesis(scope, found)
+            check_pinned_genesis(scope, genesis)
         except AgentWorldError as error:
             return f"the genesis of spec.join.peers does not count: {error}"
-        return found
-    return says
+        return genesis
+    return progress
 
 
 async def delete_genesis_pod(scope: WorldScope) -> None:

@@ -57,33 +57,33 @@ class _Refused(Exception):
 async def reconcile_transfer(scope: WorldScope, nodes: NodeObservation) -> TransferResult:
     """Carry out the transfer that the World's annotation requests, if any. Return what it still waits for."""
     raw_world = scope.snapshot.raw_world
-    asked = (raw_world["metadata"].get("annotations") or {}).get(TRANSFER_TO)
-    if asked is None:
+    annotation_value = (raw_world["metadata"].get("annotations") or {}).get(TRANSFER_TO)
+    if annotation_value is None:
         return TransferResult()
-    wanted = str(asked).strip()
+    requested = str(annotation_value).strip()
     try:
-        transfer = await _request_transfer(scope, nodes, wanted)
-    except _Refused as why:
+        transfer = await _request_transfer(scope, nodes, requested)
+    except _Refused as refusal:
         reason, kind = reasons.TRANSFER_REFUSED, WARNING
-        says = f"the writer lease does not go to {wanted or 'anybody'}: {why}. The annotation is removed"
+        message = f"the writer lease does not go to {requested or 'anybody'}: {refusal}. The annotation is removed"
     else:
         if transfer.waiting_for:
             return transfer
-        reason, says, kind = reasons.WRITER_TRANSFERRED, transfer.done, NORMAL
-    log.info("transfer of the writer of %s to %s: %s", scope.world.name, wanted, says)
-    await post_world_event(scope, reason, says, kind=kind)
+        reason, message, kind = reasons.WRITER_TRANSFERRED, transfer.done, NORMAL
+    log.info("transfer of the writer of %s to %s: %s", scope.world.name, requested, message)
+    await post_world_event(scope, reason, message, kind=kind)
     await scope.applier.remove_annotation(raw_world, TRANSFER_TO)
     return TransferResult()
 
 
-async def _request_transfer(scope: WorldScope, nodes: NodeObservation, wanted: str) -> TransferResult:
+async def _request_transfer(scope: WorldScope, nodes: NodeObservation, requested: str) -> TransferResult:
     """Sign a transfer and send it to the current sequencer. Raise _Refused if it is impossible.
 
     If the sequencer is unreachable, one other node is tried, which may know of a newer sequencer.
     """
     if scope.topology.party:
         raise _Refused("a shared world has no writer, its members propose in turn")
-    target, directory = _resolve_target(scope, wanted), nodes.membership.directory
+    target, directory = _resolve_target(scope, requested), nodes.membership.directory
     if directory is None:
         return TransferResult(waiting_for=f"the writer lease is to go to {target}: no node answers")
     if find_member(directory, target) is None:
@@ -92,20 +92,22 @@ async def _request_transfer(scope: WorldScope, nodes: NodeObservation, wanted: s
     if holder == target:
         return TransferResult(done=f"{target} writes, in term {term}")
     if find_member(directory, holder) is None:
-        says = f"the Lease names {holder}, which is no validator" if holder else "no validator holds the Lease"
-        return TransferResult(waiting_for=f"the writer lease is to go to {target}: {says}")
-    expires = scope.context.now_ms() + TRANSFER_VALIDITY_MS
+        cause = f"the Lease names {holder}, which is no validator" if holder else "no validator holds the Lease"
+        return TransferResult(waiting_for=f"the writer lease is to go to {target}: {cause}")
+    expires_at_ms = scope.context.now_ms() + TRANSFER_VALIDITY_MS
     unsigned = WriterTransfer(
-        world_id=directory.world_id, target_id=target, term=term, expires_at_ms=expires, signatures=()
+        world_id=directory.world_id, target_id=target, term=term, expires_at_ms=expires_at_ms, signatures=()
     )
     try:
         revoked = nodes.membership.statements
         signed = sign_for_governance(scope.backend, scope.topology, unsigned, directory.governance, revoked=revoked)
         check_threshold(signed, directory)
     except AgentWorldError as error:
-        people = "or have people who keep such keys elsewhere run `agentworld writer transfer`"
-        raise _Refused(f"it cannot be signed: {error}; restore the Secrets of the governance keys, {people}") from error
-    waits = f"the writer lease is to go from {holder} to {target}"
+        alternative = "or have people who keep such keys elsewhere run `agentworld writer transfer`"
+        raise _Refused(
+            f"it cannot be signed: {error}; restore the Secrets of the governance keys, {alternative}"
+        ) from error
+    summary = f"the writer lease is to go from {holder} to {target}"
     for name in sorted(nodes.statuses, key=lambda name: (nodes.statuses[name].node_id != holder, name))[:2]:
         try:
             await scope.backend.client(name, request_timeout=REQUEST_TIMEOUT_SECONDS).transfer_writer(signed)
@@ -114,18 +116,18 @@ async def _request_transfer(scope: WorldScope, nodes: NodeObservation, wanted: s
         except GatewayError as error:
             if error.code != _TRANSIENT_ERROR_CODE:
                 raise _Refused(error.message) from error
-            return TransferResult(waiting_for=f"{waits}: {error.message}", retry_soon=True)
+            return TransferResult(waiting_for=f"{summary}: {error.message}", retry_soon=True)
         else:
             return TransferResult(done=f"{target} writes instead of {holder}, in term {term + 1}, as the World asked")
-    return TransferResult(waiting_for=f"{waits}: no node that could do it answers", retry_soon=True)
+    return TransferResult(waiting_for=f"{summary}: no node that could do it answers", retry_soon=True)
 
 
-def _resolve_target(scope: WorldScope, wanted: str) -> str:
+def _resolve_target(scope: WorldScope, name_or_id: str) -> str:
     """Return the id of the validator with this resource name or id. Raise _Refused if there is none."""
     by_name = {name: node.node_id for name, node in scope.validators.items()}
-    if wanted in by_name:
-        return by_name[wanted]
-    if wanted in by_name.values():
-        return wanted
-    named = f"no Validator of this World is called {wanted}" if wanted else "names no Validator"
-    raise _Refused(f"{named}; there are {listing(sorted(by_name), limit=8)}")
+    if name_or_id in by_name:
+        return by_name[name_or_id]
+    if name_or_id in by_name.values():
+        return name_or_id
+    problem = f"no Validator of this World is called {name_or_id}" if name_or_id else "names no Validator"
+    raise _Refused(f"{problem}; there are {listing(sorted(by_name), limit=8)}")

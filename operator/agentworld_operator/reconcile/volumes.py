@@ -112,8 +112,8 @@ async def _reconcile_claim(
 def selected_node_of(scope: WorldScope, pod: Object | None) -> str:
     """Return the name of the Kubernetes node for which a pod's volume was provisioned, or ``""`` if it is unknown."""
     claim = scope.applier.get("PersistentVolumeClaim", claim_of(pod)) if pod is not None else None
-    place = annotation(claim, SELECTED_NODE) if claim is not None else ""
-    return place if is_name(place) else ""
+    kube_node = annotation(claim, SELECTED_NODE) if claim is not None else ""
+    return kube_node if is_name(kube_node) else ""
 
 
 async def _delete_if_unbound_and_outdated(scope: WorldScope, node: NodePlan, claim: Object) -> bool:
@@ -124,13 +124,13 @@ async def _delete_if_unbound_and_outdated(scope: WorldScope, node: NodePlan, cla
     if claim["spec"].get("volumeName") or (claim.get("status") or {}).get("phase") != "Pending":
         return False
     storage = scope.topology.validator(node.name).spec.storage
-    wanted, chosen = storage.storage_class_name, annotation(claim, CHOSEN_CLASS)
+    desired_class, chosen_class = storage.storage_class_name, annotation(claim, CHOSEN_CLASS)
     size = requested_storage(claim) or storage.size
-    same_class = wanted == (chosen or (wanted and claim["spec"].get("storageClassName", "")))
+    same_class = desired_class == (chosen_class or (desired_class and claim["spec"].get("storageClassName", "")))
     if same_class and bytes_of(size) == bytes_of(storage.size):
-        if wanted:
+        if desired_class:
             # The API server fills in the default class, so record that the user has chosen this class explicitly.
-            await scope.applier.annotate(claim, {CHOSEN_CLASS: wanted})
+            await scope.applier.annotate(claim, {CHOSEN_CLASS: desired_class})
         return False
     await _delete_pod_and_claim(scope, node, claim)
     return True
@@ -202,13 +202,15 @@ async def _sync_metadata(scope: WorldScope, node: NodePlan, claim: Object) -> No
     """
     storage = scope.topology.validator(node.name).spec.storage
     patch: dict[str, dict[str, str | None]] = {"labels": {}, "annotations": {}}
-    for kind, wanted in (("labels", storage.labels), ("annotations", storage.annotations)):
-        has, note = claim["metadata"].get(kind) or {}, f"{TEMPLATE_KEYS}-{kind}"
-        taken = [key for key in annotation(claim, note).split(",") if key in has and key not in wanted]
-        patch[kind] |= dict.fromkeys(taken)
-        patch[kind] |= {key: value for key, value in wanted.items() if has.get(key) != value}
-        if annotation(claim, note) != ",".join(sorted(wanted)):
-            patch["annotations"][note] = ",".join(sorted(wanted)) or None
+    for kind, desired in (("labels", storage.labels), ("annotations", storage.annotations)):
+        current, keys_annotation = claim["metadata"].get(kind) or {}, f"{TEMPLATE_KEYS}-{kind}"
+        dropped = [
+            key for key in annotation(claim, keys_annotation).split(",") if key in current and key not in desired
+        ]
+        patch[kind] |= dict.fromkeys(dropped)
+        patch[kind] |= {key: value for key, value in desired.items() if current.get(key) != value}
+        if annotation(claim, keys_annotation) != ",".join(sorted(desired)):
+            patch["annotations"][keys_annotation] = ",".join(sorted(desired)) or None
     if any(patch.values()):
         await scope.applier.try_patch(claim, {"metadata": patch})
 

@@ -86,8 +86,8 @@ async def ensure_implied_resources(scope: WorldScope) -> tuple[str, ...]:
         # If this reconcile has just changed the Validator, the snapshot is outdated, so leave the comparison to the
         # next.
         if stored is not None and stored is scope.snapshot.raw_validators.get(resource.name):
-            given = next(item for item in scope.snapshot.validators if item.name == resource.name)
-            overruled += [f"Validator {given.name} {path}" for path in set_fields(given.spec, resource.spec)]
+            validator = next(item for item in scope.snapshot.validators if item.name == resource.name)
+            overruled += [f"Validator {validator.name} {path}" for path in set_fields(validator.spec, resource.spec)]
     return tuple(overruled)
 
 
@@ -114,14 +114,20 @@ async def _record_reached_height(scope: WorldScope, nodes: NodeObservation) -> N
     It is raised only when a validator's pod is about to be created, and not for every block or for every failed
     attempt.
     """
-    pods, known = scope.applier.owned("Pod"), scope.context.awaiting_pod
-    able = [node for name, node in scope.validators.items() if name in scope.backend.peer_ids and name not in pods]
-    missing = {node.name for node in able if _should_run(scope, nodes, node)}
-    starts = not missing <= known
-    known.clear()
-    known.update(missing)
-    height, noted = nodes.reached, scope.recorded_height
-    if scope.genesis_config_map and height and (not noted or height < noted or (starts and height > noted)):
+    pods, awaiting_pod = scope.applier.owned("Pod"), scope.context.awaiting_pod
+    without_pod = [
+        node for name, node in scope.validators.items() if name in scope.backend.peer_ids and name not in pods
+    ]
+    missing = {node.name for node in without_pod if _should_run(scope, nodes, node)}
+    has_new_start = not missing <= awaiting_pod
+    awaiting_pod.clear()
+    awaiting_pod.update(missing)
+    height, recorded = nodes.reached, scope.recorded_height
+    if (
+        scope.genesis_config_map
+        and height
+        and (not recorded or height < recorded or (has_new_start and height > recorded))
+    ):
         await scope.applier.annotate(scope.genesis_config_map, {REACHED_HEIGHT: str(height)})
 
 
@@ -130,8 +136,8 @@ async def _ensure_shared_objects(scope: WorldScope, nodes: NodeObservation, sink
     applier, topology, settings, membership = scope.applier, scope.topology, scope.context.settings, nodes.membership
     pods = applier.children.get("Pod", {})
     peer_ports = {name: port for name, pod in pods.items() if (port := peer_port(pod)) is not None}
-    before = (applier.get_owned("ConfigMap", objects.node_config(scope.world.name)) or {}).get("data") or {}
-    elsewhere = _peers_of_other_parties(topology, nodes, before.get(PEERS_FILE, "[]"))
+    old_files = (applier.get_owned("ConfigMap", objects.node_config(scope.world.name)) or {}).get("data") or {}
+    remote_peers = _peers_of_other_parties(topology, nodes, old_files.get(PEERS_FILE, "[]"))
     config = files.node_config_map(
         topology,
         membership.peer_ids,
@@ -140,12 +146,14 @@ async def _ensure_shared_objects(scope: WorldScope, nodes: NodeObservation, sink
         sealed=build_key_backup(scope, genesis_hash=nodes.genesis_hash),
         restored=scope.restored_from,
         renewal=scope.rekey,
-        elsewhere=elsewhere,
+        elsewhere=remote_peers,
     )
     # The pod of a deleted Validator runs until it has left the membership directory. It needs its configuration file if
     # its container restarts.
     leaving = orphaned_pods(scope)
-    config["data"].update({f"{name}.json": before[f"{name}.json"] for name in leaving if f"{name}.json" in before})
+    config["data"].update(
+        {f"{name}.json": old_files[f"{name}.json"] for name in leaving if f"{name}.json" in old_files}
+    )
     desired = [
         config,
         services.peers_service(topology),
@@ -158,14 +166,14 @@ async def _ensure_shared_objects(scope: WorldScope, nodes: NodeObservation, sink
             readers=settings.node_readers,
             sinks=sinks.egress,
             peer_ports=peer_ports.values(),
-            elsewhere=[address for row in elsewhere for address in row["addresses"]],
+            elsewhere=[address for row in remote_peers for address in row["addresses"]],
         ),
     ]
-    former = applier.get_owned("Secret", objects.sinks_secret(scope.world.name))
+    old_sinks_secret = applier.get_owned("Secret", objects.sinks_secret(scope.world.name))
     if sinks.secret is not None:
         desired.append(sinks.secret)
-    elif former is not None:
-        await applier.delete(former)
+    elif old_sinks_secret is not None:
+        await applier.delete(old_sinks_secret)
     ready = [name for name, pod in applier.owned("Pod").items() if read_pod_state(name, pod).ready]
     budget = services.disruption_budget(topology, membership.in_force, ready, present=nodes.present_elsewhere)
     desired += [budget] if budget else []
@@ -176,7 +184,7 @@ async def _ensure_shared_objects(scope: WorldScope, nodes: NodeObservation, sink
     await _ensure_leases(scope, nodes, keep=desired)
 
 
-def _peers_of_other_parties(topology: Topology, nodes: NodeObservation, before: str) -> list[Object]:
+def _peers_of_other_parties(topology: Topology, nodes: NodeObservation, peers_json: str) -> list[Object]:
     """Return the entries for other parties' validators in the peers file, given that file's current content.
 
     While the active membership directory is unknown, the existing entries are kept, because the genesis may be
@@ -187,9 +195,11 @@ def _peers_of_other_parties(topology: Topology, nodes: NodeObservation, before: 
         return []
     rows = peers_elsewhere(topology, directory or nodes.genesis.directory)
     with contextlib.suppress(ValueError, TypeError, AttributeError):  # a damaged file is rebuilt
-        known = [row for row in json.loads(before) if party_of_id(row.get("node_id", "")) not in ("", topology.party)]
-        if known and directory is None:
-            return [*known, *(row for row in rows if not row["peer_id"])]
+        existing = [
+            row for row in json.loads(peers_json) if party_of_id(row.get("node_id", "")) not in ("", topology.party)
+        ]
+        if existing and directory is None:
+            return [*existing, *(row for row in rows if not row["peer_id"])]
     return rows
 
 
@@ -204,34 +214,36 @@ async def _ensure_leases(scope: WorldScope, nodes: NodeObservation, *, keep: lis
     leases = services.leases(scope.topology, last_term=last_term)
     for obj in leases:
         await applier.create(obj)
-    wanted = [(obj["kind"], name_of(obj)) for obj in (*keep, *leases)]
-    kept = [*leaving, *(objects.redelivery_lease(scope.world.name, name) for name in leaving)]
-    kept += [objects.validator_service(name) for name in leaving]
+    desired = [(obj["kind"], name_of(obj)) for obj in (*keep, *leases)]
+    kept_names = [*leaving, *(objects.redelivery_lease(scope.world.name, name) for name in leaving)]
+    kept_names += [objects.validator_service(name) for name in leaving]
     for kind in _PRUNED_KINDS:
-        await applier.prune(kind, [*kept, *(name for other, name in wanted if other == kind)])
+        await applier.prune(kind, [*kept_names, *(name for desired_kind, name in desired if desired_kind == kind)])
     if last_term > 0 and not had_lease and scope.sequencer_lease is not None:
         name = name_of(scope.sequencer_lease)
-        says = f"Lease {name} was deleted and is made again; a validator takes it in a term above"
-        await post_world_event(scope, reasons.LEASE_MADE_AGAIN, f"{says} {last_term}", kind=WARNING)
+        message = f"Lease {name} was deleted and is made again; a validator takes it in a term above"
+        await post_world_event(scope, reasons.LEASE_MADE_AGAIN, f"{message} {last_term}", kind=WARNING)
 
 
 async def _ensure_nodes(scope: WorldScope, nodes: NodeObservation) -> WorkloadResult:
     """Reconcile the volume and pod of each validator, and then the Deployments of the gateways and observers."""
     config = (scope.applier.get("ConfigMap", objects.node_config(scope.world.name)) or {}).get("data") or {}
     # Hash the version of the Secret instead of its content. Anyone who can read a pod could brute-force that hash.
-    sinks = (scope.applier.get("Secret", objects.sinks_secret(scope.world.name)) or {}).get("metadata") or {}
-    shared = digest_of([config.get(PEERS_FILE), config.get(SETTINGS_FILE), sinks.get("resourceVersion")])
+    sinks_metadata = (scope.applier.get("Secret", objects.sinks_secret(scope.world.name)) or {}).get("metadata") or {}
+    shared_revision = digest_of(
+        [config.get(PEERS_FILE), config.get(SETTINGS_FILE), sinks_metadata.get("resourceVersion")]
+    )
     outdated, volumes = [], {}
     for name, node in scope.validators.items():
         if _should_run(scope, nodes, node):
             others = [status for other, status in nodes.statuses.items() if other != name]
             others_have_all = nodes.can_continue_with(others)
             volumes[name] = await ensure_volume(scope, node, nodes.statuses.get(name), others_have_all=others_have_all)
-            if await _ensure_pod(scope, node, claim=volumes[name].claim, shared=shared):
+            if await _ensure_pod(scope, node, claim=volumes[name].claim, shared_revision=shared_revision):
                 outdated.append(name)
         elif pod := scope.applier.get_owned("Pod", name):
             await scope.applier.delete(pod)
-    changes = await ensure_followers(scope, digest_of(config))
+    template_changes = await ensure_followers(scope, digest_of(config))
     for name, volume in volumes.items():
         if volume.abandoned_claim:
             message = (
@@ -245,13 +257,13 @@ async def _ensure_nodes(scope: WorldScope, nodes: NodeObservation) -> WorkloadRe
     outdated += [name for name, peer_id in reported.items() if peer_id not in ("", identities[name])]
     return WorkloadResult(
         outdated_pods=tuple(dict.fromkeys([*outdated, *nodes.stale_pods])),
-        template_changes=changes,
+        template_changes=template_changes,
         volume_problems={name: volume.problem for name, volume in volumes.items() if volume.problem},
         due_ms=tuple(time_ms for volume in volumes.values() for time_ms in volume.due_ms),
     )
 
 
-async def _ensure_pod(scope: WorldScope, node: NodePlan, *, claim: str, shared: str) -> bool:
+async def _ensure_pod(scope: WorldScope, node: NodePlan, *, claim: str, shared_revision: str) -> bool:
     """Create a validator's pod if it is missing. Return whether an existing pod is outdated and needs a rollout.
 
     A pod that has ended, or is outdated and does not run, has nothing to lose, so it is deleted without a rollout.
@@ -259,13 +271,13 @@ async def _ensure_pod(scope: WorldScope, node: NodePlan, *, claim: str, shared: 
     mount.
     """
     applier, topology, image = scope.applier, scope.topology, scope.context.settings.image
-    folder = key_dir_revision(applier.get("Secret", objects.key_dir_secret(node.name)))
-    revision = {MOUNTS_REVISION: f"{folder}.{shared}"}
+    key_revision = key_dir_revision(applier.get("Secret", objects.key_dir_secret(node.name)))
+    revision = {MOUNTS_REVISION: f"{key_revision}.{shared_revision}"}
     pod = applier.get_owned("Pod", node.name)
     if pod is None:
         if node.name not in scope.backend.peer_ids or not claim or applier.foreign:
             return False
-        if not folder:
+        if not key_revision:
             # The validator's key is lost. Start it with an empty key directory, so that it can report which keys the
             # nodes trust.
             await applier.create(files.key_dir_secret(scope.world.metadata, node.name, {}, ""))
@@ -296,7 +308,7 @@ def _should_run(scope: WorldScope, nodes: NodeObservation, node: NodePlan) -> bo
 
 def _is_dead_end(pod: Object, *, outdated: bool, now_ms: int) -> bool:
     """Return whether a pod has ended, or is outdated and crashes or fails to start."""
-    facts = read_pod_state(name_of(pod), pod)
-    is_starting = not facts.reason and 0 <= now_ms - facts.since_ms < START_GRACE_MS
-    never_runs = not facts.has_run and not is_starting
-    return facts.finished or (outdated and (never_runs or facts.reason == reasons.NODE_CRASHING))
+    state = read_pod_state(name_of(pod), pod)
+    is_starting = not state.reason and 0 <= now_ms - state.since_ms < START_GRACE_MS
+    never_runs = not state.has_run and not is_starting
+    return state.finished or (outdated and (never_runs or state.reason == reasons.NODE_CRASHING))

@@ -96,7 +96,7 @@ class Outcome:
     """The progress of the nodes that were loading their data directories, by pod name."""
     referenced: Mapping[Reference, Object | None] = dataclasses.field(default_factory=dict, repr=False)
     """The user's Secrets and Services that alert sinks and buckets refer to. No watch covers them."""
-    trouble: str = ""
+    degraded_reason: str = ""
     """The reason why the World is Degraded or invalid, or an empty string."""
     unconfirmed: int = 0
     """The number of revoked keys that some node has not confirmed."""
@@ -124,7 +124,7 @@ async def reconcile_world(context: Context, namespace: str, name: str) -> Outcom
     await applier.set_owners(retain=_should_retain_data(applier, raw_world))
     if snapshot.world is None or snapshot.invalid:
         await report_invalid(context, snapshot)
-        return Outcome(trouble=reasons.INVALID_SPEC)
+        return Outcome(degraded_reason=reasons.INVALID_SPEC)
 
     # 2. Plan the nodes. Then adopt the objects of a deleted World of this name, or restore the World from its bucket.
     topology = with_addresses(plan_world(snapshot.world, snapshot.validators, snapshot.keys), applier.owned("Service"))
@@ -203,7 +203,7 @@ async def _reconcile_valid_world(scope: WorldScope, adoption: AdoptionResult) ->
         fingerprint=fingerprint(facts.statuses),
         startups=nodes.startups,
         referenced=referenced,
-        trouble=degraded_reason_of(written.world_status),
+        degraded_reason=degraded_reason_of(written.world_status),
         unconfirmed=len([row for row in written.world_status.get("revocations") or [] if "pendingNodes" in row]),
         outdated=len(facts.outdated),
         is_party=bool(scope.topology.party),

@@ -628,7 +628,7 @@ async def test_a_revocation_is_shown_until_every_node_has_confirmed_it() -> None
     revoke(harness, "aurora-1", old)
     await harness.settle()
     assert harness.world["revocations"][0]["pendingNodes"] == ["aurora-3"]
-    assert (harness.outcome.trouble, harness.outcome.unconfirmed) == (
+    assert (harness.outcome.degraded_reason, harness.outcome.unconfirmed) == (
         harness.condition("World", "aurora", "Degraded")[1],
         1,
     )
@@ -647,8 +647,8 @@ async def test_a_revocation_is_shown_until_every_node_has_confirmed_it() -> None
     assert states(harness, "aurora-1") == {1: "Revoked", 2: "Active"}
     assert harness.status("Validator", "aurora-1")["phase"] == "Voting"
     assert len(harness.events("KeyRevoked")) == len(harness.events("RevocationConverged")) == 1
-    assert (harness.outcome.trouble, harness.outcome.unconfirmed) == ("", 0)
-    assert harness.context.happened["KeyRevoked"] == harness.context.happened["KeyRotated"] == 1
+    assert (harness.outcome.degraded_reason, harness.outcome.unconfirmed) == ("", 0)
+    assert harness.context.event_counts["KeyRevoked"] == harness.context.event_counts["KeyRotated"] == 1
 
 
 async def test_the_comparison_of_the_lease_holder_is_shown_and_its_times_alone_write_nothing() -> None:

@@ -176,8 +176,8 @@ async def test_probes_and_metrics(monkeypatch: pytest.MonkeyPatch) -> None:
     driver = controller(Harness())
     requests = Counter({"GET": 7, "PATCH": 2})
     driver.watch_events = 12345678
-    driver._context.happened["KeyRotated"] = 3
-    outcome = Outcome(trouble="RevocationStalled", unconfirmed=2, outdated=3)
+    driver._context.event_counts["KeyRotated"] = 3
+    outcome = Outcome(degraded_reason="RevocationStalled", unconfirmed=2, outdated=3)
     driver._last_reconciles[WorldKey("agents", "aurora")] = _LastReconcile(outcome, 0)
     async with TestClient(TestServer(build_app(driver, requests))) as http:
         assert (await http.get("/livez")).status == 200

@@ -235,7 +235,7 @@ async def test_a_refused_cleanup_of_a_deleted_world_does_not_block_its_neighbour
         "annotations": {WORLD_UID: "deleted"},
     }
     harness.kube.put({"apiVersion": "v1", "kind": "Secret", "metadata": metadata})
-    harness.context.given_up.add(("default", "deleted"))
+    harness.context.pending_cleanups.add(("default", "deleted"))
     harness.kube.forbidden = ["delete Secret left-behind"]
     assert (await harness.once()).exists
     harness.kube.forbidden = []

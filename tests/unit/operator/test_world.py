@@ -196,10 +196,10 @@ async def test_a_field_of_one_replica_that_the_world_decides_about_is_named() ->
 async def test_what_is_known_of_pods_goes_with_them() -> None:
     harness = await running(2)
     await harness.once()
-    before = set(harness.context.signing)
+    before = set(harness.context.signing_pods)
     harness.kube.remove("Pod", "aurora-1")
     await harness.settle()
-    known = harness.context.signing
+    known = harness.context.signing_pods
     assert len(known) == len(before)
     assert known != before
 
