@@ -1,4 +1,4 @@
-"""Helpers for asyncio: work in threads, shared wake-ups, tasks that outlive who waits, spawning in a task group."""
+"""Helpers for asyncio: offloading work to threads, coalescing timers, and starting background tasks."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from collections.abc import Callable, Coroutine
 from typing import Any, ParamSpec, TypeVar
 
 SMALL_BYTES = 4 * 1024
-"""What it takes to decode and check so many bytes, a few milliseconds at worst, may keep the event loop waiting.
+"""Inputs up to this size are decoded and checked on the event loop, which takes a few milliseconds at worst.
 
-To hand work to a thread and to be woken by its end costs some 0.2 ms of processor time, and more of waiting.
+A handoff to a thread and back costs about 0.2 ms of CPU time, and more in latency.
 """
 
 P = ParamSpec("P")
@@ -17,20 +17,21 @@ T = TypeVar("T")
 
 
 async def offload(size: int, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-    """Returns what the work returns, or raises what it raises; the event loop waits only for work on few bytes."""
+    """Call ``work`` and return its result: in a thread if its input ``size`` exceeds SMALL_BYTES, otherwise inline."""
     if size <= SMALL_BYTES:
         return work(*args, **kwargs)
     return await asyncio.to_thread(work, *args, **kwargs)
 
 
 TICK_SECONDS = 0.5
-"""Parts that look at something now and then do so at multiples of this."""
+"""Periodic tasks wake up at multiples of this interval."""
 
 
 async def rest(seconds: float) -> None:
-    """Sleeps about so long, until a moment at which others wake as well; less than a tick is slept as it is.
+    """Sleep for about ``seconds``, rounding the wake-up time to a multiple of TICK_SECONDS.
 
-    To wake an idle process costs far more than what most of its parts then do.
+    Waking an idle process costs far more than the work of most periodic tasks, so we let them wake together. A duration
+    below one tick is not rounded.
     """
     if seconds >= TICK_SECONDS:
         now = asyncio.get_running_loop().time()
@@ -38,41 +39,36 @@ async def rest(seconds: float) -> None:
     await asyncio.sleep(seconds)
 
 
-# Tasks that finish even when every waiter has gone.
-
-
 def begin(work: Coroutine[Any, Any, T], *, name: str) -> asyncio.Task[T]:
-    """Starts a task for others to wait for behind ``asyncio.shield``; the work itself notes what goes wrong.
+    """Start a task that callers await through ``asyncio.shield``, so that it finishes even if they are canceled.
 
-    Tasks that still wait see how it ends. Without any, the event loop would report an error that was never retrieved.
+    Callers that are still waiting receive its result or exception. If none is left, asyncio's "exception was never
+    retrieved" warning is suppressed, so ``work`` must record its own failures.
     """
     task = asyncio.get_running_loop().create_task(work, name=name)
     task.add_done_callback(lambda done: done.cancelled() or done.exception())
     return task
 
 
-# Tasks started by received messages, also while the node shuts down.
-
-
 class Spawner:
-    """Starts tasks in a group, once it has been given one."""
+    """Starts tasks in a task group from message handlers, which may still be called while the node shuts down."""
 
     def __init__(self) -> None:
         self._tasks: asyncio.TaskGroup | None = None
 
     def open(self, tasks: asyncio.TaskGroup) -> None:
-        """Starts tasks in this group from now on."""
+        """Set the task group in which ``spawn`` starts tasks."""
         self._tasks = tasks
 
     def spawn(self, work: Coroutine[Any, Any, object], *, name: str) -> None:
-        """Starts the work, or drops it when the group is ending, which has cancelled all others.
+        """Start a task, or discard the coroutine if the group is shutting down and has canceled its other tasks.
 
-        Raises RuntimeError before ``open``.
+        Raises RuntimeError if ``open`` has not been called.
         """
         if self._tasks is None:
             work.close()
             raise RuntimeError("the role has not been started")
         try:
             self._tasks.create_task(work, name=name)
-        except RuntimeError:  # this is how a group says that it is ending, and there is no way to ask
+        except RuntimeError:  # the group is shutting down; TaskGroup has no way to check that beforehand
             work.close()

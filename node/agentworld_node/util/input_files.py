@@ -1,4 +1,4 @@
-"""Files and arguments of the command line: read whole, within a limit, ``-`` for standard input."""
+"""Read the input of commands: size-limited files, where ``-`` means standard input, and text arguments."""
 
 from __future__ import annotations
 
@@ -16,7 +16,11 @@ MAX_BYTES = 256 * 1024 * 1024
 
 
 def read_file(path: Path, *, field: str | None = None, most: int = MAX_BYTES) -> bytes:
-    """Returns the bytes of a file; raises InvalidField about the field, or about the path where none is named."""
+    """Return the content of a file, or of standard input for ``-``.
+
+    Raises InvalidField if it is unreadable or larger than ``max_bytes``. The error names ``field``, or the file if no
+    field is given.
+    """
     named = {"field": field, "value": path} if field is not None else {"field": source_name(path)}
     try:
         if path == STANDARD_INPUT:
@@ -33,17 +37,21 @@ def read_file(path: Path, *, field: str | None = None, most: int = MAX_BYTES) ->
 
 @functools.lru_cache(maxsize=1)
 def _whole(stream: BinaryIO) -> bytes:
-    """Returns all of standard input, the same at each call."""
+    """Read all of standard input. The result is cached, because the stream can be read only once."""
     return stream.read(MAX_BYTES + 1)
 
 
 def source_name(path: Path) -> str:
-    """Returns what messages call a file."""
+    """Return the name of an input for error messages: its path, or "standard input"."""
     return "standard input" if path == STANDARD_INPUT else str(path)
 
 
 def typed_text(argument: str, *, field: str) -> str:
-    """Returns an argument as it was typed: terminals send UTF-8, also where the locale names another encoding."""
+    """Return a command-line argument decoded as UTF-8, which terminals send even if the locale names another encoding.
+
+    Text that is not UTF-8 but is valid in the locale's encoding is returned unchanged. Otherwise this raises
+    InvalidField.
+    """
     try:
         return os.fsencode(argument).decode()
     except UnicodeError:

@@ -12,7 +12,7 @@ import sys
 from agentworld_core.errors import Unsupported
 
 MIN_SQLITE = (3, 34)
-"""The version in RHEL 9. tests/integration/storage/test_old_sqlite.py keeps newer SQL out."""
+"""The version in RHEL 9. tests/integration/storage/test_old_sqlite.py verifies that our SQL runs on it."""
 
 # The optional modules of the standard library that nodes need. Python builds each one only if the headers of its
 # library are installed, so a Python from pyenv often lacks some.
@@ -61,7 +61,7 @@ def check_interpreter() -> None:
         raise Unsupported("the SQLite of this Python was built without support for threads", remedy=_OTHER_PYTHON)
     with contextlib.closing(sqlite3.connect(":memory:")) as connection:
         try:
-            connection.execute("SELECT json('[]')")  # optional before SQLite 3.38; the queue of alerts needs it
+            connection.execute("SELECT json('[]')")  # optional before SQLite 3.38; the alert queue needs it
         except sqlite3.Error as error:
             message = "the SQLite of this Python was built without the JSON functions"
             raise Unsupported(message, remedy=_OTHER_PYTHON) from error

@@ -1,4 +1,4 @@
-"""Sandbox of a node, made when the first module comes: wasmtime takes 8 MiB, and many worlds have no modules."""
+"""Create a node's WebAssembly sandbox on first use, because wasmtime takes 8 MiB and many worlds have no modules."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class LateSandbox:
-    """A WasmSandbox with a folder for its cache; may be used from several threads."""
+    """A thread-safe proxy that creates a WasmSandbox on first use. ``cache_folder`` holds its compiled modules."""
 
     def __init__(self, cache_folder: Path):
         self._cache_folder = cache_folder

@@ -1,6 +1,7 @@
-"""YAML and JSON documents, read as Kubernetes reads them.
+"""Parse YAML and JSON documents the way Kubernetes does, so that a manifest means the same locally and in a cluster.
 
-Where Kubernetes lets the last of two equal keys win, both are refused: one of them is a mistake.
+There is one difference. Kubernetes uses the last of two duplicate keys, but we reject the document, because one of them
+is a mistake.
 """
 
 from __future__ import annotations
@@ -15,13 +16,15 @@ from agentworld_core.codec_plans import is_unicode
 from agentworld_core.errors import InvalidField
 from agentworld_core.text_input import decode_text, format_position, parse_json_stream
 
+# The limit on the number of values after aliases are expanded, which guards against "billion laughs" documents.
 MAX_VALUES = 1_000_000
 _TAG = "tag:yaml.org,2002:"
 _TRUTHS = ("y", "yes", "true", "on", "n", "no", "false", "off")
 _IS_JSON = re.compile(r'\s*(//|/\*|\{\s*(["}]|//|/\*|\Z)|\[\s*[\[{])')
 _ONLY_YAML = re.compile(r'("(?:[^"\\\n]|\\.)*")|#[^\n]*|,(?=(?:\s|#[^\n]*)*[}\]])')
-"""Comments behind ``#`` and commas behind a last item, which YAML allows where everything else is JSON; and texts."""
+"""Matches ``#`` comments and trailing commas, which YAML allows in JSON. Group 1 matches strings, to skip them."""
 _SEPARATOR = re.compile(r"^---", re.MULTILINE)
+# Pairs of a pattern in PyYAML's error message and the remedy to suggest.
 _REMEDIES = (
     ("'`'", "remove the backquotes, such as the fence of a block in Markdown"),
     (r"'\\t'", "indent with spaces, not tabs"),
@@ -31,13 +34,16 @@ _REMEDIES = (
 
 
 def read_documents(data: bytes, *, field: str) -> list[Any]:
-    """Returns the documents of a file that are not empty; raises InvalidField that names line, column and remedy."""
+    """Parse a YAML or JSON file, and return its non-empty documents.
+
+    Raises InvalidField for invalid input, where possible with the line, the column and a remedy.
+    """
     text = decode_text(data, field=field)
     if _IS_JSON.match(text) and not _SEPARATOR.search(text):
         plain = _ONLY_YAML.sub(lambda found: found[1] or " " * len(found[0]), text)
         return [document for _, document in parse_json_stream(plain, field=field, parse_float=_fraction)]
     try:
-        # The loader is a SafeLoader: it makes plain data only.
+        # _Loader is a SafeLoader, so it constructs only plain data.
         documents = [document for document in yaml.load_all(text, Loader=_Loader) if document is not None]
     except yaml.reader.ReaderError as error:
         position = format_position(text, error.position)
@@ -67,7 +73,10 @@ def read_documents(data: bytes, *, field: str) -> list[Any]:
 
 
 def _fraction(digits: str) -> int | float:
-    """Returns a number as JSON has it: one that is whole has no fraction, for Kubernetes takes 4.0 for 4."""
+    """Parse a floating-point literal, and return an int if it is whole, because Kubernetes treats 4.0 as 4.
+
+    Raises ValueError if it is outside the range of 64-bit integers.
+    """
     number = float(digits)
     if not -(2**63) <= number < 2**64:
         raise ValueError(digits)
@@ -75,24 +84,27 @@ def _fraction(digits: str) -> int | float:
 
 
 class _Refused(Exception):
-    """YAML allows what stands at a node, and Kubernetes or we do not."""
+    """A node is valid YAML, but Kubernetes or this parser does not accept it."""
 
     def __init__(self, node: yaml.Node, says: str, remedy: str):
         self.node, self.says, self.remedy = node, says, remedy
 
 
 class _Loader(yaml.SafeLoader):
-    """YAML as Kubernetes has it: ``y`` is true, ``010`` is 8, ``1:30`` and times are text, and so is every key."""
+    """A loader for the YAML dialect of Kubernetes.
+
+    ``y`` is true and ``010`` is 8. ``1:30`` and timestamps are strings, and so is every key.
+    """
 
     def scan_to_next_token(self) -> None:
-        """Skips tabs as well, but for those that indent."""
+        """Skip whitespace and comments. Unlike PyYAML, also skip tabs, unless they are used for indentation."""
         super().scan_to_next_token()
         while self.peek() == "\t" and (self.flow_level or not self.allow_simple_key):
             self.forward()
             super().scan_to_next_token()
 
     def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Any, Any]:
-        """Returns the mapping, its keys text as in JSON."""
+        """Construct a dict with string keys, as in JSON, and reject duplicate keys."""
         if not isinstance(node, yaml.MappingNode):
             raise _Refused(node, "this is no mapping", "remove its tag")
         seen = set()
@@ -106,21 +118,21 @@ class _Loader(yaml.SafeLoader):
         return {self._key(key): self.construct_object(value, deep=deep) for key, value in node.value}
 
     def truth(self, node: yaml.ScalarNode) -> bool:
-        """Returns a truth value."""
+        """Construct a boolean from one of its YAML 1.1 spellings, such as ``yes`` or ``off``."""
         word = str(self.construct_scalar(node)).lower()
         if word not in _TRUTHS:
             raise _Refused(node, "is neither true nor false", "write true or false")
         return word in _TRUTHS[:4]
 
     def text(self, node: yaml.ScalarNode) -> str:
-        """Returns text that can be written in UTF-8."""
+        """Construct a string, and reject unpaired surrogates, which UTF-8 cannot encode."""
         value = str(self.construct_scalar(node))
         if not is_unicode(value):
             raise _Refused(node, "this text holds half a character", r"write the character itself, or \U and 8 digits")
         return value
 
     def number(self, node: yaml.ScalarNode) -> int | float:
-        """Returns a number with the prefixes of Go."""
+        """Construct a number of at most 64 bits. Integers may have Go's prefixes: ``0x``, ``0o``, ``0b`` and ``0``."""
         text = str(self.construct_scalar(node)).replace("_", "")
         try:
             octal = re.fullmatch(r"([-+]?)0([0-7]+)", text)
@@ -139,7 +151,7 @@ class _Loader(yaml.SafeLoader):
         return key if isinstance(key, str) else json.dumps(key)
 
 
-# Unknown tags are refused, because their constructors raise errors of their own.
+# Reject all other tags, because their constructors raise errors that read_documents does not handle.
 _Loader.yaml_constructors = {
     tag: make
     for tag, make in yaml.SafeLoader.yaml_constructors.items()
@@ -165,7 +177,10 @@ for _name, _make in (
 
 
 def _count(value: object, sizes: dict[int, int]) -> int:
-    """Returns how many values there are with aliases written out; MAX_VALUES or more where there is no end."""
+    """Count the values in a document with its aliases expanded. A cycle counts as at least MAX_VALUES.
+
+    ``sizes`` caches the count of each container by its id.
+    """
     if not isinstance(value, dict | list):
         return 1
     if id(value) not in sizes:
