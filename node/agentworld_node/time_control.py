@@ -16,7 +16,7 @@ from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import Paused
 from agentworld_node.config_files import WatchedFile, read_json
-from agentworld_node.util.aio import rest
+from agentworld_node.util.aio import sleep_aligned
 
 TIME_FILE = "time.json"
 """The file is next to the node's peers file. If it does not exist, as on Kubernetes, time control is disabled."""
@@ -75,7 +75,7 @@ class TimeControl:
         the file.
         """
         while self.is_enabled:
-            await rest(PAUSED_POLL_SECONDS if self.state.paused and self.state.control else 1.0)
+            await sleep_aligned(PAUSED_POLL_SECONDS if self.state.paused and self.state.control else 1.0)
             self.reload()
 
     async def wait_until_open(self) -> None:

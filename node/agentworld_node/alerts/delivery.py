@@ -31,7 +31,7 @@ from agentworld_core.planning.node_config import LeaseConfig
 from agentworld_node.alerts.queue import RULES, SINKS, AlertQueue, Letter
 from agentworld_node.alerts.sinks import Sink, SinkFailed, sinks_of
 from agentworld_node.config_files import SettingsFile
-from agentworld_node.util.aio import Spawner, rest
+from agentworld_node.util.aio import Spawner, sleep_aligned
 
 log = logging.getLogger(__name__)
 
@@ -127,7 +127,7 @@ class AlertDelivery:
                     await self._send_due()
                 except AgentWorldError as error:
                     self.complain(error)
-            await rest(LOOK_SECONDS)
+            await sleep_aligned(LOOK_SECONDS)
 
     async def _insist(self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Changes the queue, and waits while the disk refuses: until then the alert is not sent again."""
@@ -136,7 +136,7 @@ class AlertDelivery:
                 return await self.change(work, *args, **kwargs)
             except AgentWorldError as error:
                 self.complain(error)
-            await rest(LOOK_SECONDS)
+            await sleep_aligned(LOOK_SECONDS)
 
     def complain(self, error: AgentWorldError) -> None:
         """Tells once what is wrong with the queue, until it can be changed again."""
@@ -176,7 +176,7 @@ class AlertDelivery:
     async def _remind(self) -> None:
         """Repeats what is not over to those that would otherwise take it for over."""
         while True:
-            await rest(REMIND_SECONDS)
+            await sleep_aligned(REMIND_SECONDS)
             now_ms = unix_ms()
             mine = [item for item in self.open.values() if not item.quiet]
             lasting = [item.alert for item in mine if item.found_ms or item.alert.until_ms > now_ms]

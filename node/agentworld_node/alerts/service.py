@@ -34,7 +34,7 @@ from agentworld_node.alerts.sinks import Sink, SinkFailed
 from agentworld_node.config_files import SettingsFile
 from agentworld_node.lease.loop import lease_loop
 from agentworld_node.ledger.ledger import Ledger
-from agentworld_node.util.aio import rest
+from agentworld_node.util.aio import sleep_aligned
 
 log = logging.getLogger(__name__)
 
@@ -116,7 +116,7 @@ class Alerts:
                     await self._redeliver(self.settings.content.replay, RedeliveryRecord(term=term))
                 except AgentWorldError as error:
                     self.delivery.complain(error)
-            await rest(LOOK_SECONDS)
+            await sleep_aligned(LOOK_SECONDS)
 
     async def _redeliver(self, spec: RedeliverySpec, known: RedeliveryRecord) -> int:
         """Sends again what is due by this node's record and one that somebody else knows; returns how many letters."""

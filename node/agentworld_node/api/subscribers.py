@@ -15,7 +15,7 @@ from agentworld_core.errors import AgentWorldError
 from agentworld_core.world.modules.apply import MODULE_EMITTED
 from agentworld_node.api.limits import MAX_HEIGHT, in_decoder_thread
 from agentworld_node.node import Node
-from agentworld_node.util.aio import rest
+from agentworld_node.util.aio import sleep_aligned
 
 LOOK_SECONDS = 1.0
 QUIET_SECONDS = 15
@@ -196,7 +196,7 @@ class Followers:
     async def watch(self) -> None:
         """Wake the followers that are due for a keep-alive, until cancelled."""
         while True:
-            await rest(LOOK_SECONDS)
+            await sleep_aligned(LOOK_SECONDS)
             # Some time after it was woken it was sent something.
             quiet = time.monotonic() - QUIET_SECONDS - LOOK_SECONDS
             for follower in self._all():

@@ -45,7 +45,7 @@ from agentworld_node.backup.uploader import Bucket
 from agentworld_node.ledger.blocks import results_of
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.errors import BucketUnavailable
-from agentworld_node.util.aio import rest
+from agentworld_node.util.aio import sleep_aligned
 
 log = logging.getLogger(__name__)
 
@@ -97,7 +97,7 @@ class Pruner:
             elif time.monotonic() >= checked_at + self._check_interval():
                 await self._run_once()
                 checked_at = time.monotonic()
-            await rest(POLL_SECONDS)
+            await sleep_aligned(POLL_SECONDS)
 
     def _check_interval(self) -> float:
         if self.bucket.pruning_problem:

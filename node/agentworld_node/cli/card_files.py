@@ -20,7 +20,7 @@ def load_card(argument: str) -> Card:
     """Parse a CARD argument, which is either the path of a card file or the pasted text of a card."""
     if CARD in argument.lower() and len(argument) > 255:
         return read_card(argument, field="CARD")
-    return read_card(decode_text(read_file(Path(argument), most=MAX_CARD_BYTES), field=argument), field=argument)
+    return read_card(decode_text(read_file(Path(argument), max_bytes=MAX_CARD_BYTES), field=argument), field=argument)
 
 
 def write_card(card: Card) -> Path:

@@ -76,10 +76,10 @@ async def _run(path: Path, roles: str | None, log_level: str, drain_seconds: flo
     from agentworld_node.api.startup_server import StartupServer
     from agentworld_node.node import Node
     from agentworld_node.sync.snapshot_recovery import regain_snapshot
-    from agentworld_node.util.lazy_sandbox import LateSandbox
+    from agentworld_node.util.lazy_sandbox import LazySandbox
 
     tune_garbage_collector()
-    sandbox = LateSandbox(Path(settings.data_folder) / "native-modules")
+    sandbox = LazySandbox(Path(settings.data_folder) / "native-modules")
     progress = StartupProgress()
     with StartupServer(settings, progress) as startup_server:
         try:

@@ -15,7 +15,7 @@ from agentworld_node.lease.loop import LeaseLoop
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.network.interface import Network
 from agentworld_node.sync.block_sync import Synchronizer
-from agentworld_node.util.aio import rest
+from agentworld_node.util.aio import sleep_aligned
 
 POLL_SECONDS = 1.0
 
@@ -52,7 +52,7 @@ class Progress:
         """
         while True:
             self._update_active_since(self._view())
-            await rest(POLL_SECONDS)
+            await sleep_aligned(POLL_SECONDS)
 
     def verdict(self) -> ProgressVerdict:
         """Return this node's diagnosis of why the world is or is not committing blocks."""

@@ -70,7 +70,7 @@ from agentworld_node.gateway.mempool_file import SavedAction
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.metrics import Metrics
 from agentworld_node.network.interface import Network
-from agentworld_node.util.aio import offload, rest
+from agentworld_node.util.aio import offload, sleep_aligned
 
 log = logging.getLogger(__name__)
 
@@ -622,7 +622,7 @@ class GatewayRole:
 
     async def _repeat_forever(self) -> None:
         while True:
-            await rest(REPEAT_SECONDS)
+            await sleep_aligned(REPEAT_SECONDS)
             self._drop_expired()
             entries = self._select_for_repeat(time.monotonic())
             await self._announce_origins(entries, again=True)

@@ -19,7 +19,7 @@ from agentworld_client.util.files import sync_directory
 from agentworld_client.util.os_errors import reason_of, remedy_of
 from agentworld_core.errors import NotAvailable
 from agentworld_core.ordering.lease import LeaseRecord, LeaseWrite
-from agentworld_node.util.aio import rest
+from agentworld_node.util.aio import sleep_aligned
 
 VERSIONS_KEPT = 8
 LOOK_SECONDS = 0.5
@@ -52,7 +52,7 @@ class FileLeaseStore:
             if found != self._looked:
                 self._looked = found
                 return
-            await rest(LOOK_SECONDS)
+            await sleep_aligned(LOOK_SECONDS)
 
     def _changed_at(self) -> int:
         try:

@@ -80,7 +80,7 @@ from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
 from agentworld_node.storage.startup_progress import StartupProgress
 from agentworld_node.storage.votes_file import Signed
 from agentworld_node.storage.world_file import BlobEntry, BlockRow, DirectoryRow
-from agentworld_node.util.aio import begin
+from agentworld_node.util.aio import start_shared_task
 
 log = logging.getLogger(__name__)
 
@@ -587,7 +587,7 @@ class Ledger:
         certified block does not execute to what it says, this node and a quorum disagree, and the ledger fails.
         A commit that has begun is finished also when the caller is cancelled.
         """
-        return await asyncio.shield(begin(self._apply(bundle, execution), name="commit"))
+        return await asyncio.shield(start_shared_task(self._apply(bundle, execution), name="commit"))
 
     async def store_blobs(self, items: Iterable[bytes]) -> None:
         """Stores blobs that others have given; a crash may take them before something that needs them is committed."""
@@ -600,7 +600,7 @@ class Ledger:
         The block has been checked, which gave ``links``, and all that belongs to it has been stored, but for a snapshot
         that nobody retains any more.
         """
-        await asyncio.shield(begin(self._add(bundle, links), name="commit"))
+        await asyncio.shield(start_shared_task(self._add(bundle, links), name="commit"))
 
     async def _add(self, bundle: BlockBundle, links: ChainLinks) -> None:
         block = bundle.block
@@ -628,7 +628,7 @@ class Ledger:
         makes the ledger begin there, and is written when all else is durable. Raises StateMismatch when the directories
         of this node are not among those of the chain.
         """
-        return await asyncio.shield(begin(self._begin_at(chain, bundle), name="begin-at-snapshot"))
+        return await asyncio.shield(start_shared_task(self._begin_at(chain, bundle), name="begin-at-snapshot"))
 
     async def _begin_at(self, chain: ChainState, bundle: BlockBundle) -> bool:
         block, world = bundle.block, self._world

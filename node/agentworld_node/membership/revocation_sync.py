@@ -36,7 +36,7 @@ from agentworld_node.metrics import Metrics
 from agentworld_node.network.interface import Network
 from agentworld_node.storage.audit_log import AuditLog
 from agentworld_node.sync.signed_set import RefusedMessages, SignedSet, SignedSetExchange
-from agentworld_node.util.aio import Spawner, rest
+from agentworld_node.util.aio import Spawner, sleep_aligned
 
 log = logging.getLogger(__name__)
 
@@ -159,7 +159,7 @@ class RevocationComparer:
                 self._announce()
             if self.revocations_synced.is_set():
                 synced_at = now
-                await rest(LOOK_SECONDS)
+                await sleep_aligned(LOOK_SECONDS)
             else:
                 await asyncio.sleep(min(max(HURRY_SECONDS, (now - synced_at) / 20), LOOK_SECONDS))
 
@@ -273,7 +273,7 @@ class RevocationComparer:
             if met and now - compared_at >= spec.reconcile_interval_ms / 1000 and self._is_in_charge():
                 compared_at = now
                 await self._compare_all(spec)
-            await rest(LOOK_SECONDS)
+            await sleep_aligned(LOOK_SECONDS)
 
     async def _compare_all(self, spec: RevocationSpec) -> None:
         """Compares the checkpoints of all members with what this node knows, and reports."""

@@ -46,7 +46,7 @@ from agentworld_node.sync.signed_set import (
     WholeSet,
     publish,
 )
-from agentworld_node.util.aio import rest
+from agentworld_node.util.aio import sleep_aligned
 
 log = logging.getLogger(__name__)
 
@@ -258,7 +258,7 @@ class MembershipRole:
 
     async def _repeat_forever(self) -> None:
         while True:
-            await rest(REPEAT_SECONDS)
+            await sleep_aligned(REPEAT_SECONDS)
             waiting = self.waiting.get()
             if waiting is not None:
                 await publish(self.network, self._directory_topic, encode(waiting))

@@ -45,7 +45,7 @@ from agentworld_node.network.interface import (
 )
 from agentworld_node.network.lookup import Lookup
 from agentworld_node.network.stream import CHECK_SECONDS, SILENT_SECONDS, Stream
-from agentworld_node.util.aio import rest
+from agentworld_node.util.aio import sleep_aligned
 
 if TYPE_CHECKING:
     from agentworld_node.network.libp2p import Guest
@@ -379,7 +379,7 @@ class TlsNetwork:
 
     async def _check_forever(self) -> None:
         while True:
-            await rest(CHECK_SECONDS)
+            await sleep_aligned(CHECK_SECONDS)
             for stream in [*self.streams.values()]:
                 stream.check()
             if self.guest is not None:
@@ -387,7 +387,7 @@ class TlsNetwork:
 
     async def _follow_forever(self) -> None:
         while True:
-            await rest(CHECK_SECONDS)
+            await sleep_aligned(CHECK_SECONDS)
             try:
                 await self._follow_wish()
             except AgentWorldError as error:

@@ -233,7 +233,7 @@ def _all_documents(paths: Iterable[Path], complaints: list[Complaint]) -> list[t
 def _documents(path: Path, complaints: list[Complaint]) -> list[object]:
     source = source_name(path)
     try:
-        documents = read_documents(read_file(path, most=MAX_FILE_BYTES), field=source)
+        documents = read_documents(read_file(path, max_bytes=MAX_FILE_BYTES), field=source)
     except InvalidField as error:
         error.field = None
         complaints.append(Complaint(source, "", error))

@@ -41,7 +41,7 @@ from agentworld_node.storage.errors import BucketUnavailable
 from agentworld_node.sync.bucket_fallback import BucketFallback
 from agentworld_node.sync.peer_requests import PeerAsker, question_of
 from agentworld_node.sync.presence import Presence
-from agentworld_node.util.aio import rest
+from agentworld_node.util.aio import sleep_aligned
 
 log = logging.getLogger(__name__)
 
@@ -278,7 +278,7 @@ class Synchronizer:
             self.presence.tick(self.network_height if self.in_touch else None)
             connected, own = set(self.asker.network.connected()), self.ledger.height
             self._claims = {peer: height for peer, height in self._claims.items() if peer in connected and height > own}
-            await rest(ANNOUNCE_SECONDS)
+            await sleep_aligned(ANNOUNCE_SECONDS)
 
     async def _fetch_forever(self) -> None:
         while True:

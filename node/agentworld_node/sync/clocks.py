@@ -20,7 +20,7 @@ from agentworld_core.messages import Directory
 from agentworld_core.world.actions import MAX_CLOCK_AHEAD_MS
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.network.interface import Network
-from agentworld_node.util.aio import rest
+from agentworld_node.util.aio import sleep_aligned
 
 log = logging.getLogger(__name__)
 
@@ -135,7 +135,7 @@ class ClockMonitor:
             }
             due = [name for name in peers if name not in self._asked_ms]
             await asyncio.gather(*(self._measure(name, peers[name]) for name in due))
-            await rest(POLL_SECONDS)
+            await sleep_aligned(POLL_SECONDS)
 
     async def _measure(self, member_id: str, peer_id: str) -> None:
         self._asked_ms[member_id] = monotonic_ms()

@@ -19,7 +19,7 @@ from agentworld_core.membership.drafts import read_draft
 from agentworld_core.messages import Genesis
 from agentworld_node.network.interface import Network, ProtocolUnavailable
 from agentworld_node.sync.peer_requests import REQUEST_SECONDS
-from agentworld_node.util.aio import rest
+from agentworld_node.util.aio import sleep_aligned
 
 log = logging.getLogger(__name__)
 
@@ -59,7 +59,7 @@ class GenesisCheck:
         is_other_party = is_known and self._is_shared
         for attempt in range(ATTEMPTS if is_other_party else 1):
             if attempt:
-                await rest(RETRY_SECONDS)
+                await sleep_aligned(RETRY_SECONDS)
             try:
                 self._record(peer_id, await self._fetch_hash(peer_id, may_fetch_genesis=is_other_party))
             except AgentWorldError as error:

@@ -27,7 +27,7 @@ from agentworld_node.sync.blob_repair import BlobHealer
 from agentworld_node.sync.block_sync import GET_BLOCKS, HEAD_LIMIT, Synchronizer
 from agentworld_node.sync.genesis_check import GenesisCheck
 from agentworld_node.sync.peer_requests import REQUEST_SECONDS
-from agentworld_node.util.aio import rest
+from agentworld_node.util.aio import sleep_aligned
 
 log = logging.getLogger(__name__)
 
@@ -196,7 +196,7 @@ class PeerFinder:
                 asked = connected
                 self.admit()
                 # A peer of another world stays until the next time, so that it finds out as well.
-                await rest(ADMIT_SECONDS)
+                await sleep_aligned(ADMIT_SECONDS)
 
     async def _ask_world(self, peer_id: str) -> None:
         # For no blocks: nodes of every release answer that, and refuse a question about another world.
@@ -255,6 +255,6 @@ class PeerFinder:
 
     async def _find_forever(self) -> None:
         while True:
-            await rest(LOOK_SECONDS)
+            await sleep_aligned(LOOK_SECONDS)
             if len(self.network.connected()) < ENOUGH_PEERS or self._lacking():
                 await self.find()

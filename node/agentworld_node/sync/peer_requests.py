@@ -16,7 +16,7 @@ from agentworld_core.errors import AgentWorldError, NotFound, WrongWorld
 from agentworld_core.peer_scores import PeerScores
 from agentworld_node.network.interface import Network, PeerUnavailable, ProtocolUnavailable, RequestFailed
 from agentworld_node.storage.errors import BucketUnavailable
-from agentworld_node.util.aio import begin
+from agentworld_node.util.aio import start_shared_task
 
 log = logging.getLogger(__name__)
 
@@ -110,7 +110,7 @@ class PeerAsker:
             self._busy -= Counter((peer_id,))
 
         self._busy[peer_id] += 1
-        request = begin(self._request(peer_id, protocol, question, seconds, send), name="ask-peer")
+        request = start_shared_task(self._request(peer_id, protocol, question, seconds, send), name="ask-peer")
         # A task that is cancelled before its first step runs none of its own code.
         request.add_done_callback(ended)
         return request

@@ -55,7 +55,7 @@ from agentworld_core.set_reconciliation import (
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.metrics import Metrics
 from agentworld_node.network.interface import Network, ProtocolUnavailable
-from agentworld_node.util.aio import Spawner, begin, rest
+from agentworld_node.util.aio import Spawner, sleep_aligned, start_shared_task
 
 log = logging.getLogger(__name__)
 
@@ -199,7 +199,10 @@ class SignedSetExchange(Generic[Item]):
         if label not in self._storing:
             if not self._lacks(item):
                 return
-            self._storing[label] = (item, begin(self._store(label, item), name=f"store-{self._items.gossip}"))
+            self._storing[label] = (
+                item,
+                start_shared_task(self._store(label, item), name=f"store-{self._items.gossip}"),
+            )
         await asyncio.shield(self._storing[label][1])
 
     async def publish(self, item: Item) -> None:
@@ -239,7 +242,7 @@ class SignedSetExchange(Generic[Item]):
             peers = self._network.connected()
             if peers:
                 await self.reconcile(peers[number % len(peers)])
-            await rest(RECONCILE_SECONDS if peers else ALONE_SECONDS)
+            await sleep_aligned(RECONCILE_SECONDS if peers else ALONE_SECONDS)
 
     async def reconcile(self, peer_id: str) -> SetComparison | None:
         """Compares this set with a peer's and keeps what only that has; None when the peer gives no proper answer."""

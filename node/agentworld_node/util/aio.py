@@ -27,7 +27,7 @@ TICK_SECONDS = 0.5
 """Periodic tasks wake up at multiples of this interval."""
 
 
-async def rest(seconds: float) -> None:
+async def sleep_aligned(seconds: float) -> None:
     """Sleep for about ``seconds``, rounding the wake-up time to a multiple of TICK_SECONDS.
 
     Waking an idle process costs far more than the work of most periodic tasks, so we let them wake together. A duration
@@ -39,7 +39,7 @@ async def rest(seconds: float) -> None:
     await asyncio.sleep(seconds)
 
 
-def begin(work: Coroutine[Any, Any, T], *, name: str) -> asyncio.Task[T]:
+def start_shared_task(work: Coroutine[Any, Any, T], *, name: str) -> asyncio.Task[T]:
     """Start a task that callers await through ``asyncio.shield``, so that it finishes even if they are canceled.
 
     Callers that are still waiting receive its result or exception. If none is left, asyncio's "exception was never

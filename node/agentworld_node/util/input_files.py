@@ -15,28 +15,28 @@ STANDARD_INPUT = Path("-")
 MAX_BYTES = 256 * 1024 * 1024
 
 
-def read_file(path: Path, *, field: str | None = None, most: int = MAX_BYTES) -> bytes:
+def read_file(path: Path, *, field: str | None = None, max_bytes: int = MAX_BYTES) -> bytes:
     """Return the content of a file, or of standard input for ``-``.
 
     Raises InvalidField if it is unreadable or larger than ``max_bytes``. The error names ``field``, or the file if no
     field is given.
     """
-    named = {"field": field, "value": path} if field is not None else {"field": source_name(path)}
+    error_fields = {"field": field, "value": path} if field is not None else {"field": source_name(path)}
     try:
         if path == STANDARD_INPUT:
-            data = _whole(sys.stdin.buffer)
+            data = _read_stdin_once(sys.stdin.buffer)
         else:
             with path.open("rb") as file:
-                data = file.read(most + 1)
+                data = file.read(max_bytes + 1)
     except OSError as error:
-        raise InvalidField(f"cannot be read: {error.strerror}", **named) from error
-    if len(data) > most:
-        raise InvalidField(f"is larger than {most} bytes", **named, remedy="split it")
+        raise InvalidField(f"cannot be read: {error.strerror}", **error_fields) from error
+    if len(data) > max_bytes:
+        raise InvalidField(f"is larger than {max_bytes} bytes", **error_fields, remedy="split it")
     return data
 
 
 @functools.lru_cache(maxsize=1)
-def _whole(stream: BinaryIO) -> bytes:
+def _read_stdin_once(stream: BinaryIO) -> bytes:
     """Read all of standard input. The result is cached, because the stream can be read only once."""
     return stream.read(MAX_BYTES + 1)
 
@@ -46,7 +46,7 @@ def source_name(path: Path) -> str:
     return "standard input" if path == STANDARD_INPUT else str(path)
 
 
-def typed_text(argument: str, *, field: str) -> str:
+def decode_argument(argument: str, *, field: str) -> str:
     """Return a command-line argument decoded as UTF-8, which terminals send even if the locale names another encoding.
 
     Text that is not UTF-8 but is valid in the locale's encoding is returned unchanged. Otherwise this raises

@@ -13,19 +13,19 @@ if TYPE_CHECKING:
     from agentworld_sandbox import WasmSandbox
 
 
-class LateSandbox:
+class LazySandbox:
     """A thread-safe proxy that creates a WasmSandbox on first use. ``cache_folder`` holds its compiled modules."""
 
     def __init__(self, cache_folder: Path):
         self._cache_folder = cache_folder
         self._lock = threading.Lock()
-        self._made: WasmSandbox | None = None
+        self._instance: WasmSandbox | None = None
 
     def check(self, code: bytes, entries: tuple[str, ...]) -> None:
         self._sandbox().check(code, entries)
 
     def has(self, artifact: str) -> bool:
-        return self._made is not None and self._made.has(artifact)
+        return self._instance is not None and self._instance.has(artifact)
 
     def load(self, artifact: str, code: bytes) -> None:
         self._sandbox().load(artifact, code)
@@ -40,8 +40,8 @@ class LateSandbox:
 
     def _sandbox(self) -> WasmSandbox:
         with self._lock:
-            if self._made is None:
+            if self._instance is None:
                 from agentworld_sandbox import WasmSandbox
 
-                self._made = WasmSandbox(self._cache_folder)
-            return self._made
+                self._instance = WasmSandbox(self._cache_folder)
+            return self._instance

@@ -19,9 +19,9 @@ from agentworld_core.text_input import decode_text, format_position, parse_json_
 # The limit on the number of values after aliases are expanded, which guards against "billion laughs" documents.
 MAX_VALUES = 1_000_000
 _TAG = "tag:yaml.org,2002:"
-_TRUTHS = ("y", "yes", "true", "on", "n", "no", "false", "off")
+_BOOLEAN_WORDS = ("y", "yes", "true", "on", "n", "no", "false", "off")
 _IS_JSON = re.compile(r'\s*(//|/\*|\{\s*(["}]|//|/\*|\Z)|\[\s*[\[{])')
-_ONLY_YAML = re.compile(r'("(?:[^"\\\n]|\\.)*")|#[^\n]*|,(?=(?:\s|#[^\n]*)*[}\]])')
+_YAML_ONLY_SYNTAX = re.compile(r'("(?:[^"\\\n]|\\.)*")|#[^\n]*|,(?=(?:\s|#[^\n]*)*[}\]])')
 """Matches ``#`` comments and trailing commas, which YAML allows in JSON. Group 1 matches strings, to skip them."""
 _SEPARATOR = re.compile(r"^---", re.MULTILINE)
 # Pairs of a pattern in PyYAML's error message and the remedy to suggest.
@@ -40,39 +40,39 @@ def read_documents(data: bytes, *, field: str) -> list[Any]:
     """
     text = decode_text(data, field=field)
     if _IS_JSON.match(text) and not _SEPARATOR.search(text):
-        plain = _ONLY_YAML.sub(lambda found: found[1] or " " * len(found[0]), text)
-        return [document for _, document in parse_json_stream(plain, field=field, parse_float=_fraction)]
+        json_text = _YAML_ONLY_SYNTAX.sub(lambda match: match[1] or " " * len(match[0]), text)
+        return [document for _, document in parse_json_stream(json_text, field=field, parse_float=_parse_float)]
     try:
         # _Loader is a SafeLoader, so it constructs only plain data.
         documents = [document for document in yaml.load_all(text, Loader=_Loader) if document is not None]
     except yaml.reader.ReaderError as error:
         position = format_position(text, error.position)
-        says = f"is not YAML: {position}: the character U+{error.character:04X} is not allowed"
-        raise InvalidField(says, field=field, remedy="remove it") from None
+        message = f"is not YAML: {position}: the character U+{error.character:04X} is not allowed"
+        raise InvalidField(message, field=field, remedy="remove it") from None
     except yaml.MarkedYAMLError as error:
         problem, mark = str(error.problem), error.problem_mark or error.context_mark
-        at = f"{format_position(text, mark.index)}: " if mark else ""
+        location = f"{format_position(text, mark.index)}: " if mark else ""
         lines = text.split("\n")[max(0, mark.line - 1) : mark.line + 1] if mark else []
         remedy = next((remedy for pattern, remedy in _REMEDIES if re.search(pattern, problem)), "correct it")
         if any("\N{NO-BREAK SPACE}" in line for line in lines):
             remedy = "replace the no-break space (U+00A0) here or in the line before by a plain one"
-        raise InvalidField(f"is not YAML: {at}{problem}", field=field, remedy=remedy) from None
+        raise InvalidField(f"is not YAML: {location}{problem}", field=field, remedy=remedy) from None
     except RecursionError:
         raise InvalidField("is nested too deep", field=field) from None
     except (ValueError, OverflowError):
-        says = r"is not YAML: it names a character beyond \U0010FFFF"
-        raise InvalidField(says, field=field, remedy="correct it") from None
-    except _Refused as error:
-        says = f"{format_position(text, error.node.start_mark.index)}: {error.says}"
-        shown = text[error.node.start_mark.index : error.node.end_mark.index][:40]
-        raise InvalidField(says, field=field, value=shown, remedy=error.remedy) from None
-    if _count(documents, {}) >= MAX_VALUES:
-        says = "refers to itself, or repeats itself too often"
-        raise InvalidField(says, field=field, remedy="write it without aliases")
+        message = r"is not YAML: it names a character beyond \U0010FFFF"
+        raise InvalidField(message, field=field, remedy="correct it") from None
+    except _RejectedNode as error:
+        message = f"{format_position(text, error.node.start_mark.index)}: {error.message}"
+        excerpt = text[error.node.start_mark.index : error.node.end_mark.index][:40]
+        raise InvalidField(message, field=field, value=excerpt, remedy=error.remedy) from None
+    if _count_values(documents, {}) >= MAX_VALUES:
+        message = "refers to itself, or repeats itself too often"
+        raise InvalidField(message, field=field, remedy="write it without aliases")
     return documents
 
 
-def _fraction(digits: str) -> int | float:
+def _parse_float(digits: str) -> int | float:
     """Parse a floating-point literal, and return an int if it is whole, because Kubernetes treats 4.0 as 4.
 
     Raises ValueError if it is outside the range of 64-bit integers.
@@ -83,11 +83,11 @@ def _fraction(digits: str) -> int | float:
     return int(number) if number.is_integer() else number
 
 
-class _Refused(Exception):
+class _RejectedNode(Exception):
     """A node is valid YAML, but Kubernetes or this parser does not accept it."""
 
-    def __init__(self, node: yaml.Node, says: str, remedy: str):
-        self.node, self.says, self.remedy = node, says, remedy
+    def __init__(self, node: yaml.Node, message: str, remedy: str):
+        self.node, self.message, self.remedy = node, message, remedy
 
 
 class _Loader(yaml.SafeLoader):
@@ -106,45 +106,47 @@ class _Loader(yaml.SafeLoader):
     def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Any, Any]:
         """Construct a dict with string keys, as in JSON, and reject duplicate keys."""
         if not isinstance(node, yaml.MappingNode):
-            raise _Refused(node, "this is no mapping", "remove its tag")
+            raise _RejectedNode(node, "this is no mapping", "remove its tag")
         seen = set()
         for key_node, _ in node.value:
             if key_node.tag != f"{_TAG}merge":
-                key = self._key(key_node)
+                key = self._construct_key(key_node)
                 if key in seen:
-                    raise _Refused(key_node, "this key stands twice in one mapping", "keep one of them")
+                    raise _RejectedNode(key_node, "this key stands twice in one mapping", "keep one of them")
                 seen.add(key)
         self.flatten_mapping(node)
-        return {self._key(key): self.construct_object(value, deep=deep) for key, value in node.value}
+        return {self._construct_key(key): self.construct_object(value, deep=deep) for key, value in node.value}
 
-    def truth(self, node: yaml.ScalarNode) -> bool:
+    def construct_boolean(self, node: yaml.ScalarNode) -> bool:
         """Construct a boolean from one of its YAML 1.1 spellings, such as ``yes`` or ``off``."""
         word = str(self.construct_scalar(node)).lower()
-        if word not in _TRUTHS:
-            raise _Refused(node, "is neither true nor false", "write true or false")
-        return word in _TRUTHS[:4]
+        if word not in _BOOLEAN_WORDS:
+            raise _RejectedNode(node, "is neither true nor false", "write true or false")
+        return word in _BOOLEAN_WORDS[:4]
 
-    def text(self, node: yaml.ScalarNode) -> str:
+    def construct_string(self, node: yaml.ScalarNode) -> str:
         """Construct a string, and reject unpaired surrogates, which UTF-8 cannot encode."""
         value = str(self.construct_scalar(node))
         if not is_unicode(value):
-            raise _Refused(node, "this text holds half a character", r"write the character itself, or \U and 8 digits")
+            raise _RejectedNode(
+                node, "this text holds half a character", r"write the character itself, or \U and 8 digits"
+            )
         return value
 
-    def number(self, node: yaml.ScalarNode) -> int | float:
+    def construct_number(self, node: yaml.ScalarNode) -> int | float:
         """Construct a number of at most 64 bits. Integers may have Go's prefixes: ``0x``, ``0o``, ``0b`` and ``0``."""
         text = str(self.construct_scalar(node)).replace("_", "")
         try:
             octal = re.fullmatch(r"([-+]?)0([0-7]+)", text)
-            whole = re.fullmatch(r"[-+]?(0[xob].+|0|[1-9][0-9]*)", text, re.IGNORECASE)
-            value = int("".join(octal.groups()), 8) if octal else int(text, 0) if whole else _fraction(text)
+            integer = re.fullmatch(r"[-+]?(0[xob].+|0|[1-9][0-9]*)", text, re.IGNORECASE)
+            value = int("".join(octal.groups()), 8) if octal else int(text, 0) if integer else _parse_float(text)
             if not -(2**63) <= value < 2**64:
                 raise ValueError(text)
         except ValueError:
-            raise _Refused(node, "is no number of at most 64 bits", "put it in quotes if it is text") from None
+            raise _RejectedNode(node, "is no number of at most 64 bits", "put it in quotes if it is text") from None
         return value
 
-    def _key(self, node: yaml.Node) -> str:
+    def _construct_key(self, node: yaml.Node) -> str:
         key = self.construct_object(node, deep=True)
         if not isinstance(key, str | int | float):
             raise yaml.constructor.ConstructorError(problem="a key must be text", problem_mark=node.start_mark)
@@ -158,25 +160,25 @@ _Loader.yaml_constructors = {
     if tag in (None, f"{_TAG}null", f"{_TAG}seq", f"{_TAG}map")
 }
 _Loader.yaml_implicit_resolvers = {}
-for _name, _first, _pattern in (
-    ("bool", "yYnNtTfFoO", "|".join(f"{word}|{word.title()}|{word.upper()}" for word in _TRUTHS)),
+for _name, _first_characters, _pattern in (
+    ("bool", "yYnNtTfFoO", "|".join(f"{word}|{word.title()}|{word.upper()}" for word in _BOOLEAN_WORDS)),
     ("null", ["~", "n", "N", ""], "~|null|Null|NULL|"),
     ("merge", "<", "<<"),
     ("int", "-+0123456789", "[-+]?(0[xX][0-9a-fA-F_]+|0[bB][01_]+|0[oO]?[0-7_]+|0|[1-9][0-9_]*)"),
     ("float", "-+.0123456789", r"[-+]?(\.[0-9_]+|[0-9][0-9_]*(\.[0-9_]*)?)([eE][-+]?[0-9]+)?"),
     ("float", "-+.", r"[-+]?\.(inf|Inf|INF)|\.(nan|NaN|NAN)"),
 ):
-    _Loader.add_implicit_resolver(_TAG + _name, re.compile(rf"(?:{_pattern})\Z"), list(_first))
-for _name, _make in (
-    ("str", _Loader.text),
-    ("bool", _Loader.truth),
-    ("int", _Loader.number),
-    ("float", _Loader.number),
+    _Loader.add_implicit_resolver(_TAG + _name, re.compile(rf"(?:{_pattern})\Z"), list(_first_characters))
+for _name, _constructor in (
+    ("str", _Loader.construct_string),
+    ("bool", _Loader.construct_boolean),
+    ("int", _Loader.construct_number),
+    ("float", _Loader.construct_number),
 ):
-    _Loader.add_constructor(_TAG + _name, _make)
+    _Loader.add_constructor(_TAG + _name, _constructor)
 
 
-def _count(value: object, sizes: dict[int, int]) -> int:
+def _count_values(value: object, sizes: dict[int, int]) -> int:
     """Count the values in a document with its aliases expanded. A cycle counts as at least MAX_VALUES.
 
     ``sizes`` caches the count of each container by its id.
@@ -186,5 +188,5 @@ def _count(value: object, sizes: dict[int, int]) -> int:
     if id(value) not in sizes:
         sizes[id(value)] = MAX_VALUES
         children = value.values() if isinstance(value, dict) else value
-        sizes[id(value)] = 1 + sum(_count(child, sizes) for child in children)
+        sizes[id(value)] = 1 + sum(_count_values(child, sizes) for child in children)
     return sizes[id(value)]

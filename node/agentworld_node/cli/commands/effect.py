@@ -22,7 +22,7 @@ from agentworld_node.cli.governance_keys import governance_signers
 from agentworld_node.cli.json_values import parse, render
 from agentworld_node.cli.options import DEFAULT_GATEWAY, KEY_OPTIONAL_HELP, AgentOption, Gateway
 from agentworld_node.cli.output import console, print_pairs, print_rows
-from agentworld_node.util.input_files import typed_text
+from agentworld_node.util.input_files import decode_argument
 
 effect_app = command_group(
     "effect", "Effects: what modules ask for outside of the world; a signed receipt settles each of them once."
@@ -105,7 +105,7 @@ def _parse_receipt(text: str) -> dict[str, Any]:
 
     Raises InvalidField if it is malformed.
     """
-    fields: Value = parse(typed_text(text, field="RECEIPT"), field="RECEIPT")
+    fields: Value = parse(decode_argument(text, field="RECEIPT"), field="RECEIPT")
     if not isinstance(fields, dict) or not {"status", "result"} <= fields.keys() <= {"status", "result", "cost_cents"}:
         raise InvalidField("must be an object of status, result and maybe cost_cents", field="RECEIPT", value=text)
     cost = fields.get("cost_cents")

@@ -193,7 +193,7 @@ def read_proof(path: Path) -> Equivocation | EvidenceFile:
     Raises InvalidField if the input is not a proof.
     """
     # Base64 is a third larger than the binary form, so the file may exceed the limit for the proof itself.
-    data = read_file(path, field="FILE", most=2 * FILE_LIMIT)
+    data = read_file(path, field="FILE", max_bytes=2 * FILE_LIMIT)
     if not data.strip():
         raise InvalidField("is empty", field="FILE", value=path, remedy=_REMEDY)
     try:

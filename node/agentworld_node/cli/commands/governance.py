@@ -42,7 +42,7 @@ from agentworld_node.cli.local_worlds import local_worlds, world_dir_for_gateway
 from agentworld_node.cli.options import DEFAULT_GATEWAY, CardArgument, Gateway, OutputOption, Threshold
 from agentworld_node.cli.signing_prompt import confirm, own_directory, with_own_names
 from agentworld_node.supervisor.world_dir import WorldFolder
-from agentworld_node.util.input_files import read_file, typed_text
+from agentworld_node.util.input_files import decode_argument, read_file
 
 governance_app = command_group("governance", "Sign who is a member and which keys count, also without a network.")
 prepare_app = command_group("prepare", "Write a document that governance is to sign.", within=governance_app)
@@ -65,7 +65,7 @@ async def revoke(
     statement = Revocation(
         world_id=latest.world_id,
         key_id=check_key_id(key_id, field="KEY_ID"),
-        reason=typed_text(reason, field="--reason"),
+        reason=decode_argument(reason, field="--reason"),
         revoked_at_ms=unix_ms(),
         requester_id="governance",
         signatures=(),
@@ -99,7 +99,7 @@ async def directory(
     changes = DirectoryChanges(
         governance=[*(key for key in latest.governance if key.key_id not in removed_ids), *added],
         governance_threshold=threshold,
-        reason=typed_text(reason, field="--reason"),
+        reason=decode_argument(reason, field="--reason"),
     )
     return _prepare_directory(latest, changes, out)
 

@@ -50,7 +50,7 @@ from agentworld_node.cli.options import DEFAULT_GATEWAY, AgentOption, Gateway, G
 from agentworld_node.cli.output import console, print_pairs, print_rows
 from agentworld_node.cli.proposals import open_governor, proposed_answer
 from agentworld_node.cli.suggestions import format_command
-from agentworld_node.util.input_files import read_file, typed_text
+from agentworld_node.util.input_files import decode_argument, read_file
 
 module_app = command_group(
     "module", "The modules of a world: try one without a world, bring it in, and look at those in force."
@@ -355,7 +355,7 @@ async def deactivate(
         if await read_record(client, ActiveRecord, check_id(module, field="MODULE")) is None:
             raise NotFound("is not active", field="MODULE", value=module, remedy="see agentworld module list")
     async with open_governor(gateway, key, agent) as governor:
-        changes = {"deactivate": [{"module_id": module, "reason": typed_text(reason, field="--reason")}]}
+        changes = {"deactivate": [{"module_id": module, "reason": decode_argument(reason, field="--reason")}]}
         return proposed_answer({"proposal": await governor.propose(changes)}, key, gateway)
 
 
@@ -374,7 +374,7 @@ async def rollback(
     version and state would be restored.
     """
     async with open_governor(gateway, key, agent) as governor:
-        changes = {"rollback": [{"module_id": module, "reason": typed_text(reason, field="--reason")}]}
+        changes = {"rollback": [{"module_id": module, "reason": decode_argument(reason, field="--reason")}]}
         return proposed_answer({"proposal": await governor.propose(changes)}, key, gateway)
 
 

@@ -43,7 +43,7 @@ from agentworld_node.cli.proposals import (
     proposed_answer,
     signer_key_ids,
 )
-from agentworld_node.util.input_files import typed_text
+from agentworld_node.util.input_files import decode_argument
 
 proposal_app = command_group(
     "proposal",
@@ -164,7 +164,7 @@ async def reject(
 ) -> Answer:
     """Permanently reject a proposal that has not been applied."""
     async with open_governor(gateway, key, agent) as governor:
-        await governor.reject(number, typed_text(reason, field="--reason"))
+        await governor.reject(number, decode_argument(reason, field="--reason"))
         return await _state_answer(governor, number, key, gateway)
 
 

@@ -35,7 +35,7 @@ from agentworld_node.cli.formats import Output, print_json
 from agentworld_node.cli.node_status import describe_clocks
 from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, OutputOption
 from agentworld_node.cli.output import outcome_text, print_error, print_pairs, print_rows, value_text
-from agentworld_node.util.input_files import read_file, source_name, typed_text
+from agentworld_node.util.input_files import decode_argument, read_file, source_name
 
 _INTEGER = re.compile(r"[-+]?[0-9]{1,18}")
 _JSON = re.compile(r'[\[{"].*|-?(0|[1-9][0-9]*)(\.[0-9]+)?|true|false|null', re.DOTALL)
@@ -285,7 +285,7 @@ def _parse_arguments(words: list[str]) -> list[tuple[str, Any]]:
             if not actions or name in actions[-1][1]:
                 message = "is given twice" if actions else "has no kind before it"
                 raise InvalidField(message, field=name, value=value, remedy="write KIND NAME=VALUE … for each action")
-            actions[-1][1][typed_text(name, field="NAME")] = _RawValue(typed_text(value, field=name))
+            actions[-1][1][decode_argument(name, field="NAME")] = _RawValue(decode_argument(value, field=name))
             payload_allowed = False
             continue
         if is_payload and not payload_allowed:
@@ -304,7 +304,7 @@ def _parse_arguments(words: list[str]) -> list[tuple[str, Any]]:
 
 def _parse_payload(word: str, field: str = "PAYLOAD") -> Any:
     try:
-        return parse_json(typed_text(word, field=field), field=field)
+        return parse_json(decode_argument(word, field=field), field=field)
     except InvalidField as error:
         # Shells strip quotes, so the JSON that arrives here often differs from the text that the user typed.
         quoting_hint = (

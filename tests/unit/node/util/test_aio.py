@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from agentworld_node.util.aio import TICK_SECONDS, rest
+from agentworld_node.util.aio import TICK_SECONDS, sleep_aligned
 
 
 @pytest.mark.parametrize("seconds", [TICK_SECONDS, 1.0, 2.0, 15.0])
@@ -17,7 +17,7 @@ async def test_those_who_rest_wake_together_and_about_when_they_want_to(seconds:
     async def look(begin: float) -> None:
         await asyncio.sleep(begin)
         began = loop.time()
-        await rest(seconds)
+        await sleep_aligned(seconds)
         assert loop.time() - began == pytest.approx(seconds, abs=TICK_SECONDS / 2 + 0.01)
         woken.add(round(loop.time() / TICK_SECONDS, 1))
 
@@ -29,5 +29,5 @@ async def test_those_who_rest_wake_together_and_about_when_they_want_to(seconds:
 async def test_who_hurries_sleeps_no_longer_than_it_wants_to() -> None:
     loop = asyncio.get_running_loop()
     began = loop.time()
-    await rest(0.01)
+    await sleep_aligned(0.01)
     assert loop.time() - began == pytest.approx(0.01, abs=0.005)

@@ -25,9 +25,9 @@ def test_an_argument_does_not_depend_on_the_locale() -> None:
 
 def test_what_cannot_be_read_is_named(tmp_path: Path) -> None:
     (tmp_path / "large").write_bytes(b"12345")
-    assert read_file(tmp_path / "large", most=5) == b"12345"
+    assert read_file(tmp_path / "large", max_bytes=5) == b"12345"
     with pytest.raises(InvalidField, match="larger than 4 bytes"):
-        read_file(tmp_path / "large", most=4)
+        read_file(tmp_path / "large", max_bytes=4)
     with pytest.raises(InvalidField, match="cannot be read: Is a directory") as caught:
         read_file(tmp_path, field="--file")
     assert (caught.value.field, caught.value.value) == ("--file", tmp_path)

@@ -10,12 +10,12 @@ import pytest
 
 from agentworld_core.hashing import content_id
 from agentworld_core.world.modules.sandbox import ModuleCall
-from agentworld_node.util.lazy_sandbox import LateSandbox
+from agentworld_node.util.lazy_sandbox import LazySandbox
 from tests.unit.sandbox.wat import LIMITS, module
 
 
 def test_it_runs_modules_like_any_other(tmp_path: Path) -> None:
-    sandbox, code = LateSandbox(tmp_path / "native-modules"), module()
+    sandbox, code = LazySandbox(tmp_path / "native-modules"), module()
     artifact = content_id(code)
     assert not sandbox.has(artifact)
     sandbox.check(code, ("reduce",))
