@@ -1,1 +1,1 @@
-"""Distribute directories and revocations."""
+"""Distribute membership directories, key revocations and their partially signed drafts among the nodes."""

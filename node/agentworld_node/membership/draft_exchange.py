@@ -1,7 +1,11 @@
-"""Board of drafts: carries directories and revocations that lack signatures to those who may sign them.
+"""Gossip drafts: membership directories and key revocations that do not have enough signatures yet.
 
-Nothing on it counts, and nothing is stored: whoever wants a document signed offers it again and again. Only governance
-can put something there, and each of its keys has room of its own.
+In a shared world, several parties hold governance keys. A party submits a draft to its own node, and the other parties
+read it from theirs, add their signatures and submit it again. Each node merges the signatures of all copies.
+
+A draft has no effect, and is held only in memory. It is forgotten after a minute, so the party that wants it signed
+keeps resubmitting it. To prevent flooding, a draft needs a valid signature of a governance key, and each key has its
+own quota.
 """
 
 from __future__ import annotations
@@ -25,17 +29,24 @@ from agentworld_node.sync.genesis_check import FOUNDING
 from agentworld_node.sync.signed_set import RefusedMessages, publish
 
 GOSSIP = "membership.draft"
+# A draft is forgotten if no copy of it has arrived for this long.
 KEPT_MS = 60_000
+# An unchanged draft that is resubmitted is gossiped again at most this often.
 REPEAT_MS = 10_000
+# The quota of each governance key.
 DRAFTS_PER_KEY = 8
 BYTES_PER_KEY = 1024 * 1024
 AHEAD_MS = 3_600_000
-"""So far a revocation may be dated ahead; one of a later date would never leave the board."""
+"""How far in the future a revocation may be dated. Without a limit, its draft would never expire."""
 
 
 @dataclass(eq=False, kw_only=True)
 class _Posted:
-    """A document with checked signatures; ``signers`` are the keys among them that govern now."""
+    """A draft with its verified signatures and its encoding.
+
+    ``signers`` are the ids of the signing keys that are currently valid governance keys. The times are on the monotonic
+    clock.
+    """
 
     document: Directory | Revocation
     data: bytes
@@ -46,7 +57,10 @@ class _Posted:
 
 @dataclass(eq=False, kw_only=True)
 class Board:
-    """The drafts that this node has heard of in the last minute, each with the signatures of all its copies."""
+    """Holds and gossips the partially signed governance documents that this node has received in the last minute.
+
+    Each document carries the merged signatures of all its copies.
+    """
 
     ledger: Ledger
     network: Network
@@ -54,21 +68,25 @@ class Board:
 
     def __post_init__(self) -> None:
         self._topic = topic(self.ledger.genesis.world_id, GOSSIP)
-        self._posted: dict[str, _Posted] = {}  # by id without signatures
-        self._checked_at = (0, 0)  # the latest epoch and the number of revocations when all were checked
+        self._posted: dict[str, _Posted] = {}  # keyed by the id of the document without its signatures
+        self._checked_at = (0, 0)  # the latest epoch and the revocation count at the last full check
 
     def start(self) -> None:
-        """Listens for drafts, and gives the genesis to whoever asks."""
+        """Subscribe to draft gossip, and serve the genesis to any peer that requests it."""
         self.network.subscribe(self._topic, self._on_gossip)
         self.network.serve(FOUNDING, self._serve_founding)
 
     def drafts(self) -> list[tuple[Directory | Revocation, bytes]]:
-        """Returns the documents with their encodings, in the order in which they came."""
+        """Return the current drafts in arrival order, each as the document and its encoding."""
         self._tidy()
         return [(posted.document, posted.data) for posted in self._posted.values()]
 
     async def offer(self, document: Directory | Revocation) -> Directory | Revocation:
-        """Takes a document and returns it with all signatures known; raises a typed error unless it may be here."""
+        """Store a partially signed document, gossip it, and return it with all signatures that this node knows.
+
+        An unchanged document is gossiped at most once per ``REPEAT_MS``. Raises an AgentWorldError if the document has
+        expired, does not fit the latest membership directory, or has no valid governance signature.
+        """
         posted, is_news = self._take(document)
         if is_news or posted.gossiped_ms is None or posted.heard_ms - posted.gossiped_ms > REPEAT_MS:
             posted.gossiped_ms = posted.heard_ms
@@ -76,6 +94,7 @@ class Board:
         return posted.document
 
     def _on_gossip(self, peer_id: str, payload: bytes) -> bool:
+        """Store a gossiped draft. Return whether to relay it, which requires that all its signatures were accepted."""
         if self.refused.is_banned(GOSSIP, peer_id):
             return False
         try:
@@ -87,7 +106,7 @@ class Board:
         return all(item in posted.document.signatures for item in document.signatures)
 
     def _take(self, document: Directory | Revocation) -> tuple[_Posted, bool]:
-        """Returns the document as it is held now, and whether anything of it was new."""
+        """Merge a document into the stored drafts. Return its entry, and whether the draft or a signature was new."""
         self._tidy()
         name = unsigned_id(document)
         known = self._posted.get(name)
@@ -99,7 +118,12 @@ class Board:
         return posted, posted is not known
 
     def _merged(self, copy: Directory | Revocation, known: _Posted | None) -> _Posted:
-        """Returns what is known with the good signatures of a copy; only those of further keys are checked."""
+        """Return an entry that combines the stored draft (``existing``, if any) with the valid signatures of a copy.
+
+        Only the signatures of additional keys are verified. If there are none, ``existing`` itself is returned. Raises
+        Unauthorized if the copy has no valid governance signature, and another AgentWorldError if a new draft is
+        expired or does not fit the latest membership directory.
+        """
         latest, revoked = self.ledger.chain.directories[-1].directory, self.ledger.revocations.key_ids
         if known is None:
             self._check_time(copy)
@@ -121,6 +145,7 @@ class Board:
         return _Posted(document=document, data=encode(document), signers=signers, gossiped_ms=gossiped_ms)
 
     def _check_time(self, document: Directory | Revocation) -> None:
+        """Raise an AgentWorldError if a draft has expired, or is a revocation that is dated too far in the future."""
         now_ms = world_ms(self.ledger.chain)
         remedy = f"prepare it again; it is {now_ms} in this world"
         if isinstance(document, Directory):
@@ -132,7 +157,11 @@ class Board:
             raise StateMismatch(says, field="revoked_at_ms", value=document.revoked_at_ms, remedy=remedy, reason=reason)
 
     def _tidy(self) -> None:
-        """Drops what nobody offers any more and what fits no more, and the signatures of keys that count no more."""
+        """Delete the drafts that have expired or have not been resubmitted recently.
+
+        After a membership change or a revocation, also verify all drafts again. This deletes the obsolete ones, and
+        removes the signatures of keys that are no longer valid.
+        """
         state = (self.ledger.chain.directories[-1].directory.epoch, len(self.ledger.revocations))
         has_changed, self._checked_at = state != self._checked_at, state
         oldest_ms = monotonic_ms() - KEPT_MS
@@ -147,9 +176,10 @@ class Board:
                 del self._posted[name]
 
     def _make_room(self) -> None:
-        """Keeps each document for which one of its signers has room.
+        """Charge each draft to the quota of one of its signers, and delete the drafts for which no signer has room.
 
-        Those with the fewest signatures come first: what a key has only co-signed does not push out what is its own.
+        Drafts with the fewest signatures are charged first, and among those the newest. Documents that a key has only
+        co-signed therefore do not evict its own.
         """
         counts, sizes = Counter[str](), Counter[str]()
         order = sorted(self._posted.items(), key=lambda item: (-len(item[1].signers), item[1].heard_ms))
@@ -167,12 +197,15 @@ class Board:
         return Draft(document=self.ledger.genesis).encode()
 
     async def _serve_founding(self, _peer_id: str, _payload: bytes) -> bytes:
-        """Answers as a founder does who still collects signatures, so that one who asks late gets the genesis too."""
+        """Serve the genesis as a fully signed draft, like a founding party that is still collecting signatures.
+
+        A party that asks only after the world has started thus gets the genesis too.
+        """
         return self._founding
 
 
 def _check_fit(document: Directory | Revocation, latest: Directory) -> None:
-    """Raises a typed error unless enough signatures would make the document count."""
+    """Raise an AgentWorldError if a draft could not follow the latest directory even with enough signatures."""
     if isinstance(document, Directory):
         check_proposal(latest, document)
         if document.activation_delay == 0:
@@ -180,5 +213,6 @@ def _check_fit(document: Directory | Revocation, latest: Directory) -> None:
     elif document.world_id != latest.world_id:
         raise WrongWorld("is another world", field="world_id", value=document.world_id)
     elif any(item.key_id == document.key_id for item in latest.revoked):
-        # Not before an epoch lists it: if a key that signed it is replaced first, it has to be signed again.
+        # Refuse the draft only once a directory lists the revocation, not as soon as this node knows it. If one of its
+        # signing keys is replaced before that, the revocation has to be signed again.
         raise StateMismatch("is revoked already", field="key_id", value=document.key_id, reason=OUTDATED)

@@ -1,10 +1,12 @@
-"""Reconciliation of revocations: a node that may have missed one does not vote, and one member compares them all.
+"""Keep key revocations in sync across the members by anti-entropy, and stop voting while one may be missing.
 
-1. A node that starts, or was away, first compares its revocations with a quorum of the members. Until then it neither
-   votes nor counts votes: a key may have been revoked meanwhile.
-2. Each member signs a checkpoint of what it knows at intervals. Who hears one that differs from its own set compares
-   the sets and fetches what it lacks. Only statements that prove themselves count, so no member has to be trusted.
-3. At longer intervals the holder of the reconcile lease compares all members and reports who agrees and who does not.
+1. A node that starts, or has been disconnected, first syncs its revocations with a quorum of the members. Until then it
+   neither votes nor counts votes, because a key may have been revoked in the meantime.
+2. Each member periodically signs and gossips a checkpoint, which contains the hash of its revocations. A node that
+   receives a checkpoint with a different hash syncs with that member. Every revocation carries its own signatures and
+   is verified, so no member has to be trusted.
+3. At a longer interval, the holder of the reconcile lease compares its revocations with those of all members, and
+   reports which members are in sync.
 """
 
 from __future__ import annotations
@@ -42,16 +44,23 @@ log = logging.getLogger(__name__)
 
 LOOK_SECONDS = 1.0
 HURRY_SECONDS = 0.05
-"""A node that may not vote yet looks so often at first, and later at intervals of a twentieth of its wait so far."""
+"""The initial poll interval of a node that may not vote yet.
+
+The interval grows to a twentieth of the time that the node has waited, up to ``POLL_SECONDS``.
+"""
 AWAY_SECONDS = 5.0
-"""A peer that was not connected for so long may have missed something; so may this node when it stood still."""
+"""After this long without a connection to a peer, or with this process suspended, revocations may have been missed."""
+# A member's checkpoint, and this node's last sync with a member, are stale after this many checkpoint intervals.
 MISSED_CHECKPOINTS = 10
 CHECKPOINT_LIMIT = 1024
 
 
 @dataclass(eq=False, kw_only=True)
 class SharedCheckpoints(SignedSet[RevocationCheckpoint]):
-    """Signed set of the members' newest checkpoints, and in whose names others were refused."""
+    """The newest revocation checkpoint of each member, as a signed set that nodes synchronize by anti-entropy.
+
+    ``refused`` collects the ids of the members in whose name an invalid checkpoint was received.
+    """
 
     gossip = "membership.reconcile"
     request = "compare_checkpoints"
@@ -83,7 +92,7 @@ class SharedCheckpoints(SignedSet[RevocationCheckpoint]):
         try:
             check_checkpoint(item, self.ledger.chain.directories[-1].directory, self.keyring.revocations.key_ids)
         except AgentWorldError:
-            # A node that has not caught up knows neither the later members nor the later keys of others.
+            # Blame the member only if this node has caught up. Otherwise it may simply not know the member's new key.
             known = find_member(self.ledger.chain.directories[-1].directory, item.node_id) is not None
             if known and self.is_in_step():
                 self.refused.add(item.node_id)
@@ -97,9 +106,10 @@ class SharedCheckpoints(SignedSet[RevocationCheckpoint]):
 
 @dataclass(kw_only=True, eq=False)
 class RevocationComparer:
-    """Comparison of this node's revocations with those of the members.
+    """Syncs this node's key revocations with those of the members, and reports the members that differ.
 
-    ``revocations_synced`` is set while the node may vote.
+    It sets ``revocations_synced`` while a quorum of the members is known to have no revocation that is missing here.
+    The node votes only while that event is set.
     """
 
     ledger: Ledger
@@ -113,9 +123,12 @@ class RevocationComparer:
     audit: AuditLog
     refused: RefusedMessages
     is_in_step: Callable[[], bool] = lambda: True
-    """False while this node may lack directories."""
+    """Returns False while this node is behind, and so may be missing membership directories."""
     has_told: bool = False
-    """True while this node has told of a difference: then it compares until that is over, whoever else does."""
+    """True while this node has an open alert about a member's revocations.
+
+    It then keeps comparing, even without the reconcile lease, so that it can resolve the alert.
+    """
 
     def __post_init__(self) -> None:
         self.report = Reconciliation()
@@ -131,13 +144,13 @@ class RevocationComparer:
             refused=self.refused,
         )
         self._spawner = Spawner()
-        self._connected: dict[str, float] = {}  # by peer, when it was last seen connected
-        self._agreed: dict[str, float] = {}  # by peer, when it last knew no more than this node
+        self._connected: dict[str, float] = {}  # by peer id: when the peer was last seen connected
+        self._agreed: dict[str, float] = {}  # by peer id: when it last had no revocation that is missing here
         self._asking: set[str] = set()
         self._announced_at = float("-inf")
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
-        """Compares, announces and reports until the task group ends."""
+        """Start the tasks that sync revocations, gossip checkpoints, and compare all members."""
         self._spawner.open(tasks)
         self._exchange.start(tasks)
         tasks.create_task(self._run(), name="reconcile")
@@ -147,11 +160,12 @@ class RevocationComparer:
         return self.ledger.chain.directories[-1].directory
 
     async def _run(self) -> None:
+        """Sync with the members and gossip this node's checkpoints until canceled."""
         looked_at = synced_at = time.monotonic()
         while True:
             now, spec = time.monotonic(), self.settings.content.revocation
             if now - looked_at > AWAY_SECONDS:
-                self._agreed.clear()  # this process stood still
+                self._agreed.clear()  # this process was suspended, and may have missed revocations
             looked_at = now
             self._ask_members(now, spec)
             if now - self._announced_at >= spec.checkpoint_interval_ms / 1000:
@@ -164,13 +178,18 @@ class RevocationComparer:
                 await asyncio.sleep(min(max(HURRY_SECONDS, (now - synced_at) / 20), LOOK_SECONDS))
 
     def _is_in_charge(self) -> bool:
-        """True for the holder of the reconcile lease; a world without leases has every node compare for itself."""
+        """Return whether this node should run the periodic comparison of all members.
+
+        Its own revocations must be in sync, and it must hold the reconcile lease or have an open alert. If there is no
+        lease, every node runs its own comparison.
+        """
         return self.revocations_synced.is_set() and (self.lease is None or self.lease.is_held or self.has_told)
 
     def speaks_for_world(self) -> bool:
-        """True for one node: the holder of the reconcile lease, else the first of the members that are in touch.
+        """Return whether this node is the one that raises world-wide alerts.
 
-        In a shared world it is one of each party, since each has sinks of its own.
+        That is the holder of the reconcile lease or, if there is none, the connected member with the lowest id. In a
+        shared world, each party has such a node, because each party has its own alert sinks.
         """
         own = self.keyring.node_id
         members = [member for member in self._latest().members if not self.other_party(member.member_id)]
@@ -181,14 +200,17 @@ class RevocationComparer:
         return own in near and own == min(near)
 
     def other_party(self, member_id: str) -> str:
-        """Returns the party that runs a validator; empty for this node's own, and in a world that is not shared."""
+        """Return the name of the party that runs a validator, or "" if it is this node's or the world is not shared."""
         party = party_of_id(member_id) if is_shared(self._latest()) else ""
         return "" if party == party_of_id(self.keyring.node_id) else party
 
-    # 1. Before this node votes
+    # 1. Sync with a quorum before voting
 
     def _ask_members(self, now: float, spec: RevocationSpec) -> None:
-        """Asks each connected member that may know more, and notes whether a quorum knows no more than this node."""
+        """Start a sync with each connected member that may have unknown revocations, and update ``revocations_synced``.
+
+        A member's last sync is forgotten if it is stale, or if the member has been disconnected for too long.
+        """
         connected = self.network.connected()
         self._connected = dict.fromkeys(connected, now) | {
             peer: seen for peer, seen in self._connected.items() if peer not in connected and now - seen < AWAY_SECONDS
@@ -206,8 +228,9 @@ class RevocationComparer:
         return [member for member in self._latest().members if member.member_id != self.keyring.node_id]
 
     def _update_synced(self) -> None:
+        """Set ``revocations_synced`` if this node is in sync with a quorum of the voting weight, or else clear it."""
         directory, others = self._latest(), self._others()
-        # This node knows what it knows itself, and a member without a peer id cannot be asked.
+        # This node itself counts as synced, and so does a member without a peer id, which cannot be asked.
         missing = sum(member.weight for member in others if member.peer_id and member.peer_id not in self._agreed)
         total = sum(member.weight for member in directory.members)
         if total - missing >= quorum_weight(directory):
@@ -228,13 +251,14 @@ class RevocationComparer:
         finally:
             self._asking.discard(peer_id)
         if result is not None:
-            # What proves nothing is not missed.
+            # The peer counts as synced even if some of its revocations were invalid, because those have no effect.
             self._agreed[peer_id] = time.monotonic()
             self._update_synced()
 
     # 2. Checkpoints
 
     def _announce(self) -> None:
+        """Sign and gossip a checkpoint of this node's revocations, if it has a valid signing key."""
         signer = self.keyring.signer_at(self.ledger.chain.next_height)
         if signer is None:
             return
@@ -251,24 +275,29 @@ class RevocationComparer:
         self._exchange.take(sign(said, signer))
 
     def _heard(self, said: RevocationCheckpoint) -> None:
+        """Sync with a connected member if its new checkpoint differs from this node's revocations."""
         member = next((member for member in self._others() if member.member_id == said.node_id), None)
         if member is None or member.peer_id not in self._connected:
             return
         if said.set_hash == self.keyring.revocations.hash:
-            # It may be older than what this node has missed, so it prolongs an agreement and makes none.
+            # The checkpoint may predate a revocation that this node has missed. It can therefore extend an earlier
+            # sync, but cannot replace one.
             if member.peer_id in self._agreed:
                 self._agreed[member.peer_id] = time.monotonic()
         else:
             self._ask(member.peer_id)
 
-    # 3. Report
+    # 3. Compare all members and report
 
     async def _report_forever(self) -> None:
-        """Compares all members at intervals; one that keeps this waiting does not keep this node from voting."""
+        """Periodically compare this node's revocations with those of all members, if this node is responsible.
+
+        This is a separate task, so that a slow member cannot keep this node from voting.
+        """
         began, compared_at = time.monotonic(), float("-inf")
         while True:
             now, spec = time.monotonic(), self.settings.content.revocation
-            # At first the others may still be starting.
+            # Just after startup, give the other members time to start before reporting them as unresponsive.
             met = len(self._agreed) >= len(self._others()) or now - began >= AWAY_SECONDS
             if met and now - compared_at >= spec.reconcile_interval_ms / 1000 and self._is_in_charge():
                 compared_at = now
@@ -276,7 +305,7 @@ class RevocationComparer:
             await sleep_aligned(LOOK_SECONDS)
 
     async def _compare_all(self, spec: RevocationSpec) -> None:
-        """Compares the checkpoints of all members with what this node knows, and reports."""
+        """Compare every member's revocations with this node's, and update ``report``, the metrics and the audit log."""
         refused = self._checkpoints.refused.copy()
         self._checkpoints.refused.clear()
         now, merged, members = unix_ms(), 0, []
@@ -287,7 +316,7 @@ class RevocationComparer:
             merged += learned
             self.metrics.count("agentworld_comparisons_total", outcome=state)
             known = before.get(name)
-            if known is not None or state != "silent":  # at first, the members have had no time to speak
+            if known is not None or state != "silent":  # in the first report, a member may still be starting
                 self.audit.add(
                     COMPARISON, {"member": name}, state, reason=f"{len(self.keyring.revocations)} known here"
                 )
@@ -305,14 +334,14 @@ class RevocationComparer:
         self.reported_at = time.monotonic()
 
     async def _state_of(self, member: Member, spec: RevocationSpec) -> tuple[str, int]:
-        """Returns how a member's revocations compare, and how many this node has learned from it."""
+        """Return a member's state ("in_sync", "diverged" or "silent") and the number of revocations fetched from it."""
         said = self._checkpoints.newest.get(member.member_id)
         if said is None or said.announced_at_ms < unix_ms() - MISSED_CHECKPOINTS * spec.checkpoint_interval_ms:
             if member.peer_id not in self._connected:
                 return "silent", 0
         elif said.set_hash == self.keyring.revocations.hash:
             return "in_sync", 0
-        # The checkpoint is missing, or older than what both know by now, so the member itself is asked.
+        # The checkpoint is missing, stale or different, but may just be outdated. Compare with the member directly.
         found = await self.revocations.reconcile(member.peer_id)
         if found is None:
             return "silent", 0

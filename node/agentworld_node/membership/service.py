@@ -1,8 +1,10 @@
-"""Membership sync: stores signed directories and revocations, gossips them and fetches missing ones.
+"""Accept, store and gossip signed membership directories and key revocations.
 
-A revocation counts on a node as soon as it is durable there. A directory counts when a block has carried it; until then
-every node keeps it for the next writer. Both are gossiped repeatedly. Revocations that a node missed come by
-anti-entropy; a directory that it missed comes with its block.
+A revocation takes effect on a node as soon as that node has stored it durably. A directory takes effect only through a
+block that includes it. Until then every node keeps it, because any of them may become the next proposer.
+
+Both are gossiped repeatedly. A node that misses a revocation gets it through anti-entropy (see ``revocation_sync``). A
+node that misses a directory gets it with its block.
 """
 
 from __future__ import annotations
@@ -50,20 +52,22 @@ from agentworld_node.util.aio import sleep_aligned
 
 log = logging.getLogger(__name__)
 
+# The interval at which the waiting directory and recent revocations are gossiped again, and for how long a revocation
+# is.
 REPEAT_SECONDS = 2.0
 REPEATED_FOR_SECONDS = 20.0
 REPEATED_AT_ONCE = 64
-"""Who misses one of thousands learns of it when revocations are compared."""
+"""The maximum number of revocations that are gossiped repeatedly. Any others spread through anti-entropy."""
 MESSAGE_LIMIT = 1024 * 1024
 AUDITED_EPOCHS = 64
-"""So many of the newest epochs are looked for in the audit log at a start."""
+"""At startup, this many of the newest epochs are added to the audit log if it is missing them."""
 CONTROL = "control"
-"""Who asked, for what comes by the control interface."""
+"""The requester that the audit log names for documents that were submitted through the control API."""
 
 
 @dataclass(eq=False, kw_only=True)
 class SharedRevocations(SignedSet[Revocation]):
-    """Signed set of all revocations that this node knows."""
+    """The key revocations that this node knows, as a signed set that nodes synchronize by anti-entropy."""
 
     gossip = "membership.revoke"
     request = "compare_revocations"
@@ -95,8 +99,9 @@ class SharedRevocations(SignedSet[Revocation]):
         return item.key_id not in self.keyring.revocations and all(item.key_id != other.key_id for other in storing)
 
     def check(self, item: Revocation, peer_id: str) -> None:
-        # Forced, since the node that took it from governance has checked that enough governance keys remain. If others
-        # checked it again, by what they know, nodes could differ for ever.
+        # Use ``forced``, because the node that accepted the revocation from governance has already checked that enough
+        # governance keys remain. If each node repeated that check against its own revocations, their sets could differ
+        # forever.
         latest = self.ledger.chain.directories[-1].directory
         with audited_refusal(self.audit, item, peer_id):
             check_revocation(item, latest, revoked_key_ids=self.keyring.revocations.key_ids, forced=True)
@@ -113,7 +118,7 @@ class SharedRevocations(SignedSet[Revocation]):
 
 @dataclass(kw_only=True, eq=False)
 class MembershipRole:
-    """Holder of the directory that waits for a block, and of all revocations."""
+    """Accepts the next membership directory and key revocations from governance and from peers, and gossips them."""
 
     ledger: Ledger
     keyring: NodeKeyring
@@ -126,7 +131,7 @@ class MembershipRole:
 
     def __post_init__(self) -> None:
         world_id = self.ledger.genesis.world_id
-        self._repeated: dict[str, float] = {}  # by key id of revocations that governance gave this node
+        self._repeated: dict[str, float] = {}  # when each revocation was submitted to this node, by key id
         self._directory_topic = topic(world_id, "membership")
         self.exchange = SignedSetExchange(
             SharedRevocations(
@@ -137,15 +142,16 @@ class MembershipRole:
             refused=self.refused,
         )
 
-        # A crash may have come between a decision and its entry, and the log may be younger than the ledger.
+        # Add any missing audit entries. The node may have crashed between applying a document and logging it, or the
+        # audit log may have been created later than the ledger.
         for scheduled in self.ledger.chain.directories[-AUDITED_EPOCHS:]:
             audit_applied(self.audit, scheduled.directory)
         for statement in self.keyring.revocations.statements:
             audit_applied(self.audit, statement)
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
-        """Listens, serves and repeats until the task group ends."""
-        self.exchange.start(tasks, asks=False)  # the comparer says when
+        """Subscribe to directory and revocation gossip, serve revocations to peers, and start the rebroadcast task."""
+        self.exchange.start(tasks, asks=False)  # RevocationComparer decides when to sync with a peer
         self.network.subscribe(self._directory_topic, self._on_directory)
         tasks.create_task(self._repeat_forever(), name="repeat-membership")
 
@@ -153,10 +159,13 @@ class MembershipRole:
         return self.ledger.chain.directories[-1].directory
 
     async def submit_directory(self, proposed: Directory, *, restore: bool = False) -> dict[str, Any]:
-        """Accepts the next directory; raises a typed error unless it follows the latest and governance signed it.
+        """Verify the next membership directory, queue it for a block, and gossip it.
 
-        ``restore`` is for one from a copy of a world. The audit log then says so, and an epoch that has been followed
-        by another is refused.
+        Return its epoch, hash and status, which is "waiting", or "committed" if the ledger already has it. Raises an
+        AgentWorldError unless it follows the latest directory and governance has signed it.
+
+        ``restore`` marks a directory that comes from a backup. The audit log then records a restore, and a committed
+        directory is refused if a later epoch exists.
         """
         kind = RESTORE if restore else DIRECTORY
         with audited_refusal(self.audit, proposed, CONTROL, kind=kind):
@@ -168,7 +177,11 @@ class MembershipRole:
         return {"epoch": proposed.epoch, "hash": directory_hash(proposed), "status": state}
 
     async def submit_revocation(self, statement: Revocation, *, force: bool) -> dict[str, Any]:
-        """Accepts a statement and answers when it is durable; raises a typed error unless it proves itself."""
+        """Verify a key revocation, store it durably, and gossip it. Return a summary for the API response.
+
+        Raises an AgentWorldError if it is not properly signed. Unless ``force`` is set, also raises one if too few
+        governance keys would remain, or if no directory could list another revocation.
+        """
         with audited_refusal(self.audit, statement, CONTROL):
             check_revocation(
                 statement,
@@ -179,7 +192,8 @@ class MembershipRole:
         is_new = statement.key_id not in self.keyring.revocations
         await self.exchange.keep(statement)
         if is_new and len(self._repeated) < REPEATED_AT_ONCE:
-            # Who hears of it by gossip passes it on once. If all repeated it, each would cost every node N messages.
+            # Only the node that received the revocation from governance repeats it; the others relay it once. If all N
+            # nodes repeated it, every node would receive N messages per interval.
             self._repeated[statement.key_id] = time.monotonic()
         held = self.keyring.revocations.get(statement.key_id) or statement
         return {
@@ -190,13 +204,13 @@ class MembershipRole:
         }
 
     def _take_directory(self, proposed: Directory, *, restore: bool = False) -> str:
-        """Returns ``waiting`` or ``committed``; raises a typed error for a directory that cannot be the next one.
+        """Verify a membership directory and queue it for the next block. Return "waiting" or "committed".
 
-        Every directory from outside of a block comes here, from any sender, and the first check that fails says why it
-        is refused.
+        Every directory that arrives outside a block passes through here, whatever its sender. Raises the
+        AgentWorldError of the first failed check if it cannot be the next directory.
         """
         latest = self._latest()
-        # 1. The ledger decides: what it has is committed, and no other directory of that epoch can be.
+        # 1. If the ledger already has this epoch, the directory is either the committed one or can never be committed.
         if proposed.epoch <= latest.epoch and proposed.world_id == latest.world_id:
             known = self.ledger.directory(proposed.epoch)
             same = known is not None and directory_hash(known) == directory_hash(proposed)
@@ -212,7 +226,7 @@ class MembershipRole:
         if proposed.activation_delay == 0:
             says = "must be at least 1 block: only a world that is restored gets validators that nobody has voted for"
             raise InvalidField(says, field="activation_delay", value=0)
-        # 2. It follows the latest directory, and enough governance keys signed it that are still trusted.
+        # 2. The directory must follow the latest one, and be signed by enough governance keys that are not revoked.
         check_next_directory(latest, proposed)
         now_ms = world_ms(self.ledger.chain)
         if is_expired(proposed, now_ms):
@@ -221,7 +235,7 @@ class MembershipRole:
             raise InvalidField("has expired", field="expires_at_ms", value=ended, remedy=remedy, reason=EXPIRED)
         if not self.waiting.has_enough_signers(proposed):
             raise KeyRevoked("are by governance keys that have been revoked", field="signatures")
-        # 3. The first one of an epoch stays, so that governance learns of two that exclude each other.
+        # 3. The first directory of an epoch wins. A second one is refused, so that governance learns of the conflict.
         waiting = self.waiting.get()
         if waiting is not None and directory_hash(waiting) != directory_hash(proposed):
             raise StateMismatch(
@@ -237,7 +251,7 @@ class MembershipRole:
         return "waiting"
 
     def committed(self, bundle: BlockBundle) -> None:
-        """Notes in the audit log which directory a committed block has brought."""
+        """Add an audit log entry for the membership directory that a committed block includes, if it has one."""
         if bundle.batch.directory is not None:
             audit_applied(self.audit, bundle.batch.directory)
 
@@ -247,7 +261,7 @@ class MembershipRole:
         try:
             proposed = decode(Directory, payload, limit=MESSAGE_LIMIT)
             if proposed.epoch <= self._latest().epoch:
-                return False  # it is not worth checking, since others get it with its block
+                return False  # not worth verifying or relaying, since peers get it with its block
             if not self.waiting.holds(proposed):
                 with audited_refusal(self.audit, proposed, peer_id):
                     self._take_directory(proposed)
@@ -268,11 +282,14 @@ class MembershipRole:
                 await self.exchange.publish(statement)
 
 
-# Entries of the audit log
+# Audit log entries
 
 
 def audit_applied(audit: AuditLog, document: Directory | Revocation) -> None:
-    """Adds that a document counts, with the keys that signed it, unless the log has it."""
+    """Record in the audit log that a directory or revocation was applied, and which keys signed it.
+
+    The audit log ignores the entry if it already has it.
+    """
     signers = ",".join(item.key_id for item in document.signatures)
     audit.add(*_about(document), APPLIED, reason=document.reason or "", asked_by=signers)
 
@@ -281,7 +298,7 @@ def audit_applied(audit: AuditLog, document: Directory | Revocation) -> None:
 def audited_refusal(
     audit: AuditLog, document: Directory | Revocation, asked_by: str, *, kind: str | None = None
 ) -> Iterator[None]:
-    """Adds why a document is refused, and raises the error on."""
+    """Return a context manager that records an AgentWorldError as a refusal of ``document``, and re-raises it."""
     try:
         yield
     except AgentWorldError as error:
@@ -291,6 +308,7 @@ def audited_refusal(
 
 
 def _about(document: Directory | Revocation) -> tuple[str, dict[str, str | int]]:
+    """Return the audit entry kind for a document, and the fields that identify the document."""
     if isinstance(document, Directory):
         return DIRECTORY, {"epoch": document.epoch, "hash": directory_hash(document)}
     return REVOCATION, {"key_id": document.key_id, "hash": unsigned_id(document)}
