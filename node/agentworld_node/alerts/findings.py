@@ -55,9 +55,9 @@ class FaultFinder:
         if problem := self.ledger.write_problem:
             code = {STORAGE_FULL: "disk_full", STORAGE_LOCKED: "storage_locked"}[problem.state]
             found.append(self._lasting(self.node_id, code, CRITICAL, str(problem)))
-        self.revocation_comparer.has_told = any(code.startswith(_COMPARISON) for _, code in told)
+        self.revocation_comparer.has_open_alert = any(code.startswith(_COMPARISON) for _, code in told)
         at_risk = list(self._quorum_at_risk(told))
-        if self.revocation_comparer.speaks_for_world():
+        if self.revocation_comparer.raises_world_alerts():
             return [*found, *self._double_votes(), *at_risk, *self._about_world(spec, told)]
         self._waiting = (0, 0)
         unfinished = (*at_risk, *self._about_world(spec, told)) if told else ()

@@ -30,18 +30,18 @@ from agentworld_node.sync.signed_set import RefusedMessages, publish
 
 GOSSIP = "membership.draft"
 # A draft is forgotten if no copy of it has arrived for this long.
-KEPT_MS = 60_000
+DRAFT_TTL_MS = 60_000
 # An unchanged draft that is resubmitted is gossiped again at most this often.
 REPEAT_MS = 10_000
 # The quota of each governance key.
 DRAFTS_PER_KEY = 8
 BYTES_PER_KEY = 1024 * 1024
-AHEAD_MS = 3_600_000
+MAX_FUTURE_MS = 3_600_000
 """How far in the future a revocation may be dated. Without a limit, its draft would never expire."""
 
 
 @dataclass(eq=False, kw_only=True)
-class _Posted:
+class _DraftEntry:
     """A draft with its verified signatures and its encoding.
 
     ``signers`` are the ids of the signing keys that are currently valid governance keys. The times are on the monotonic
@@ -51,12 +51,12 @@ class _Posted:
     document: Directory | Revocation
     data: bytes
     signers: tuple[str, ...]
-    heard_ms: int = 0
+    received_ms: int = 0
     gossiped_ms: int | None = None
 
 
 @dataclass(eq=False, kw_only=True)
-class Board:
+class DraftExchange:
     """Holds and gossips the partially signed governance documents that this node has received in the last minute.
 
     Each document carries the merged signatures of all its copies.
@@ -68,8 +68,8 @@ class Board:
 
     def __post_init__(self) -> None:
         self._topic = topic(self.ledger.genesis.world_id, GOSSIP)
-        self._posted: dict[str, _Posted] = {}  # keyed by the id of the document without its signatures
-        self._checked_at = (0, 0)  # the latest epoch and the revocation count at the last full check
+        self._entries: dict[str, _DraftEntry] = {}  # keyed by the id of the document without its signatures
+        self._verified_state = (0, 0)  # the latest epoch and the revocation count at the last full check
 
     def start(self) -> None:
         """Subscribe to draft gossip, and serve the genesis to any peer that requests it."""
@@ -78,8 +78,8 @@ class Board:
 
     def drafts(self) -> list[tuple[Directory | Revocation, bytes]]:
         """Return the current drafts in arrival order, each as the document and its encoding."""
-        self._tidy()
-        return [(posted.document, posted.data) for posted in self._posted.values()]
+        self._prune()
+        return [(entry.document, entry.data) for entry in self._entries.values()]
 
     async def offer(self, document: Directory | Revocation) -> Directory | Revocation:
         """Store a partially signed document, gossip it, and return it with all signatures that this node knows.
@@ -87,11 +87,11 @@ class Board:
         An unchanged document is gossiped at most once per ``REPEAT_MS``. Raises an AgentWorldError if the document has
         expired, does not fit the latest membership directory, or has no valid governance signature.
         """
-        posted, is_news = self._take(document)
-        if is_news or posted.gossiped_ms is None or posted.heard_ms - posted.gossiped_ms > REPEAT_MS:
-            posted.gossiped_ms = posted.heard_ms
-            await publish(self.network, self._topic, posted.data)
-        return posted.document
+        entry, has_changed = self._store(document)
+        if has_changed or entry.gossiped_ms is None or entry.received_ms - entry.gossiped_ms > REPEAT_MS:
+            entry.gossiped_ms = entry.received_ms
+            await publish(self.network, self._topic, entry.data)
+        return entry.document
 
     def _on_gossip(self, peer_id: str, payload: bytes) -> bool:
         """Store a gossiped draft. Return whether to relay it, which requires that all its signatures were accepted."""
@@ -99,25 +99,25 @@ class Board:
             return False
         try:
             document = directory_or_revocation(payload, limit=BYTES_PER_KEY)
-            posted, _ = self._take(document)
+            entry, _ = self._store(document)
         except AgentWorldError as error:
             self.refused.add(GOSSIP, peer_id, error)
             return False
-        return all(item in posted.document.signatures for item in document.signatures)
+        return all(signature in entry.document.signatures for signature in document.signatures)
 
-    def _take(self, document: Directory | Revocation) -> tuple[_Posted, bool]:
+    def _store(self, document: Directory | Revocation) -> tuple[_DraftEntry, bool]:
         """Merge a document into the stored drafts. Return its entry, and whether the draft or a signature was new."""
-        self._tidy()
-        name = unsigned_id(document)
-        known = self._posted.get(name)
-        posted = self._merged(document, known)
-        posted.heard_ms = monotonic_ms()
-        if posted is not known:
-            self._posted[name] = posted
-            self._make_room()
-        return posted, posted is not known
+        self._prune()
+        draft_id = unsigned_id(document)
+        existing = self._entries.get(draft_id)
+        entry = self._merge_signatures(document, existing)
+        entry.received_ms = monotonic_ms()
+        if entry is not existing:
+            self._entries[draft_id] = entry
+            self._enforce_quotas()
+        return entry, entry is not existing
 
-    def _merged(self, copy: Directory | Revocation, known: _Posted | None) -> _Posted:
+    def _merge_signatures(self, copy: Directory | Revocation, existing: _DraftEntry | None) -> _DraftEntry:
         """Return an entry that combines the stored draft (``existing``, if any) with the valid signatures of a copy.
 
         Only the signatures of additional keys are verified. If there are none, ``existing`` itself is returned. Raises
@@ -125,24 +125,26 @@ class Board:
         expired or does not fit the latest membership directory.
         """
         latest, revoked = self.ledger.chain.directories[-1].directory, self.ledger.revocations.key_ids
-        if known is None:
+        if existing is None:
             self._check_time(copy)
-            _check_fit(copy, latest)
-        held = {item.key_id: item for item in (known.document.signatures if known else ())}
-        further = {item.key_id: item for item in copy.signatures if item.key_id not in held}
-        if further:
+            _check_applicable(copy, latest)
+        signatures = {signature.key_id: signature for signature in (existing.document.signatures if existing else ())}
+        additional = {
+            signature.key_id: signature for signature in copy.signatures if signature.key_id not in signatures
+        }
+        if additional:
             bare = Draft(document=unsigned(copy), current=latest, revoked=tuple(revoked))
-            checked = bare.merged(Draft(document=dataclasses.replace(copy, signatures=tuple(further.values()))))
-            held |= {item.key_id: item for item in checked.document.signatures}
-        signers = tuple(key.key_id for key in usable_governance(latest, revoked) if key.key_id in held)
-        if not any(held[key_id] in copy.signatures for key_id in signers):
-            says = f"has no valid one of a governance key of epoch {latest.epoch}"
-            raise Unauthorized(says, field="signatures", remedy="sign it before you offer it")
-        if known is not None and len(held) == len(known.document.signatures):
-            return known
-        document = dataclasses.replace(copy, signatures=tuple(held[key_id] for key_id in sorted(held)))
-        gossiped_ms = known.gossiped_ms if known else None
-        return _Posted(document=document, data=encode(document), signers=signers, gossiped_ms=gossiped_ms)
+            verified = bare.merged(Draft(document=dataclasses.replace(copy, signatures=tuple(additional.values()))))
+            signatures |= {signature.key_id: signature for signature in verified.document.signatures}
+        signers = tuple(key.key_id for key in usable_governance(latest, revoked) if key.key_id in signatures)
+        if not any(signatures[key_id] in copy.signatures for key_id in signers):
+            message = f"has no valid one of a governance key of epoch {latest.epoch}"
+            raise Unauthorized(message, field="signatures", remedy="sign it before you offer it")
+        if existing is not None and len(signatures) == len(existing.document.signatures):
+            return existing
+        document = dataclasses.replace(copy, signatures=tuple(signatures[key_id] for key_id in sorted(signatures)))
+        gossiped_ms = existing.gossiped_ms if existing else None
+        return _DraftEntry(document=document, data=encode(document), signers=signers, gossiped_ms=gossiped_ms)
 
     def _check_time(self, document: Directory | Revocation) -> None:
         """Raise an AgentWorldError if a draft has expired, or is a revocation that is dated too far in the future."""
@@ -150,50 +152,58 @@ class Board:
         remedy = f"prepare it again; it is {now_ms} in this world"
         if isinstance(document, Directory):
             if is_expired(document, now_ms):
-                ended = document.expires_at_ms
-                raise InvalidField("has expired", field="expires_at_ms", value=ended, remedy=remedy, reason=EXPIRED)
-        elif not -AHEAD_MS <= now_ms - document.revoked_at_ms < DRAFT_LIFETIME_MS:
-            says, reason = ("is 14 days ago", EXPIRED) if document.revoked_at_ms < now_ms else ("is yet to come", EARLY)
-            raise StateMismatch(says, field="revoked_at_ms", value=document.revoked_at_ms, remedy=remedy, reason=reason)
+                expires_at_ms = document.expires_at_ms
+                raise InvalidField(
+                    "has expired", field="expires_at_ms", value=expires_at_ms, remedy=remedy, reason=EXPIRED
+                )
+        elif not -MAX_FUTURE_MS <= now_ms - document.revoked_at_ms < DRAFT_LIFETIME_MS:
+            message, reason = (
+                ("is 14 days ago", EXPIRED) if document.revoked_at_ms < now_ms else ("is yet to come", EARLY)
+            )
+            raise StateMismatch(
+                message, field="revoked_at_ms", value=document.revoked_at_ms, remedy=remedy, reason=reason
+            )
 
-    def _tidy(self) -> None:
+    def _prune(self) -> None:
         """Delete the drafts that have expired or have not been resubmitted recently.
 
         After a membership change or a revocation, also verify all drafts again. This deletes the obsolete ones, and
         removes the signatures of keys that are no longer valid.
         """
         state = (self.ledger.chain.directories[-1].directory.epoch, len(self.ledger.revocations))
-        has_changed, self._checked_at = state != self._checked_at, state
-        oldest_ms = monotonic_ms() - KEPT_MS
-        self._posted = {name: posted for name, posted in self._posted.items() if posted.heard_ms > oldest_ms}
-        for name, posted in list(self._posted.items()):
+        has_changed, self._verified_state = state != self._verified_state, state
+        oldest_ms = monotonic_ms() - DRAFT_TTL_MS
+        self._entries = {draft_id: entry for draft_id, entry in self._entries.items() if entry.received_ms > oldest_ms}
+        for draft_id, entry in list(self._entries.items()):
             try:
-                self._check_time(posted.document)
+                self._check_time(entry.document)
                 if has_changed:
-                    again = self._merged(posted.document, None)
-                    posted.document, posted.data, posted.signers = again.document, again.data, again.signers
+                    verified = self._merge_signatures(entry.document, None)
+                    entry.document, entry.data, entry.signers = verified.document, verified.data, verified.signers
             except AgentWorldError:
-                del self._posted[name]
+                del self._entries[draft_id]
 
-    def _make_room(self) -> None:
+    def _enforce_quotas(self) -> None:
         """Charge each draft to the quota of one of its signers, and delete the drafts for which no signer has room.
 
         Drafts with the fewest signatures are charged first, and among those the newest. Documents that a key has only
         co-signed therefore do not evict its own.
         """
         counts, sizes = Counter[str](), Counter[str]()
-        order = sorted(self._posted.items(), key=lambda item: (-len(item[1].signers), item[1].heard_ms))
-        for name, posted in reversed(order):
-            room = BYTES_PER_KEY - len(posted.data)
-            payer = next((key for key in posted.signers if counts[key] < DRAFTS_PER_KEY and sizes[key] <= room), None)
-            if payer is None:
-                del self._posted[name]
+        order = sorted(self._entries.items(), key=lambda item: (-len(item[1].signers), item[1].received_ms))
+        for draft_id, entry in reversed(order):
+            max_used_bytes = BYTES_PER_KEY - len(entry.data)
+            charged_key = next(
+                (key for key in entry.signers if counts[key] < DRAFTS_PER_KEY and sizes[key] <= max_used_bytes), None
+            )
+            if charged_key is None:
+                del self._entries[draft_id]
             else:
-                counts[payer] += 1
-                sizes[payer] += len(posted.data)
+                counts[charged_key] += 1
+                sizes[charged_key] += len(entry.data)
 
     @cached_property
-    def _founding(self) -> bytes:
+    def _encoded_genesis(self) -> bytes:
         return Draft(document=self.ledger.genesis).encode()
 
     async def _serve_founding(self, _peer_id: str, _payload: bytes) -> bytes:
@@ -201,10 +211,10 @@ class Board:
 
         A party that asks only after the world has started thus gets the genesis too.
         """
-        return self._founding
+        return self._encoded_genesis
 
 
-def _check_fit(document: Directory | Revocation, latest: Directory) -> None:
+def _check_applicable(document: Directory | Revocation, latest: Directory) -> None:
     """Raise an AgentWorldError if a draft could not follow the latest directory even with enough signatures."""
     if isinstance(document, Directory):
         check_proposal(latest, document)

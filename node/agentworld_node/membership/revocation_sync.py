@@ -42,13 +42,13 @@ from agentworld_node.util.aio import Spawner, sleep_aligned
 
 log = logging.getLogger(__name__)
 
-LOOK_SECONDS = 1.0
-HURRY_SECONDS = 0.05
+POLL_SECONDS = 1.0
+MIN_POLL_SECONDS = 0.05
 """The initial poll interval of a node that may not vote yet.
 
 The interval grows to a twentieth of the time that the node has waited, up to ``POLL_SECONDS``.
 """
-AWAY_SECONDS = 5.0
+MAX_ABSENCE_SECONDS = 5.0
 """After this long without a connection to a peer, or with this process suspended, revocations may have been missed."""
 # A member's checkpoint, and this node's last sync with a member, are stale after this many checkpoint intervals.
 MISSED_CHECKPOINTS = 10
@@ -68,7 +68,7 @@ class SharedCheckpoints(SignedSet[RevocationCheckpoint]):
     ledger: Ledger
     keyring: NodeKeyring
     on_added: Callable[[RevocationCheckpoint], None]
-    is_in_step: Callable[[], bool]
+    is_caught_up: Callable[[], bool]
     newest: Checkpoints = dataclasses.field(default_factory=Checkpoints)
     refused: set[str] = dataclasses.field(default_factory=set)
 
@@ -93,8 +93,8 @@ class SharedCheckpoints(SignedSet[RevocationCheckpoint]):
             check_checkpoint(item, self.ledger.chain.directories[-1].directory, self.keyring.revocations.key_ids)
         except AgentWorldError:
             # Blame the member only if this node has caught up. Otherwise it may simply not know the member's new key.
-            known = find_member(self.ledger.chain.directories[-1].directory, item.node_id) is not None
-            if known and self.is_in_step():
+            is_member = find_member(self.ledger.chain.directories[-1].directory, item.node_id) is not None
+            if is_member and self.is_caught_up():
                 self.refused.add(item.node_id)
             raise
 
@@ -122,9 +122,9 @@ class RevocationComparer:
     revocations_synced: asyncio.Event
     audit: AuditLog
     refused: RefusedMessages
-    is_in_step: Callable[[], bool] = lambda: True
+    is_caught_up: Callable[[], bool] = lambda: True
     """Returns False while this node is behind, and so may be missing membership directories."""
-    has_told: bool = False
+    has_open_alert: bool = False
     """True while this node has an open alert about a member's revocations.
 
     It then keeps comparing, even without the reconcile lease, so that it can resolve the alert.
@@ -135,7 +135,7 @@ class RevocationComparer:
         self.reported_at = float("-inf")
         self.checkpoint_ms = 0
         self._checkpoints = SharedCheckpoints(
-            ledger=self.ledger, keyring=self.keyring, on_added=self._heard, is_in_step=self.is_in_step
+            ledger=self.ledger, keyring=self.keyring, on_added=self._on_checkpoint, is_caught_up=self.is_caught_up
         )
         self._exchange = SignedSetExchange(
             self._checkpoints,
@@ -144,9 +144,9 @@ class RevocationComparer:
             refused=self.refused,
         )
         self._spawner = Spawner()
-        self._connected: dict[str, float] = {}  # by peer id: when the peer was last seen connected
-        self._agreed: dict[str, float] = {}  # by peer id: when it last had no revocation that is missing here
-        self._asking: set[str] = set()
+        self._last_connected_at: dict[str, float] = {}  # by peer id: when the peer was last seen connected
+        self._synced_at: dict[str, float] = {}  # by peer id: when it last had no revocation that is missing here
+        self._syncing: set[str] = set()
         self._announced_at = float("-inf")
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
@@ -156,82 +156,90 @@ class RevocationComparer:
         tasks.create_task(self._run(), name="reconcile")
         tasks.create_task(self._report_forever(), name="compare-members")
 
-    def _latest(self) -> Directory:
+    def _latest_directory(self) -> Directory:
         return self.ledger.chain.directories[-1].directory
 
     async def _run(self) -> None:
         """Sync with the members and gossip this node's checkpoints until canceled."""
-        looked_at = synced_at = time.monotonic()
+        polled_at = synced_at = time.monotonic()
         while True:
             now, spec = time.monotonic(), self.settings.content.revocation
-            if now - looked_at > AWAY_SECONDS:
-                self._agreed.clear()  # this process was suspended, and may have missed revocations
-            looked_at = now
-            self._ask_members(now, spec)
+            if now - polled_at > MAX_ABSENCE_SECONDS:
+                self._synced_at.clear()  # this process was suspended, and may have missed revocations
+            polled_at = now
+            self._sync_with_members(now, spec)
             if now - self._announced_at >= spec.checkpoint_interval_ms / 1000:
                 self._announced_at = now
-                self._announce()
+                self._announce_checkpoint()
             if self.revocations_synced.is_set():
                 synced_at = now
-                await sleep_aligned(LOOK_SECONDS)
+                await sleep_aligned(POLL_SECONDS)
             else:
-                await asyncio.sleep(min(max(HURRY_SECONDS, (now - synced_at) / 20), LOOK_SECONDS))
+                await asyncio.sleep(min(max(MIN_POLL_SECONDS, (now - synced_at) / 20), POLL_SECONDS))
 
-    def _is_in_charge(self) -> bool:
+    def _should_compare_all(self) -> bool:
         """Return whether this node should run the periodic comparison of all members.
 
         Its own revocations must be in sync, and it must hold the reconcile lease or have an open alert. If there is no
         lease, every node runs its own comparison.
         """
-        return self.revocations_synced.is_set() and (self.lease is None or self.lease.is_held or self.has_told)
+        return self.revocations_synced.is_set() and (self.lease is None or self.lease.is_held or self.has_open_alert)
 
-    def speaks_for_world(self) -> bool:
+    def raises_world_alerts(self) -> bool:
         """Return whether this node is the one that raises world-wide alerts.
 
         That is the holder of the reconcile lease or, if there is none, the connected member with the lowest id. In a
         shared world, each party has such a node, because each party has its own alert sinks.
         """
-        own = self.keyring.node_id
-        members = [member for member in self._latest().members if not self.other_party(member.member_id)]
+        own_id = self.keyring.node_id
+        members = [member for member in self._latest_directory().members if not self.other_party(member.member_id)]
         holder = None if self.lease is None else self.lease.view[1]
         if holder is not None:
-            return holder == own
-        near = [member.member_id for member in members if member.peer_id in self._connected or member.member_id == own]
-        return own in near and own == min(near)
+            return holder == own_id
+        reachable = [
+            member.member_id
+            for member in members
+            if member.peer_id in self._last_connected_at or member.member_id == own_id
+        ]
+        return own_id in reachable and own_id == min(reachable)
 
     def other_party(self, member_id: str) -> str:
         """Return the name of the party that runs a validator, or "" if it is this node's or the world is not shared."""
-        party = party_of_id(member_id) if is_shared(self._latest()) else ""
+        party = party_of_id(member_id) if is_shared(self._latest_directory()) else ""
         return "" if party == party_of_id(self.keyring.node_id) else party
 
     # 1. Sync with a quorum before voting
 
-    def _ask_members(self, now: float, spec: RevocationSpec) -> None:
+    def _sync_with_members(self, now: float, spec: RevocationSpec) -> None:
         """Start a sync with each connected member that may have unknown revocations, and update ``revocations_synced``.
 
         A member's last sync is forgotten if it is stale, or if the member has been disconnected for too long.
         """
         connected = self.network.connected()
-        self._connected = dict.fromkeys(connected, now) | {
-            peer: seen for peer, seen in self._connected.items() if peer not in connected and now - seen < AWAY_SECONDS
+        self._last_connected_at = dict.fromkeys(connected, now) | {
+            peer: seen
+            for peer, seen in self._last_connected_at.items()
+            if peer not in connected and now - seen < MAX_ABSENCE_SECONDS
         }
         oldest = now - MISSED_CHECKPOINTS * spec.checkpoint_interval_ms / 1000
-        self._agreed = {
-            peer: since for peer, since in self._agreed.items() if peer in self._connected and since >= oldest
+        self._synced_at = {
+            peer: since
+            for peer, since in self._synced_at.items()
+            if peer in self._last_connected_at and since >= oldest
         }
-        for member in self._others():
-            if member.peer_id in connected and member.peer_id not in self._agreed:
-                self._ask(member.peer_id)
+        for member in self._other_members():
+            if member.peer_id in connected and member.peer_id not in self._synced_at:
+                self._start_sync(member.peer_id)
         self._update_synced()
 
-    def _others(self) -> list[Member]:
-        return [member for member in self._latest().members if member.member_id != self.keyring.node_id]
+    def _other_members(self) -> list[Member]:
+        return [member for member in self._latest_directory().members if member.member_id != self.keyring.node_id]
 
     def _update_synced(self) -> None:
         """Set ``revocations_synced`` if this node is in sync with a quorum of the voting weight, or else clear it."""
-        directory, others = self._latest(), self._others()
+        directory, others = self._latest_directory(), self._other_members()
         # This node itself counts as synced, and so does a member without a peer id, which cannot be asked.
-        missing = sum(member.weight for member in others if member.peer_id and member.peer_id not in self._agreed)
+        missing = sum(member.weight for member in others if member.peer_id and member.peer_id not in self._synced_at)
         total = sum(member.weight for member in directory.members)
         if total - missing >= quorum_weight(directory):
             self.revocations_synced.set()
@@ -240,30 +248,30 @@ class RevocationComparer:
                 log.warning("revocations may have been missed: no votes until a quorum of the members has been asked")
             self.revocations_synced.clear()
 
-    def _ask(self, peer_id: str) -> None:
-        if peer_id not in self._asking:
-            self._asking.add(peer_id)
-            self._spawner.spawn(self._compare(peer_id), name="compare-revocations")
+    def _start_sync(self, peer_id: str) -> None:
+        if peer_id not in self._syncing:
+            self._syncing.add(peer_id)
+            self._spawner.spawn(self._sync_with_peer(peer_id), name="compare-revocations")
 
-    async def _compare(self, peer_id: str) -> None:
+    async def _sync_with_peer(self, peer_id: str) -> None:
         try:
             result = await self.revocations.reconcile(peer_id)
         finally:
-            self._asking.discard(peer_id)
+            self._syncing.discard(peer_id)
         if result is not None:
             # The peer counts as synced even if some of its revocations were invalid, because those have no effect.
-            self._agreed[peer_id] = time.monotonic()
+            self._synced_at[peer_id] = time.monotonic()
             self._update_synced()
 
     # 2. Checkpoints
 
-    def _announce(self) -> None:
+    def _announce_checkpoint(self) -> None:
         """Sign and gossip a checkpoint of this node's revocations, if it has a valid signing key."""
         signer = self.keyring.signer_at(self.ledger.chain.next_height)
         if signer is None:
             return
         self.checkpoint_ms = unix_ms()
-        said = RevocationCheckpoint(
+        checkpoint = RevocationCheckpoint(
             world_id=self.ledger.genesis.world_id,
             node_id=self.keyring.node_id,
             announced_at_ms=self.checkpoint_ms,
@@ -272,20 +280,20 @@ class RevocationComparer:
             key_id=signer.key_id,
             signature=b"",
         )
-        self._exchange.take(sign(said, signer))
+        self._exchange.take(sign(checkpoint, signer))
 
-    def _heard(self, said: RevocationCheckpoint) -> None:
+    def _on_checkpoint(self, checkpoint: RevocationCheckpoint) -> None:
         """Sync with a connected member if its new checkpoint differs from this node's revocations."""
-        member = next((member for member in self._others() if member.member_id == said.node_id), None)
-        if member is None or member.peer_id not in self._connected:
+        member = next((member for member in self._other_members() if member.member_id == checkpoint.node_id), None)
+        if member is None or member.peer_id not in self._last_connected_at:
             return
-        if said.set_hash == self.keyring.revocations.hash:
+        if checkpoint.set_hash == self.keyring.revocations.hash:
             # The checkpoint may predate a revocation that this node has missed. It can therefore extend an earlier
             # sync, but cannot replace one.
-            if member.peer_id in self._agreed:
-                self._agreed[member.peer_id] = time.monotonic()
+            if member.peer_id in self._synced_at:
+                self._synced_at[member.peer_id] = time.monotonic()
         else:
-            self._ask(member.peer_id)
+            self._start_sync(member.peer_id)
 
     # 3. Compare all members and report
 
@@ -294,55 +302,61 @@ class RevocationComparer:
 
         This is a separate task, so that a slow member cannot keep this node from voting.
         """
-        began, compared_at = time.monotonic(), float("-inf")
+        started_at, compared_at = time.monotonic(), float("-inf")
         while True:
             now, spec = time.monotonic(), self.settings.content.revocation
             # Just after startup, give the other members time to start before reporting them as unresponsive.
-            met = len(self._agreed) >= len(self._others()) or now - began >= AWAY_SECONDS
-            if met and now - compared_at >= spec.reconcile_interval_ms / 1000 and self._is_in_charge():
+            startup_done = len(self._synced_at) >= len(self._other_members()) or now - started_at >= MAX_ABSENCE_SECONDS
+            if startup_done and now - compared_at >= spec.reconcile_interval_ms / 1000 and self._should_compare_all():
                 compared_at = now
                 await self._compare_all(spec)
-            await sleep_aligned(LOOK_SECONDS)
+            await sleep_aligned(POLL_SECONDS)
 
     async def _compare_all(self, spec: RevocationSpec) -> None:
         """Compare every member's revocations with this node's, and update ``report``, the metrics and the audit log."""
         refused = self._checkpoints.refused.copy()
         self._checkpoints.refused.clear()
         now, merged, members = unix_ms(), 0, []
-        before = {known.node_id: known for known in self.report.members}
-        for member in self._others():
-            name = member.member_id
-            state, learned = ("rejected", 0) if name in refused else await self._state_of(member, spec)
-            merged += learned
+        previous_reports = {member_report.node_id: member_report for member_report in self.report.members}
+        for member in self._other_members():
+            member_id = member.member_id
+            state, fetched = ("rejected", 0) if member_id in refused else await self._compare_member(member, spec)
+            merged += fetched
             self.metrics.count("agentworld_comparisons_total", outcome=state)
-            known = before.get(name)
-            if known is not None or state != "silent":  # in the first report, a member may still be starting
+            member_report = previous_reports.get(member_id)
+            if member_report is not None or state != "silent":  # in the first report, a member may still be starting
                 self.audit.add(
-                    COMPARISON, {"member": name}, state, reason=f"{len(self.keyring.revocations)} known here"
+                    COMPARISON, {"member": member_id}, state, reason=f"{len(self.keyring.revocations)} known here"
                 )
-            if known is None or known.state != state:
-                if known is not None or state != "in_sync":
+            if member_report is None or member_report.state != state:
+                if member_report is not None or state != "in_sync":
                     log.log(
-                        logging.INFO if state == "in_sync" else logging.WARNING, "revocations of %s: %s", name, state
+                        logging.INFO if state == "in_sync" else logging.WARNING,
+                        "revocations of %s: %s",
+                        member_id,
+                        state,
                     )
-                known = MemberRevocations(node_id=name, state=state, since_ms=now)
-            members.append(known)
-        self._checkpoints.newest.retain({member.member_id for member in self._latest().members})
+                member_report = MemberRevocations(node_id=member_id, state=state, since_ms=now)
+            members.append(member_report)
+        self._checkpoints.newest.retain({member.member_id for member in self._latest_directory().members})
         self.report = Reconciliation(
             compared_ms=now, next_ms=now + spec.reconcile_interval_ms, members=tuple(members), merged=merged
         )
         self.reported_at = time.monotonic()
 
-    async def _state_of(self, member: Member, spec: RevocationSpec) -> tuple[str, int]:
+    async def _compare_member(self, member: Member, spec: RevocationSpec) -> tuple[str, int]:
         """Return a member's state ("in_sync", "diverged" or "silent") and the number of revocations fetched from it."""
-        said = self._checkpoints.newest.get(member.member_id)
-        if said is None or said.announced_at_ms < unix_ms() - MISSED_CHECKPOINTS * spec.checkpoint_interval_ms:
-            if member.peer_id not in self._connected:
+        checkpoint = self._checkpoints.newest.get(member.member_id)
+        if (
+            checkpoint is None
+            or checkpoint.announced_at_ms < unix_ms() - MISSED_CHECKPOINTS * spec.checkpoint_interval_ms
+        ):
+            if member.peer_id not in self._last_connected_at:
                 return "silent", 0
-        elif said.set_hash == self.keyring.revocations.hash:
+        elif checkpoint.set_hash == self.keyring.revocations.hash:
             return "in_sync", 0
         # The checkpoint is missing, stale or different, but may just be outdated. Compare with the member directly.
-        found = await self.revocations.reconcile(member.peer_id)
-        if found is None:
+        result = await self.revocations.reconcile(member.peer_id)
+        if result is None:
             return "silent", 0
-        return "in_sync" if found.in_sync else "diverged", found.merged
+        return "in_sync" if result.in_sync else "diverged", result.merged

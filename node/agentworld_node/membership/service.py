@@ -55,13 +55,13 @@ log = logging.getLogger(__name__)
 # The interval at which the waiting directory and recent revocations are gossiped again, and for how long a revocation
 # is.
 REPEAT_SECONDS = 2.0
-REPEATED_FOR_SECONDS = 20.0
-REPEATED_AT_ONCE = 64
+REPEAT_DURATION_SECONDS = 20.0
+MAX_REPEATED_REVOCATIONS = 64
 """The maximum number of revocations that are gossiped repeatedly. Any others spread through anti-entropy."""
 MESSAGE_LIMIT = 1024 * 1024
 AUDITED_EPOCHS = 64
 """At startup, this many of the newest epochs are added to the audit log if it is missing them."""
-CONTROL = "control"
+CONTROL_REQUESTER = "control"
 """The requester that the audit log names for documents that were submitted through the control API."""
 
 
@@ -155,7 +155,7 @@ class MembershipRole:
         self.network.subscribe(self._directory_topic, self._on_directory)
         tasks.create_task(self._repeat_forever(), name="repeat-membership")
 
-    def _latest(self) -> Directory:
+    def _latest_directory(self) -> Directory:
         return self.ledger.chain.directories[-1].directory
 
     async def submit_directory(self, proposed: Directory, *, restore: bool = False) -> dict[str, Any]:
@@ -168,13 +168,13 @@ class MembershipRole:
         directory is refused if a later epoch exists.
         """
         kind = RESTORE if restore else DIRECTORY
-        with audited_refusal(self.audit, proposed, CONTROL, kind=kind):
-            state = self._take_directory(proposed, restore=restore)
+        with audited_refusal(self.audit, proposed, CONTROL_REQUESTER, kind=kind):
+            status = self._accept_directory(proposed, restore=restore)
         if restore:
-            self.audit.add(kind, _about(proposed)[1], state, asked_by=CONTROL)
-        if state == "waiting":
+            self.audit.add(kind, _audit_subject(proposed)[1], status, asked_by=CONTROL_REQUESTER)
+        if status == "waiting":
             await publish(self.network, self._directory_topic, encode(proposed))
-        return {"epoch": proposed.epoch, "hash": directory_hash(proposed), "status": state}
+        return {"epoch": proposed.epoch, "hash": directory_hash(proposed), "status": status}
 
     async def submit_revocation(self, statement: Revocation, *, force: bool) -> dict[str, Any]:
         """Verify a key revocation, store it durably, and gossip it. Return a summary for the API response.
@@ -182,57 +182,59 @@ class MembershipRole:
         Raises an AgentWorldError if it is not properly signed. Unless ``force`` is set, also raises one if too few
         governance keys would remain, or if no directory could list another revocation.
         """
-        with audited_refusal(self.audit, statement, CONTROL):
+        with audited_refusal(self.audit, statement, CONTROL_REQUESTER):
             check_revocation(
                 statement,
-                self._latest(),
+                self._latest_directory(),
                 revoked_key_ids=self.keyring.revocations.key_ids,
                 forced=force or statement.key_id in self.keyring.revocations,
             )
         is_new = statement.key_id not in self.keyring.revocations
         await self.exchange.keep(statement)
-        if is_new and len(self._repeated) < REPEATED_AT_ONCE:
+        if is_new and len(self._repeated) < MAX_REPEATED_REVOCATIONS:
             # Only the node that received the revocation from governance repeats it; the others relay it once. If all N
             # nodes repeated it, every node would receive N messages per interval.
             self._repeated[statement.key_id] = time.monotonic()
-        held = self.keyring.revocations.get(statement.key_id) or statement
+        stored = self.keyring.revocations.get(statement.key_id) or statement
         return {
-            "key_id": held.key_id,
-            "statement": unsigned_id(held),
+            "key_id": stored.key_id,
+            "statement": unsigned_id(stored),
             "status": "revoked",
             "set_hash": self.keyring.revocations.hash,
         }
 
-    def _take_directory(self, proposed: Directory, *, restore: bool = False) -> str:
+    def _accept_directory(self, proposed: Directory, *, restore: bool = False) -> str:
         """Verify a membership directory and queue it for the next block. Return "waiting" or "committed".
 
         Every directory that arrives outside a block passes through here, whatever its sender. Raises the
         AgentWorldError of the first failed check if it cannot be the next directory.
         """
-        latest = self._latest()
+        latest = self._latest_directory()
         # 1. If the ledger already has this epoch, the directory is either the committed one or can never be committed.
         if proposed.epoch <= latest.epoch and proposed.world_id == latest.world_id:
-            known = self.ledger.directory(proposed.epoch)
-            same = known is not None and directory_hash(known) == directory_hash(proposed)
-            if same and not (restore and proposed.epoch < latest.epoch):
+            committed = self.ledger.directory(proposed.epoch)
+            is_same = committed is not None and directory_hash(committed) == directory_hash(proposed)
+            if is_same and not (restore and proposed.epoch < latest.epoch):
                 return "committed"
             raise StateMismatch(
                 f"epoch {latest.epoch} is already in the ledger",
                 field="epoch",
                 value=proposed.epoch,
                 remedy="build the next epoch on the latest directory",
-                reason=OUTDATED if same else FORKED,
+                reason=OUTDATED if is_same else FORKED,
             )
         if proposed.activation_delay == 0:
-            says = "must be at least 1 block: only a world that is restored gets validators that nobody has voted for"
-            raise InvalidField(says, field="activation_delay", value=0)
+            message = (
+                "must be at least 1 block: only a world that is restored gets validators that nobody has voted for"
+            )
+            raise InvalidField(message, field="activation_delay", value=0)
         # 2. The directory must follow the latest one, and be signed by enough governance keys that are not revoked.
         check_next_directory(latest, proposed)
         now_ms = world_ms(self.ledger.chain)
         if is_expired(proposed, now_ms):
             remedy = f"sign it for longer; it is {now_ms} in this world"
-            ended = proposed.expires_at_ms
-            raise InvalidField("has expired", field="expires_at_ms", value=ended, remedy=remedy, reason=EXPIRED)
+            expires_at_ms = proposed.expires_at_ms
+            raise InvalidField("has expired", field="expires_at_ms", value=expires_at_ms, remedy=remedy, reason=EXPIRED)
         if not self.waiting.has_enough_signers(proposed):
             raise KeyRevoked("are by governance keys that have been revoked", field="signatures")
         # 3. The first directory of an epoch wins. A second one is refused, so that governance learns of the conflict.
@@ -260,11 +262,11 @@ class MembershipRole:
             return False
         try:
             proposed = decode(Directory, payload, limit=MESSAGE_LIMIT)
-            if proposed.epoch <= self._latest().epoch:
+            if proposed.epoch <= self._latest_directory().epoch:
                 return False  # not worth verifying or relaying, since peers get it with its block
             if not self.waiting.holds(proposed):
                 with audited_refusal(self.audit, proposed, peer_id):
-                    self._take_directory(proposed)
+                    self._accept_directory(proposed)
         except AgentWorldError as error:
             self.refused.add("membership", peer_id, error)
             return False
@@ -276,8 +278,10 @@ class MembershipRole:
             waiting = self.waiting.get()
             if waiting is not None:
                 await publish(self.network, self._directory_topic, encode(waiting))
-            before = time.monotonic() - REPEATED_FOR_SECONDS
-            self._repeated = {key_id: since for key_id, since in self._repeated.items() if since > before}
+            cutoff = time.monotonic() - REPEAT_DURATION_SECONDS
+            self._repeated = {
+                key_id: submitted_at for key_id, submitted_at in self._repeated.items() if submitted_at > cutoff
+            }
             for statement in filter(None, map(self.keyring.revocations.get, self._repeated)):
                 await self.exchange.publish(statement)
 
@@ -290,8 +294,8 @@ def audit_applied(audit: AuditLog, document: Directory | Revocation) -> None:
 
     The audit log ignores the entry if it already has it.
     """
-    signers = ",".join(item.key_id for item in document.signatures)
-    audit.add(*_about(document), APPLIED, reason=document.reason or "", asked_by=signers)
+    signers = ",".join(signature.key_id for signature in document.signatures)
+    audit.add(*_audit_subject(document), APPLIED, reason=document.reason or "", asked_by=signers)
 
 
 @contextlib.contextmanager
@@ -302,12 +306,12 @@ def audited_refusal(
     try:
         yield
     except AgentWorldError as error:
-        usual, about = _about(document)
-        audit.add(kind or usual, about, REFUSED, reason=f"{error.reason}: {error}", asked_by=asked_by)
+        default_kind, subject = _audit_subject(document)
+        audit.add(kind or default_kind, subject, REFUSED, reason=f"{error.reason}: {error}", asked_by=asked_by)
         raise
 
 
-def _about(document: Directory | Revocation) -> tuple[str, dict[str, str | int]]:
+def _audit_subject(document: Directory | Revocation) -> tuple[str, dict[str, str | int]]:
     """Return the audit entry kind for a document, and the fields that identify the document."""
     if isinstance(document, Directory):
         return DIRECTORY, {"epoch": document.epoch, "hash": directory_hash(document)}

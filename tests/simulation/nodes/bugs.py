@@ -38,7 +38,7 @@ from agentworld_node.gateway.mempool_file import MempoolFile
 from agentworld_node.lease.handover import Handover
 from agentworld_node.ledger import ledger as node_ledger
 from agentworld_node.ledger.ledger import Ledger
-from agentworld_node.membership.draft_exchange import Board
+from agentworld_node.membership.draft_exchange import DraftExchange
 from agentworld_node.membership.revocation_sync import RevocationComparer
 from agentworld_node.membership.service import MembershipRole, SharedRevocations
 from agentworld_node.storage.votes_file import Signed, VotesFile
@@ -352,7 +352,7 @@ def co_sign_any_keys(patch: pytest.MonkeyPatch) -> None:
 
 
 def hear_no_drafts(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Board, "_on_gossip", lambda *_given: False)
+    patch.setattr(DraftExchange, "_on_gossip", lambda *_given: False)
 
 
 BUGS = (

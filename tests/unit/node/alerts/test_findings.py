@@ -59,10 +59,10 @@ async def test_without_its_speaker_the_next_node_speaks(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path), start=False) as world:
         await start(world)
         nodes = {name: running.node.revocation_comparer for name, running in world.nodes.items()}
-        await eventually(lambda: [name for name, each in nodes.items() if each.speaks_for_world()] == ["v0"])
+        await eventually(lambda: [name for name, each in nodes.items() if each.raises_world_alerts()] == ["v0"])
         await world.nodes.pop("v0").stop()
         del nodes["v0"]
-        await eventually(lambda: [name for name, each in nodes.items() if each.speaks_for_world()] == ["v1"])
+        await eventually(lambda: [name for name, each in nodes.items() if each.raises_world_alerts()] == ["v1"])
         await eventually(lambda: counters(world.nodes["v1"]).delivered, what="an alert about the silence of v0")
 
 
@@ -118,7 +118,7 @@ async def test_a_full_disk_is_no_standstill_of_the_world(node: RunningNode, monk
 async def test_a_nearly_full_state_is_reported(node: RunningNode, monkeypatch: pytest.MonkeyPatch) -> None:
     assert node.node.alerts is not None
     delivery = node.node.alerts.delivery
-    await eventually(node.node.revocation_comparer.speaks_for_world)
+    await eventually(node.node.revocation_comparer.raises_world_alerts)
     assert delivery.find(delivery.settings.content.revocation) == []
     monkeypatch.setattr(capacity, "DEFAULT_STATE_LIMIT", capacity.state_size(node.node.ledger.chain.tree))
     (finding,) = delivery.find(delivery.settings.content.revocation)
@@ -150,7 +150,7 @@ async def test_a_double_vote_is_told_once_by_each_speaker_however_often_the_char
         assert running.node.alerts is not None
         delivery = running.node.alerts.delivery
         assert [(last.node_id, last.code) for last in delivery.state().last] == [("v1", "double_vote")]
-        monkeypatch.setattr(running.node.revocation_comparer, "speaks_for_world", lambda: False)
+        monkeypatch.setattr(running.node.revocation_comparer, "raises_world_alerts", lambda: False)
         assert delivery.find(delivery.settings.content.revocation) == []
         assert list(delivery.open) == [("v1", "double_vote")], "it stays open, so that it is not told again"
 
@@ -170,7 +170,7 @@ class Parts:
             directory_at=lambda _height: first_directory({"v0": 1}),
         )
         self.comparer = SimpleNamespace(
-            speaks_for_world=lambda: self.speaks,
+            raises_world_alerts=lambda: self.speaks,
             other_party=lambda _name: "",
             report=Reconciliation(),
             reported_at=float("-inf"),
@@ -225,12 +225,12 @@ def test_nothing_is_over_because_another_node_speaks_for_the_world(parts: Parts)
     assert len(parts.pass_time(1)) == 2
     parts.speaks = False
     assert parts.pass_time(600) == []
-    assert parts.comparer.has_told, "it compares until that is over"
+    assert parts.comparer.has_open_alert, "it compares until that is over"
     parts.stalled = False
     parts.compare(v1="in_sync")
     assert set(parts.pass_time(10)) == {("aurora", "world_stalled", True), ("v1", "reconcile_silent", True)}
     assert parts.pass_time(1) == []
-    assert not parts.comparer.has_told
+    assert not parts.comparer.has_open_alert
 
 
 def test_nothing_is_over_because_this_node_cannot_judge_it(parts: Parts) -> None:

@@ -25,7 +25,7 @@ from agentworld_core.membership.drafts import DRAFT_LIFETIME_MS
 from agentworld_core.messages import Directory, KeySignature, Revocation, RevokedKey
 from agentworld_core.signing import add_signature, unsigned_id
 from agentworld_node.api.requests import errors_as_json
-from agentworld_node.membership.draft_exchange import DRAFTS_PER_KEY, FOUNDING, GOSSIP, Board
+from agentworld_node.membership.draft_exchange import DRAFTS_PER_KEY, FOUNDING, GOSSIP, DraftExchange
 from tests.unit.core.ledger.chains import VOTERS, Chain, make_genesis
 from tests.unit.core.membership.worlds import first_directory, signed, signer, statement
 from tests.unit.node import material
@@ -45,8 +45,8 @@ async def it(tmp_path: Path) -> AsyncIterator[Rig]:
 
 
 @pytest.fixture
-def board(it: Rig) -> Board:
-    made = Board(ledger=it.ledger, network=it.network, refused=it.refusals)
+def board(it: Rig) -> DraftExchange:
+    made = DraftExchange(ledger=it.ledger, network=it.network, refused=it.refusals)
     made.start()
     return made
 
@@ -60,11 +60,11 @@ def revocation(*by: str, of: str = "a", age_ms: int = 0, **fields: object) -> Re
     return signed(bare, *by)
 
 
-def held(board: Board) -> list[Directory | Revocation]:
+def held(board: DraftExchange) -> list[Directory | Revocation]:
     return [document for document, _ in board.drafts()]
 
 
-async def test_copies_merge_their_good_signatures_also_of_a_proposed_governance(board: Board) -> None:
+async def test_copies_merge_their_good_signatures_also_of_a_proposed_governance(board: DraftExchange) -> None:
     governance = (*FIRST.governance, key_entry(signer("new").public_key, 1))
     await board.offer(directory("ann", "eve", governance=governance))
     copy = directory("ann", "new", governance=governance)
@@ -74,7 +74,7 @@ async def test_copies_merge_their_good_signatures_also_of_a_proposed_governance(
     assert held(board) == [directory("ann", "bob", "new", governance=governance)]
 
 
-async def test_what_cannot_come_to_count_is_refused(it: Rig, board: Board) -> None:
+async def test_what_cannot_come_to_count_is_refused(it: Rig, board: DraftExchange) -> None:
     it.ledger.revocations.add(statement(signer("bob").key_id, "gov", "ann"))
     governance = (*FIRST.governance, key_entry(signer("new").public_key, 1))
     refused = [
@@ -98,7 +98,7 @@ async def test_what_cannot_come_to_count_is_refused(it: Rig, board: Board) -> No
     assert held(board) == []
 
 
-async def test_a_draft_stays_a_minute_after_a_signed_copy_was_heard(board: Board) -> None:
+async def test_a_draft_stays_a_minute_after_a_signed_copy_was_heard(board: DraftExchange) -> None:
     await board.offer(directory("ann"))
     await asyncio.sleep(50)
     await board.offer(directory("ann"))
@@ -110,7 +110,7 @@ async def test_a_draft_stays_a_minute_after_a_signed_copy_was_heard(board: Board
     assert held(board) == []
 
 
-async def test_what_fits_no_more_goes_and_so_do_the_signatures_of_a_revoked_key(it: Rig, board: Board) -> None:
+async def test_what_fits_no_more_goes_and_so_do_the_signatures_of_a_revoked_key(it: Rig, board: DraftExchange) -> None:
     both, by_bob, done = revocation("ann", "bob"), revocation("bob", of="b"), revocation("ann", of="bob")
     mortal = directory("ann", expires_at_ms=unix_ms() + 5000)
     for document in (both, by_bob, done, mortal, directory("ann")):
@@ -126,7 +126,7 @@ async def test_what_fits_no_more_goes_and_so_do_the_signatures_of_a_revoked_key(
     assert held(board) == [left]
 
 
-async def test_one_key_cannot_crowd_out_another_not_even_with_what_that_has_co_signed(board: Board) -> None:
+async def test_one_key_cannot_crowd_out_another_not_even_with_what_that_has_co_signed(board: DraftExchange) -> None:
     own = directory("ann")
     await board.offer(own)
     for number in range(5 * DRAFTS_PER_KEY):
@@ -137,7 +137,7 @@ async def test_one_key_cannot_crowd_out_another_not_even_with_what_that_has_co_s
     assert len(held(board)) == 2 * DRAFTS_PER_KEY
 
 
-async def test_a_key_has_room_for_so_many_bytes(board: Board) -> None:
+async def test_a_key_has_room_for_so_many_bytes(board: DraftExchange) -> None:
     revoked = tuple(RevokedKey(f"{number:032x}", "0" * 64) for number in range(4096))
     for number in range(4):
         await board.offer(directory("bob", revoked=revoked, reason=str(number)))
@@ -145,7 +145,7 @@ async def test_a_key_has_room_for_so_many_bytes(board: Board) -> None:
 
 
 async def test_an_offer_is_gossiped_when_it_is_news_or_after_ten_seconds_and_checked_once(
-    it: Rig, board: Board, monkeypatch: pytest.MonkeyPatch
+    it: Rig, board: DraftExchange, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     heard, checked, verify = [], [], signing.verify_bytes
     monkeypatch.setattr(signing, "verify_bytes", lambda *given: checked.append(given) or verify(*given))
@@ -157,7 +157,7 @@ async def test_an_offer_is_gossiped_when_it_is_news_or_after_ten_seconds_and_che
     assert len(checked) == 2
 
 
-async def test_gossip_is_taken_and_who_sends_rubbish_is_not_listened_to(it: Rig, board: Board) -> None:
+async def test_gossip_is_taken_and_who_sends_rubbish_is_not_listened_to(it: Rig, board: DraftExchange) -> None:
     honest, liar, document = await it.peer("peer-a"), await it.peer("peer-b"), revocation("ann")
     await liar.publish(TOPIC, b"rubbish")
     await eventually(lambda: it.refused(GOSSIP))

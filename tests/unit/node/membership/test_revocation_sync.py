@@ -107,7 +107,7 @@ async def test_nodes_that_were_all_held_up_at_once_ask_each_other_and_go_on(
                 "clear",
                 lambda node=node, clear=clear: (stopped.add(node.config.node_id), clear()),
             )
-        held_up = 2 * revocation_sync.AWAY_SECONDS
+        held_up = 2 * revocation_sync.MAX_ABSENCE_SECONDS
         await eventually(lambda: len(stopped) == len(nodes), what="none votes")
         await world.commit("v0", registrations(1, prefix="b")[1])
 
@@ -129,7 +129,7 @@ async def test_a_node_without_a_quorum_looks_often_at_first_and_once_a_second_la
 async def test_cut_off_from_all_but_a_liar_a_node_votes_no_more_and_says_so(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(revocation_sync, "AWAY_SECONDS", 1.5)
+    monkeypatch.setattr(revocation_sync, "MAX_ABSENCE_SECONDS", 1.5)
     async with memory_world(Material(tmp_path), start=False) as world:
         liar = world.network("v3")
 
@@ -216,7 +216,7 @@ async def test_a_key_that_a_node_cannot_know_yet_is_not_reported_as_refused(tmp_
     async with rig(tmp_path) as it:
         checkpoints = comparer_of(it)._checkpoints
         said = sign(RevocationCheckpoint("aurora", "a", unix_ms(), 0, set_hash([]), "", b""), worlds.signer("a-2"))
-        for checkpoints.is_in_step, refused in ((lambda: False, set()), (lambda: True, {"a"})):
+        for checkpoints.is_caught_up, refused in ((lambda: False, set()), (lambda: True, {"a"})):
             with pytest.raises(Unauthorized):
                 checkpoints.check(said, "peer-a")
             assert checkpoints.refused == refused

@@ -296,7 +296,7 @@ class TestRevocations:
             heard: list[bytes] = []
             late.subscribe(REVOCATIONS, lambda _peer, data: heard.append(data))
             await eventually(lambda: len(heard) >= 2)
-            monkeypatch.setattr(membership_module, "REPEATED_FOR_SECONDS", 0)
+            monkeypatch.setattr(membership_module, "REPEAT_DURATION_SECONDS", 0)
             await eventually(lambda: not role._repeated)
 
     async def test_one_from_gossip_is_repeated_by_the_node_alone_that_had_it_from_governance(
