@@ -1,1 +1,4 @@
-"""Pure builders: objects, statuses and conditions of a world."""
+"""Pure functions that build a World's Kubernetes objects and statuses, and interpret the state of existing objects.
+
+Nothing in this package does I/O. The ``reconcile`` package reads the inputs and writes the results.
+"""

@@ -1,4 +1,7 @@
-"""Alerts and dead letters in the status of a World: a row for each validator, and their totals."""
+"""Build the alert counters in the status of a World: one row for each validator, and their totals.
+
+A dead letter is an alert that a sink did not accept. The validator keeps it, and sends it again in a replay.
+"""
 
 from __future__ import annotations
 
@@ -15,13 +18,13 @@ from agentworld_operator.plan.facts import WorldFacts
 from agentworld_operator.resources.status import milliseconds_of, without_empty
 
 CLOCK_TOLERANCE_MS = 60_000
-"""How much later than a pass began a run may have been: the pass takes its time, and clocks differ a little."""
+"""How far after the start of a reconcile a replay time is still plausible. Reconciles take time, and clocks differ."""
 
 Row = Mapping[str, Any]
 
 
 def latest_replay(row: Row, state: AlertsState, *, now_ms: int) -> RedeliveryRecord:
-    """Returns the latest replay of a node that the World's status or the node itself knows of."""
+    """Return a node's latest replay, from its row in the World's status or from its own report, whichever is later."""
     shown = RedeliveryRecord(
         last_ms=milliseconds_of(row.get("lastReplayTime")),
         prefer_capacity_evicted=row.get("preferCapacityEvicted") is True,
@@ -65,7 +68,7 @@ def _row(topology: Topology, name: str, state: AlertsState, record: RedeliveryRe
         {
             "targetNode": name,
             "lastReplayTime": timestamp(record.last_ms) if record.last_ms else "",
-            # Without a run before, the first is due at once.
+            # If there has been no replay yet, the first one is due immediately and has no scheduled time.
             "nextReplayTime": timestamp(next_ms) if next_ms is not None and record.last_ms else "",
             "preferCapacityEvicted": record.prefer_capacity_evicted,
             "deadLetters": state.dead,
@@ -81,7 +84,10 @@ def _row(topology: Topology, name: str, state: AlertsState, record: RedeliveryRe
 
 
 def alert_totals(facts: WorldFacts, rows: Sequence[Row], before: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns what became of the alerts of all validators, and when which was raised last."""
+    """Build ``status.alerts``: the sums of the validators' counters, and the time when each alert was last raised.
+
+    ``rows`` is the new ``status.replay``, and the last argument is the stored ``status.alerts``.
+    """
     if not rows:
         return {}
     names = {"delivered": "delivered", "pending": "pending", "dead": "deadLetters", "dropped": "dropped"}
@@ -95,11 +101,11 @@ def alert_totals(facts: WorldFacts, rows: Sequence[Row], before: Mapping[str, An
 
 
 def _last_emitted(facts: WorldFacts, before: Sequence[Row]) -> list[dict[str, str]]:
-    """Returns when each alert was raised last, the latest first; what nobody tells of now stays as it was."""
+    """Return when each alert was last raised, newest first. An alert that no node reports now keeps its stored time."""
     told: dict[tuple[str, str], str] = {}
     for item in (item for status in facts.statuses.values() for item in status.alerts.last):
         subject = (item.node_id, item.code)
-        # The API server would refuse the whole status for one wrong name.
+        # Skip malformed names, because one of them would make the API server reject the whole status.
         if is_id(item.node_id) and 0 < len(item.code) <= MAX_ALERT_CODE:
             told[subject] = max(timestamp(item.raised_ms), told.get(subject, ""))
     raised = {(str(row.get("node")), str(row.get("code"))): str(row.get("time")) for row in before} | told

@@ -1,4 +1,8 @@
-"""Canary of a validator: a pod that ends at once, and shows whether a changed validator would start beside its data."""
+"""Build and interpret canary pods, which test a validator's new pod template before its running pod is deleted.
+
+A canary is scheduled like the validator's next pod and uses its image, but only prints the version and exits. It fails
+if the image cannot be pulled or run, or cannot read the validator's data, or if no machine has room for the new pod.
+"""
 
 from __future__ import annotations
 
@@ -16,17 +20,17 @@ from agentworld_operator.resources.objects import TEMPLATE_HASH, Object, annotat
 
 COMPONENT = "canary"
 TRIED_AT = "agentworld.dev/tried-at"
-"""On a canary: when it was made, in milliseconds of the operator's clock."""
+"""The annotation with a canary's creation time, in Unix milliseconds by the operator's clock."""
 
 RESULT_TTL_MS = 600_000
-"""How long the end of a canary counts: machines and registries change."""
+"""How long the result of a canary is valid, counted from its creation. Machines and registries change over time."""
 
 _BURSTABLE_RESOURCES = ("cpu", "memory", "ephemeral-storage")
-"""Resources of which a container may use more than it has asked for."""
+"""The resources whose limit may exceed the request. For all others, Kubernetes requires the two to be equal."""
 
 
 def canary_name(validator: str) -> str:
-    """Returns the name of a validator's canary; no validator can have it, as none has a dot in its name."""
+    """Return the name of a validator's canary pod. It cannot collide with a validator's name, which has no dot."""
     return f"{validator}.{COMPONENT}"
 
 
@@ -40,15 +44,17 @@ def canary_pod(
     whole: bool = False,
     data_format: int = 0,
 ) -> Object:
-    """Returns the canary for a validator's next pod.
+    """Build the canary that tests whether the ``desired`` pod could replace the ``running`` pod of a validator.
 
-    It has the image of that pod, and is placed as that will be once the running one has gone: by the same rules, where
-    its volume can be mounted, and with room for what it asks for beyond the running one, or for the ``whole`` of it. It
-    mounts nothing, and fails if its image cannot read ``data_format``, the format that the running node reports.
+    The canary has the image and the scheduling constraints of the desired pod. With ``keeps_volume``, it lists the
+    validator's claim without mounting it, which schedules it where the volume is reachable. It requests only the
+    resources that the desired pod adds to the running one, unless ``full_resources`` is true. It fails if its image
+    cannot read ``data_format``, the data directory format that the running node reports.
     """
     spec, container = desired["spec"], desired["spec"]["containers"][0]
     meta = metadata(world, canary_name(name_of(desired)), component=COMPONENT)
-    # Not the template's own: nobody is to take the canary for a validator, and a proxy beside it would never end.
+    # Do not copy the template's labels. The canary must not be mistaken for a validator, and with a service mesh
+    # sidecar it would never finish.
     meta["labels"] |= NO_MESH_LABELS
     meta["annotations"] |= {**NO_MESH_ANNOTATIONS, **NO_DATA_ANNOTATIONS}
     meta["annotations"] |= {TEMPLATE_HASH: annotation(desired, TEMPLATE_HASH), TRIED_AT: str(now_ms)}
@@ -73,7 +79,8 @@ def canary_pod(
             }
         ],
         "volumes": [volume for volume in spec["volumes"] if "persistentVolumeClaim" in volume and keeps_volume],
-        # The running one is no neighbour of its successor.
+        # Drop pod anti-affinity, because the running pod would repel the canary, but will be gone when its successor
+        # starts.
         "affinity": {key: value for key, value in spec.get("affinity", {}).items() if key != "podAntiAffinity"},
     }
     return {
@@ -85,7 +92,9 @@ def canary_pod(
 
 
 def _additional_resources(has: Mapping[str, Any], wants: Mapping[str, Any]) -> dict[str, dict[str, str]]:
-    """Returns the resources of a pod that has the limits of the next one, and asks for what that lacks so far."""
+    """Return container resources with the desired limits, and with requests for only the increase over the current
+    ones.
+    """
     before, after = ({**(item.get("limits") or {}), **(item.get("requests") or {})} for item in (has, wants))
     more = {
         name: _format_quantity(max(_parse_amount(value) - _parse_amount(before.get(name, "0")), Fraction(0)))
@@ -107,18 +116,20 @@ def _format_quantity(value: Fraction) -> str:
 
 
 def has_passed(canary: Object) -> bool:
-    """True once a canary has run to its end."""
+    """Return whether a canary has exited successfully."""
     return (canary.get("status") or {}).get("phase") == "Succeeded"
 
 
 def is_expired(canary: Object, *, now_ms: int) -> bool:
-    """True for a canary that has ended, and whose word no longer counts."""
+    """Return whether a canary has finished, and is too old for its result to be trusted."""
     has_ended = (canary.get("status") or {}).get("phase") in ("Succeeded", "Failed")
     return has_ended and not 0 <= now_ms - int(annotation(canary, TRIED_AT) or 0) < RESULT_TTL_MS
 
 
 def describe_failure(canary: Object) -> str:
-    """Returns why the next pod of a validator would not start; empty while nothing speaks against it."""
+    """Return why a canary shows that the validator's next pod would not start, or ``""`` if it has not failed so
+    far.
+    """
     status, image = canary.get("status") or {}, image_of(canary)
     for container in status.get("containerStatuses") or []:
         waiting = (container.get("state") or {}).get("waiting") or {}

@@ -1,4 +1,8 @@
-"""Conditions of a World: what the judge of all worlds finds, and what only a cluster can be in the way of."""
+"""Compute the conditions of a World from the shared health checks and the checks that are specific to Kubernetes.
+
+Each check yields findings, which are candidates for a condition. For each condition type, the first finding wins, so
+their order matters. Degraded is the exception: its message lists all of its findings.
+"""
 
 from __future__ import annotations
 
@@ -21,6 +25,7 @@ def world_conditions(
 ) -> tuple[list[Condition], list[dict[str, str]]]:
     """Return all conditions of a World and its new ``status.waits``, given the stored conditions and waits."""
     rolling = [*_rollout_findings(facts)]
+    # An active rollout takes precedence over the other causes of Progressing, and a rollout that is held comes last.
     moving = [item for item in rolling if item.status == TRUE]
     found = [*evaluate_health(facts, stored, found=[*_cluster_findings(facts), *moving]), *rolling]
     deadlines = check_deadlines(facts, found, waits, other_waits=_waits_for_cluster(facts, found))
@@ -37,7 +42,7 @@ def _waits_for_cluster(facts: WorldFacts, found: Sequence[Condition]) -> list[Co
         f" {name}` shows why; use another Service type if the cluster has no load balancers)"
         for name in facts.cluster.pending_load_balancers
     ]
-    # Without a quorum no follower gets ready, and a rollout has its own deadline.
+    # No follower becomes ready without a quorum, and a rollout has its own deadline.
     has_other_cause = any(item.type == reasons.READY or item.reason == reasons.ROLLING for item in found)
     for kind, pods in (("gateway", facts.cluster.gateways), ("observer", facts.cluster.observers)):
         ready, wanted = len([pod for pod in pods.values() if pod.ready]), follower_spec(world, kind).replicas
@@ -49,7 +54,7 @@ def _waits_for_cluster(facts: WorldFacts, found: Sequence[Condition]) -> list[Co
 
 
 def _cluster_findings(facts: WorldFacts) -> Iterator[Condition]:
-    """Yields what stands in the way in the cluster; nothing here may be advice to delete what lies there."""
+    """Yield the findings that are specific to Kubernetes. No message may advise deleting an existing object."""
     if facts.module_errors and not facts.genesis_hash:
         says = "; ".join(str(problem) for problem in facts.module_errors)
         yield false(reasons.INITIALIZED, reasons.INVALID_GENESIS, f"{says}. It is looked at again every few seconds")
@@ -64,6 +69,7 @@ def _cluster_findings(facts: WorldFacts) -> Iterator[Condition]:
 
 
 def _cluster_faults(facts: WorldFacts) -> Iterator[tuple[str, str]]:
+    """Yield the reason and message of each Kubernetes-specific cause of Degraded."""
     if facts.blocker and facts.blocker[0] != reasons.STARTING:
         yield facts.blocker
     if facts.ignored_restore:
@@ -72,7 +78,7 @@ def _cluster_faults(facts: WorldFacts) -> Iterator[tuple[str, str]]:
         says = f"the World needs names that other objects have: {listing(facts.cluster.foreign)}"
         yield reasons.FOREIGN_OBJECT, f"{says}. They are left as they are; rename them, or give the World another name"
     for pods in (facts.cluster.validators, facts.cluster.gateways, facts.cluster.observers):
-        # One example of each kind: pods of one template have one trouble.
+        # Report one example for each reason, because pods from the same template usually fail in the same way.
         yield from {pod.reason: pod.message for pod in reversed([*pods.values()]) if pod.reason}.items()
     if facts.cluster.refused:
         says = f"refused by the API server: {'; '.join(facts.cluster.refused)}"
@@ -80,7 +86,8 @@ def _cluster_faults(facts: WorldFacts) -> Iterator[tuple[str, str]]:
     for reason in (reasons.VOLUME_STUCK, reasons.VOLUME_NEARLY_FULL):
         if messages := [message for found, message in facts.volume_problems.values() if found == reason]:
             yield reason, "; ".join(messages)
-    # People may keep the keys elsewhere. Who has got them from a bucket once, wants them to be there again.
+    # A backup without keys is acceptable, because the user may keep them elsewhere. But a World that was restored with
+    # the keys in a bucket evidently depends on them being there.
     restored, problem = facts.topology.world.spec.restore, facts.storage.bucket_problem
     if problem and (problem != NO_KEYS or (restored is not None and restored.identity_ref is not None)):
         yield reasons.NOT_BACKED_UP, problem
@@ -90,7 +97,7 @@ def _cluster_faults(facts: WorldFacts) -> Iterator[tuple[str, str]]:
 
 
 def _rollout_findings(facts: WorldFacts) -> Iterator[Condition]:
-    """Yields what a roll does or waits for. One that is held comes after all else that is under way."""
+    """Yield the Progressing finding of a rollout: True while it is under way, and False while it is held."""
     step, names = facts.rollout_step, listing(facts.outdated)
     if step is None:
         return

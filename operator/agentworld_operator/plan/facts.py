@@ -1,4 +1,4 @@
-"""Facts from which the statuses of one world are made."""
+"""The input from which the statuses of a World, its Validators and its MembershipKeys are computed."""
 
 from __future__ import annotations
 
@@ -23,14 +23,18 @@ from agentworld_operator.resources import objects as names
 from agentworld_operator.resources.status import milliseconds_of
 
 LEASE_ABANDONED_MS = 300_000
-"""A Lease that was not renewed for so long has no holder, however different the clocks are."""
+"""A Lease that has not been renewed for this long is abandoned. The margin is far larger than any clock skew."""
 
 WORLD_WAITS = "the World waits, and its conditions say for what; whatever runs is left alone"
 
 
 @dataclass(frozen=True, kw_only=True)
 class WorldFacts(ObservedWorld):
-    """What one reconcile knows at its end: besides the situation, pods and Leases."""
+    """The results of one reconcile, assembled once after all of its steps, as the input of the statuses.
+
+    The base class is the input of the health checks that the operator shares with the supervisor. This class adds the
+    state that exists only on Kubernetes, and overrides the methods that depend on pods or that suggest commands.
+    """
 
     cluster: ClusterObservation
     stored_keys: Mapping[str, StoredKeys]
@@ -62,6 +66,7 @@ class WorldFacts(ObservedWorld):
 
     @property
     def storage(self) -> StorageSummary:
+        """The summary of who stores the blocks. For a hibernated World, it uses the height read from the bucket."""
         found = super().storage
         if self.bucket_height is None:
             return found
@@ -76,11 +81,11 @@ class WorldFacts(ObservedWorld):
         )
 
     def pod(self, name: str) -> PodState:
-        """Returns the facts of a validator's pod."""
+        """Return the state of a validator's pod, which may not exist."""
         return self.cluster.pod(name)
 
     def find_refusal(self, name: str) -> str:
-        """Return the API server's refusal of an object that is named after a Validator or MembershipKey, if any."""
+        """Return the API server's refusal of an object named after a Validator or MembershipKey, or an empty string."""
         for text in self.cluster.refused:
             object_name = text.partition(":")[0].partition(" ")[2]
             if object_name == name or object_name.startswith(f"{name}-"):
@@ -88,7 +93,7 @@ class WorldFacts(ObservedWorld):
         return ""
 
     def is_silent(self, node: NodePlan) -> bool:
-        """True when the node has answered before and does not now: its machine, network or process is in trouble."""
+        """Return whether a validator's container has passed its startup probe, but its node does not answer now."""
         return self.pod(node.name).started and node.name not in self.statuses and node.name not in self.startups
 
     def describe_silent(self, node: NodePlan) -> str:
@@ -119,7 +124,7 @@ class WorldFacts(ObservedWorld):
         place, entry = f"configmap {names.unsigned_config(world.name)}", file.replace(".", r"\.")
         return (
             f"kubectl -n {world.namespace} get {place} -o jsonpath='{{.binaryData.{entry}}}' | base64 -d > {file};"
-            # Not as an argument of kubectl: that may have 128 KiB, and a genesis with modules has more.
+            # Pass the patch on stdin. An argument is limited to 128 KiB, and a genesis with modules is larger.
             f""" {super().how_to_sign(draft)}; then put it back: printf '{{"binaryData":{{"{file}":"%s"}}}}'"""
             f' "$(base64 -w0 {file})" | kubectl -n {world.namespace} patch {place} --type merge --patch-file /dev/stdin'
         )
@@ -139,16 +144,19 @@ class WorldFacts(ObservedWorld):
 
     @property
     def head(self) -> Head | None:
-        """The highest head that a quorum of the members has reached, None while too few answer. One alone may lie."""
+        """The newest block that a quorum of the members has reached, or None if too few of them answer.
+
+        The report of a single node is not enough, because that node could be faulty.
+        """
         height = head_height(self.statuses.values(), self.directory)
         return next((status.head for status in self.statuses.values() if status.head.height == height), None)
 
     def find_lease_problem(self) -> tuple[str, str] | None:
-        """Returns reason and message of what somebody has done to the Lease, or nobody does; None when all is well."""
+        """Return the reason and message if the sequencer's Lease was edited by hand or is abandoned, or else None."""
         if self.directory is None or self.topology.party:
             return None
         (holder, term), (last, last_term) = self.cluster.sequencer, self.last_sequencer
-        # A validator that has just left may hold the Lease for a moment.
+        # Include former members, because a validator that has just left may still hold the Lease for a moment.
         known = [*(node.node_id for node in self.validators), *(item.member_id for item in self.directory.members)]
         name = names.sequencer_lease(self.topology.world.name)
         if holder and holder != last and holder not in known:
@@ -169,9 +177,9 @@ class WorldFacts(ObservedWorld):
         return None
 
     def _is_lease_abandoned(self, directory: Directory) -> bool:
-        """True when nobody has renewed the Lease for minutes, while all that time enough could have.
+        """Return whether the Lease has not been renewed for minutes, although a quorum was running all that time.
 
-        No node misses the writer of an idle world.
+        The nodes do not report this themselves, because an idle world has no blocks that would be late.
         """
         able = [self.statuses[node.name] for node in self.validators if self.can_vote(node)]
         renewed_ms = milliseconds_of(((self.cluster.sequencer_lease or {}).get("spec") or {}).get("renewTime"))

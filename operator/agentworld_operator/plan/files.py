@@ -1,4 +1,7 @@
-"""Files of a node in the cluster: configuration, peers, genesis, keys and identity."""
+"""Build the ConfigMaps and Secrets that hold a World's files: node configuration, peers, genesis, keys and identities.
+
+The ``_DIR`` constants are the paths at which the pods mount them.
+"""
 
 from __future__ import annotations
 
@@ -30,12 +33,12 @@ GENESIS_FILE = "genesis.cbor"
 DIRECTORY_FILE = "directory.cbor"
 REKEY_FILE = "renewal.cbor"
 IDENTITY_FILE = "identity.pem"
-KEY_SECRET_TYPE = "agentworld.dev/membership-key"  # noqa: S105 - a type, not a secret
+KEY_SECRET_TYPE = "agentworld.dev/membership-key"  # noqa: S105 - a Secret type, not a password
 PRIVATE_KEY = "private.pem"
 
 
 def validator_config(topology: Topology, node: NodePlan) -> NodeConfig:
-    """Returns what a validator's pod starts from."""
+    """Build the configuration of a validator's node, with the paths and addresses of its pod."""
     world, settings = topology.world, node_settings(topology, node)
     return dataclasses.replace(
         settings,
@@ -44,8 +47,9 @@ def validator_config(topology: Topology, node: NodePlan) -> NodeConfig:
         identity_file=f"{IDENTITY_DIR}/{IDENTITY_FILE}",
         genesis_file=f"{GENESIS_DIR}/{GENESIS_FILE}",
         peers_file=f"{CONFIG_DIR}/{PEERS_FILE}",
-        # All addresses, those of IPv6 too. Another spelling would make every pod that runs look outdated.
-        p2p_host="0.0.0.0",  # noqa: S104 - the pod's own network
+        # The node takes this to mean all addresses, including IPv6. Changing the spelling would change the template
+        # hash, and so restart every running pod.
+        p2p_host="0.0.0.0",  # noqa: S104 - only the pod's own network
         p2p_port=world.spec.network.port,
         announce=(node.address or _peer_address(topology, node, world.spec.network.port),),
         http_host="0.0.0.0",  # noqa: S104
@@ -61,16 +65,17 @@ def validator_config(topology: Topology, node: NodePlan) -> NodeConfig:
 
 
 def _peer_address(topology: Topology, node: NodePlan, port: int) -> str:
-    """Returns where peers find a validator: under a name, which stays while the IP of the pod changes."""
+    """Return a validator's peer address as a DNS name, which stays the same when the pod's IP address changes."""
     world = topology.world
     host = f"{node.name}.{objects.peers_service(world.name)}.{world.metadata.namespace}.svc"
     return f"{host}:{port}"
 
 
 def follower_id(topology: Topology, kind: str) -> str:
-    """Returns the id that all gateways or all observers have, by which their configuration is named as well.
+    """Return the node id that all gateways, or all observers, share. It also names their configuration file.
 
-    It is that of their Deployment, or of the first of them where an older Validator has that already.
+    The id is the name of their Deployment. If a Validator from an earlier release already uses that name, it is the
+    name of the first follower instead.
     """
     name = objects.follower_name(topology.world.name, kind)
     if not any(name in (item.name, item.spec.validator_id) for item in topology.validators):
@@ -79,7 +84,10 @@ def follower_id(topology: Topology, kind: str) -> str:
 
 
 def follower_config(topology: Topology, node: NodePlan) -> NodeConfig:
-    """Returns what all gateways or all observers start from: no key, volume or Lease, an identity of their own."""
+    """Build the configuration that all gateways, or all observers, share.
+
+    They have no signing key, persistent volume or Lease, and each pod generates its own network identity.
+    """
     return dataclasses.replace(
         validator_config(topology, node),
         node_id=follower_id(topology, node.kind),
@@ -92,7 +100,7 @@ def follower_config(topology: Topology, node: NodePlan) -> NodeConfig:
 
 @functools.lru_cache(maxsize=1024)
 def config_file(config: NodeConfig) -> str:
-    """Returns the text of a node's configuration file."""
+    """Return the content of a node's configuration file. It is cached, because every reconcile hashes it."""
     return _json(config.to_dict())
 
 
@@ -103,10 +111,11 @@ def _json(document: object) -> str:
 def peers_document(
     topology: Topology, peer_ids: Mapping[str, str], peer_ports: Mapping[str, int], elsewhere: Sequence[Object] = ()
 ) -> str:
-    """Returns the list of all validators whose identity is known, with the addresses under which peers find them.
+    """Return the content of the peers file, which lists the addresses of each validator whose peer id is known.
 
-    ``peer_ports`` are those that pods were made with. A changed port counts for a pod when its container starts again,
-    which may be before the pod is replaced; so until then both are listed. ``elsewhere`` are the rows of other parties.
+    ``peer_ports`` has the port that each pod was created with. A pod switches to a changed port whenever its container
+    restarts, which may happen before the pod is replaced, so both ports are listed until then. ``remote_peers`` has the
+    entries for the validators of other parties.
     """
     port = topology.world.spec.network.port
     rows = [
@@ -136,11 +145,14 @@ def node_config_map(
     renewal: Renewal | None = None,
     elsewhere: Sequence[Object] = (),
 ) -> Object:
-    """Returns the ConfigMap with one file for each node, the list of peers, and what all nodes follow.
+    """Build the ConfigMap with the nodes' configuration files, the peers file, and the settings that apply at runtime.
 
-    ``reached`` is a height that the world is known to have had, ``sealed`` are its keys for the bucket.
-    ``restored`` is the bucket from which it came back, where that is another one, and ``renewal`` brings in validators
-    for those that have lost their keys.
+    The settings include:
+
+    - ``reached``: a height that the world is known to have had;
+    - ``sealed``: the encrypted key backup to upload;
+    - ``restored``: the bucket with the blocks from before a restore, if that is not the World's own;
+    - ``rekey``: the membership directory with new validator keys, after a restore without the old ones.
     """
     world = topology.world
     settings = dataclasses.replace(
@@ -172,7 +184,7 @@ def node_config_map(
 
 
 def genesis_config_map(world: Metadata, encoded: bytes) -> Object:
-    """Returns the ConfigMap with the genesis document, which the API server keeps from changes."""
+    """Build the immutable ConfigMap that holds the encoded genesis."""
     return {
         **documents_config_map(world, objects.genesis_config(world.name), {GENESIS_FILE: encoded}),
         "immutable": True,
@@ -180,18 +192,22 @@ def genesis_config_map(world: Metadata, encoded: bytes) -> Object:
 
 
 def read_genesis(config_map: Object) -> Genesis:
-    """Returns the genesis document that a ConfigMap holds, or raises a typed error."""
+    """Decode the genesis in a ConfigMap. Raise an AgentWorldError if it is missing or damaged."""
     return decode(Genesis, data_of(config_map, "binaryData").get(GENESIS_FILE, b""))
 
 
 def rekey_config_map(world: Metadata, renewal: Draft, *, after: int) -> Object:
-    """Returns the ConfigMap with the directory of the validators that go on after a block, and its signatures."""
+    """Build the ConfigMap for a restore with new validator keys.
+
+    It holds the membership directory with these keys and its signatures so far, and the height ``after`` which it
+    applies.
+    """
     documents = {REKEY_FILE: renewal.encode(), "height": str(after).encode()}
     return documents_config_map(world, objects.rekey_config(world.name), documents)
 
 
 def read_rekey(config_map: Object | None) -> tuple[int, Draft] | None:
-    """Returns the height and the directory of such a ConfigMap, None where there is none."""
+    """Return the height and the draft in a ConfigMap built by ``rekey_config_map``, or None without a ConfigMap."""
     if config_map is None:
         return None
     data = data_of(config_map, "binaryData")
@@ -199,7 +215,7 @@ def read_rekey(config_map: Object | None) -> tuple[int, Draft] | None:
 
 
 def documents_config_map(world: Metadata, name: str, documents: Mapping[str, bytes]) -> Object:
-    """Returns a ConfigMap with documents of a world, such as those that governance has signed."""
+    """Build a ConfigMap whose ``binaryData`` holds the given documents by file name."""
     return {
         "apiVersion": "v1",
         "kind": "ConfigMap",
@@ -209,7 +225,7 @@ def documents_config_map(world: Metadata, name: str, documents: Mapping[str, byt
 
 
 def identity_secret(world: Metadata, validator: str, signer: Ed25519Signer) -> Object:
-    """Returns the Secret with a validator's network identity."""
+    """Build the Secret with the private key of a validator's network identity."""
     return {
         "apiVersion": "v1",
         "kind": "Secret",
@@ -220,7 +236,7 @@ def identity_secret(world: Metadata, validator: str, signer: Ed25519Signer) -> O
 
 
 def key_secret(world: Metadata, key: str, generation: int, signer: Ed25519Signer | bytes) -> Object:
-    """Returns the Secret with one generation of a MembershipKey: both halves, or the public key alone."""
+    """Build the Secret for one generation of a MembershipKey. If ``signer`` is bytes, it holds only that public key."""
     public_key = signer if isinstance(signer, bytes) else signer.public_key
     private = {} if isinstance(signer, bytes) else {PRIVATE_KEY: to_base64(signer.pem())}
     meta = metadata(world, objects.key_secret(key, generation), component="membership-key")
@@ -239,7 +255,10 @@ def key_secret(world: Metadata, key: str, generation: int, signer: Ed25519Signer
 
 
 def key_dir_secret(world: Metadata, validator: str, keys: Mapping[int, Ed25519Signer], active: str) -> Object:
-    """Returns the Secret that a validator's pod mounts as its key folder: the keys it may sign with."""
+    """Build the Secret that a validator's pod mounts as its key directory.
+
+    It holds the private keys that the validator may sign with, by generation, and the id of the ``active`` one.
+    """
     data: dict[str, Any] = {f"g{generation}.pem": to_base64(signer.pem()) for generation, signer in keys.items()}
     data["active"] = to_base64(f"{active}\n".encode())
     return {

@@ -1,4 +1,4 @@
-"""Status of MembershipKey resources: generations, their states and confirmations."""
+"""Compute the status of a MembershipKey: its generations, and the progress of its rotations and revocations."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from agentworld_operator.resources.status import base_status, fit_to_schema, wit
 def key_status(
     facts: WorldFacts, key: MembershipKey, stored: Mapping[str, Any], *, referenced_key_id: str = ""
 ) -> dict[str, Any]:
-    """Returns the whole status of a MembershipKey; ``stored`` is the resource as read.
+    """Return the complete status of a MembershipKey. ``stored`` is the resource as read, with its previous status.
 
     ``referenced_key_id`` is the id of the key that the Secret of ``spec.secretRef`` holds now.
     """
@@ -47,7 +47,7 @@ def key_status(
     overdue = wait if deadline_ms is not None and facts.now_ms >= deadline_ms else None
     degraded = _degraded_condition(facts, key, held, overdue=overdue, referenced_key_id=referenced_key_id)
     conditions = [ready, rotating, revocations, degraded]
-    # Those of a lost key stay.
+    # If the key is lost, keep these fields, so that the user can see which key to restore.
     signing = {name: status.get(name, "") for name in ("activeKeyId", "activeGeneration", "publicKey")}
     if active is not None or key.name not in facts.membership.lost:
         signing = {
@@ -67,13 +67,15 @@ def key_status(
             "unknownKeyIds": unknown_ids,
         },
     )
-    result.get("keys", []).reverse()  # where there are too many, the newest stay
+    # The rows were built newest first, so that truncating a long list keeps the newest. Show them oldest first.
+    result.get("keys", []).reverse()
     return result
 
 
 def _generation_row(
     facts: WorldFacts, key: MembershipKey, item: StoredKey, rotation: Rotation | None, before: Mapping[str, Any]
 ) -> dict[str, Any]:
+    """Build the entry of ``status.keys`` for one generation, including the nodes that have yet to confirm it."""
     entry = item.entry
     state = _key_state(facts, key, entry.key_id, rotation, before)
     statement = facts.membership.statements.get(entry.key_id)
@@ -100,19 +102,20 @@ def _generation_row(
 def _key_state(
     facts: WorldFacts, key: MembershipKey, key_id: str, rotation: Rotation | None, before: Mapping[str, Any]
 ) -> KeyState:
+    """Return whether a generation is pending, active, retiring, retired or revoked."""
     if key_id in facts.membership.statements:
         return KeyState.REVOKED
     for entry, state in rotation.keys if rotation else ():
         if entry.key_id == key_id:
             return state
     if before.get("state") in KeyState._value2member_map_:
-        # The directory cannot be read just now: what was known stands.
+        # The membership directory is unknown at the moment, so keep the last known state.
         return KeyState(before["state"])
     return KeyState.ACTIVE if facts.membership.active.get(key.name) == key_id else KeyState.PENDING
 
 
 def _not_after(facts: WorldFacts, key: MembershipKey, state: KeyState, before: Mapping[str, Any]) -> str:
-    """Returns until when a key is trusted, known once its successor signs."""
+    """Return the time until which a generation is trusted. It is empty until the successor has started to sign."""
     held = facts.stored_keys.get(key.name)
     newest = held.newest if held else None
     if state is KeyState.RETIRING and newest is not None and newest.progress.signing_since_ms:
@@ -182,6 +185,7 @@ def _is_rotation_requested(facts: WorldFacts, key: MembershipKey, held: StoredKe
 def _rotating_condition(
     facts: WorldFacts, key: MembershipKey, held: StoredKeys, rotation: Rotation | None
 ) -> Condition:
+    """Return the condition Rotating, which also says why a requested rotation cannot proceed."""
     kind = reasons.ROTATING
     step = rotation.step if rotation else Done()
     if blocked := _why_blocked(facts):
@@ -189,7 +193,7 @@ def _rotating_condition(
         if _is_rotation_requested(facts, key, held) or not is_idle(step):
             return true(kind, reason, f"the rotation waits: {cause}")
         if rotation is None and len(held.usable) > 1:
-            # A rotation ends by destroying the old private key.
+            # A finished rotation has destroyed the old private key, so a second one means that it may be unfinished.
             return unknown(kind, reason, f"the old key may still be trusted: {cause}")
     elif rotation is None and _is_rotation_requested(facts, key, held):
         return true(kind, reasons.INVALID_KEY, "the rotation waits: a key is lost; see Degraded of the World")
@@ -197,6 +201,7 @@ def _rotating_condition(
 
 
 def _describe_step(facts: WorldFacts, key: MembershipKey, step: Step) -> Condition:
+    """Return the condition Rotating for the current step of a rotation."""
     kind = reasons.ROTATING
     if isinstance(step, MakeKey):
         if f"MembershipKey {key.name}" in facts.wrong_keys:
@@ -212,13 +217,14 @@ def _describe_step(facts: WorldFacts, key: MembershipKey, step: Step) -> Conditi
 
 
 def _unknown_key_ids(facts: WorldFacts, key: MembershipKey) -> list[str]:
-    """Return the entries of ``spec.revoked`` that match no key. While no node answers, the last result stands."""
+    """Return the entries of ``spec.revoked`` that match no key. While no node answers, the last result is kept."""
     unknown_ids = facts.membership.revocations.unknown
     wanted = [entry.key_id for entry in key.spec.revoked]
     return [key_id for key_id in wanted if key_id in unknown_ids and key_id not in facts.membership.statements]
 
 
 def _revocations_condition(facts: WorldFacts, key: MembershipKey, unknown_ids: Sequence[str]) -> Condition:
+    """Return the condition RevocationsConverged, which says whether all nodes have applied ``spec.revoked``."""
     kind, plan = reasons.REVOCATIONS_CONVERGED, facts.membership.revocations
     wanted = [entry.key_id for entry in key.spec.revoked]
     refused = [plan.refused[key_id] for key_id in wanted if key_id in plan.refused]
@@ -244,7 +250,10 @@ def _revocations_condition(facts: WorldFacts, key: MembershipKey, unknown_ids: S
 def _pending_wait(
     facts: WorldFacts, held: StoredKeys, *, ready: Condition, rotating: Condition, revocations: Condition
 ) -> Condition | None:
-    """Return the condition that needs a deadline. An unapplied revocation has one even in a World that is paused."""
+    """Return the condition whose wait needs a progress deadline, or None if the key is not waiting for anything.
+
+    An unapplied revocation gets a deadline even in a paused World.
+    """
     if revocations.status == FALSE and revocations.reason != reasons.UNKNOWN_KEY:
         return revocations
     spec = facts.topology.world.spec
@@ -268,6 +277,7 @@ _OVERDUE = {
 def _degraded_condition(
     facts: WorldFacts, key: MembershipKey, held: StoredKeys, *, overdue: Condition | None, referenced_key_id: str
 ) -> Condition:
+    """Return the condition Degraded: the key is unusable, a wait is overdue, or its Secret holds an unused key."""
     kind = reasons.DEGRADED
     if problem := facts.wrong_keys.get(f"MembershipKey {key.name}"):
         return true(kind, reasons.INVALID_KEY, str(problem))

@@ -1,4 +1,4 @@
-"""Key generations of a world, read from their Secrets."""
+"""Read the generations of MembershipKeys from their Secrets. Each rotation of a key adds one generation."""
 
 from __future__ import annotations
 
@@ -17,27 +17,33 @@ from agentworld_operator.resources.objects import Object, annotation, data_of, l
 
 KEY_LABEL = "agentworld.dev/membership-key"
 SPEC_GENERATION = "agentworld.dev/spec-generation"
-"""The ``spec.generation`` for which a key was made: rotation by the clock makes more generations than that."""
+"""The annotation with the ``spec.generation`` for which a key was created.
+
+It can be lower than the key's own generation, because scheduled rotations add generations without an edit of the spec.
+"""
 
 ROTATION_PROGRESS = "agentworld.dev/rotation-progress"
-"""What a rotation has to remember about the generation: since when it is trusted, and signs."""
+"""The annotation with the progress of a rotation: since when a generation has been trusted, and since when it signs."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class StoredKey:
-    """One generation of a MembershipKey in its Secret; ``signer`` is None once the private key was destroyed."""
+    """One generation of a MembershipKey, as stored in the Secret named ``secret``.
+
+    ``signer`` is None if the private key has been destroyed, or is kept outside the cluster.
+    """
 
     secret: str
     entry: KeyEntry
     spec_generation: int
-    """The ``spec.generation`` for which it was made."""
+    """The ``spec.generation`` for which this key was created."""
     signer: Ed25519Signer | None = None
     progress: RotationProgress = dataclasses.field(default_factory=RotationProgress)
 
 
 @dataclass(frozen=True, kw_only=True)
 class StoredKeys:
-    """All generations of one MembershipKey in order, and what is wrong with the Secrets that cannot be used."""
+    """All generations of one MembershipKey in ascending order, and the errors of its Secrets that cannot be read."""
 
     name: str
     keys: tuple[StoredKey, ...] = ()
@@ -45,20 +51,20 @@ class StoredKeys:
 
     @property
     def newest(self) -> StoredKey | None:
-        """The generation with the highest number."""
+        """The generation with the highest number, or None if there is none."""
         return self.keys[-1] if self.keys else None
 
     @property
     def usable(self) -> tuple[StoredKey, ...]:
-        """The generations whose private key still exists."""
+        """The generations whose Secret has the private key."""
         return tuple(key for key in self.keys if key.signer is not None)
 
     def by_id(self, key_id: str) -> StoredKey | None:
-        """Returns the generation with that key id."""
+        """Return the generation with this key id, or None."""
         return next((key for key in self.keys if key.entry.key_id == key_id), None)
 
     def ring(self, active_key_id: str) -> KeyRing:
-        """Returns the generations as the plans of membership know them."""
+        """Return the generations as a ``KeyRing``, which is the form that the planning of rotations takes."""
         return KeyRing(
             generations=tuple(key.entry for key in self.keys),
             asked={key.entry.generation: key.spec_generation for key in self.keys},
@@ -68,7 +74,7 @@ class StoredKeys:
 
 
 def read_keys(names: Iterable[str], secrets: Mapping[str, Object]) -> dict[str, StoredKeys]:
-    """Returns the generations of each MembershipKey from the world's Secrets."""
+    """Return the generations of the named MembershipKeys, which are found by a label on the World's Secrets."""
     return {
         name: _read_generations(name, [secret for secret in secrets.values() if label(secret, KEY_LABEL) == name])
         for name in names
@@ -76,7 +82,10 @@ def read_keys(names: Iterable[str], secrets: Mapping[str, Object]) -> dict[str, 
 
 
 def read_private_key(secret: Mapping[str, object], entry: str, *, where: str) -> Ed25519Signer:
-    """Returns the signer of a PEM in a Secret; InvalidField says which entry is missing or broken, and the way out."""
+    """Return the private key in a PEM entry of a Secret.
+
+    Raise InvalidField if the entry is missing or malformed. ``where`` names the Secret in that error.
+    """
     data = data_of(secret)
     if entry not in data:
         raise InvalidField(
@@ -98,6 +107,7 @@ def _read_generations(name: str, secrets: list[Object]) -> StoredKeys:
 
 
 def _read_generation(key: str, secret: Object) -> StoredKey:
+    """Parse the Secret of one generation. Raise InvalidField if its name or content is inconsistent."""
     where = f"Secret {name_of(secret)}"
     number = name_of(secret).removeprefix(f"{key}-g")
     if not number.isdecimal():
@@ -147,12 +157,12 @@ def _read_public_key(data: Mapping[str, bytes], where: str) -> bytes:
 
 
 def format_progress(progress: RotationProgress) -> str:
-    """Returns the progress of a rotation as the annotation keeps it."""
+    """Return the progress of a rotation as the JSON value of its annotation."""
     return json.dumps(dataclasses.asdict(progress), sort_keys=True)
 
 
 def _parse_progress(text: str) -> RotationProgress:
-    """Returns the progress that an annotation keeps; one that cannot be read is lost, and the waits begin again."""
+    """Parse the annotation with a rotation's progress. If it is unreadable, the rotation's waits start again."""
     try:
         data = json.loads(text)
         return RotationProgress(**data) if isinstance(data, dict) else RotationProgress()

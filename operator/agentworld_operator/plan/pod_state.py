@@ -1,4 +1,8 @@
-"""What the state of pods and Deployments means, and problems in words that a person can act on."""
+"""Interpret the status of pods and Deployments, and explain their failures in messages that a user can act on.
+
+These messages end up in conditions. They must not change from one retry to the next, or every reconcile would write a
+new status.
+"""
 
 from __future__ import annotations
 
@@ -17,24 +21,32 @@ PULL_FAILURES = ("ErrImagePull", "ImagePullBackOff", "InvalidImageName", "ErrIma
 _CRASHES = ("CrashLoopBackOff", "CreateContainerConfigError", "CreateContainerError", "RunContainerError")
 
 _BACKOFF_RESET_MS = 600_000
-"""After such a life the kubelet takes a crash for the first one again."""
+"""After a container has run for this long, the kubelet resets its crash backoff."""
 
 _VOLUME_ELSEWHERE = re.compile("volume('s)? node affinity", re.IGNORECASE)
-"""Two spellings of the scheduler. That of the pod, which a template may have wrong, is another one."""
+"""Matches both of the scheduler's wordings for a volume's node affinity, but not that for the pod's own affinity."""
 
 _VOLUME_GONE = re.compile("non-existent persistentvolume", re.IGNORECASE)
 
 _POD_DOES_NOT_FIT = re.compile("insufficient|pod's node affinity", re.IGNORECASE)
-"""What a pod asks for and no machine has: that with its volume may be well, and the pod fit again after an edit."""
+"""Matches a pod that asks for more than any machine offers.
+
+The machine with its volume may then be healthy, and the pod may fit again after an edit of its template.
+"""
 
 
 @dataclass(frozen=True, kw_only=True)
 class PodState:
-    """One pod: whether it runs, is ready, where it answers, and what keeps it from running.
+    """The state of one pod, reduced to the facts that the operator's decisions depend on.
 
-    ``since_ms`` is when it was made, or asked to end. ``started`` says that it has answered before, ``settled`` that it
-    has been ready since it was started, ``has_run`` that anything of it has ever run; ``place`` is the Kubernetes node
-    that it is on, ``machine`` the address of that.
+    - ``since_ms``: when the pod was created, or when its deletion was requested;
+    - ``exists``: the pod exists and is not being deleted;
+    - ``started``: its containers have passed their startup probes, so its node has answered;
+    - ``was_ready``: it has been ready at some time since its container last started;
+    - ``has_run``: it has left the phase Pending;
+    - ``address``: the ``host:port`` of its HTTP API, or an empty string;
+    - ``kube_node`` and ``host_ip``: the name and address of the Kubernetes node that it runs on;
+    - ``reason`` and ``message``: why it cannot run, or empty strings.
     """
 
     name: str
@@ -52,18 +64,19 @@ class PodState:
     reason: str = ""
     message: str = ""
     stranded_claim: str = ""
-    """The claim of a volume that it cannot reach."""
+    """The name of the pod's claim if the pod is unschedulable because it cannot reach that volume."""
 
 
 def read_pod_state(name: str, pod: Object | None, *, template: str = "its template", place: str = "") -> PodState:
-    """Returns the facts of a pod, which may not exist.
+    """Return the state of a pod object. If ``pod`` is None, return that of a pod that does not exist.
 
-    ``template`` is where a person changes what it is like, ``place`` the Kubernetes node that its volume was made for.
+    The other arguments are for messages: ``template`` names the field that configures the pod, and ``volume_node`` is
+    the Kubernetes node for which its volume was provisioned.
     """
     if pod is None:
         return PodState(name=name)
     status = pod.get("status") or {}
-    # What keeps a pod that goes from running is over.
+    # The failure of a pod that is being deleted does not matter any more.
     reason, message = ("", "") if is_deleting(pod) else _diagnose(pod, status, template, place)
     ip = status.get("podIP", "") if not is_deleting(pod) else ""
     conditions = {item.get("type"): item for item in status.get("conditions") or []}
@@ -88,37 +101,46 @@ def read_pod_state(name: str, pod: Object | None, *, template: str = "its templa
 
 
 RESTART_GRACE_MS = 180_000
-"""How long a validator may be away after its pod was taken away or made, before that is a trouble."""
+"""How long a validator may be absent after its pod was deleted or created, before that counts as a fault."""
 
 
 def is_restarting(pod: PodState, *, now_ms: int) -> bool:
-    """True for the pod of a validator that ends, or has yet to be ready for the first time, with nothing against it."""
+    """Return whether a validator's pod is in a normal restart: recently deleted or not ready yet, and without an
+    error.
+    """
     has_begun = pod.exists and pod.started and pod.was_ready
-    # The age may be negative. A pass reads its clock first and creates the pod later, and the API server has its own.
+    # The age may be negative, because a reconcile reads its clock before it creates the pod, and the API server has its
+    # own clock.
     return not (pod.reason or has_begun) and abs(now_ms - pod.since_ms) < RESTART_GRACE_MS
 
 
 def peer_port(pod: Mapping[str, Any]) -> int | None:
-    """Returns the port for other nodes that a pod was made with."""
+    """Return the peer-to-peer port that a pod was created with, or None if it has none."""
     ports = [port for container in pod["spec"]["containers"] for port in container.get("ports") or []]
     return next((int(port["containerPort"]) for port in ports if port.get("name") == "p2p"), None)
 
 
 def is_rolling(deployment: Mapping[str, Any]) -> bool:
-    """True while a Deployment has pods of an older template, unless none of the present one can be made."""
+    """Return whether a Deployment still has pods of an older template, unless it is stuck because new pods are
+    refused.
+    """
     status = deployment.get("status") or {}
     is_stuck = replica_failure_of(deployment) and not replaces_in_place(deployment)
     return status.get("replicas", 0) > status.get("updatedReplicas", 0) and not is_stuck
 
 
 FULL_QUOTA = "exceeded quota"
-"""How the API server begins to say that a namespace has no room for a pod."""
+"""The text by which the API server reports that a ResourceQuota has no room for a pod."""
 
 IN_PLACE_STRATEGY = {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}}
 
 
 def replaces_in_place(deployment: Mapping[str, Any]) -> bool:
-    """True where a pod has to go before the next can come, as the quota is full, and others go on answering."""
+    """Return whether a Deployment must delete each old pod before it creates the new one.
+
+    This is the case if the quota has no room for an extra pod, and another ready pod can serve in the meantime. Once
+    chosen, the strategy stays until the rollout has finished.
+    """
     status = deployment.get("status") or {}
     has_begun = deployment["spec"].get("strategy") == IN_PLACE_STRATEGY
     is_old = status.get("replicas", 0) > status.get("updatedReplicas", 0)
@@ -128,13 +150,13 @@ def replaces_in_place(deployment: Mapping[str, Any]) -> bool:
 
 
 def is_status_current(deployment: Mapping[str, Any]) -> bool:
-    """False for a moment after a change, while the status is about the Deployment as it was."""
+    """Return whether a Deployment's status reflects its latest spec, which it does not for a moment after a change."""
     generation = deployment["metadata"].get("generation", 0)
     return bool((deployment.get("status") or {}).get("observedGeneration", generation) >= generation)
 
 
 def replica_failure_of(deployment: Mapping[str, Any] | None) -> str:
-    """Returns why the pods of a Deployment cannot be made, empty when they can."""
+    """Return why a Deployment cannot create its pods, or an empty string if it can or does not exist."""
     for condition in ((deployment or {}).get("status") or {}).get("conditions") or []:
         if condition.get("type") == "ReplicaFailure" and condition.get("status") == "True":
             return str(condition.get("message") or condition.get("reason"))
@@ -142,14 +164,15 @@ def replica_failure_of(deployment: Mapping[str, Any] | None) -> str:
 
 
 def _since_ms(meta: Mapping[str, Any]) -> int:
-    # The time of a deletion is that at which the pod is ended by force.
+    """Return when a pod was created or, if it is being deleted, when its deletion was requested."""
+    # The deletionTimestamp is the end of the grace period, and not the time of the request.
     grace_ms = 1000 * int(meta.get("deletionGracePeriodSeconds") or 0)
     asked_ms = milliseconds_of(meta.get("deletionTimestamp")) - grace_ms
     return max(milliseconds_of(meta.get("creationTimestamp")), asked_ms)
 
 
 def _was_ready(status: Mapping[str, Any], ready: Mapping[str, Any]) -> bool:
-    """False from the start of a container until the pod is ready for the first time since."""
+    """Return whether a pod is ready, or has been ready at some time since its container last started."""
     begun = [
         milliseconds_of(((item.get("state") or {}).get("running") or {}).get("startedAt"))
         for item in status.get("containerStatuses") or []
@@ -158,10 +181,13 @@ def _was_ready(status: Mapping[str, Any], ready: Mapping[str, Any]) -> bool:
 
 
 def _diagnose(pod: Object, status: Mapping[str, Any], template: str, place: str) -> tuple[str, str]:
+    """Return the reason and message if a pod cannot pull its image, crashes or is unschedulable, or two empty
+    strings.
+    """
     for container in [*(status.get("initContainerStatuses") or []), *(status.get("containerStatuses") or [])]:
         waiting = (container.get("state") or {}).get("waiting") or {}
         if waiting.get("reason") in PULL_FAILURES:
-            # The kubelet changes its words with every try; a condition that follows them would be written every time.
+            # Do not quote the kubelet's message, because it changes with every attempt.
             return reasons.IMAGE_PULL_FAILED, (
                 f"pod {name_of(pod)} cannot pull {container.get('image') or 'its image'}; kubectl describe pod"
                 f" {name_of(pod)} shows why. If it is the right one, look at the registry and at spec.image.pullSecrets"
@@ -191,7 +217,7 @@ def _last_termination(container: Mapping[str, Any]) -> Mapping[str, Any]:
 
 
 def _is_between_crashes(container: Mapping[str, Any]) -> bool:
-    """True for a container that has crashed again and again, while it runs for a moment between two pauses."""
+    """Return whether a container is in a crash loop, but is briefly running or terminated between two backoffs."""
     state, ended = container.get("state") or {}, _last_termination(container)
     lived_ms = milliseconds_of(ended.get("finishedAt")) - milliseconds_of(ended.get("startedAt"))
     is_trying = "running" in state or (state.get("terminated") or {}).get("exitCode", 0) != 0
@@ -202,27 +228,30 @@ def _is_between_crashes(container: Mapping[str, Any]) -> bool:
 
 
 def _describe_crash(container: Mapping[str, Any], pod: Object, template: str) -> str:
-    """Returns why a container ends, in the same words at every try: a condition that changes is written every time."""
+    """Return the part of a message that says why a container crashes. The text is the same for every restart."""
     ended, waiting = _last_termination(container), (container.get("state") or {}).get("waiting") or {}
     says = str(ended.get("message") or "").rstrip().rpartition("\n")[2]
     if re.match(r"\d{4}-\d\d-\d\d ", says):
-        says = ""  # a line of the log, with another time at every try, and not the error with which a node ends
+        # This is an ordinary log line instead of the node's final error, and its timestamp differs in every run.
+        says = ""
     if ended.get("reason") == "OOMKilled" or "OOM-killed" in says:
         return f": it needs more memory than resources.limits.memory allows. Raise that in {template}"
     if not says and waiting.get("reason") != "CrashLoopBackOff":
-        says = str(waiting.get("message") or "")  # that of a back-off has its length
+        says = str(waiting.get("message") or "")  # the CrashLoopBackOff message contains the changing delay
     detail = f": {says[-300:]}" if says else ""
     how = f"exit code {ended['exitCode']}" if "exitCode" in ended else waiting.get("reason")
     return f" ({how}){detail}. See kubectl logs {name_of(pod)} --previous"
 
 
 def is_volume_unreachable(says: str) -> bool:
-    """True when the scheduler says that a volume is gone, or on a machine that does not take its pod."""
+    """Return whether a scheduler message says that a pod's volume is gone, or is on a machine that cannot take the
+    pod.
+    """
     return bool(_VOLUME_GONE.search(says) or _VOLUME_ELSEWHERE.search(says))
 
 
 def stranded_since_ms(pod: Object) -> int | None:
-    """Returns since when a pod cannot reach its volume; None for a pod that this is not true of."""
+    """Return since when a pod has been unschedulable because its volume is unreachable, or None if it is not."""
     conditions = (pod.get("status") or {}).get("conditions") or []
     placed: Mapping[str, Any] = next((item for item in conditions if item.get("type") == "PodScheduled"), {})
     says = str(placed.get("message"))
@@ -233,13 +262,13 @@ def stranded_since_ms(pod: Object) -> int | None:
 
 
 def claim_of(pod: Object) -> str:
-    """Returns the claim of a pod's volume, empty for a pod without one."""
+    """Return the name of a pod's PersistentVolumeClaim, or an empty string if it has none."""
     claims = [item.get("persistentVolumeClaim") or {} for item in (pod.get("spec") or {}).get("volumes") or []]
     return next((str(claim["claimName"]) for claim in claims if claim.get("claimName")), "")
 
 
 def _describe_unreachable_volume(pod: Object, says: str, template: str, place: str) -> str:
-    """Returns why a pod cannot reach its volume; ``plan.volumes`` adds what may be done about it in this very world."""
+    """Return a message that says why a pod cannot reach its volume. ``with_recovery_advice`` adds further options."""
     if _VOLUME_GONE.search(says):
         return f"the volume of pod {name_of(pod)} is gone, only its claim is here: {says[:300].rstrip('. ')}"
     return (

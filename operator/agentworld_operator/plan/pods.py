@@ -1,4 +1,8 @@
-"""Pods and volumes of nodes, and their security settings."""
+"""Build the pods, Deployments and volume claims of a World's nodes.
+
+A validator is a bare pod with its own claim, which the operator replaces itself. Gateways and observers (the followers)
+keep no persistent data and run in Deployments. All pods meet the restricted Pod Security Standard.
+"""
 
 from __future__ import annotations
 
@@ -24,31 +28,31 @@ from agentworld_operator.resources.objects import (
 )
 
 GRACE_SECONDS = 30
-"""Enough to finish the height at hand, hand the Lease over and close the log."""
+"""The termination grace period. It lets a node finish the current block, hand over the Lease and close its database."""
 
 DRAIN_SECONDS = 5
-"""How long a follower that is to end goes on serving: every machine has to learn that clients go elsewhere."""
+"""How long a terminating follower keeps serving, until every machine has removed it from the Service's endpoints."""
 
 DEAD_MACHINE_SECONDS = 5
-"""How long a follower stays on a machine that does not answer, once Kubernetes has found out, which takes 50 s."""
+"""How long a follower stays on an unreachable machine after Kubernetes has noticed the failure, which takes 50 s."""
 
 USER_ID = 10001
 
 NO_MESH_LABELS = {"sidecar.istio.io/inject": "false", "istio.io/dataplane-mode": "none"}
 NO_MESH_ANNOTATIONS = {"linkerd.io/inject": "disabled"}
-"""Nodes encrypt by themselves what they say to each other, and their NetworkPolicies keep the ports of a proxy shut.
+"""These labels and annotations opt out of service mesh sidecars. A pod template may override them.
 
-A template may say otherwise.
+Nodes encrypt their own traffic, and their NetworkPolicies would block the ports of a proxy.
 """
 NO_DATA_ANNOTATIONS = {"cluster-autoscaler.kubernetes.io/safe-to-evict": "true"}
-"""A follower has nothing to lose, but the Cluster Autoscaler keeps each machine with a pod that has an emptyDir."""
+"""Allows the Cluster Autoscaler to evict a pod without data. It would otherwise keep any machine with an emptyDir."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Image:
-    """The image that nodes run when their World does not say, when it is pulled, and the user that it runs as.
+    """The operator's default node image, with its pull policy and the user id that it runs as.
 
-    Without a ``user_id`` the cluster chooses one, as OpenShift does.
+    If ``user_id`` is None, the cluster chooses one, as OpenShift does.
     """
 
     reference: str
@@ -57,7 +61,7 @@ class Image:
 
 
 def validator_pod(topology: Topology, node: NodePlan, image: Image, *, claim: str) -> Object:
-    """Returns the pod of a validator; ``claim`` is the name of its PersistentVolumeClaim."""
+    """Build the pod of a validator. ``claim`` is the name of its PersistentVolumeClaim."""
     world = topology.world.metadata
     template = topology.validator(node.name).spec
     meta = metadata(world, node.name, component="validator", validator=node.name)
@@ -79,7 +83,7 @@ def validator_pod(topology: Topology, node: NodePlan, image: Image, *, claim: st
             identity.name if identity else objects.identity_secret(node.name),
             {"key": identity.key if identity else files.IDENTITY_FILE, "path": files.IDENTITY_FILE},
         ),
-        # Also while no sink needs one: a pod cannot get a volume later.
+        # This volume is present even if no sink needs a Secret yet, because volumes cannot be added to a running pod.
         _secret_volume("sinks", objects.sinks_secret(world.name), optional=True),
         _TOKEN_VOLUME,
         {"name": "tmp", "emptyDir": {"sizeLimit": "256Mi"}},
@@ -104,7 +108,7 @@ def validator_pod(topology: Topology, node: NodePlan, image: Image, *, claim: st
 
 
 def volume_claim(topology: Topology, node: NodePlan, *, name: str) -> Object:
-    """Returns the claim of a validator's volume."""
+    """Build the PersistentVolumeClaim for a validator's data directory."""
     template = topology.validator(node.name).spec
     spec: dict[str, Any] = {
         "accessModes": ["ReadWriteOnce"],
@@ -119,12 +123,16 @@ def volume_claim(topology: Topology, node: NodePlan, *, name: str) -> Object:
 
 
 def follower_deployment(topology: Topology, kind: str, image: Image) -> Object:
-    """Returns the Deployment of the gateways or observers, which make an identity each and hold no key of the world."""
+    """Build the Deployment of the gateways or of the observers.
+
+    Their pods hold no key of the world. An init container generates a new network identity for each pod.
+    """
     world = topology.world
     name, spec = objects.follower_name(world.name, kind), follower_spec(world, kind)
     template, file = spec.template, f"{files.follower_id(topology, kind)}.json"
     container = _node_container(topology, image, template, file, _common_mounts())
-    # Not an argument: the World may name an older image, which would refuse it.
+    # This is a variable instead of an argument, because the World may pin an older image that would reject the
+    # argument.
     container["env"].append({"name": "AGENTWORLD_DRAIN_SECONDS", "value": str(DRAIN_SECONDS)})
     make_identity = ["keys", "generate", "--force", f"{files.DATA_DIR}/{files.IDENTITY_FILE}"]
     identity = _container(topology, image, template, "identity", make_identity)
@@ -154,6 +162,7 @@ def follower_deployment(topology: Topology, kind: str, image: Image) -> Object:
             },
         },
         "spec": pod_spec,
+        # The first part of this hash covers the user's spec and the image. The second covers everything that we generate.
     }
     note = {TEMPLATE_HASH: f"{follower_hash(topology, kind, image)}.{digest_of(pods)}"}
     return {
@@ -163,7 +172,7 @@ def follower_deployment(topology: Topology, kind: str, image: Image) -> Object:
         "spec": {
             "replicas": 0 if world.spec.hibernated else spec.replicas,
             "revisionHistoryLimit": 3,
-            # One pod at a time: the others go on answering.
+            # Replace one pod at a time, and start its successor first, so that clients are always served.
             "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}},
             "selector": {"matchLabels": selector(world.name, kind)},
             "template": pods,
@@ -172,14 +181,17 @@ def follower_deployment(topology: Topology, kind: str, image: Image) -> Object:
 
 
 def genesis_pod(topology: Topology, image: Image) -> Object:
-    """Returns the observer that gets the genesis of a shared world from its peers; it is placed as a gateway is."""
+    """Build the temporary observer pod that fetches the genesis of a shared world from ``spec.join.peers``.
+
+    It is scheduled according to the gateways' pod template.
+    """
     world, join, template = topology.world, topology.world.spec.join, topology.world.spec.gateway.template
     assert join is not None
     args = ["observe", f"--world={world.spec.world_id}", f"--genesis-hash={join.genesis_hash}", "--host=0.0.0.0"]
     args += [f"--port={files.HTTP_PORT}", *(f"--peer={peer}" for peer in join.peers)]
     container = _container(topology, image, template, "node", args)
     container["terminationMessagePolicy"] = "FallbackToLogsOnError"
-    # It answers once it has the genesis; each try before that counts as one that has not started.
+    # The observer answers only once it has the genesis, so the pod counts as not started until then.
     container["ports"] = [{"name": "http", "containerPort": files.HTTP_PORT, "protocol": "TCP"}]
     container["startupProbe"] = _probe("/livez", period=2, failures=150)
     container["volumeMounts"] = [mount for mount in _common_mounts() if mount["name"] == "tmp"]
@@ -192,14 +204,18 @@ def genesis_pod(topology: Topology, image: Image) -> Object:
 
 
 def template_hash(topology: Topology, node: NodePlan, image: Image) -> str:
-    """Returns a hash of what a person can change about a pod, and of the image, which a new chart may change."""
+    """Return the hash that tells whether a validator's pod is outdated.
+
+    It covers the image, the pod template, the node's configuration and restart requests. It does not cover the parts of
+    the pod that only the operator's code determines, so an operator upgrade alone restarts no validator.
+    """
     validator = topology.validator(node.name)
     config = files.config_file(files.validator_config(topology, node))
     return _hash(topology, image, validator.spec, config, validator.metadata)
 
 
 def follower_hash(topology: Topology, kind: str, image: Image) -> str:
-    """Returns the same for the gateways or observers."""
+    """Return the equivalent of ``template_hash`` for the gateways or the observers."""
     configs = [files.config_file(files.follower_config(topology, node)) for node in topology.followers(kind)[:1]]
     return _hash(topology, image, follower_spec(topology.world, kind).template, "".join(configs))
 
@@ -220,7 +236,7 @@ def _hash(topology: Topology, image: Image, template: PodTemplate, config: str, 
 
 
 def image_of(template: Mapping[str, Any]) -> str:
-    """Returns the image of the node in a pod, or in the template of pods; a service mesh may add containers."""
+    """Return the node's image in a pod or pod template. Other containers, such as a mesh sidecar, are ignored."""
     return next(str(item["image"]) for item in template["spec"]["containers"] if item["name"] == "node")
 
 
@@ -233,9 +249,10 @@ def _node_container(
             {"name": "p2p", "containerPort": topology.world.spec.network.port, "protocol": "TCP"},
             {"name": "http", "containerPort": files.HTTP_PORT, "protocol": "TCP"},
         ],
-        # The status then says why a node ends.
+        # This puts the end of the log into the pod's status, from which the operator reports why a node crashed.
         "terminationMessagePolicy": "FallbackToLogsOnError",
-        # Imports take long on a busy machine. A node that is loading its data answers /livez, however long that takes.
+        # Python's imports are slow on a busy machine. Once a node is loading its data, it answers /livez, however long
+        # the loading takes.
         "startupProbe": _probe("/livez", period=2, failures=150),
         "livenessProbe": _probe("/livez", period=10, failures=6),
         "readinessProbe": _probe("/readyz", period=3, failures=3),
@@ -244,14 +261,17 @@ def _node_container(
 
 
 def _container(topology: Topology, image: Image, template: PodTemplate, name: str, args: list[str]) -> dict[str, Any]:
-    """Returns a container; those of one pod ask for the same, so whatever allows one of them allows all."""
+    """Build a container that runs the node image with ``args``.
+
+    All containers of a pod get the same resources, so a LimitRange or quota that admits one of them admits all.
+    """
     chosen = topology.world.spec.image
     return {
         "name": name,
         "image": chosen.reference(image.reference),
         "imagePullPolicy": chosen.pull_policy or image.pull_policy,
         "args": args,
-        # The user id has no entry in passwd, and the root file system is read-only.
+        # These are needed because the user id has no entry in /etc/passwd, and the root file system is read-only.
         "env": [{"name": "HOME", "value": "/tmp"}, {"name": "LOGNAME", "value": "agentworld"}, *template.env],  # noqa: S108
         "resources": template.resources,
         "securityContext": _CONTAINER_SECURITY,
@@ -259,7 +279,7 @@ def _container(topology: Topology, image: Image, template: PodTemplate, name: st
 
 
 def _common_pod_spec(topology: Topology, template: PodTemplate, component: str, image: Image) -> dict[str, Any]:
-    """Returns what all pods of a world share, and what the template says about their place."""
+    """Return the pod spec fields that all of a World's pods have, including the template's scheduling constraints."""
     spec = topology.world.spec
     result: dict[str, Any] = {
         "automountServiceAccountToken": False,
@@ -291,9 +311,9 @@ def _common_pod_spec(topology: Topology, template: PodTemplate, component: str, 
 
 
 def _fast_eviction_tolerations(template: PodTemplate) -> list[dict[str, Any]]:
-    """Returns tolerations by which a pod without data leaves a dead machine soon; Kubernetes lets it stay for 300 s.
+    """Return the tolerations that evict a pod from a failed machine after seconds instead of the default 300 s.
 
-    What a person says about the same taints counts instead; a toleration without a key is about all of them.
+    A toleration of the user for the same taint takes precedence. One without a key matches all taints.
     """
     said = [one.get("key") or "" for one in template.tolerations if one.get("effect") in (None, "", "NoExecute")]
     return [
@@ -313,7 +333,7 @@ def _common_mounts() -> list[dict[str, Any]]:
 
 
 def _config_volumes(world: str, config: str) -> list[dict[str, Any]]:
-    """Returns the volumes with the node's configuration, the files that all nodes share, and the genesis."""
+    """Return the volumes for the genesis and for the node's configuration file, peers file and settings."""
     items = [{"key": key, "path": key} for key in (config, PEERS_FILE, SETTINGS_FILE)]
     return [
         {"name": "config", "configMap": {"name": objects.node_config(world), "items": items, "defaultMode": 0o444}},
@@ -341,9 +361,9 @@ def _probe(path: str, *, period: int, failures: int) -> dict[str, Any]:
     }
 
 
-# Security settings: the restricted Pod Security Standard.
+# Security settings for the restricted Pod Security Standard
 
-_TOKEN_DIR = "/var/run/secrets/kubernetes.io/serviceaccount"  # noqa: S105 - a folder, not a secret
+_TOKEN_DIR = "/var/run/secrets/kubernetes.io/serviceaccount"  # noqa: S105 - a path, not a password
 
 
 def _pod_security(user_id: int | None) -> dict[str, Any]:
@@ -376,4 +396,4 @@ _TOKEN_VOLUME = {
         ],
     },
 }
-"""A short-lived token of the pod's own ServiceAccount, for pods that renew Leases."""
+"""The volume with a short-lived token of the pod's ServiceAccount, which validators need to renew their Leases."""

@@ -1,4 +1,4 @@
-"""Services, NetworkPolicies, disruption budgets and access rights of a world."""
+"""Build the Services, NetworkPolicies, PodDisruptionBudget, RBAC objects and Leases of a World."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ API_SERVER_PORTS = (443, 6443)
 
 
 def peers_service(topology: Topology) -> Object:
-    """Returns the headless Service in which nodes find each other, also before they are ready."""
+    """Build the headless Service that gives each validator a DNS name, even before its pod is ready."""
     world = topology.world
     return {
         "apiVersion": "v1",
@@ -47,12 +47,15 @@ def peers_service(topology: Topology) -> Object:
 
 
 def follower_kinds(topology: Topology) -> list[str]:
-    """Returns which kinds of followers have objects: those of the gateway stay without pods, and so its address."""
+    """Return the kinds of followers that need a Deployment and a Service.
+
+    The gateway is always included, so that its Service keeps its address while it is scaled to zero.
+    """
     return [kind for kind in FOLLOWERS if kind == "gateway" or topology.followers(kind)]
 
 
 def follower_service(topology: Topology, kind: str) -> Object:
-    """Returns the Service that clients use, or the one of the observers."""
+    """Build the Service of the gateways, which clients use, or that of the observers."""
     world = topology.world
     service = follower_spec(world, kind).service
     meta = metadata(world.metadata, objects.follower_name(world.name, kind), component=kind)
@@ -73,14 +76,15 @@ def follower_service(topology: Topology, kind: str) -> Object:
 
 
 def _opens_peer_port(service: ServiceSpec) -> TypeGuard[ObserverServiceSpec]:
-    """True when nodes from outside of the cluster may connect to the pods behind a Service."""
+    """Return whether a Service lets nodes from outside the cluster connect to its pods as peers."""
     return isinstance(service, ObserverServiceSpec) and service.type != "ClusterIP"
 
 
 def peer_address(service: Mapping[str, Any] | None, machines: Iterable[str]) -> str:
-    """Returns where nodes from outside of the cluster reach the pods behind a Service, empty while they cannot.
+    """Return the ``host:port`` at which nodes outside the cluster reach a Service's peer port, or ``""`` if there is
+    none.
 
-    ``machines`` are the addresses of the Kubernetes nodes that these pods are on.
+    ``host_ips`` are the addresses of the Kubernetes nodes that run the Service's pods. They are used for a NodePort.
     """
     spec: Mapping[str, Any] = (service or {}).get("spec") or {}
     port = next((port for port in spec.get("ports") or [] if port["name"] == "p2p"), None)
@@ -93,7 +97,10 @@ def peer_address(service: Mapping[str, Any] | None, machines: Iterable[str]) -> 
 
 
 def validator_services(topology: Topology) -> list[Object]:
-    """Returns the Services by which other parties reach each validator, at the port of its address."""
+    """Build one Service for each voting validator of a party, through which the other parties reach it.
+
+    The Service listens on the port of the validator's public address. The result is empty if the World is not a party.
+    """
     world, join, found = topology.world, topology.world.spec.join, []
     for node in topology.nodes:
         if join is None or node.kind != "validator" or not node.votes:
@@ -105,7 +112,8 @@ def validator_services(topology: Topology) -> list[Object]:
         port = {"name": "p2p", "port": number, "targetPort": "p2p", "protocol": "TCP"}
         spec = {
             "type": join.service.type,
-            # A validator is ready only once it has met the others.
+            # A validator becomes ready only after it has connected to its peers, so they must be able to reach it
+            # earlier.
             "publishNotReadyAddresses": True,
             "selector": {**selector(world.name, "validator"), VALIDATOR_LABEL: node.name},
             "ports": [{**port, "nodePort": number} if node.address and join.service.type == "NodePort" else port],
@@ -115,14 +123,17 @@ def validator_services(topology: Topology) -> list[Object]:
 
 
 def with_addresses(topology: Topology, live: Mapping[str, Object]) -> Topology:
-    """Returns the plan with the address of its load balancer for each validator for which the World names none."""
+    """Return the topology with its load balancer's address for each validator that has no configured address.
+
+    ``live`` has the World's existing Services by name.
+    """
     given = {node.name: peer_address(live.get(objects.validator_service(node.name)), ()) for node in topology.nodes}
     nodes = (dataclasses.replace(node, address=node.address or given[node.name]) for node in topology.nodes)
     return dataclasses.replace(topology, nodes=tuple(nodes))
 
 
 def services_without_address(topology: Topology) -> list[str]:
-    """Returns the Services whose load balancers have yet to give validators their addresses."""
+    """Return the names of the validators' LoadBalancer Services that have yet to provide an address."""
     join = topology.world.spec.join
     waits = join is not None and join.service.type == "LoadBalancer"
     return [objects.validator_service(node.name) for node in topology.members if waits and not node.address]
@@ -146,10 +157,13 @@ def _port_of(address: str) -> int:
 def disruption_budget(
     topology: Topology, directory: Directory | None = None, ready: Iterable[str] = (), *, present: Collection[str] = ()
 ) -> Object | None:
-    """Returns the budget that keeps the quorum through drains; None when it would block every drain for ever.
+    """Build the PodDisruptionBudget that preserves the quorum during node drains.
 
-    Kubernetes counts the ready pods. Those of ``ready`` that are no members yet are added to what must stay, as they
-    are not what decides. A party counts its own pods, and what the others that are ``present`` can do without them.
+    Return None if the world tolerates no loss of a validator, because such a budget would block every drain forever.
+
+    ``ready`` names the ready pods. Kubernetes counts all of them, so each one that is not a member yet raises the
+    minimum by one. A party's budget covers only its own pods, and depends on which members of other parties are
+    ``present``.
     """
     world = topology.world
     weights = {node.node_id: node.weight for node in topology.members}
@@ -159,12 +173,12 @@ def disruption_budget(
     if topology.party:
         own = [node.node_id for node in topology.nodes]
         everybody, weights = [*weights], {name: weight for name, weight in weights.items() if name in own}
-        # While no node says how the world is, one at a time.
+        # While the membership directory is unknown, allow one eviction at a time.
         tolerates = 1 if directory is None else _count_evictable(directory, weights, everybody)
     if tolerates < 1:
         return None
     if topology.party and directory is not None:
-        # A world that stands still with all of them loses nothing by a drain.
+        # If the world has no quorum even with all of our validators, a drain cannot make that worse.
         is_moving = is_quorum(directory, {*present, *weights})
         tolerates = _count_evictable(directory, weights, present) if is_moving else len(weights)
     names_ready = list(ready)
@@ -174,17 +188,20 @@ def disruption_budget(
         "kind": "PodDisruptionBudget",
         "metadata": metadata(world.metadata, f"{world.name}-validators", component="validator"),
         "spec": {
-            # Of a custom resource Kubernetes knows only the replicas, without the validators that people have made.
+            # maxUnavailable would be relative to the World's replicas, which do not include user-created Validators.
             "minAvailable": len(weights) - tolerates + len(others),
             "selector": {"matchLabels": selector(world.name, "validator")},
-            # A pod that does not run anyway may always be evicted: it holds no part of the quorum.
+            # A pod that is not ready contributes nothing to the quorum, so it may always be evicted.
             "unhealthyPodEvictionPolicy": "AlwaysAllow",
         },
     }
 
 
 def _count_evictable(directory: Directory, own: Mapping[str, int], present: Iterable[str]) -> int:
-    """Returns how many of a party's members may go, the heaviest first, while the others that are present stay."""
+    """Return how many of a party's members can be evicted, the heaviest first, while the world keeps its quorum.
+
+    ``own`` has their weights by id, and ``present`` has the ids of the members that can vote.
+    """
     others, order = [name for name in present if name not in own], sorted(own, key=lambda name: -own[name])
     return sum(is_quorum(directory, [*others, *order[gone:]]) for gone in range(1, len(order) + 1))
 
@@ -199,12 +216,15 @@ def network_policies(
     peer_ports: Iterable[int] = (),
     elsewhere: Iterable[str] = (),
 ) -> list[Object]:
-    """Returns who may speak to whom: nodes among themselves, the operator to all, clients to gateways and observers.
+    """Build the NetworkPolicies for the validators and followers, or none if ``spec.network.networkPolicy`` is false.
 
-    Whoever reaches an observer's Service from outside of the cluster may speak to it as a node does.
-    ``readers`` are peers that may reach the HTTP port of validators too, for their metrics. ``sinks`` are the rules by
-    which validators send alerts. ``peer_ports`` are those that pods were made with: a changed one is open beside them.
-    ``elsewhere`` are the addresses of other parties.
+    A World's nodes may connect to each other, the operator may reach every node, and any client may reach the HTTP port
+    of gateways and observers. If the observers' Service is exposed outside the cluster, their peer port is open too.
+
+    - ``readers``: further NetworkPolicy peers that may reach the validators' HTTP port, to scrape metrics;
+    - ``sinks``: the egress rules for alert sinks and object stores;
+    - ``peer_ports``: the peer ports of existing pods, which stay open beside a changed port;
+    - ``remote_addresses``: the addresses of other parties' validators.
     """
     world = topology.world
     if not world.spec.network.network_policy:
@@ -212,7 +232,7 @@ def network_policies(
     peers = [{"podSelector": {"matchLabels": {WORLD_LABEL: world.name}}}]
     p2p = [_port(number) for number in sorted({world.spec.network.port, *peer_ports})]
     egress = [_dns_rule(), {"to": peers, "ports": [*p2p, _port(HTTP_PORT)]}, *_party_egress_rules(elsewhere)]
-    # The address of the API server is not known to a policy; its ports are.
+    # The address of the API server is unknown, so the rule can restrict only the ports.
     api_server = [{"ports": [_port(number) for number in api_server_ports]}] if _lease_names(topology) else []
     ingress = [
         {"from": peers, "ports": [*p2p, _port(HTTP_PORT)]},
@@ -220,7 +240,7 @@ def network_policies(
             "from": [_operator_peer(operator_namespace), *(dict(reader) for reader in readers)],
             "ports": [_port(HTTP_PORT)],
         },
-        # Where other parties come from is not known, and a load balancer may hide it.
+        # Other parties may connect from any address, and a load balancer may hide their source address.
         *([{"ports": p2p}] if any(node.address for node in topology.nodes) else []),
     ]
     from_validators = [*egress, *api_server, *(dict(rule) for rule in sinks)]
@@ -235,7 +255,7 @@ def network_policies(
 
 
 def genesis_policies(topology: Topology, operator_namespace: str) -> list[Object]:
-    """Returns the same for the pod that fetches the genesis of a shared world."""
+    """Build the NetworkPolicy for the pod that fetches the genesis of a shared world, if the World uses policies."""
     world, join = topology.world, topology.world.spec.join
     if join is None or not world.spec.network.network_policy:
         return []
@@ -261,6 +281,7 @@ def _policy(
 
 
 def _operator_peer(namespace: str) -> Object:
+    """Return the NetworkPolicy peer that matches the operator's pods."""
     labels = {"app.kubernetes.io/part-of": "agent-world", "app.kubernetes.io/component": "operator"}
     return {
         "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": namespace}},
@@ -269,12 +290,14 @@ def _operator_peer(namespace: str) -> Object:
 
 
 def _dns_rule() -> Object:
-    # Ports count after the address of a Service was translated: the DNS servers of OpenShift listen on 5353.
+    # Policies apply after a Service's address has been translated, and the DNS pods of OpenShift listen on 5353.
     return {"ports": [_port(number, protocol) for number in (53, 5353) for protocol in ("UDP", "TCP")]}
 
 
 def _party_egress_rules(addresses: Iterable[str]) -> list[Object]:
-    """Returns the rule that lets nodes out at the ports of these addresses: a policy knows no names of hosts."""
+    """Return an egress rule that opens the ports of these addresses to any host, because policies cannot match
+    names.
+    """
     numbers = sorted({_port_of(address) for address in addresses})
     return [{"ports": [_port(number) for number in numbers]}] if numbers else []
 
@@ -283,13 +306,17 @@ def _port(number: int, protocol: str = "TCP") -> dict[str, Any]:
     return {"port": number, "protocol": protocol}
 
 
-# Access rights of a node: the Leases that it may hold, by name, and Events where they are a sink.
+# RBAC and Leases
 
 _RBAC = "rbac.authorization.k8s.io"
 
 
 def node_access(topology: Topology, node: NodePlan) -> list[Object]:
-    """Returns the ServiceAccount, Role and RoleBinding of one validator."""
+    """Build the ServiceAccount, Role and RoleBinding of one validator.
+
+    The Role grants access to its Leases by name, and to creating Events if they are an alert sink. A validator that
+    needs no Lease gets only the ServiceAccount.
+    """
     world = topology.world.metadata
 
     def meta() -> dict[str, object]:
@@ -334,7 +361,11 @@ def _has_event_sink(topology: Topology) -> bool:
 
 
 def _lease_names(topology: Topology, *nodes: NodePlan) -> list[str]:
-    """Returns the Leases that nodes need. Those of a party hold none; they read in one whose Events they make."""
+    """Return the names of the Leases that a World's validators share, and of the replay Leases of ``nodes``.
+
+    The validators of a party hold no Lease. If they create Events, they read the sequencer's Lease to learn which World
+    the Events are about.
+    """
     name = topology.world.name
     if topology.party:
         return [objects.sequencer_lease(name)] if _has_event_sink(topology) else []
@@ -343,9 +374,11 @@ def _lease_names(topology: Topology, *nodes: NodePlan) -> list[str]:
 
 
 def leases(topology: Topology, *, last_term: int) -> list[Object]:
-    """Returns the Leases that nodes renew; the operator makes them without a holder, once, and never writes them again.
+    """Build the Leases that a World's validators renew, without a holder. They are only created, and never applied
+    again.
 
-    The term of a Lease is its ``leaseTransitions`` + 1; ``last_term`` 0 means that it has never been held.
+    The term of a Lease is its ``leaseTransitions`` + 1. The sequencer's Lease starts at ``last_term``, which is 0 if it
+    has never been held.
     """
     world = topology.world.metadata
     writer = _lease(metadata(world, objects.sequencer_lease(world.name), component="sequencer"))

@@ -1,4 +1,8 @@
-"""Sinks of alerts, and the object store: what validators need for them, from Secrets and Services of the World."""
+"""Work out the credentials and network access that validators need for alert sinks and object stores.
+
+A sink is a receiver of alerts, such as a webhook. The operator copies the needed entries of the user's Secrets into one
+Secret that the validators mount, and derives a NetworkPolicy egress rule from each URL.
+"""
 
 from __future__ import annotations
 
@@ -16,19 +20,20 @@ from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import Object, metadata
 
 Reference = tuple[str, str, str]
-"""Kind, namespace and name of an object that a person has made."""
+"""The kind, namespace and name of an object that the user has created."""
 
 UNREADABLE: Object = {}
-"""Stands for a Service in a namespace that the operator may not read."""
+"""The placeholder for an object that the operator may not read, such as a Service in another namespace."""
 
 Rule = dict[str, Any]
 
 
 @dataclass(frozen=True, kw_only=True)
 class Sinks:
-    """What follows from sinks and object store of a World: the Secret of validators, and where they may connect.
+    """The Secret and the egress rules that a World's validators need for its alert sinks and object stores.
 
-    ``missing`` are sentences about Secrets of sinks; what the object store lacks, nodes say themselves.
+    ``secret`` is None if they need no credentials. ``missing`` has a message for each Secret entry that a sink lacks.
+    Missing credentials for an object store are not listed, because the nodes report them.
     """
 
     secret: Object | None = None
@@ -37,7 +42,7 @@ class Sinks:
 
 
 def referenced_objects(world: World, restored: RestoreSpec | None = None) -> list[Reference]:
-    """Returns the objects that the sinks and the object stores of a World name, or may name."""
+    """Return the Secrets that a World's sinks and object stores refer to, and the Services that their URLs may name."""
     namespace = world.metadata.namespace
     named = [("Secret", namespace, item.name) for item in _secret_entries(world, restored)]
     services = [_service_of(_host_and_port(url)[0], namespace) for url in _urls(world, restored)]
@@ -45,9 +50,10 @@ def referenced_objects(world: World, restored: RestoreSpec | None = None) -> lis
 
 
 def plan_sinks(world: World, named: Mapping[Reference, Object | None], restored: RestoreSpec | None = None) -> Sinks:
-    """Returns what follows from a World and the objects that it names; None for one that is not there.
+    """Build the Secret and the egress rules for a World's alert sinks and object stores.
 
-    ``restored`` is the bucket from which it came back, where that is not its own.
+    ``referenced`` has the current objects for ``referenced_objects``, with None for a missing one. ``restored`` is the
+    bucket that the world was restored from, if that is not its own.
     """
     spec, namespace = world.spec.revocation.delivery, world.metadata.namespace
     data, missing, egress = {}, [], list[Rule]()
@@ -80,7 +86,7 @@ def _urls(world: World, restored: RestoreSpec | None) -> list[str]:
 
 
 def _host_and_port(url: str) -> tuple[str, int]:
-    """Returns host and port of a URL; port 0 for one that is none."""
+    """Return the host and port of a URL, or ``("", 0)`` if the URL is invalid."""
     try:
         parts = urlsplit(url)
         port = parts.port or (443 if parts.scheme == "https" else 80)
@@ -90,10 +96,13 @@ def _host_and_port(url: str) -> tuple[str, int]:
 
 
 def _service_of(host: str, namespace: str) -> Reference | None:
-    """Returns the Service that a host name may stand for: ``name``, ``name.namespace`` or ``name.namespace.svc…``."""
+    """Return the Service that a host name may refer to, or None.
+
+    The forms are ``name``, ``name.namespace`` and ``name.namespace.svc`` with any suffix.
+    """
     parts = host.split(".")
     if "svc" in parts[2:]:
-        # Before the name of a headless Service may stand that of one of its pods.
+        # Take the two labels before "svc". For a headless Service, they may be preceded by the name of a pod.
         at = parts.index("svc", 2)
         parts = parts[at - 2 : at]
     name, place = (*parts, namespace)[:2]
@@ -103,18 +112,23 @@ def _service_of(host: str, namespace: str) -> Reference | None:
 def _egress_rule(
     host: str, port: int, service: Reference | None, named: Mapping[Reference, Object | None]
 ) -> Rule | None:
-    """Returns the rule that lets validators reach a sink, None for a URL that leads nowhere."""
+    """Return the egress rule that lets validators reach a host, or None if its URL is invalid or its Service is
+    missing.
+
+    A NetworkPolicy cannot match host names, so the rule for an external name opens its port to all addresses.
+    """
     ports = [{"port": port, "protocol": "TCP"}]
     live = None if service is None else named.get(service)
     if not port or (service is not None and live is None and host.count(".") != 1):
-        return None  # Only a Service may be called so, and there is none yet.
+        return None  # only a Service can have such a name, and that Service does not exist yet
     if service is not None and live is not None:
         place = {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": service[1]}}}
         spec = live.get("spec") or {}
         if live is UNREADABLE:
             return {"to": [place]}
         if spec.get("selector"):
-            # Rules count after the address of the Service was translated: they name its pods and their ports.
+            # Policies apply after a Service's address has been translated, so the rule must name its pods and target
+            # port.
             behind = [item.get("targetPort", port) for item in spec.get("ports") or [] if item.get("port") == port]
             if behind and spec.get("clusterIP") != "None":
                 ports = [{"port": behind[0], "protocol": "TCP"}]

@@ -1,4 +1,9 @@
-"""Statuses of World and Validator resources."""
+"""Compute the statuses of Worlds and Validators.
+
+A status is a function of the current facts and of the stored status. The stored status supplies transition times, and
+the last known values while nodes do not answer. Timestamps change only together with another field, so that an idle
+world causes no writes.
+"""
 
 from __future__ import annotations
 
@@ -36,10 +41,10 @@ from agentworld_operator.resources.status import (
 
 
 def world_status(facts: WorldFacts, stored: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns the whole status of a World; ``stored`` is the World as read, whose status is only a cache.
+    """Return the complete status of a World. ``stored`` is the World as read, with its previous status.
 
-    Lists begin with what matters most, as a long one is cut to what the API server takes, and counts are of all.
-    The times of ``reconcile`` move only together with something else, so that a world that stands still writes nothing.
+    Lists are built with their most important entries first, because they are truncated to the limits of the CRD. Counts
+    include the truncated entries.
     """
     world = facts.topology.world
     before = stored.get("status") or {}
@@ -51,7 +56,7 @@ def world_status(facts: WorldFacts, stored: Mapping[str, Any]) -> dict[str, Any]
             **base_status(stored, conditions, now_ms=facts.now_ms),
             "waits": waits,
             "phase": world_phase(facts, conditions),
-            # Kept while the genesis is gone, as it tells which one is the right one.
+            # Keep the hash if the genesis is lost, because it is needed to verify a recovered one.
             "genesisHash": facts.genesis_hash or before.get("genesisHash"),
             "head": _head_status(facts, before.get("head") or {}),
             "sequencer": _sequencer_status(facts),
@@ -72,16 +77,17 @@ def world_status(facts: WorldFacts, stored: Mapping[str, Any]) -> dict[str, Any]
             "endpoints": _endpoints(facts),
         },
     )
-    # The newest rows stay where there are too many; they stand by what they are about.
+    # These lists were built newest first for the truncation. Sort them by subject, so that their order is stable.
     result.get("revocations", []).sort(key=itemgetter("keyId"))
     result.get("alerts", {}).get("lastEmitted", []).sort(key=itemgetter("node", "code"))
+    # If only the comparison's timestamps have changed, return the stored status, so that nothing is written.
     times = {name: value for name, value in (before.get("reconcile") or {}).items() if name.endswith("Time")}
     unchanged = {**result, "reconcile": {**result.get("reconcile", {}), **times}}
     return unchanged if unchanged == before else result
 
 
 def invalid_status(stored: Object, reason: str, message: str, *, now_ms: int) -> dict[str, Any]:
-    """Return the status of a resource whose spec breaks a rule. Its nodes keep running, but are not polled."""
+    """Return the status of a resource whose spec is invalid. Its nodes keep running, but are not polled."""
     if stored["kind"] == "World":
         unobserved = mark_unobserved(conditions_of(stored), reason)
         changed = [false(reasons.READY, reason, message), true(reasons.DEGRADED, reason, message), *unobserved]
@@ -106,7 +112,7 @@ def failed_status(world: Object, message: str, *, now_ms: int) -> dict[str, Any]
 def outdated_status(
     member: Object, reason: str, message: str, *, now_ms: int, known: Sequence[Condition] = ()
 ) -> dict[str, Any]:
-    """Return the status of a Validator or MembershipKey that is not checked.
+    """Return the status of a Validator or MembershipKey that the operator cannot check at the moment.
 
     It has no phase, and all its conditions are Unknown, except for ``known`` and a Degraded that is True.
     """
@@ -128,7 +134,10 @@ def orphaned_status(member: Object, world: str, *, now_ms: int) -> dict[str, Any
 
 
 def _with_conditions(stored: Object, conditions: Sequence[Condition], *, now_ms: int) -> dict[str, Any]:
-    """Return the stored status with the first of these conditions of each type. Its observedGeneration stays."""
+    """Return the stored status with these conditions replaced; of each type, the first one given is used.
+
+    The status keeps its observedGeneration.
+    """
     replaced: dict[str, Condition] = {}
     for condition in conditions:
         replaced.setdefault(condition.type, condition)
@@ -138,7 +147,7 @@ def _with_conditions(stored: Object, conditions: Sequence[Condition], *, now_ms:
 
 
 def world_phase(facts: WorldFacts, conditions: list[Condition]) -> str:
-    """Returns the conditions in one word, for people."""
+    """Summarize a World's conditions in one word, for ``status.phase``."""
     by_type = {condition.type: condition for condition in conditions}
     spec = facts.topology.world.spec
     if spec.paused:
@@ -161,7 +170,8 @@ def world_phase(facts: WorldFacts, conditions: list[Condition]) -> str:
 def _head_status(facts: WorldFacts, before: Mapping[str, Any]) -> Mapping[str, Any]:
     head = facts.head
     if head is None or head.height < int(before.get("height") or 0) <= facts.reached:
-        # Too few of those that know it answer just now; a committed head goes back by a person's word alone.
+        # The nodes with the newest blocks do not answer at the moment. Committed blocks are final, so the height
+        # decreases only if the user accepts their loss.
         return before
     return without_empty(
         {
@@ -181,7 +191,7 @@ def _sequencer_status(facts: WorldFacts) -> dict[str, Any]:
     holder, term = facts.cluster.sequencer
     trouble = facts.find_lease_problem()
     return {
-        # A holder that is no validator, which only an edit can have made, writes no blocks.
+        # A holder that is not a validator can only come from a manual edit, and produces no blocks.
         "holder": "" if trouble is not None and trouble[0] == reasons.UNKNOWN_WRITER else holder,
         "term": term,
         "lease": objects.sequencer_lease(facts.topology.world.name),
@@ -189,6 +199,7 @@ def _sequencer_status(facts: WorldFacts) -> dict[str, Any]:
 
 
 def _validator_counts(facts: WorldFacts) -> dict[str, Any]:
+    """Build ``status.validators``. For a party of a shared world, it also has the available and total votes."""
     topology, members = facts.topology, facts.topology.members
     desired, ready = len(members), len([node for node in members if facts.is_ready(node)])
     planned = quorum_of(sum(node.weight for node in members), topology.world.spec.consensus.fault_model)
@@ -209,13 +220,16 @@ def _validator_counts(facts: WorldFacts) -> dict[str, Any]:
 
 
 def _party_rows(facts: WorldFacts, before: Sequence[Mapping[str, Any]]) -> Sequence[Mapping[str, Any]]:
-    """Returns a row for each party, as the nodes of this one see it; while none does, nobody is known to be there."""
+    """Return a row for each party of a shared world, as this party's nodes see it.
+
+    While the active membership directory is unknown, the stored rows are returned with no votes present.
+    """
     directory = facts.membership.in_force
     if directory is None or not facts.topology.party:
         return [{**row, "present": 0} for row in before]
     seen = [(item.node_id, item.height) for status in facts.statuses.values() for item in status.members]
     seen += [(status.node_id, status.head.height) for status in facts.statuses.values()]
-    heights = dict(sorted(seen))  # of each the greatest
+    heights = dict(sorted(seen))  # sorting makes the greatest height of each node win
     return [
         {
             "name": name,
@@ -239,7 +253,7 @@ def _directory_status(facts: WorldFacts, before: Mapping[str, Any]) -> Mapping[s
 
 
 def _revocation_rows(facts: WorldFacts) -> list[dict[str, Any]]:
-    """Returns a row for each revoked key, the last one first."""
+    """Return a row for each revoked key, newest first, with the nodes that have yet to confirm the revocation."""
     rows = []
     listeners = len(facts.listeners)
     newest_first = sorted(facts.membership.statements.items(), key=lambda item: (-item[1].revoked_at_ms, item[0]))
@@ -261,6 +275,7 @@ def _revocation_rows(facts: WorldFacts) -> list[dict[str, Any]]:
 
 
 def _comparison_status(facts: WorldFacts, before: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Build ``status.reconcile`` from the latest comparison of all members' revocations, or keep the stored one."""
     latest = facts.comparison
     if latest is None:
         return before
@@ -270,7 +285,7 @@ def _comparison_status(facts: WorldFacts, before: Mapping[str, Any]) -> Mapping[
         "lastCheckpointTime": timestamp(max(status.checkpoint_ms for status in facts.statuses.values())),
         "lastReconcileTime": timestamp(found.compared_ms),
         "nextReconcileTime": timestamp(found.next_ms),
-        # Who compares agrees with itself.
+        # The comparing validator counts too, and agrees with itself.
         "drained": 1 + in_sync + diverged,
         "inSync": 1 + in_sync,
         "diverged": diverged,
@@ -302,7 +317,7 @@ def _storage_status(facts: WorldFacts, before: Mapping[str, Any]) -> dict[str, A
     return shown | {
         "bucketComplete": found.bucket_complete,
         "bucketProblem": found.bucket_problem,
-        # Nodes that are starting, or gone, do not know it.
+        # Keep the stored height while the nodes are starting or stopped, and so do not report it.
         "bucketHeight": found.bucket_height or before.get("bucketHeight") or 0,
         **({"bucketTime": last} if last else {}),
     }
@@ -316,16 +331,16 @@ def _endpoints(facts: WorldFacts) -> dict[str, Any]:
     return {"gateway": f"http://{host}:{world.spec.gateway.service.port}"}
 
 
-# Validator status: phase and conditions.
+# Validator status
 
 _UNRESPONSIVE_ADVICE = "is that machine up and reached, does the process run? When they are, it comes back by itself"
 _FAILED_REASONS = (reasons.IMAGE_PULL_FAILED, reasons.NODE_CRASHING)
 
 
 def validator_status(facts: WorldFacts, node: NodePlan, stored: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns the whole status of a Validator.
+    """Return the complete status of a Validator. ``stored`` is the resource as read, with its previous status.
 
-    ``lastSeenTime`` moves only together with something else, so that a world that stands still writes nothing.
+    ``lastSeenTime`` changes only together with another field, so that an idle world causes no writes.
     """
     status = facts.statuses.get(node.name)
     before = stored.get("status") or {}
@@ -359,7 +374,7 @@ def validator_status(facts: WorldFacts, node: NodePlan, stored: Mapping[str, Any
 
 
 def validator_phase(facts: WorldFacts, node: NodePlan) -> str:
-    """Returns where a validator is in its life."""
+    """Return a Validator's ``status.phase``, such as Pending, Syncing or Voting."""
     pod, status = facts.pod(node.name), facts.statuses.get(node.name)
     member = facts.is_member(node)
     if node.leaving:
@@ -380,7 +395,10 @@ def validator_phase(facts: WorldFacts, node: NodePlan) -> str:
 
 
 def _degraded_condition(facts: WorldFacts, node: NodePlan) -> Condition:
-    """Returns what the cluster refuses; while it does, the API server lets a person take back what storage says."""
+    """Return the condition Degraded of a Validator, which reports problems of its pod, volume and other objects.
+
+    While it is True, the CRD's validation lets the user revert a change of ``spec.storage``.
+    """
     kind, pod = reasons.DEGRADED, facts.pod(node.name)
     if pod.reason:
         return true(kind, pod.reason, pod.message)
@@ -388,7 +406,8 @@ def _degraded_condition(facts: WorldFacts, node: NodePlan) -> Condition:
         return true(kind, reasons.OBJECTS_REFUSED, refusal)
     if node.name in facts.volume_problems:
         return true(kind, *facts.volume_problems[node.name])
-    # Kubernetes reports a volume that does not attach, or a machine that does not end a pod, only in events.
+    # Kubernetes reports a volume that does not attach, or a pod that does not terminate, only in events. We therefore
+    # detect both by a timeout.
     is_waiting = bool(pod.uid) and not (pod.exists and pod.has_run)
     if is_waiting and facts.now_ms >= pod.since_ms + STALLED_MS:
         state, namespace = "Pending" if pod.exists else "Terminating", facts.topology.world.metadata.namespace
@@ -401,7 +420,7 @@ def _degraded_condition(facts: WorldFacts, node: NodePlan) -> Condition:
 
 
 def _sync_blocker(status: NodeStatus) -> str:
-    """Return the node's own reason for not being ready, if that reason does not change with every block."""
+    """Return the node's own reason for not being in sync, or ``""`` if that reason would change with every block."""
     if status.sync_reason.startswith(VOTE_RECORD_LOST):
         return status.sync_reason
     if status.sync_state == SYNCING and status.sync_reason:
@@ -410,6 +429,7 @@ def _sync_blocker(status: NodeStatus) -> str:
 
 
 def _ready_condition(facts: WorldFacts, node: NodePlan, stage: str) -> Condition:
+    """Return the condition Ready of a Validator in the given phase, with the most specific cause if it is False."""
     kind, pod = reasons.READY, facts.pod(node.name)
     if facts.blocker:
         return false(kind, facts.blocker[0], WORLD_WAITS)
@@ -465,6 +485,7 @@ def _in_sync_condition(facts: WorldFacts, node: NodePlan) -> Condition:
 
 
 def _member_condition(facts: WorldFacts, node: NodePlan) -> Condition:
+    """Return the condition Member, which says whether the active membership directory lists the validator."""
     kind = reasons.MEMBER
     if not node.votes:
         return false(kind, reasons.SERVING, "it has not the role validator: it keeps and serves blocks")
@@ -484,6 +505,7 @@ def _member_condition(facts: WorldFacts, node: NodePlan) -> Condition:
 
 
 def _key_ready_condition(facts: WorldFacts, node: NodePlan) -> Condition:
+    """Return the condition KeyReady, which says whether the validator has a valid signing key."""
     kind, held = reasons.KEY_READY, facts.stored_keys.get(node.key)
     problem = facts.wrong_keys.get(f"MembershipKey {node.key}")
     if problem is not None:
@@ -500,7 +522,7 @@ def _key_ready_condition(facts: WorldFacts, node: NodePlan) -> Condition:
 
 
 def _reported_fields(facts: WorldFacts, status: NodeStatus | None, before: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Returns what the node says of itself; what it said last when it does not answer."""
+    """Return the status fields that a node reports about itself, or their stored values if it does not answer."""
     if status is None:
         names = ("head", "lag", "directoryEpoch", "revokedSetHash")
         return {name: before[name] for name in names if name in before}
@@ -514,16 +536,17 @@ def _reported_fields(facts: WorldFacts, status: NodeStatus | None, before: Mappi
     }
 
 
-# Evidence rows, with both signed messages.
+# Evidence of equivocation
 
 
 def evidence_rows(
     facts: WorldFacts, before: Sequence[Mapping[str, Any]], *, validator_id: str | None = None
 ) -> list[dict[str, Any]]:
-    """Returns a row a proof, against one validator or, naming it, against all of the world, in the order of finding.
+    """Return a row for each proof that a validator has voted twice, in the order in which the proofs were found.
 
-    Rows that were there before stay as they are: a proof does not go when the node that reported it does. Those of an
-    operator that wrote no proofs get theirs.
+    With ``validator_id``, only the proofs against that validator are added. Otherwise each row names its validator.
+    Stored rows are kept, so that a proof outlives the node that reported it. A row from an older operator, which stored
+    no proofs, gets its proof added.
     """
     rows = {str(row.get("hash")): dict(row) for row in before}
     for content_hash, item in sorted(facts.evidence.items()):
@@ -555,5 +578,5 @@ def _evidence_row(content_hash: str, item: Equivocation, *, now_ms: int) -> dict
 
 
 def _encode_proof(item: Equivocation) -> str:
-    # Votes and proposals hold no lists and no texts without a bound: 707 bytes at most, whatever was signed.
+    # A proof has at most 707 bytes, because votes and proposals contain no lists or unbounded strings.
     return to_base64(encode(item))

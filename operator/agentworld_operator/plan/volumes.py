@@ -1,4 +1,4 @@
-"""Volumes: when they grow, and what a person may do about one that its pod cannot reach."""
+"""Decide when a validator's volume grows, and advise the user if its pod cannot reach it."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ MIB, GIB = 1 << 20, 1 << 30
 
 @dataclass(frozen=True, kw_only=True)
 class Growth:
-    """The next step for a nearly full volume: a larger ``request`` for its claim, or the reason why it is ``hindered``.
+    """The next step for a nearly full volume: a larger ``request`` for its claim, or the ``blocker`` that prevents one.
 
     ``may_resolve`` marks a resize in progress that has reported no error. It is a fault only after its deadline.
     """
@@ -28,9 +28,10 @@ class Growth:
 
 
 def plan_growth(storage: VolumeSpec, claim: Object, status: NodeStatus | None) -> Growth:
-    """Return what to do about the volume of a validator, which reports how full it is.
+    """Return the new size for a volume that its validator reports as nearly full, or the reason why it cannot grow.
 
-    Each step adds half of the current size, because some clouds allow a resize only every few hours.
+    The result is empty for any other volume. Each step adds half of the current size and at least 1 GiB, because some
+    clouds allow a resize only every few hours.
     """
     if status is None or not status.nearly_full:
         return Growth()
@@ -71,9 +72,9 @@ def with_recovery_advice(pod: PodState, topology: Topology, nodes: NodeObservati
 
 
 def _recovery_advice(pod: PodState, topology: Topology, nodes: NodeObservation) -> str:
-    """Returns what else is possible than to bring the volume back.
+    """Return advice on the alternatives to bringing back a pod's unreachable volume.
 
-    A command that deletes it is given only where another validator answers and has all that the world ever had.
+    The advice includes a command that deletes the claim only if another validator answers and has all blocks.
     """
     other_names = [node.name for node in topology.nodes if node.kind == "validator" and node.name != pod.name]
     others = {name: nodes.statuses[name] for name in other_names if name in nodes.statuses}
