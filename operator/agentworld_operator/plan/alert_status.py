@@ -25,12 +25,14 @@ Row = Mapping[str, Any]
 
 def latest_replay(row: Row, state: AlertsState, *, now_ms: int) -> RedeliveryRecord:
     """Return a node's latest replay, from its row in the World's status or from its own report, whichever is later."""
-    shown = RedeliveryRecord(
+    stored = RedeliveryRecord(
         last_ms=milliseconds_of(row.get("lastReplayTime")),
         prefer_capacity_evicted=row.get("preferCapacityEvicted") is True,
     )
-    told = RedeliveryRecord(last_ms=state.replay.last_ms, prefer_capacity_evicted=state.replay.prefer_capacity_evicted)
-    return latest_record(told, shown, now_ms=now_ms + CLOCK_TOLERANCE_MS)
+    reported = RedeliveryRecord(
+        last_ms=state.replay.last_ms, prefer_capacity_evicted=state.replay.prefer_capacity_evicted
+    )
+    return latest_record(reported, stored, now_ms=now_ms + CLOCK_TOLERANCE_MS)
 
 
 def redelivery_rows(
@@ -83,31 +85,31 @@ def _row(topology: Topology, name: str, state: AlertsState, record: RedeliveryRe
     )
 
 
-def alert_totals(facts: WorldFacts, rows: Sequence[Row], before: Mapping[str, Any]) -> dict[str, Any]:
+def alert_totals(facts: WorldFacts, rows: Sequence[Row], stored: Mapping[str, Any]) -> dict[str, Any]:
     """Build ``status.alerts``: the sums of the validators' counters, and the time when each alert was last raised.
 
     ``rows`` is the new ``status.replay``, and the last argument is the stored ``status.alerts``.
     """
     if not rows:
         return {}
-    names = {"delivered": "delivered", "pending": "pending", "dead": "deadLetters", "dropped": "dropped"}
-    counters = {name: sum(int(row.get(field) or 0) for row in rows) for name, field in names.items()}
+    fields_by_counter = {"delivered": "delivered", "pending": "pending", "dead": "deadLetters", "dropped": "dropped"}
+    counters = {name: sum(int(row.get(field) or 0) for row in rows) for name, field in fields_by_counter.items()}
     totals = {
-        "lastEmitted": _last_emitted(facts, before.get("lastEmitted") or []),
+        "lastEmitted": _last_emitted(facts, stored.get("lastEmitted") or []),
         "suppressed": sum(int(row.get("suppressed") or 0) for row in rows),
         "counters": {"accepted": sum(counters.values()), **counters},
     }
     return without_empty(totals)
 
 
-def _last_emitted(facts: WorldFacts, before: Sequence[Row]) -> list[dict[str, str]]:
+def _last_emitted(facts: WorldFacts, stored: Sequence[Row]) -> list[dict[str, str]]:
     """Return when each alert was last raised, newest first. An alert that no node reports now keeps its stored time."""
-    told: dict[tuple[str, str], str] = {}
-    for item in (item for status in facts.statuses.values() for item in status.alerts.last):
-        subject = (item.node_id, item.code)
+    reported: dict[tuple[str, str], str] = {}
+    for alert in (alert for status in facts.statuses.values() for alert in status.alerts.last):
+        subject = (alert.node_id, alert.code)
         # Skip malformed names, because one of them would make the API server reject the whole status.
-        if is_id(item.node_id) and 0 < len(item.code) <= MAX_ALERT_CODE:
-            told[subject] = max(timestamp(item.raised_ms), told.get(subject, ""))
-    raised = {(str(row.get("node")), str(row.get("code"))): str(row.get("time")) for row in before} | told
+        if is_id(alert.node_id) and 0 < len(alert.code) <= MAX_ALERT_CODE:
+            reported[subject] = max(timestamp(alert.raised_ms), reported.get(subject, ""))
+    raised = {(str(row.get("node")), str(row.get("code"))): str(row.get("time")) for row in stored} | reported
     newest_first = sorted(sorted(raised), key=lambda subject: raised[subject], reverse=True)
     return [{"node": node, "code": code, "time": raised[node, code]} for node, code in newest_first]

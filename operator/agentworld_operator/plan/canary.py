@@ -41,7 +41,7 @@ def canary_pod(
     *,
     keeps_volume: bool,
     now_ms: int,
-    whole: bool = False,
+    full_resources: bool = False,
     data_format: int = 0,
 ) -> Object:
     """Build the canary that tests whether the ``desired`` pod could replace the ``running`` pod of a validator.
@@ -58,24 +58,24 @@ def canary_pod(
     meta["labels"] |= NO_MESH_LABELS
     meta["annotations"] |= {**NO_MESH_ANNOTATIONS, **NO_DATA_ANNOTATIONS}
     meta["annotations"] |= {TEMPLATE_HASH: annotation(desired, TEMPLATE_HASH), TRIED_AT: str(now_ms)}
-    node = next(item for item in running["spec"]["containers"] if item["name"] == container["name"])
-    kept = ("name", "image", "imagePullPolicy", "terminationMessagePolicy", "securityContext")
+    running_container = next(item for item in running["spec"]["containers"] if item["name"] == container["name"])
+    copied_fields = ("name", "image", "imagePullPolicy", "terminationMessagePolicy", "securityContext")
     environment = [item for item in container["env"] if item["name"] != REQUIRED_FORMAT_VARIABLE]
     if data_format:
         environment.append({"name": REQUIRED_FORMAT_VARIABLE, "value": str(data_format)})
-    changed = {
+    overrides = {
         "hostname": COMPONENT,
         "subdomain": None,
         "restartPolicy": "Never",
         "terminationGracePeriodSeconds": 1,
         "containers": [
             {
-                **{key: container[key] for key in kept},
+                **{key: container[key] for key in copied_fields},
                 "args": ["version"],
                 "env": environment,
                 "resources": container["resources"]
-                if whole
-                else _additional_resources(node.get("resources") or {}, container["resources"]),
+                if full_resources
+                else _additional_resources(running_container.get("resources") or {}, container["resources"]),
             }
         ],
         "volumes": [volume for volume in spec["volumes"] if "persistentVolumeClaim" in volume and keeps_volume],
@@ -87,24 +87,24 @@ def canary_pod(
         "apiVersion": "v1",
         "kind": "Pod",
         "metadata": meta,
-        "spec": {key: value for key, value in {**spec, **changed}.items() if value not in (None, {})},
+        "spec": {key: value for key, value in {**spec, **overrides}.items() if value not in (None, {})},
     }
 
 
-def _additional_resources(has: Mapping[str, Any], wants: Mapping[str, Any]) -> dict[str, dict[str, str]]:
+def _additional_resources(current: Mapping[str, Any], desired: Mapping[str, Any]) -> dict[str, dict[str, str]]:
     """Return container resources with the desired limits, and with requests for only the increase over the current
     ones.
     """
-    before, after = ({**(item.get("limits") or {}), **(item.get("requests") or {})} for item in (has, wants))
-    more = {
+    before, after = ({**(item.get("limits") or {}), **(item.get("requests") or {})} for item in (current, desired))
+    increase = {
         name: _format_quantity(max(_parse_amount(value) - _parse_amount(before.get(name, "0")), Fraction(0)))
         for name, value in after.items()
     }
     limits = {
-        name: value if name in _BURSTABLE_RESOURCES else more[name]
-        for name, value in (wants.get("limits") or {}).items()
+        name: value if name in _BURSTABLE_RESOURCES else increase[name]
+        for name, value in (desired.get("limits") or {}).items()
     }
-    return {"requests": more, "limits": limits}
+    return {"requests": increase, "limits": limits}
 
 
 def _parse_amount(quantity: object) -> Fraction:
@@ -137,10 +137,10 @@ def describe_failure(canary: Object) -> str:
             return f"its image {image} cannot be pulled"
         if waiting.get("reason", "ContainerCreating") not in ("ContainerCreating", "PodInitializing"):
             return f"{waiting['reason']}: {str(waiting.get('message') or image)[:300]}"
-        ended = (container.get("state") or {}).get("terminated") or {}
+        terminated = (container.get("state") or {}).get("terminated") or {}
         if status.get("phase") == "Failed":
-            output = " ".join(str(ended.get("message") or "").split())[-300:]
-            failure = f"its image {image} does not run a node (exit code {ended.get('exitCode')})"
+            output = " ".join(str(terminated.get("message") or "").split())[-300:]
+            failure = f"its image {image} does not run a node (exit code {terminated.get('exitCode')})"
             return f"{failure}: {output}" if output else failure
     for condition in status.get("conditions") or []:
         if condition.get("type") == "PodScheduled" and condition.get("reason") == "Unschedulable":

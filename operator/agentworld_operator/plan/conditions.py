@@ -24,15 +24,15 @@ def world_conditions(
     facts: WorldFacts, stored: StoredConditions, *, waits: Sequence[Mapping[str, Any]]
 ) -> tuple[list[Condition], list[dict[str, str]]]:
     """Return all conditions of a World and its new ``status.waits``, given the stored conditions and waits."""
-    rolling = [*_rollout_findings(facts)]
+    rollout = [*_rollout_findings(facts)]
     # An active rollout takes precedence over the other causes of Progressing, and a rollout that is held comes last.
-    moving = [item for item in rolling if item.status == TRUE]
-    found = [*evaluate_health(facts, stored, found=[*_cluster_findings(facts), *moving]), *rolling]
-    deadlines = check_deadlines(facts, found, waits, other_waits=_waits_for_cluster(facts, found))
-    return merge_findings([*found, *deadlines.overdue]), list(deadlines.waits)
+    active_rollout = [finding for finding in rollout if finding.status == TRUE]
+    findings = [*evaluate_health(facts, stored, found=[*_cluster_findings(facts), *active_rollout]), *rollout]
+    deadlines = check_deadlines(facts, findings, waits, other_waits=_waits_for_cluster(facts, findings))
+    return merge_findings([*findings, *deadlines.overdue]), list(deadlines.waits)
 
 
-def _waits_for_cluster(facts: WorldFacts, found: Sequence[Condition]) -> list[Condition]:
+def _waits_for_cluster(facts: WorldFacts, findings: Sequence[Condition]) -> list[Condition]:
     """Return the waits for load balancers, gateways and observers. The World can be Ready without them."""
     world = facts.topology.world
     if world.spec.paused or world.spec.hibernated:
@@ -43,12 +43,12 @@ def _waits_for_cluster(facts: WorldFacts, found: Sequence[Condition]) -> list[Co
         for name in facts.cluster.pending_load_balancers
     ]
     # No follower becomes ready without a quorum, and a rollout has its own deadline.
-    has_other_cause = any(item.type == reasons.READY or item.reason == reasons.ROLLING for item in found)
+    has_other_cause = any(finding.type == reasons.READY or finding.reason == reasons.ROLLING for finding in findings)
     for kind, pods in (("gateway", facts.cluster.gateways), ("observer", facts.cluster.observers)):
-        ready, wanted = len([pod for pod in pods.values() if pod.ready]), follower_spec(world, kind).replicas
-        if ready < wanted and not has_other_cause:
+        ready, desired = len([pod for pod in pods.values() if pod.ready]), follower_spec(world, kind).replicas
+        if ready < desired and not has_other_cause:
             messages.append(
-                f"{ready} of {wanted} pods of Deployment {objects.follower_name(world.name, kind)} are ready"
+                f"{ready} of {desired} pods of Deployment {objects.follower_name(world.name, kind)} are ready"
             )
     return [true(reasons.PROGRESSING, reasons.STARTING, message) for message in messages]
 
@@ -56,8 +56,8 @@ def _waits_for_cluster(facts: WorldFacts, found: Sequence[Condition]) -> list[Co
 def _cluster_findings(facts: WorldFacts) -> Iterator[Condition]:
     """Yield the findings that are specific to Kubernetes. No message may advise deleting an existing object."""
     if facts.module_errors and not facts.genesis_hash:
-        says = "; ".join(str(problem) for problem in facts.module_errors)
-        yield false(reasons.INITIALIZED, reasons.INVALID_GENESIS, f"{says}. It is looked at again every few seconds")
+        errors = "; ".join(str(problem) for problem in facts.module_errors)
+        yield false(reasons.INITIALIZED, reasons.INVALID_GENESIS, f"{errors}. It is looked at again every few seconds")
     if facts.blocker and facts.blocker[0] == reasons.STARTING:
         yield false(reasons.INITIALIZED, *facts.blocker)
     if facts.next_step:
@@ -75,25 +75,30 @@ def _cluster_faults(facts: WorldFacts) -> Iterator[tuple[str, str]]:
     if facts.ignored_restore:
         yield reasons.FORMER_WORLD, facts.ignored_restore
     if facts.cluster.foreign:
-        says = f"the World needs names that other objects have: {listing(facts.cluster.foreign)}"
-        yield reasons.FOREIGN_OBJECT, f"{says}. They are left as they are; rename them, or give the World another name"
+        summary = f"the World needs names that other objects have: {listing(facts.cluster.foreign)}"
+        yield (
+            reasons.FOREIGN_OBJECT,
+            f"{summary}. They are left as they are; rename them, or give the World another name",
+        )
     for pods in (facts.cluster.validators, facts.cluster.gateways, facts.cluster.observers):
         # Report one example for each reason, because pods from the same template usually fail in the same way.
         yield from {pod.reason: pod.message for pod in reversed([*pods.values()]) if pod.reason}.items()
     if facts.cluster.refused:
-        says = f"refused by the API server: {'; '.join(facts.cluster.refused)}"
-        yield reasons.OBJECTS_REFUSED, f"{says}. Change that in the World, or what forbids it; it is tried again"
+        summary = f"refused by the API server: {'; '.join(facts.cluster.refused)}"
+        yield reasons.OBJECTS_REFUSED, f"{summary}. Change that in the World, or what forbids it; it is tried again"
     for reason in (reasons.VOLUME_STUCK, reasons.VOLUME_NEARLY_FULL):
-        if messages := [message for found, message in facts.volume_problems.values() if found == reason]:
+        if messages := [
+            message for volume_reason, message in facts.volume_problems.values() if volume_reason == reason
+        ]:
             yield reason, "; ".join(messages)
     # A backup without keys is acceptable, because the user may keep them elsewhere. But a World that was restored with
     # the keys in a bucket evidently depends on them being there.
-    restored, problem = facts.topology.world.spec.restore, facts.storage.bucket_problem
-    if problem and (problem != NO_KEYS or (restored is not None and restored.identity_ref is not None)):
+    restore, problem = facts.topology.world.spec.restore, facts.storage.bucket_problem
+    if problem and (problem != NO_KEYS or (restore is not None and restore.identity_ref is not None)):
         yield reasons.NOT_BACKED_UP, problem
-    trouble = facts.find_lease_problem()
-    if trouble is not None:
-        yield trouble
+    lease_problem = facts.find_lease_problem()
+    if lease_problem is not None:
+        yield lease_problem
 
 
 def _rollout_findings(facts: WorldFacts) -> Iterator[Condition]:
@@ -102,10 +107,10 @@ def _rollout_findings(facts: WorldFacts) -> Iterator[Condition]:
     if step is None:
         return
     if step.held:
-        says = f"an older image or template runs in {names}: {step.waits}"
-        yield false(reasons.PROGRESSING, reasons.ROLLOUT_PENDING, says)
+        summary = f"an older image or template runs in {names}: {step.waits}"
+        yield false(reasons.PROGRESSING, reasons.ROLLOUT_PENDING, summary)
     else:
-        says = f"being replaced: {step.replace}" if step.replace else step.waits
-        left = [name for name in facts.outdated if name != step.replace]
-        after = f". Left: {listing(left)}" if left else ""
-        yield true(reasons.PROGRESSING, reasons.ROLLING, f"{says}{after}")
+        summary = f"being replaced: {step.replace}" if step.replace else step.waits
+        remaining = [name for name in facts.outdated if name != step.replace]
+        suffix = f". Left: {listing(remaining)}" if remaining else ""
+        yield true(reasons.PROGRESSING, reasons.ROLLING, f"{summary}{suffix}")

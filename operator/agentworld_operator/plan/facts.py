@@ -67,17 +67,17 @@ class WorldFacts(ObservedWorld):
     @property
     def storage(self) -> StorageSummary:
         """The summary of who stores the blocks. For a hibernated World, it uses the height read from the bucket."""
-        found = super().storage
+        summary = super().storage
         if self.bucket_height is None:
-            return found
-        lacks = self.bucket_height < self.reached
-        says = (
+            return summary
+        is_incomplete = self.bucket_height < self.reached
+        message = (
             f"the blocks after {self.bucket_height} are on the volumes of the validators alone: before you give those"
             " up, set spec.hibernated to false until storage.bucketHeight says that the bucket has them"
         )
-        problem = says if lacks else ""
+        problem = message if is_incomplete else ""
         return dataclasses.replace(
-            found, bucket_complete=not lacks, bucket_height=self.bucket_height, bucket_problem=problem
+            summary, bucket_complete=not is_incomplete, bucket_height=self.bucket_height, bucket_problem=problem
         )
 
     def pod(self, name: str) -> PodState:
@@ -99,8 +99,8 @@ class WorldFacts(ObservedWorld):
     def describe_silent(self, node: NodePlan) -> str:
         if node.name in self.startups:
             return super().describe_silent(node)
-        place = self.pod(node.name).kube_node or "a machine"
-        return f"{node.name} (does not answer, on {place})" if self.is_silent(node) else node.name
+        machine = self.pod(node.name).kube_node or "a machine"
+        return f"{node.name} (does not answer, on {machine})" if self.is_silent(node) else node.name
 
     def explain_silence(self, name: str) -> str:
         pod = {**self.cluster.validators, **self.cluster.followers}.get(name)
@@ -121,12 +121,12 @@ class WorldFacts(ObservedWorld):
         world, file = self.topology.world.metadata, draft.file_name
         if self.topology.party:
             return f"kubectl agentworld sign {world.name} -n {world.namespace} --document {file}"
-        place, entry = f"configmap {names.unsigned_config(world.name)}", file.replace(".", r"\.")
+        config_map, entry = f"configmap {names.unsigned_config(world.name)}", file.replace(".", r"\.")
         return (
-            f"kubectl -n {world.namespace} get {place} -o jsonpath='{{.binaryData.{entry}}}' | base64 -d > {file};"
+            f"kubectl -n {world.namespace} get {config_map} -o jsonpath='{{.binaryData.{entry}}}' | base64 -d > {file};"
             # Pass the patch on stdin. An argument is limited to 128 KiB, and a genesis with modules is larger.
             f""" {super().how_to_sign(draft)}; then put it back: printf '{{"binaryData":{{"{file}":"%s"}}}}'"""
-            f' "$(base64 -w0 {file})" | kubectl -n {world.namespace} patch {place} --type merge --patch-file /dev/stdin'
+            f' "$(base64 -w0 {file})" | kubectl -n {world.namespace} patch {config_map} --type merge --patch-file /dev/stdin'
         )
 
     def how_to_restore(self) -> str:
@@ -155,11 +155,14 @@ class WorldFacts(ObservedWorld):
         """Return the reason and message if the sequencer's Lease was edited by hand or is abandoned, or else None."""
         if self.directory is None or self.topology.party:
             return None
-        (holder, term), (last, last_term) = self.cluster.sequencer, self.last_sequencer
+        (holder, term), (last_holder, last_term) = self.cluster.sequencer, self.last_sequencer
         # Include former members, because a validator that has just left may still hold the Lease for a moment.
-        known = [*(node.node_id for node in self.validators), *(item.member_id for item in self.directory.members)]
+        known_ids = [
+            *(node.node_id for node in self.validators),
+            *(member.member_id for member in self.directory.members),
+        ]
         name = names.sequencer_lease(self.topology.world.name)
-        if holder and holder != last and holder not in known:
+        if holder and holder != last_holder and holder not in known_ids:
             return reasons.UNKNOWN_WRITER, (
                 f"Lease {name} names {holder}, which is no validator of this world: it was edited by hand. A validator"
                 " takes it once it has expired; until then no block is made, and nothing is lost"
@@ -181,7 +184,9 @@ class WorldFacts(ObservedWorld):
 
         The nodes do not report this themselves, because an idle world has no blocks that would be late.
         """
-        able = [self.statuses[node.name] for node in self.validators if self.can_vote(node)]
+        voters = [self.statuses[node.name] for node in self.validators if self.can_vote(node)]
         renewed_ms = milliseconds_of(((self.cluster.sequencer_lease or {}).get("spec") or {}).get("renewTime"))
-        since_ms = max([renewed_ms, *(self.now_ms - status.uptime_ms for status in able)])
-        return is_quorum(directory, [status.node_id for status in able]) and self.now_ms - since_ms > LEASE_ABANDONED_MS
+        since_ms = max([renewed_ms, *(self.now_ms - status.uptime_ms for status in voters)])
+        return (
+            is_quorum(directory, [status.node_id for status in voters]) and self.now_ms - since_ms > LEASE_ABANDONED_MS
+        )

@@ -109,7 +109,7 @@ def _json(document: object) -> str:
 
 
 def peers_document(
-    topology: Topology, peer_ids: Mapping[str, str], peer_ports: Mapping[str, int], elsewhere: Sequence[Object] = ()
+    topology: Topology, peer_ids: Mapping[str, str], peer_ports: Mapping[str, int], remote_peers: Sequence[Object] = ()
 ) -> str:
     """Return the content of the peers file, which lists the addresses of each validator whose peer id is known.
 
@@ -131,7 +131,7 @@ def peers_document(
         for node in topology.nodes
         if node.kind == "validator" and node.name in peer_ids
     ]
-    return _json([*rows, *elsewhere])
+    return _json([*rows, *remote_peers])
 
 
 def node_config_map(
@@ -142,8 +142,8 @@ def node_config_map(
     reached: int = 0,
     sealed: SealedKeys | None = None,
     restored: RestoreSpec | None = None,
-    renewal: Renewal | None = None,
-    elsewhere: Sequence[Object] = (),
+    rekey: Renewal | None = None,
+    remote_peers: Sequence[Object] = (),
 ) -> Object:
     """Build the ConfigMap with the nodes' configuration files, the peers file, and the settings that apply at runtime.
 
@@ -163,10 +163,10 @@ def node_config_map(
         reached=reached,
         sealed=sealed or SealedKeys(),
         restored=restored,
-        renewal=renewal or Renewal(),
+        renewal=rekey or Renewal(),
     )
     data = {
-        PEERS_FILE: peers_document(topology, peer_ids, peer_ports, elsewhere),
+        PEERS_FILE: peers_document(topology, peer_ids, peer_ports, remote_peers),
         SETTINGS_FILE: _json(settings.to_dict()),
     }
     for node in topology.nodes:
@@ -196,13 +196,13 @@ def read_genesis(config_map: Object) -> Genesis:
     return decode(Genesis, data_of(config_map, "binaryData").get(GENESIS_FILE, b""))
 
 
-def rekey_config_map(world: Metadata, renewal: Draft, *, after: int) -> Object:
+def rekey_config_map(world: Metadata, draft: Draft, *, after: int) -> Object:
     """Build the ConfigMap for a restore with new validator keys.
 
     It holds the membership directory with these keys and its signatures so far, and the height ``after`` which it
     applies.
     """
-    documents = {REKEY_FILE: renewal.encode(), "height": str(after).encode()}
+    documents = {REKEY_FILE: draft.encode(), "height": str(after).encode()}
     return documents_config_map(world, objects.rekey_config(world.name), documents)
 
 

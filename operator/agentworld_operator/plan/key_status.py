@@ -28,41 +28,44 @@ def key_status(
 
     ``referenced_key_id`` is the id of the key that the Secret of ``spec.secretRef`` holds now.
     """
-    held = facts.stored_keys.get(key.name) or StoredKeys(name=key.name)
+    generations = facts.stored_keys.get(key.name) or StoredKeys(name=key.name)
     rotation = facts.membership.plan.rotations.get(key.name) if facts.membership.plan else None
     status = stored.get("status") or {}
-    before = {row.get("keyId"): row for row in status.get("keys") or []}
-    active = held.by_id(facts.membership.active.get(key.name, ""))
+    stored_rows = {row.get("keyId"): row for row in status.get("keys") or []}
+    active = generations.by_id(facts.membership.active.get(key.name, ""))
     rows = [
-        _generation_row(facts, key, item, rotation, before.get(item.entry.key_id) or {}) for item in reversed(held.keys)
+        _generation_row(facts, key, generation, rotation, stored_rows.get(generation.entry.key_id) or {})
+        for generation in reversed(generations.keys)
     ]
     unknown_ids = _unknown_key_ids(facts, key)
     rotating, revocations = (
-        _rotating_condition(facts, key, held, rotation),
+        _rotating_condition(facts, key, generations, rotation),
         _revocations_condition(facts, key, unknown_ids),
     )
     ready = _ready_condition(facts, key, active)
-    wait = _pending_wait(facts, held, ready=ready, rotating=rotating, revocations=revocations)
+    wait = _pending_wait(facts, generations, ready=ready, rotating=rotating, revocations=revocations)
     deadline_ms = keep_deadline(status.get("progressDeadline"), now_ms=facts.now_ms) if wait is not None else None
     overdue = wait if deadline_ms is not None and facts.now_ms >= deadline_ms else None
-    degraded = _degraded_condition(facts, key, held, overdue=overdue, referenced_key_id=referenced_key_id)
+    degraded = _degraded_condition(facts, key, generations, overdue=overdue, referenced_key_id=referenced_key_id)
     conditions = [ready, rotating, revocations, degraded]
     # If the key is lost, keep these fields, so that the user can see which key to restore.
-    signing = {name: status.get(name, "") for name in ("activeKeyId", "activeGeneration", "publicKey")}
+    active_fields = {name: status.get(name, "") for name in ("activeKeyId", "activeGeneration", "publicKey")}
     if active is not None or key.name not in facts.membership.lost:
-        signing = {
+        active_fields = {
             "activeKeyId": active.entry.key_id if active else "",
             "activeGeneration": active.entry.generation if active else "",
             "publicKey": active.entry.public_key.hex() if active else "",
         }
-    due = next_rotation_ms(key.spec, held.ring(facts.membership.active.get(key.name, "")), now_ms=facts.now_ms)
+    next_rotation_at_ms = next_rotation_ms(
+        key.spec, generations.ring(facts.membership.active.get(key.name, "")), now_ms=facts.now_ms
+    )
     result = fit_to_schema(
         MembershipKeyStatus,
         {
             **base_status(stored, conditions, now_ms=facts.now_ms),
-            **signing,
+            **active_fields,
             "keys": rows,
-            "nextRotationTime": timestamp(due) if due is not None else "",
+            "nextRotationTime": timestamp(next_rotation_at_ms) if next_rotation_at_ms is not None else "",
             "progressDeadline": timestamp(deadline_ms) if deadline_ms is not None else "",
             "unknownKeyIds": unknown_ids,
         },
@@ -73,24 +76,28 @@ def key_status(
 
 
 def _generation_row(
-    facts: WorldFacts, key: MembershipKey, item: StoredKey, rotation: Rotation | None, before: Mapping[str, Any]
+    facts: WorldFacts,
+    key: MembershipKey,
+    generation: StoredKey,
+    rotation: Rotation | None,
+    stored_row: Mapping[str, Any],
 ) -> dict[str, Any]:
     """Build the entry of ``status.keys`` for one generation, including the nodes that have yet to confirm it."""
-    entry = item.entry
-    state = _key_state(facts, key, entry.key_id, rotation, before)
+    entry = generation.entry
+    state = _key_state(facts, key, entry.key_id, rotation, stored_row)
     statement = facts.membership.statements.get(entry.key_id)
     pending = facts.unconfirmed(entry.key_id) if statement else facts.behind_directory()
     if state is KeyState.RETIRED or facts.directory is None:
         pending = []
-    since = item.progress.signing_since_ms if item.progress.signing_key_id == entry.key_id else None
+    since_ms = generation.progress.signing_since_ms if generation.progress.signing_key_id == entry.key_id else None
     return without_empty(
         {
             "keyId": entry.key_id,
             "generation": entry.generation,
             "publicKey": entry.public_key.hex(),
             "state": state.value,
-            "notBefore": timestamp(since) if since else before.get("notBefore"),
-            "notAfter": _not_after(facts, key, state, before),
+            "notBefore": timestamp(since_ms) if since_ms else stored_row.get("notBefore"),
+            "notAfter": _not_after(facts, key, state, stored_row),
             "revokedAt": timestamp(statement.revoked_at_ms) if statement else "",
             "reason": statement.reason if statement else "",
             "acknowledgedBy": len(facts.listeners) - len(pending),
@@ -100,7 +107,7 @@ def _generation_row(
 
 
 def _key_state(
-    facts: WorldFacts, key: MembershipKey, key_id: str, rotation: Rotation | None, before: Mapping[str, Any]
+    facts: WorldFacts, key: MembershipKey, key_id: str, rotation: Rotation | None, stored_row: Mapping[str, Any]
 ) -> KeyState:
     """Return whether a generation is pending, active, retiring, retired or revoked."""
     if key_id in facts.membership.statements:
@@ -108,19 +115,19 @@ def _key_state(
     for entry, state in rotation.keys if rotation else ():
         if entry.key_id == key_id:
             return state
-    if before.get("state") in KeyState._value2member_map_:
+    if stored_row.get("state") in KeyState._value2member_map_:
         # The membership directory is unknown at the moment, so keep the last known state.
-        return KeyState(before["state"])
+        return KeyState(stored_row["state"])
     return KeyState.ACTIVE if facts.membership.active.get(key.name) == key_id else KeyState.PENDING
 
 
-def _not_after(facts: WorldFacts, key: MembershipKey, state: KeyState, before: Mapping[str, Any]) -> str:
+def _not_after(facts: WorldFacts, key: MembershipKey, state: KeyState, stored_row: Mapping[str, Any]) -> str:
     """Return the time until which a generation is trusted. It is empty until the successor has started to sign."""
-    held = facts.stored_keys.get(key.name)
-    newest = held.newest if held else None
+    generations = facts.stored_keys.get(key.name)
+    newest = generations.newest if generations else None
     if state is KeyState.RETIRING and newest is not None and newest.progress.signing_since_ms:
         return timestamp(newest.progress.signing_since_ms + key.spec.rotation.overlap_ms)
-    return str(before.get("notAfter") or "") if state in (KeyState.RETIRED, KeyState.REVOKED) else ""
+    return str(stored_row.get("notAfter") or "") if state in (KeyState.RETIRED, KeyState.REVOKED) else ""
 
 
 def _ready_condition(facts: WorldFacts, key: MembershipKey, active: StoredKey | None) -> Condition:
@@ -173,9 +180,9 @@ def _why_blocked(facts: WorldFacts) -> tuple[str, str] | None:
     return _why_unobserved(facts)
 
 
-def _is_rotation_requested(facts: WorldFacts, key: MembershipKey, held: StoredKeys) -> bool:
+def _is_rotation_requested(facts: WorldFacts, key: MembershipKey, generations: StoredKeys) -> bool:
     """Return whether the spec, the schedule or a revocation requires a key that does not sign yet."""
-    ring = held.ring(facts.membership.active.get(key.name, ""))
+    ring = generations.ring(facts.membership.active.get(key.name, ""))
     if ring.active is None:
         return False
     is_outdated = wanted_generation(key.spec, ring, now_ms=facts.now_ms) > ring.active.generation
@@ -183,19 +190,19 @@ def _is_rotation_requested(facts: WorldFacts, key: MembershipKey, held: StoredKe
 
 
 def _rotating_condition(
-    facts: WorldFacts, key: MembershipKey, held: StoredKeys, rotation: Rotation | None
+    facts: WorldFacts, key: MembershipKey, generations: StoredKeys, rotation: Rotation | None
 ) -> Condition:
     """Return the condition Rotating, which also says why a requested rotation cannot proceed."""
     kind = reasons.ROTATING
     step = rotation.step if rotation else Done()
     if blocked := _why_blocked(facts):
         reason, cause = blocked
-        if _is_rotation_requested(facts, key, held) or not is_idle(step):
+        if _is_rotation_requested(facts, key, generations) or not is_idle(step):
             return true(kind, reason, f"the rotation waits: {cause}")
-        if rotation is None and len(held.usable) > 1:
+        if rotation is None and len(generations.usable) > 1:
             # A finished rotation has destroyed the old private key, so a second one means that it may be unfinished.
             return unknown(kind, reason, f"the old key may still be trusted: {cause}")
-    elif rotation is None and _is_rotation_requested(facts, key, held):
+    elif rotation is None and _is_rotation_requested(facts, key, generations):
         return true(kind, reasons.INVALID_KEY, "the rotation waits: a key is lost; see Degraded of the World")
     return _describe_step(facts, key, step)
 
@@ -219,21 +226,21 @@ def _describe_step(facts: WorldFacts, key: MembershipKey, step: Step) -> Conditi
 def _unknown_key_ids(facts: WorldFacts, key: MembershipKey) -> list[str]:
     """Return the entries of ``spec.revoked`` that match no key. While no node answers, the last result is kept."""
     unknown_ids = facts.membership.revocations.unknown
-    wanted = [entry.key_id for entry in key.spec.revoked]
-    return [key_id for key_id in wanted if key_id in unknown_ids and key_id not in facts.membership.statements]
+    requested = [entry.key_id for entry in key.spec.revoked]
+    return [key_id for key_id in requested if key_id in unknown_ids and key_id not in facts.membership.statements]
 
 
 def _revocations_condition(facts: WorldFacts, key: MembershipKey, unknown_ids: Sequence[str]) -> Condition:
     """Return the condition RevocationsConverged, which says whether all nodes have applied ``spec.revoked``."""
     kind, plan = reasons.REVOCATIONS_CONVERGED, facts.membership.revocations
-    wanted = [entry.key_id for entry in key.spec.revoked]
-    refused = [plan.refused[key_id] for key_id in wanted if key_id in plan.refused]
+    requested = [entry.key_id for entry in key.spec.revoked]
+    refused = [plan.refused[key_id] for key_id in requested if key_id in plan.refused]
     if refused:
         return false(kind, reasons.REVOCATION_REFUSED, "; ".join(refused))
-    waiting = [key_id for key_id in wanted if key_id in plan.replace_first]
+    waiting = [key_id for key_id in requested if key_id in plan.replace_first]
     if waiting:
         return false(kind, reasons.REPLACED_FIRST, "a new key comes first: without it the world would have no quorum")
-    known = [key_id for key_id in wanted if key_id not in unknown_ids]
+    known = [key_id for key_id in requested if key_id not in unknown_ids]
     if unsigned := [key_id for key_id in known if key_id not in facts.membership.statements]:
         blocked = _why_blocked(facts)
         cause = f"; {blocked[1]}" if blocked else ""
@@ -248,7 +255,7 @@ def _revocations_condition(facts: WorldFacts, key: MembershipKey, unknown_ids: S
 
 
 def _pending_wait(
-    facts: WorldFacts, held: StoredKeys, *, ready: Condition, rotating: Condition, revocations: Condition
+    facts: WorldFacts, generations: StoredKeys, *, ready: Condition, rotating: Condition, revocations: Condition
 ) -> Condition | None:
     """Return the condition whose wait needs a progress deadline, or None if the key is not waiting for anything.
 
@@ -259,7 +266,7 @@ def _pending_wait(
     spec = facts.topology.world.spec
     if spec.paused or spec.hibernated:
         return None
-    if ready.reason == reasons.STARTING and not held.keys:
+    if ready.reason == reasons.STARTING and not generations.keys:
         return ready
     if rotating.status == TRUE and rotating.reason != "Overlap":
         return rotating
@@ -275,7 +282,7 @@ _OVERDUE = {
 
 
 def _degraded_condition(
-    facts: WorldFacts, key: MembershipKey, held: StoredKeys, *, overdue: Condition | None, referenced_key_id: str
+    facts: WorldFacts, key: MembershipKey, generations: StoredKeys, *, overdue: Condition | None, referenced_key_id: str
 ) -> Condition:
     """Return the condition Degraded: the key is unusable, a wait is overdue, or its Secret holds an unused key."""
     kind = reasons.DEGRADED
@@ -289,9 +296,9 @@ def _degraded_condition(
         if facts.unsigned:
             sentences.append("Documents wait for signatures; see the World's conditions")
         return true(kind, reason, ". ".join(sentences))
-    newest, reference = held.newest, key.spec.secret_ref
+    newest, reference = generations.newest, key.spec.secret_ref
     is_unused = newest is not None and referenced_key_id not in ("", newest.entry.key_id)
-    if reference is not None and is_unused and not _is_rotation_requested(facts, key, held):
+    if reference is not None and is_unused and not _is_rotation_requested(facts, key, generations):
         message = f"Secret {reference.name} now holds key {referenced_key_id}, which is not used"
         return true(kind, reasons.SECRET_CHANGED, f"{message}: raise spec.generation to rotate to it")
     return false(kind)

@@ -124,19 +124,19 @@ def _read_generation(key: str, secret: Object) -> StoredKey:
         public_key = signer.public_key
     else:
         public_key = _read_public_key(data, where)
-    stated = data.get("key-id", b"").decode(errors="replace").strip()
-    if stated != key_id_of(public_key):
+    stated_key_id = data.get("key-id", b"").decode(errors="replace").strip()
+    if stated_key_id != key_id_of(public_key):
         raise InvalidField(
             "does not hold the key that its key-id names",
             field=where,
-            value=stated,
+            value=stated_key_id,
             remedy="restore the Secret, or raise spec.generation of the MembershipKey",
         )
-    asked = annotation(secret, SPEC_GENERATION)
+    spec_generation = annotation(secret, SPEC_GENERATION)
     return StoredKey(
         secret=name_of(secret),
         entry=key_entry(public_key, int(number)),
-        spec_generation=int(asked) if asked.isdecimal() else int(number),
+        spec_generation=int(spec_generation) if spec_generation.isdecimal() else int(number),
         signer=signer,
         progress=_parse_progress(annotation(secret, ROTATION_PROGRESS)),
     )

@@ -67,7 +67,7 @@ class PodState:
     """The name of the pod's claim if the pod is unschedulable because it cannot reach that volume."""
 
 
-def read_pod_state(name: str, pod: Object | None, *, template: str = "its template", place: str = "") -> PodState:
+def read_pod_state(name: str, pod: Object | None, *, template: str = "its template", volume_node: str = "") -> PodState:
     """Return the state of a pod object. If ``pod`` is None, return that of a pod that does not exist.
 
     The other arguments are for messages: ``template`` names the field that configures the pod, and ``volume_node`` is
@@ -77,7 +77,7 @@ def read_pod_state(name: str, pod: Object | None, *, template: str = "its templa
         return PodState(name=name)
     status = pod.get("status") or {}
     # The failure of a pod that is being deleted does not matter any more.
-    reason, message = ("", "") if is_deleting(pod) else _diagnose(pod, status, template, place)
+    reason, message = ("", "") if is_deleting(pod) else _diagnose(pod, status, template, volume_node)
     ip = status.get("podIP", "") if not is_deleting(pod) else ""
     conditions = {item.get("type"): item for item in status.get("conditions") or []}
     containers = status.get("containerStatuses") or []
@@ -108,10 +108,10 @@ def is_restarting(pod: PodState, *, now_ms: int) -> bool:
     """Return whether a validator's pod is in a normal restart: recently deleted or not ready yet, and without an
     error.
     """
-    has_begun = pod.exists and pod.started and pod.was_ready
+    is_up = pod.exists and pod.started and pod.was_ready
     # The age may be negative, because a reconcile reads its clock before it creates the pod, and the API server has its
     # own clock.
-    return not (pod.reason or has_begun) and abs(now_ms - pod.since_ms) < RESTART_GRACE_MS
+    return not (pod.reason or is_up) and abs(now_ms - pod.since_ms) < RESTART_GRACE_MS
 
 
 def peer_port(pod: Mapping[str, Any]) -> int | None:
@@ -142,9 +142,9 @@ def replaces_in_place(deployment: Mapping[str, Any]) -> bool:
     chosen, the strategy stays until the rollout has finished.
     """
     status = deployment.get("status") or {}
-    has_begun = deployment["spec"].get("strategy") == IN_PLACE_STRATEGY
-    is_old = status.get("replicas", 0) > status.get("updatedReplicas", 0)
-    if has_begun and is_old:
+    is_in_place = deployment["spec"].get("strategy") == IN_PLACE_STRATEGY
+    has_old_pods = status.get("replicas", 0) > status.get("updatedReplicas", 0)
+    if is_in_place and has_old_pods:
         return True
     return FULL_QUOTA in replica_failure_of(deployment) and status.get("readyReplicas", 0) > 1
 
@@ -167,20 +167,22 @@ def _since_ms(meta: Mapping[str, Any]) -> int:
     """Return when a pod was created or, if it is being deleted, when its deletion was requested."""
     # The deletionTimestamp is the end of the grace period, and not the time of the request.
     grace_ms = 1000 * int(meta.get("deletionGracePeriodSeconds") or 0)
-    asked_ms = milliseconds_of(meta.get("deletionTimestamp")) - grace_ms
-    return max(milliseconds_of(meta.get("creationTimestamp")), asked_ms)
+    requested_ms = milliseconds_of(meta.get("deletionTimestamp")) - grace_ms
+    return max(milliseconds_of(meta.get("creationTimestamp")), requested_ms)
 
 
 def _was_ready(status: Mapping[str, Any], ready: Mapping[str, Any]) -> bool:
     """Return whether a pod is ready, or has been ready at some time since its container last started."""
-    begun = [
+    start_times_ms = [
         milliseconds_of(((item.get("state") or {}).get("running") or {}).get("startedAt"))
         for item in status.get("containerStatuses") or []
     ]
-    return ready.get("status") == "True" or milliseconds_of(ready.get("lastTransitionTime")) > max(begun, default=0)
+    return ready.get("status") == "True" or milliseconds_of(ready.get("lastTransitionTime")) > max(
+        start_times_ms, default=0
+    )
 
 
-def _diagnose(pod: Object, status: Mapping[str, Any], template: str, place: str) -> tuple[str, str]:
+def _diagnose(pod: Object, status: Mapping[str, Any], template: str, volume_node: str) -> tuple[str, str]:
     """Return the reason and message if a pod cannot pull its image, crashes or is unschedulable, or two empty
     strings.
     """
@@ -201,13 +203,19 @@ def _diagnose(pod: Object, status: Mapping[str, Any], template: str, place: str)
             )
     for condition in status.get("conditions") or []:
         if condition.get("type") == "PodScheduled" and condition.get("reason") == "Unschedulable":
-            says = str(condition.get("message"))
-            if is_volume_unreachable(says) and claim_of(pod):
-                return reasons.UNSCHEDULABLE, _describe_unreachable_volume(pod, says, template, place)
-            volume = "storage, " if "persistentvolume" in says.lower() or "storageclass" in says.lower() else ""
+            scheduler_message = str(condition.get("message"))
+            if is_volume_unreachable(scheduler_message) and claim_of(pod):
+                return reasons.UNSCHEDULABLE, _describe_unreachable_volume(
+                    pod, scheduler_message, template, volume_node
+                )
+            storage_hint = (
+                "storage, "
+                if "persistentvolume" in scheduler_message.lower() or "storageclass" in scheduler_message.lower()
+                else ""
+            )
             return reasons.UNSCHEDULABLE, (
-                f"pod {name_of(pod)} finds no place: {says[:300].rstrip('. ')}. Add what is missing, or change"
-                f" {volume}resources, nodeSelector, affinity or tolerations in {template}"
+                f"pod {name_of(pod)} finds no place: {scheduler_message[:300].rstrip('. ')}. Add what is missing, or change"
+                f" {storage_hint}resources, nodeSelector, affinity or tolerations in {template}"
             )
     return "", ""
 
@@ -218,47 +226,51 @@ def _last_termination(container: Mapping[str, Any]) -> Mapping[str, Any]:
 
 def _is_between_crashes(container: Mapping[str, Any]) -> bool:
     """Return whether a container is in a crash loop, but is briefly running or terminated between two backoffs."""
-    state, ended = container.get("state") or {}, _last_termination(container)
-    lived_ms = milliseconds_of(ended.get("finishedAt")) - milliseconds_of(ended.get("startedAt"))
+    state, last_termination = container.get("state") or {}, _last_termination(container)
+    lived_ms = milliseconds_of(last_termination.get("finishedAt")) - milliseconds_of(last_termination.get("startedAt"))
     is_trying = "running" in state or (state.get("terminated") or {}).get("exitCode", 0) != 0
     has_crashed = (
-        container.get("restartCount", 0) > 1 and ended.get("exitCode", 0) != 0 and lived_ms < _BACKOFF_RESET_MS
+        container.get("restartCount", 0) > 1
+        and last_termination.get("exitCode", 0) != 0
+        and lived_ms < _BACKOFF_RESET_MS
     )
     return is_trying and has_crashed and not container.get("started")
 
 
 def _describe_crash(container: Mapping[str, Any], pod: Object, template: str) -> str:
     """Return the part of a message that says why a container crashes. The text is the same for every restart."""
-    ended, waiting = _last_termination(container), (container.get("state") or {}).get("waiting") or {}
-    says = str(ended.get("message") or "").rstrip().rpartition("\n")[2]
-    if re.match(r"\d{4}-\d\d-\d\d ", says):
+    last_termination, waiting = _last_termination(container), (container.get("state") or {}).get("waiting") or {}
+    last_line = str(last_termination.get("message") or "").rstrip().rpartition("\n")[2]
+    if re.match(r"\d{4}-\d\d-\d\d ", last_line):
         # This is an ordinary log line instead of the node's final error, and its timestamp differs in every run.
-        says = ""
-    if ended.get("reason") == "OOMKilled" or "OOM-killed" in says:
+        last_line = ""
+    if last_termination.get("reason") == "OOMKilled" or "OOM-killed" in last_line:
         return f": it needs more memory than resources.limits.memory allows. Raise that in {template}"
-    if not says and waiting.get("reason") != "CrashLoopBackOff":
-        says = str(waiting.get("message") or "")  # the CrashLoopBackOff message contains the changing delay
-    detail = f": {says[-300:]}" if says else ""
-    how = f"exit code {ended['exitCode']}" if "exitCode" in ended else waiting.get("reason")
-    return f" ({how}){detail}. See kubectl logs {name_of(pod)} --previous"
+    if not last_line and waiting.get("reason") != "CrashLoopBackOff":
+        last_line = str(waiting.get("message") or "")  # the CrashLoopBackOff message contains the changing delay
+    detail = f": {last_line[-300:]}" if last_line else ""
+    cause = f"exit code {last_termination['exitCode']}" if "exitCode" in last_termination else waiting.get("reason")
+    return f" ({cause}){detail}. See kubectl logs {name_of(pod)} --previous"
 
 
-def is_volume_unreachable(says: str) -> bool:
+def is_volume_unreachable(scheduler_message: str) -> bool:
     """Return whether a scheduler message says that a pod's volume is gone, or is on a machine that cannot take the
     pod.
     """
-    return bool(_VOLUME_GONE.search(says) or _VOLUME_ELSEWHERE.search(says))
+    return bool(_VOLUME_GONE.search(scheduler_message) or _VOLUME_ELSEWHERE.search(scheduler_message))
 
 
 def stranded_since_ms(pod: Object) -> int | None:
     """Return since when a pod has been unschedulable because its volume is unreachable, or None if it is not."""
     conditions = (pod.get("status") or {}).get("conditions") or []
-    placed: Mapping[str, Any] = next((item for item in conditions if item.get("type") == "PodScheduled"), {})
-    says = str(placed.get("message"))
+    scheduled: Mapping[str, Any] = next((item for item in conditions if item.get("type") == "PodScheduled"), {})
+    message = str(scheduled.get("message"))
     is_stranded = (
-        placed.get("reason") == "Unschedulable" and is_volume_unreachable(says) and not _POD_DOES_NOT_FIT.search(says)
+        scheduled.get("reason") == "Unschedulable"
+        and is_volume_unreachable(message)
+        and not _POD_DOES_NOT_FIT.search(message)
     )
-    return milliseconds_of(placed.get("lastTransitionTime")) or None if is_stranded and claim_of(pod) else None
+    return milliseconds_of(scheduled.get("lastTransitionTime")) or None if is_stranded and claim_of(pod) else None
 
 
 def claim_of(pod: Object) -> str:
@@ -267,11 +279,13 @@ def claim_of(pod: Object) -> str:
     return next((str(claim["claimName"]) for claim in claims if claim.get("claimName")), "")
 
 
-def _describe_unreachable_volume(pod: Object, says: str, template: str, place: str) -> str:
+def _describe_unreachable_volume(pod: Object, scheduler_message: str, template: str, volume_node: str) -> str:
     """Return a message that says why a pod cannot reach its volume. ``with_recovery_advice`` adds further options."""
-    if _VOLUME_GONE.search(says):
-        return f"the volume of pod {name_of(pod)} is gone, only its claim is here: {says[:300].rstrip('. ')}"
+    if _VOLUME_GONE.search(scheduler_message):
+        return (
+            f"the volume of pod {name_of(pod)} is gone, only its claim is here: {scheduler_message[:300].rstrip('. ')}"
+        )
     return (
-        f"the volume of pod {name_of(pod)} is on a machine that does not take it: {says[:300].rstrip('. ')}. Bring that"
-        f" machine back (after a drain: `kubectl uncordon {place or 'NODE'}`), or allow it in {template}"
+        f"the volume of pod {name_of(pod)} is on a machine that does not take it: {scheduler_message[:300].rstrip('. ')}. Bring that"
+        f" machine back (after a drain: `kubectl uncordon {volume_node or 'NODE'}`), or allow it in {template}"
     )

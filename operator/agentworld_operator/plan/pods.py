@@ -150,7 +150,7 @@ def follower_deployment(topology: Topology, kind: str, image: Image) -> Object:
     meta = metadata(world.metadata, name, component=kind)
     config = "".join(files.config_file(files.follower_config(topology, node)) for node in topology.followers(kind)[:1])
     restarted = {key: value for key, value in world.metadata.annotations.items() if key == RESTARTED_AT}
-    pods = {
+    pod_template = {
         "metadata": {
             "labels": {**NO_MESH_LABELS, **template.pod_labels, **meta["labels"]},
             "annotations": {
@@ -164,18 +164,18 @@ def follower_deployment(topology: Topology, kind: str, image: Image) -> Object:
         "spec": pod_spec,
         # The first part of this hash covers the user's spec and the image. The second covers everything that we generate.
     }
-    note = {TEMPLATE_HASH: f"{follower_hash(topology, kind, image)}.{digest_of(pods)}"}
+    hash_annotation = {TEMPLATE_HASH: f"{follower_hash(topology, kind, image)}.{digest_of(pod_template)}"}
     return {
         "apiVersion": "apps/v1",
         "kind": "Deployment",
-        "metadata": {**meta, "annotations": {**meta["annotations"], **note}},
+        "metadata": {**meta, "annotations": {**meta["annotations"], **hash_annotation}},
         "spec": {
             "replicas": 0 if world.spec.hibernated else spec.replicas,
             "revisionHistoryLimit": 3,
             # Replace one pod at a time, and start its successor first, so that clients are always served.
             "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}},
             "selector": {"matchLabels": selector(world.name, kind)},
-            "template": pods,
+            "template": pod_template,
         },
     }
 
@@ -220,14 +220,17 @@ def follower_hash(topology: Topology, kind: str, image: Image) -> str:
     return _hash(topology, image, follower_spec(topology.world, kind).template, "".join(configs))
 
 
-def _hash(topology: Topology, image: Image, template: PodTemplate, config: str, *asked: Metadata) -> str:
-    chosen, given = topology.world.spec.image, [item.annotations for item in (topology.world.metadata, *asked)]
-    restarts = [annotations[RESTARTED_AT] for annotations in given if RESTARTED_AT in annotations]
+def _hash(topology: Topology, image: Image, template: PodTemplate, config: str, *other_metadata: Metadata) -> str:
+    image_spec, all_annotations = (
+        topology.world.spec.image,
+        [item.annotations for item in (topology.world.metadata, *other_metadata)],
+    )
+    restarts = [annotations[RESTARTED_AT] for annotations in all_annotations if RESTARTED_AT in annotations]
     return digest_of(
         [
-            chosen.reference(image.reference),
-            chosen.pull_policy,
-            [secret.name for secret in chosen.pull_secrets],
+            image_spec.reference(image.reference),
+            image_spec.pull_policy,
+            [secret.name for secret in image_spec.pull_secrets],
             as_manifest(template, PodTemplate),
             config,
             *restarts,
@@ -265,11 +268,11 @@ def _container(topology: Topology, image: Image, template: PodTemplate, name: st
 
     All containers of a pod get the same resources, so a LimitRange or quota that admits one of them admits all.
     """
-    chosen = topology.world.spec.image
+    image_spec = topology.world.spec.image
     return {
         "name": name,
-        "image": chosen.reference(image.reference),
-        "imagePullPolicy": chosen.pull_policy or image.pull_policy,
+        "image": image_spec.reference(image.reference),
+        "imagePullPolicy": image_spec.pull_policy or image.pull_policy,
         "args": args,
         # These are needed because the user id has no entry in /etc/passwd, and the root file system is read-only.
         "env": [{"name": "HOME", "value": "/tmp"}, {"name": "LOGNAME", "value": "agentworld"}, *template.env],  # noqa: S108
@@ -315,11 +318,15 @@ def _fast_eviction_tolerations(template: PodTemplate) -> list[dict[str, Any]]:
 
     A toleration of the user for the same taint takes precedence. One without a key matches all taints.
     """
-    said = [one.get("key") or "" for one in template.tolerations if one.get("effect") in (None, "", "NoExecute")]
+    tolerated_keys = [
+        toleration.get("key") or ""
+        for toleration in template.tolerations
+        if toleration.get("effect") in (None, "", "NoExecute")
+    ]
     return [
         {"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": DEAD_MACHINE_SECONDS}
         for key in ("node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable")
-        if key not in said and "" not in said
+        if key not in tolerated_keys and "" not in tolerated_keys
     ]
 
 

@@ -80,7 +80,7 @@ def _opens_peer_port(service: ServiceSpec) -> TypeGuard[ObserverServiceSpec]:
     return isinstance(service, ObserverServiceSpec) and service.type != "ClusterIP"
 
 
-def peer_address(service: Mapping[str, Any] | None, machines: Iterable[str]) -> str:
+def peer_address(service: Mapping[str, Any] | None, host_ips: Iterable[str]) -> str:
     """Return the ``host:port`` at which nodes outside the cluster reach a Service's peer port, or ``""`` if there is
     none.
 
@@ -91,9 +91,9 @@ def peer_address(service: Mapping[str, Any] | None, machines: Iterable[str]) -> 
     if port is None:
         return ""
     if spec["type"] == "NodePort":
-        return next((host_port(machine, port["nodePort"]) for machine in machines if machine), "")
-    given = (((service or {}).get("status") or {}).get("loadBalancer") or {}).get("ingress") or []
-    return next((host_port(entry.get("ip") or entry["hostname"], port["port"]) for entry in given), "")
+        return next((host_port(host_ip, port["nodePort"]) for host_ip in host_ips if host_ip), "")
+    ingress = (((service or {}).get("status") or {}).get("loadBalancer") or {}).get("ingress") or []
+    return next((host_port(entry.get("ip") or entry["hostname"], port["port"]) for entry in ingress), "")
 
 
 def validator_services(topology: Topology) -> list[Object]:
@@ -101,7 +101,7 @@ def validator_services(topology: Topology) -> list[Object]:
 
     The Service listens on the port of the validator's public address. The result is empty if the World is not a party.
     """
-    world, join, found = topology.world, topology.world.spec.join, []
+    world, join, services = topology.world, topology.world.spec.join, []
     for node in topology.nodes:
         if join is None or node.kind != "validator" or not node.votes:
             continue
@@ -118,8 +118,8 @@ def validator_services(topology: Topology) -> list[Object]:
             "selector": {**selector(world.name, "validator"), VALIDATOR_LABEL: node.name},
             "ports": [{**port, "nodePort": number} if node.address and join.service.type == "NodePort" else port],
         }
-        found.append({"apiVersion": "v1", "kind": "Service", "metadata": meta, "spec": spec})
-    return found
+        services.append({"apiVersion": "v1", "kind": "Service", "metadata": meta, "spec": spec})
+    return services
 
 
 def with_addresses(topology: Topology, live: Mapping[str, Object]) -> Topology:
@@ -127,16 +127,18 @@ def with_addresses(topology: Topology, live: Mapping[str, Object]) -> Topology:
 
     ``live`` has the World's existing Services by name.
     """
-    given = {node.name: peer_address(live.get(objects.validator_service(node.name)), ()) for node in topology.nodes}
-    nodes = (dataclasses.replace(node, address=node.address or given[node.name]) for node in topology.nodes)
+    assigned = {node.name: peer_address(live.get(objects.validator_service(node.name)), ()) for node in topology.nodes}
+    nodes = (dataclasses.replace(node, address=node.address or assigned[node.name]) for node in topology.nodes)
     return dataclasses.replace(topology, nodes=tuple(nodes))
 
 
 def services_without_address(topology: Topology) -> list[str]:
     """Return the names of the validators' LoadBalancer Services that have yet to provide an address."""
     join = topology.world.spec.join
-    waits = join is not None and join.service.type == "LoadBalancer"
-    return [objects.validator_service(node.name) for node in topology.members if waits and not node.address]
+    uses_load_balancers = join is not None and join.service.type == "LoadBalancer"
+    return [
+        objects.validator_service(node.name) for node in topology.members if uses_load_balancers and not node.address
+    ]
 
 
 def pending_load_balancers(topology: Topology, live: Mapping[str, Object]) -> list[str]:
@@ -171,25 +173,25 @@ def disruption_budget(
         weights = {member.member_id: member.weight for member in directory.members}
     tolerates = tolerated_faults(weights.values(), world.spec.consensus.fault_model)
     if topology.party:
-        own = [node.node_id for node in topology.nodes]
-        everybody, weights = [*weights], {name: weight for name, weight in weights.items() if name in own}
+        own_ids = [node.node_id for node in topology.nodes]
+        all_member_ids, weights = [*weights], {name: weight for name, weight in weights.items() if name in own_ids}
         # While the membership directory is unknown, allow one eviction at a time.
-        tolerates = 1 if directory is None else _count_evictable(directory, weights, everybody)
+        tolerates = 1 if directory is None else _count_evictable(directory, weights, all_member_ids)
     if tolerates < 1:
         return None
     if topology.party and directory is not None:
         # If the world has no quorum even with all of our validators, a drain cannot make that worse.
-        is_moving = is_quorum(directory, {*present, *weights})
-        tolerates = _count_evictable(directory, weights, present) if is_moving else len(weights)
-    names_ready = list(ready)
-    others = [node for node in topology.nodes if node.name in names_ready and node.node_id not in weights]
+        has_quorum = is_quorum(directory, {*present, *weights})
+        tolerates = _count_evictable(directory, weights, present) if has_quorum else len(weights)
+    ready_names = list(ready)
+    ready_non_members = [node for node in topology.nodes if node.name in ready_names and node.node_id not in weights]
     return {
         "apiVersion": "policy/v1",
         "kind": "PodDisruptionBudget",
         "metadata": metadata(world.metadata, f"{world.name}-validators", component="validator"),
         "spec": {
             # maxUnavailable would be relative to the World's replicas, which do not include user-created Validators.
-            "minAvailable": len(weights) - tolerates + len(others),
+            "minAvailable": len(weights) - tolerates + len(ready_non_members),
             "selector": {"matchLabels": selector(world.name, "validator")},
             # A pod that is not ready contributes nothing to the quorum, so it may always be evicted.
             "unhealthyPodEvictionPolicy": "AlwaysAllow",
@@ -202,8 +204,10 @@ def _count_evictable(directory: Directory, own: Mapping[str, int], present: Iter
 
     ``own`` has their weights by id, and ``present`` has the ids of the members that can vote.
     """
-    others, order = [name for name in present if name not in own], sorted(own, key=lambda name: -own[name])
-    return sum(is_quorum(directory, [*others, *order[gone:]]) for gone in range(1, len(order) + 1))
+    others, heaviest_first = [name for name in present if name not in own], sorted(own, key=lambda name: -own[name])
+    return sum(
+        is_quorum(directory, [*others, *heaviest_first[evicted:]]) for evicted in range(1, len(heaviest_first) + 1)
+    )
 
 
 def network_policies(
@@ -214,7 +218,7 @@ def network_policies(
     readers: Sequence[Mapping[str, Any]] = (),
     sinks: Sequence[Mapping[str, Any]] = (),
     peer_ports: Iterable[int] = (),
-    elsewhere: Iterable[str] = (),
+    remote_addresses: Iterable[str] = (),
 ) -> list[Object]:
     """Build the NetworkPolicies for the validators and followers, or none if ``spec.network.networkPolicy`` is false.
 
@@ -231,7 +235,7 @@ def network_policies(
         return []
     peers = [{"podSelector": {"matchLabels": {WORLD_LABEL: world.name}}}]
     p2p = [_port(number) for number in sorted({world.spec.network.port, *peer_ports})]
-    egress = [_dns_rule(), {"to": peers, "ports": [*p2p, _port(HTTP_PORT)]}, *_party_egress_rules(elsewhere)]
+    egress = [_dns_rule(), {"to": peers, "ports": [*p2p, _port(HTTP_PORT)]}, *_party_egress_rules(remote_addresses)]
     # The address of the API server is unknown, so the rule can restrict only the ports.
     api_server = [{"ports": [_port(number) for number in api_server_ports]}] if _lease_names(topology) else []
     ingress = [
@@ -243,15 +247,17 @@ def network_policies(
         # Other parties may connect from any address, and a load balancer may hide their source address.
         *([{"ports": p2p}] if any(node.address for node in topology.nodes) else []),
     ]
-    from_validators = [*egress, *api_server, *(dict(rule) for rule in sinks)]
-    found = [_policy(topology, f"{world.name}-validators", "validator", ingress=ingress, egress=from_validators)]
+    validator_egress = [*egress, *api_server, *(dict(rule) for rule in sinks)]
+    policies = [_policy(topology, f"{world.name}-validators", "validator", ingress=ingress, egress=validator_egress)]
     for kind in follower_kinds(topology):
-        nodes = (
+        peer_rule = (
             {"ports": p2p} if _opens_peer_port(follower_spec(world, kind).service) else {"from": peers, "ports": p2p}
         )
-        ingress = [nodes, {"ports": [_port(HTTP_PORT)]}]
-        found.append(_policy(topology, objects.follower_name(world.name, kind), kind, ingress=ingress, egress=egress))
-    return found
+        ingress = [peer_rule, {"ports": [_port(HTTP_PORT)]}]
+        policies.append(
+            _policy(topology, objects.follower_name(world.name, kind), kind, ingress=ingress, egress=egress)
+        )
+    return policies
 
 
 def genesis_policies(topology: Topology, operator_namespace: str) -> list[Object]:
@@ -324,7 +330,7 @@ def node_access(topology: Topology, node: NodePlan) -> list[Object]:
 
     events = [{"apiGroups": [""], "resources": ["events"], "verbs": ["create"]}] if _has_event_sink(topology) else []
     names = _lease_names(topology, node)
-    found: list[Object] = [
+    access_objects: list[Object] = [
         {
             "apiVersion": "v1",
             "kind": "ServiceAccount",
@@ -353,7 +359,7 @@ def node_access(topology: Topology, node: NodePlan) -> list[Object]:
             "subjects": [{"kind": "ServiceAccount", "name": node.name, "namespace": world.namespace}],
         },
     ]
-    return found if names else found[:1]
+    return access_objects if names else access_objects[:1]
 
 
 def _has_event_sink(topology: Topology) -> bool:
@@ -381,10 +387,10 @@ def leases(topology: Topology, *, last_term: int) -> list[Object]:
     has never been held.
     """
     world = topology.world.metadata
-    writer = _lease(metadata(world, objects.sequencer_lease(world.name), component="sequencer"))
+    sequencer = _lease(metadata(world, objects.sequencer_lease(world.name), component="sequencer"))
     if last_term > 0:
-        writer["spec"] = {"leaseTransitions": last_term - 1}
-    result = [writer, _lease(metadata(world, objects.reconcile_lease(world.name), component="reconcile"))]
+        sequencer["spec"] = {"leaseTransitions": last_term - 1}
+    result = [sequencer, _lease(metadata(world, objects.reconcile_lease(world.name), component="reconcile"))]
     result += [
         _lease(
             metadata(world, objects.redelivery_lease(world.name, node.name), component="validator", validator=node.name)
@@ -392,7 +398,7 @@ def leases(topology: Topology, *, last_term: int) -> list[Object]:
         for node in topology.nodes
         if node.kind == "validator"
     ]
-    return [item for item in result if objects.name_of(item) in _lease_names(topology, *topology.nodes)]
+    return [lease for lease in result if objects.name_of(lease) in _lease_names(topology, *topology.nodes)]
 
 
 def _lease(meta: dict[str, object]) -> Object:

@@ -44,12 +44,14 @@ class Sinks:
 def referenced_objects(world: World, restored: RestoreSpec | None = None) -> list[Reference]:
     """Return the Secrets that a World's sinks and object stores refer to, and the Services that their URLs may name."""
     namespace = world.metadata.namespace
-    named = [("Secret", namespace, item.name) for item in _secret_entries(world, restored)]
+    secrets = [("Secret", namespace, reference.name) for reference in _secret_entries(world, restored)]
     services = [_service_of(_host_and_port(url)[0], namespace) for url in _urls(world, restored)]
-    return list(dict.fromkeys([*named, *(item for item in services if item is not None)]))
+    return list(dict.fromkeys([*secrets, *(reference for reference in services if reference is not None)]))
 
 
-def plan_sinks(world: World, named: Mapping[Reference, Object | None], restored: RestoreSpec | None = None) -> Sinks:
+def plan_sinks(
+    world: World, referenced: Mapping[Reference, Object | None], restored: RestoreSpec | None = None
+) -> Sinks:
     """Build the Secret and the egress rules for a World's alert sinks and object stores.
 
     ``referenced`` has the current objects for ``referenced_objects``, with None for a missing one. ``restored`` is the
@@ -57,17 +59,17 @@ def plan_sinks(world: World, named: Mapping[Reference, Object | None], restored:
     """
     spec, namespace = world.spec.revocation.delivery, world.metadata.namespace
     data, missing, egress = {}, [], list[Rule]()
-    for item in _secret_entries(world, restored):
-        secret = named.get(("Secret", namespace, item.name))
-        value = ((secret or {}).get("data") or {}).get(item.key)
+    for entry in _secret_entries(world, restored):
+        secret = referenced.get(("Secret", namespace, entry.name))
+        value = ((secret or {}).get("data") or {}).get(entry.key)
         if value:
-            data[item.file_name] = value
-        elif item in spec.secrets:
-            says = f"there is no Secret {item.name}" if secret is None else f"Secret {item.name} is incomplete"
-            missing.append(f"{says}: a sink of alerts needs its entry {item.key}")
+            data[entry.file_name] = value
+        elif entry in spec.secrets:
+            problem = f"there is no Secret {entry.name}" if secret is None else f"Secret {entry.name} is incomplete"
+            missing.append(f"{problem}: a sink of alerts needs its entry {entry.key}")
     for url in _urls(world, restored):
         host, port = _host_and_port(url)
-        rule = _egress_rule(host, port, _service_of(host, namespace), named)
+        rule = _egress_rule(host, port, _service_of(host, namespace), referenced)
         if rule is not None and rule not in egress:
             egress.append(rule)
     meta = metadata(world.metadata, objects.sinks_secret(world.name), component="sinks")
@@ -76,8 +78,8 @@ def plan_sinks(world: World, named: Mapping[Reference, Object | None], restored:
 
 
 def _secret_entries(world: World, restored: RestoreSpec | None) -> tuple[SecretEntry, ...]:
-    past = restored.from_ if restored else None
-    return tuple(dict.fromkeys([*world.spec.secrets, *(past.secrets if past else ())]))
+    source_bucket = restored.from_ if restored else None
+    return tuple(dict.fromkeys([*world.spec.secrets, *(source_bucket.secrets if source_bucket else ())]))
 
 
 def _urls(world: World, restored: RestoreSpec | None) -> list[str]:
@@ -103,14 +105,16 @@ def _service_of(host: str, namespace: str) -> Reference | None:
     parts = host.split(".")
     if "svc" in parts[2:]:
         # Take the two labels before "svc". For a headless Service, they may be preceded by the name of a pod.
-        at = parts.index("svc", 2)
-        parts = parts[at - 2 : at]
-    name, place = (*parts, namespace)[:2]
-    return ("Service", place, name) if len(parts) <= 2 and is_id(name) and is_id(place) else None
+        svc_index = parts.index("svc", 2)
+        parts = parts[svc_index - 2 : svc_index]
+    name, service_namespace = (*parts, namespace)[:2]
+    return (
+        ("Service", service_namespace, name) if len(parts) <= 2 and is_id(name) and is_id(service_namespace) else None
+    )
 
 
 def _egress_rule(
-    host: str, port: int, service: Reference | None, named: Mapping[Reference, Object | None]
+    host: str, port: int, service: Reference | None, referenced: Mapping[Reference, Object | None]
 ) -> Rule | None:
     """Return the egress rule that lets validators reach a host, or None if its URL is invalid or its Service is
     missing.
@@ -118,21 +122,23 @@ def _egress_rule(
     A NetworkPolicy cannot match host names, so the rule for an external name opens its port to all addresses.
     """
     ports = [{"port": port, "protocol": "TCP"}]
-    live = None if service is None else named.get(service)
+    live = None if service is None else referenced.get(service)
     if not port or (service is not None and live is None and host.count(".") != 1):
         return None  # only a Service can have such a name, and that Service does not exist yet
     if service is not None and live is not None:
-        place = {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": service[1]}}}
+        namespace_peer = {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": service[1]}}}
         spec = live.get("spec") or {}
         if live is UNREADABLE:
-            return {"to": [place]}
+            return {"to": [namespace_peer]}
         if spec.get("selector"):
             # Policies apply after a Service's address has been translated, so the rule must name its pods and target
             # port.
-            behind = [item.get("targetPort", port) for item in spec.get("ports") or [] if item.get("port") == port]
-            if behind and spec.get("clusterIP") != "None":
-                ports = [{"port": behind[0], "protocol": "TCP"}]
-            return {"to": [{**place, "podSelector": {"matchLabels": spec["selector"]}}], "ports": ports}
+            target_ports = [
+                item.get("targetPort", port) for item in spec.get("ports") or [] if item.get("port") == port
+            ]
+            if target_ports and spec.get("clusterIP") != "None":
+                ports = [{"port": target_ports[0], "protocol": "TCP"}]
+            return {"to": [{**namespace_peer, "podSelector": {"matchLabels": spec["selector"]}}], "ports": ports}
     try:
         address = ipaddress.ip_address(host)
     except ValueError:

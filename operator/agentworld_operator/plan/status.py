@@ -98,8 +98,8 @@ def invalid_status(stored: Object, reason: str, message: str, *, now_ms: int) ->
             stored, reason, unchecked, known=[false(reasons.READY, reason, message)], now_ms=now_ms
         )
     # The operator has seen this generation and rejected it, and tools that wait for a generation must learn that.
-    seen = {"observedGeneration": int(stored["metadata"].get("generation") or 0)}
-    return {**status, **seen, "conditions": [{**row, **seen} for row in status["conditions"]]}
+    generation = {"observedGeneration": int(stored["metadata"].get("generation") or 0)}
+    return {**status, **generation, "conditions": [{**row, **generation} for row in status["conditions"]]}
 
 
 def failed_status(world: Object, message: str, *, now_ms: int) -> dict[str, Any]:
@@ -189,10 +189,10 @@ def _sequencer_status(facts: WorldFacts) -> dict[str, Any]:
     if facts.topology.party:
         return {}
     holder, term = facts.cluster.sequencer
-    trouble = facts.find_lease_problem()
+    problem = facts.find_lease_problem()
     return {
         # A holder that is not a validator can only come from a manual edit, and produces no blocks.
-        "holder": "" if trouble is not None and trouble[0] == reasons.UNKNOWN_WRITER else holder,
+        "holder": "" if problem is not None and problem[0] == reasons.UNKNOWN_WRITER else holder,
         "term": term,
         "lease": objects.sequencer_lease(facts.topology.world.name),
     }
@@ -202,21 +202,21 @@ def _validator_counts(facts: WorldFacts) -> dict[str, Any]:
     """Build ``status.validators``. For a party of a shared world, it also has the available and total votes."""
     topology, members = facts.topology, facts.topology.members
     desired, ready = len(members), len([node for node in members if facts.is_ready(node)])
-    planned = quorum_of(sum(node.weight for node in members), topology.world.spec.consensus.fault_model)
-    found = {
+    planned_quorum = quorum_of(sum(node.weight for node in members), topology.world.spec.consensus.fault_model)
+    counts = {
         "desired": desired,
         "ready": ready,
         "inSync": len([node for node in members if node.name in facts.statuses and facts.statuses[node.name].in_sync]),
-        "quorum": planned if facts.directory is None else quorum_weight(facts.directory),
+        "quorum": planned_quorum if facts.directory is None else quorum_weight(facts.directory),
         "tolerates": facts.tolerates,
         "summary": f"{ready}/{desired}",
     }
     if not topology.party:
-        return found
+        return counts
     if facts.directory is None:
-        return {name: value for name, value in found.items() if name not in ("quorum", "tolerates")}
+        return {name: value for name, value in counts.items() if name not in ("quorum", "tolerates")}
     weights = {member.member_id: member.weight for member in facts.directory.members}
-    return {**found, "votes": f"{sum(weights.get(name, 0) for name in facts.available)}/{sum(weights.values())}"}
+    return {**counts, "votes": f"{sum(weights.get(name, 0) for name in facts.available)}/{sum(weights.values())}"}
 
 
 def _party_rows(facts: WorldFacts, before: Sequence[Mapping[str, Any]]) -> Sequence[Mapping[str, Any]]:
@@ -227,9 +227,13 @@ def _party_rows(facts: WorldFacts, before: Sequence[Mapping[str, Any]]) -> Seque
     directory = facts.membership.in_force
     if directory is None or not facts.topology.party:
         return [{**row, "present": 0} for row in before]
-    seen = [(item.node_id, item.height) for status in facts.statuses.values() for item in status.members]
-    seen += [(status.node_id, status.head.height) for status in facts.statuses.values()]
-    heights = dict(sorted(seen))  # sorting makes the greatest height of each node win
+    reported = [
+        (member_status.node_id, member_status.height)
+        for status in facts.statuses.values()
+        for member_status in status.members
+    ]
+    reported += [(status.node_id, status.head.height) for status in facts.statuses.values()]
+    heights = dict(sorted(reported))  # sorting makes the greatest height of each node win
     return [
         {
             "name": name,
@@ -279,17 +283,17 @@ def _comparison_status(facts: WorldFacts, before: Mapping[str, Any]) -> Mapping[
     latest = facts.comparison
     if latest is None:
         return before
-    found = latest.reconciliation
-    in_sync, diverged, rejected = (len(found.named(state)) for state in ("in_sync", "diverged", "rejected"))
+    comparison = latest.reconciliation
+    in_sync, diverged, rejected = (len(comparison.named(state)) for state in ("in_sync", "diverged", "rejected"))
     return {
         "lastCheckpointTime": timestamp(max(status.checkpoint_ms for status in facts.statuses.values())),
-        "lastReconcileTime": timestamp(found.compared_ms),
-        "nextReconcileTime": timestamp(found.next_ms),
+        "lastReconcileTime": timestamp(comparison.compared_ms),
+        "nextReconcileTime": timestamp(comparison.next_ms),
         # The comparing validator counts too, and agrees with itself.
         "drained": 1 + in_sync + diverged,
         "inSync": 1 + in_sync,
         "diverged": diverged,
-        "merged": found.merged,
+        "merged": comparison.merged,
         "rejected": rejected,
     }
 
@@ -302,24 +306,24 @@ def _observer_status(facts: WorldFacts) -> dict[str, Any]:
 
 
 def _storage_status(facts: WorldFacts, before: Mapping[str, Any]) -> dict[str, Any]:
-    found = facts.storage
-    shown = {
-        "holders": found.holders,
-        "wanted": found.wanted,
-        "missing": found.missing,
-        "pendingNodes": list(found.pending_nodes),
+    summary = facts.storage
+    fields = {
+        "holders": summary.holders,
+        "wanted": summary.wanted,
+        "missing": summary.missing,
+        "pendingNodes": list(summary.pending_nodes),
     }
     if not facts.topology.world.spec.storage.object_store:
-        return shown
-    last = str(before.get("bucketTime") or "")
-    if found.bucket_complete_ms > milliseconds_of(last):
-        last = timestamp(found.bucket_complete_ms)
-    return shown | {
-        "bucketComplete": found.bucket_complete,
-        "bucketProblem": found.bucket_problem,
+        return fields
+    bucket_time = str(before.get("bucketTime") or "")
+    if summary.bucket_complete_ms > milliseconds_of(bucket_time):
+        bucket_time = timestamp(summary.bucket_complete_ms)
+    return fields | {
+        "bucketComplete": summary.bucket_complete,
+        "bucketProblem": summary.bucket_problem,
         # Keep the stored height while the nodes are starting or stopped, and so do not report it.
-        "bucketHeight": found.bucket_height or before.get("bucketHeight") or 0,
-        **({"bucketTime": last} if last else {}),
+        "bucketHeight": summary.bucket_height or before.get("bucketHeight") or 0,
+        **({"bucketTime": bucket_time} if bucket_time else {}),
     }
 
 
@@ -344,11 +348,11 @@ def validator_status(facts: WorldFacts, node: NodePlan, stored: Mapping[str, Any
     """
     status = facts.statuses.get(node.name)
     before = stored.get("status") or {}
-    stage = validator_phase(facts, node)
-    held = facts.stored_keys.get(node.key)
-    active = held.by_id(facts.membership.active.get(node.key, "")) if held else None
+    phase = validator_phase(facts, node)
+    generations = facts.stored_keys.get(node.key)
+    active = generations.by_id(facts.membership.active.get(node.key, "")) if generations else None
     conditions = [
-        _ready_condition(facts, node, stage),
+        _ready_condition(facts, node, phase),
         _in_sync_condition(facts, node),
         _member_condition(facts, node),
         _key_ready_condition(facts, node),
@@ -358,7 +362,7 @@ def validator_status(facts: WorldFacts, node: NodePlan, stored: Mapping[str, Any
         ValidatorStatus,
         {
             **base_status(stored, conditions, now_ms=facts.now_ms),
-            "phase": stage,
+            "phase": phase,
             "peerId": facts.membership.peer_ids.get(node.name, ""),
             "publicKey": active.entry.public_key.hex() if active else "",
             "pod": node.name if facts.pod(node.name).exists else "",
@@ -376,7 +380,7 @@ def validator_status(facts: WorldFacts, node: NodePlan, stored: Mapping[str, Any
 def validator_phase(facts: WorldFacts, node: NodePlan) -> str:
     """Return a Validator's ``status.phase``, such as Pending, Syncing or Voting."""
     pod, status = facts.pod(node.name), facts.statuses.get(node.name)
-    member = facts.is_member(node)
+    is_member = facts.is_member(node)
     if node.leaving:
         return "Draining"
     if facts.is_suspended(node):
@@ -388,8 +392,8 @@ def validator_phase(facts: WorldFacts, node: NodePlan) -> str:
     if status is None or not status.sync_state:
         return "Starting"
     if not status.in_sync:
-        return "Lagging" if member and status.sync_state == "lagging" else "Syncing"
-    if not member:
+        return "Lagging" if is_member and status.sync_state == "lagging" else "Syncing"
+    if not is_member:
         return "Syncing" if node.votes else "Serving"
     return "Voting" if status.voting else "Starting"
 
@@ -428,13 +432,13 @@ def _sync_blocker(status: NodeStatus) -> str:
     return ""
 
 
-def _ready_condition(facts: WorldFacts, node: NodePlan, stage: str) -> Condition:
+def _ready_condition(facts: WorldFacts, node: NodePlan, phase: str) -> Condition:
     """Return the condition Ready of a Validator in the given phase, with the most specific cause if it is False."""
     kind, pod = reasons.READY, facts.pod(node.name)
     if facts.blocker:
         return false(kind, facts.blocker[0], WORLD_WAITS)
-    if stage in (reasons.VOTING, reasons.SERVING) and pod.ready:
-        return true(kind, stage)
+    if phase in (reasons.VOTING, reasons.SERVING) and pod.ready:
+        return true(kind, phase)
     refusal = facts.refusal
     if node.leaving and refusal is not None and node.node_id in refusal.names:
         return false(kind, reasons.REMOVAL_REFUSED, refusal.message)
@@ -445,7 +449,7 @@ def _ready_condition(facts: WorldFacts, node: NodePlan, stage: str) -> Condition
         return false(kind, reasons.INVALID_KEY, str(problem))
     lacks_quorum = node.node_id in facts.available
     lagging = "it waits for a quorum of the validators" if lacks_quorum else "it is behind the head and catches up"
-    by_stage = {
+    by_phase = {
         "Draining": (reasons.LEAVING, "it leaves the list of members, then its pod goes"),
         "Suspended": (reasons.SUSPENDED, "its pod is stopped on purpose and its data kept; it remains a member"),
         "Syncing": (reasons.SYNCING, "it catches up; it votes once it has"),
@@ -455,22 +459,22 @@ def _ready_condition(facts: WorldFacts, node: NodePlan, stage: str) -> Condition
     }
     startup = facts.startups.get(node.name)
     starting = f"its node is starting: {startup}" if startup else "its pod is starting"
-    reason, message = by_stage.get(stage, (reasons.STARTING, starting))
+    reason, message = by_phase.get(phase, (reasons.STARTING, starting))
     status = facts.statuses.get(node.name)
     if reason == reasons.SYNCING and status is not None:
         message = _sync_blocker(status) or message
-    if stage == "Pending" and not pod.exists and facts.topology.world.spec.paused:
+    if phase == "Pending" and not pod.exists and facts.topology.world.spec.paused:
         reason, message = reasons.PAUSED, "its pod is gone, and none is made while spec.paused of the World is true"
-    elif stage == "Pending" and not pod.exists and pod.kube_node:
+    elif phase == "Pending" and not pod.exists and pod.kube_node:
         message = f"its pod ends on {pod.kube_node}; the next one is made when it is gone"
     if pod.reason:
         reason, message = pod.reason, pod.message
-    elif stage == "Starting" and facts.is_silent(node):
+    elif phase == "Starting" and facts.is_silent(node):
         reason = reasons.NODES_UNREACHABLE
         message = (
             f"pod {node.name} was started on {pod.kube_node or 'a machine'} and does not answer: {_UNRESPONSIVE_ADVICE}"
         )
-    elif stage == "Starting" and facts.is_member(node) and node.name in facts.statuses:
+    elif phase == "Starting" and facts.is_member(node) and node.name in facts.statuses:
         message = "it is in sync, but has no key that the others trust yet"
     return false(kind, reason, message)
 
@@ -506,12 +510,12 @@ def _member_condition(facts: WorldFacts, node: NodePlan) -> Condition:
 
 def _key_ready_condition(facts: WorldFacts, node: NodePlan) -> Condition:
     """Return the condition KeyReady, which says whether the validator has a valid signing key."""
-    kind, held = reasons.KEY_READY, facts.stored_keys.get(node.key)
+    kind, generations = reasons.KEY_READY, facts.stored_keys.get(node.key)
     problem = facts.wrong_keys.get(f"MembershipKey {node.key}")
     if problem is not None:
         return false(kind, reasons.INVALID_KEY, str(problem))
     active = facts.membership.active.get(node.key, "")
-    if held is None or held.by_id(active) is None:
+    if generations is None or generations.by_id(active) is None:
         return false(kind, reasons.STARTING, f"MembershipKey {node.key} has no key yet")
     if active in facts.membership.statements:
         return false(kind, reasons.KEY_REVOKED, f"key {active} is revoked and being replaced")
@@ -526,8 +530,8 @@ def _reported_fields(facts: WorldFacts, status: NodeStatus | None, before: Mappi
     if status is None:
         names = ("head", "lag", "directoryEpoch", "revokedSetHash")
         return {name: before[name] for name in names if name in before}
-    top = facts.head
-    behind = max(top.height - status.head.height, 0) if top else 0
+    world_head = facts.head
+    behind = max(world_head.height - status.head.height, 0) if world_head else 0
     return {
         "head": without_empty({"height": status.head.height, "blockHash": status.head.block_hash}),
         "lag": max(behind, status.lag),
@@ -549,34 +553,34 @@ def evidence_rows(
     no proofs, gets its proof added.
     """
     rows = {str(row.get("hash")): dict(row) for row in before}
-    for content_hash, item in sorted(facts.evidence.items()):
+    for content_hash, proof in sorted(facts.evidence.items()):
         if content_hash in rows:
-            rows[content_hash].setdefault("proof", _encode_proof(item))
+            rows[content_hash].setdefault("proof", _encode_proof(proof))
             continue
-        if validator_id not in (None, offender_of(item)):
+        if validator_id not in (None, offender_of(proof)):
             continue
-        row = _evidence_row(content_hash, item, now_ms=facts.now_ms)
-        rows[content_hash] = row if validator_id is not None else {"validator": offender_of(item), **row}
+        row = _evidence_row(content_hash, proof, now_ms=facts.now_ms)
+        rows[content_hash] = row if validator_id is not None else {"validator": offender_of(proof), **row}
     return list(rows.values())
 
 
-def _evidence_row(content_hash: str, item: Equivocation, *, now_ms: int) -> dict[str, Any]:
-    vote = item.first
+def _evidence_row(content_hash: str, proof: Equivocation, *, now_ms: int) -> dict[str, Any]:
+    vote = proof.first
     return without_empty(
         {
             "hash": content_hash,
             "height": vote.height,
             "term": vote.term,
             "attempt": vote.attempt,
-            "phase": phase_name(item),
+            "phase": phase_name(proof),
             "firstBlockHash": vote.block_hash,
-            "secondBlockHash": item.second.block_hash,
+            "secondBlockHash": proof.second.block_hash,
             "observedTime": timestamp(now_ms),
-            "proof": _encode_proof(item),
+            "proof": _encode_proof(proof),
         }
     )
 
 
-def _encode_proof(item: Equivocation) -> str:
+def _encode_proof(proof: Equivocation) -> str:
     # A proof has at most 707 bytes, because votes and proposals contain no lists or unbounded strings.
-    return to_base64(encode(item))
+    return to_base64(encode(proof))

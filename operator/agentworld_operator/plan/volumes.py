@@ -81,7 +81,7 @@ def _recovery_advice(pod: PodState, topology: Topology, nodes: NodeObservation) 
     if nodes.can_continue_with([*others.values()]):
         return "After five minutes it begins with an empty volume by itself, as the others have all blocks"
     staying = [node.name for node in topology.staying]
-    keeper = next(
+    holder = next(
         (
             name
             for name, status in others.items()
@@ -89,11 +89,11 @@ def _recovery_advice(pod: PodState, topology: Topology, nodes: NodeObservation) 
         ),
         "",
     )
-    if keeper and is_name(pod.stranded_claim):
+    if holder and is_name(pod.stranded_claim):
         namespace = topology.world.metadata.namespace
         return (
             "Whether that volume is lost for good, only you can know. If it is, begin with an empty one: kubectl -n"
-            f" {namespace} delete pvc {pod.stranded_claim} # {keeper} has all blocks, and has to keep its own volume"
+            f" {namespace} delete pvc {pod.stranded_claim} # {holder} has all blocks, and has to keep its own volume"
         )
     bucket = ", also from the bucket" if topology.world.spec.storage.object_store else ""
     return (

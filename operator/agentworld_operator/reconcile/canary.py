@@ -55,7 +55,7 @@ async def run_canary(scope: WorldScope, node: NodePlan, pod: Object, *, needed: 
             pod,
             keeps_volume=keeps_volume,
             now_ms=scope.now_ms,
-            whole=full_resources,
+            full_resources=full_resources,
             data_format=data_format,
         )
         if await applier.create(new_canary) is not None:

@@ -78,7 +78,7 @@ def observe_cluster(scope: WorldScope, nodes: NodeObservation) -> ClusterObserva
 
 def _observe_validator(scope: WorldScope, nodes: NodeObservation, name: str) -> PodState:
     pod = scope.applier.get_owned("Pod", name)
-    state = read_pod_state(name, pod, template=_template_field(scope, name), place=selected_node_of(scope, pod))
+    state = read_pod_state(name, pod, template=_template_field(scope, name), volume_node=selected_node_of(scope, pod))
     return with_recovery_advice(state, scope.topology, nodes)
 
 

@@ -145,8 +145,8 @@ async def _ensure_shared_objects(scope: WorldScope, nodes: NodeObservation, sink
         reached=scope.recorded_height,
         sealed=build_key_backup(scope, genesis_hash=nodes.genesis_hash),
         restored=scope.restored_from,
-        renewal=scope.rekey,
-        elsewhere=remote_peers,
+        rekey=scope.rekey,
+        remote_peers=remote_peers,
     )
     # The pod of a deleted Validator runs until it has left the membership directory. It needs its configuration file if
     # its container restarts.
@@ -166,7 +166,7 @@ async def _ensure_shared_objects(scope: WorldScope, nodes: NodeObservation, sink
             readers=settings.node_readers,
             sinks=sinks.egress,
             peer_ports=peer_ports.values(),
-            elsewhere=[address for row in remote_peers for address in row["addresses"]],
+            remote_addresses=[address for row in remote_peers for address in row["addresses"]],
         ),
     ]
     old_sinks_secret = applier.get_owned("Secret", objects.sinks_secret(scope.world.name))

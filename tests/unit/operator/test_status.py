@@ -154,7 +154,7 @@ def test_a_pod_that_its_volume_keeps_from_moving_names_the_claim_and_the_machine
     condition = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": says}
     held = pod(conditions=[{**condition, "lastTransitionTime": "2026-01-01T00:00:00Z"}])
     held["spec"] = {"volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "aurora-3-1a2b"}}]}
-    facts = read_pod_state("p", held, place="node1")
+    facts = read_pod_state("p", held, volume_node="node1")
     assert (facts.reason, facts.stranded_claim) == ("Unschedulable", "aurora-3-1a2b")
     assert "`kubectl uncordon node1`), or allow it in its template" in facts.message
     held["status"]["conditions"][0]["message"] = 'persistentvolumeclaim "x" bound to non-existent persistentvolume "v"'
