@@ -1,9 +1,11 @@
-"""Writer lease in a file: each version is a symbolic link whose target text is the record.
+"""A lease store in a local directory, for worlds that run on one machine.
 
-There is no lock that a stopped process could hold: ``lease.json.<version>`` appears whole or not at all and only one
-process can make it, the highest version is the record, and the process that makes the next version has written it. A
-link needs neither a temporary file nor a sync of its own: one sync of the folder makes name and text durable. Old
-versions are removed by later writers.
+Each version of the lease record is a symbolic link named ``lease.json.<version>``, whose target text is the record in
+JSON. The highest version is the current record. Creating a link is atomic and fails if the name exists, so creating the
+next version is a compare-and-swap. This needs no lock, which a suspended process could hold indefinitely.
+
+A link also needs neither a temporary file nor its own fsync: one fsync of the directory makes both its name and its
+text durable. Later writes delete the old versions.
 """
 
 from __future__ import annotations
@@ -23,14 +25,17 @@ from agentworld_node.util.aio import sleep_aligned
 
 VERSIONS_KEPT = 8
 LOOK_SECONDS = 0.5
-"""How often the folder is looked at for a version that another process has written."""
+"""How often the directory is polled for a version that another process has written."""
 GONE_SECONDS = 5.0
-"""How long a record that has vanished is not made again: a process may be in the middle of deleting the folder."""
+"""For this long after the record has vanished, it is reported as an error rather than as never written.
+
+Another process may be deleting the directory, and recreating the record would interfere with that.
+"""
 _READ_ATTEMPTS = 16
 
 
 class FileLeaseStore:
-    """Keeps the lease in a folder that all nodes of a machine share; the names of its files begin with ``path``."""
+    """A lease store in a directory that all nodes of one machine share. Its files are named ``<path>.<version>``."""
 
     def __init__(self, path: Path):
         self._path = path
@@ -38,17 +43,21 @@ class FileLeaseStore:
         self._seen_at: float | None = None
 
     async def read(self) -> LeaseRecord | None:
-        """Returns the record, None before the first write; NotAvailable when it cannot be read."""
+        """Return the lease record, or None before the first write. Raise NotAvailable if it cannot be read."""
         return await asyncio.to_thread(self._guarded_read)
 
     async def write(self, wanted: LeaseWrite) -> LeaseRecord | None:
-        """Writes the record if its version is still the expected one; a new holder or term is durable then."""
+        """Write the lease record by compare-and-swap, and return it, or None if the stored record has changed.
+
+        A new holder or term is durable on return. A mere renewal is not synced to disk. Raises NotAvailable on an I/O
+        error.
+        """
         return await asyncio.to_thread(self._guarded_write, wanted)
 
     async def changed(self) -> None:
-        """Returns when the folder has changed since the last call."""
+        """Wait until the modification time of the lease directory differs from that at the last call."""
         while True:
-            found = self._changed_at()  # here: one look costs far less than a job for a thread
+            found = self._changed_at()  # on the event loop: one stat call is much cheaper than a thread handoff
             if found != self._looked:
                 self._looked = found
                 return
@@ -58,7 +67,7 @@ class FileLeaseStore:
         try:
             return self._path.parent.stat().st_mtime_ns
         except OSError:
-            return self._looked  # reading says what is wrong with it
+            return self._looked  # the next read reports the error
 
     def _guarded_read(self) -> LeaseRecord | None:
         try:
@@ -101,12 +110,12 @@ class FileLeaseStore:
             try:
                 text = _text(self._file(versions[-1]))
             except FileNotFoundError:
-                continue  # Much has been written since the names were read, and this one was cleared away.
+                continue  # Other processes have written several versions since the listing, and deleted this one.
             return _record(text, str(versions[-1]))
         raise FileNotFoundError("the record changes faster than it can be read")
 
     def _link(self, record: LeaseRecord, *, durable: bool) -> bool:
-        """Makes the record the current one; False when another one is."""
+        """Create the symbolic link for a new version of the lease record. Return False if another process was first."""
         version = int(record.version)
         fields = {"holder": record.holder, "term": record.term, "duration_ms": record.duration_ms}
         try:
@@ -115,7 +124,8 @@ class FileLeaseStore:
             return False
         versions = self._versions()
         if versions[-1] >= version + VERSIONS_KEPT:
-            # This process slept while others wrote so much that its number may have been cleared away.
+            # This process was suspended while others wrote many versions. Its version number may have been free only
+            # because that old version was already deleted.
             self._file(version).unlink(missing_ok=True)
             return False
         if durable:
@@ -132,13 +142,16 @@ class FileLeaseStore:
         return self._path.with_name(f"{self._path.name}.{version:012d}")
 
     def _clear(self, versions: list[int]) -> None:
-        """Removes old versions."""
+        """Delete all but the newest ``VERSIONS_KEPT`` of these sorted versions of the lease record."""
         for version in versions[:-VERSIONS_KEPT]:
             self._file(version).unlink(missing_ok=True)
 
 
 def _record(text: str, version: str) -> LeaseRecord:
-    """Returns what a text says; ValueError, KeyError, TypeError or RecursionError for what no node writes."""
+    """Parse the JSON text of a lease record.
+
+    Raises ValueError, KeyError, TypeError or RecursionError if the text is malformed.
+    """
     fields = json.loads(text)
     holder, term, duration_ms = fields["holder"], fields["term"], fields["duration_ms"]
     if not (holder is None or type(holder) is str):
@@ -150,7 +163,7 @@ def _record(text: str, version: str) -> LeaseRecord:
 
 
 def _text(path: Path) -> str:
-    """Returns the text of a link, or of the file that versions before links have written."""
+    """Return the target text of a symbolic link, or the content of a regular file, as older releases wrote it."""
     try:
         return os.readlink(path)
     except OSError as error:

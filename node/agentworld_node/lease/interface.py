@@ -1,4 +1,4 @@
-"""Port of a lease store: read the record, write it unless it has changed."""
+"""The interface of a lease store."""
 
 from __future__ import annotations
 
@@ -8,19 +8,25 @@ from agentworld_core.ordering.lease import LeaseRecord, LeaseWrite
 
 
 class LeaseStore(Protocol):
-    """Compare-and-swap on one record; errors of the store are NotAvailable, so that the loop tries again."""
+    """Stores one lease record, with compare-and-swap writes.
+
+    An implementation raises NotAvailable for any storage error, which makes the lease loop retry.
+    """
 
     async def read(self) -> LeaseRecord | None:
-        """Returns the record, None when the lease has never been held."""
+        """Return the current lease record, or None if it does not exist yet."""
         ...
 
     async def changed(self) -> None:
-        """Returns when another node may have written the record since the last call; waits for as long as that takes.
+        """Wait, without a timeout, until another node may have written the lease record since the last call.
 
-        It may miss a write and never fails: who waits for it also reads at times of its own.
+        This is only a hint. It never raises an error and may miss a write, so the caller must also poll.
         """
         ...
 
     async def write(self, wanted: LeaseWrite) -> LeaseRecord | None:
-        """Writes the record and returns it as stored, or None when it has changed since, or has a higher term."""
+        """Write the lease record by compare-and-swap, and return it as stored.
+
+        Return None if the stored record does not have the expected version, or has a higher term.
+        """
         ...

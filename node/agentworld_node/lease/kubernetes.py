@@ -1,6 +1,7 @@
-"""Leases of nodes as ``coordination.k8s.io`` Leases, by compare-and-swap.
+"""A lease store backed by a Kubernetes ``coordination.k8s.io`` Lease object.
 
-pykube is synchronous and small: calls run in a thread.
+Writes are compare-and-swap on the object's ``resourceVersion``. The client library is pykube, because it is small. It
+is synchronous, so its calls run in threads.
 """
 
 from __future__ import annotations
@@ -24,24 +25,26 @@ from agentworld_core.ordering.lease import LeaseRecord, LeaseWrite, lease_spec, 
 
 REQUEST_SECONDS = 4.0
 WATCH_SECONDS = 30.0
-"""How long a watch may be silent before it is begun again: the API server may be gone without closing it."""
+"""A watch that is idle for this long is restarted, because the API server may have gone away without closing it."""
 CLIENT_SECONDS = 300.0
-"""How long a client is used: the token of a pod is exchanged by the kubelet, and pykube reads it only once."""
+"""An API client is replaced after this long: the kubelet rotates the pod's token, and pykube reads it only once."""
 TROUBLE = (pykube.exceptions.PyKubeError, requests.RequestException, OSError, KeyError, ValueError)
-"""What calls raise when the API server refuses, does not answer, or is not configured."""
+"""The exceptions that pykube raises if the API server refuses a request, is unreachable, or is not configured."""
 
 log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
 class _Client:
+    """A pykube client, its class for Lease objects, and its creation time on the monotonic clock."""
+
     api: Any
     kind: Any
     made: float
 
 
 class KubernetesLeases:
-    """Reads and replaces Lease objects of one namespace with the pod's service account."""
+    """A synchronous client for the Lease objects of one namespace, which uses the pod's service account."""
 
     def __init__(self, namespace: str, *, configure: Callable[[], pykube.KubeConfig] = pykube.KubeConfig.from_env):
         self._namespace = namespace
@@ -49,13 +52,13 @@ class KubernetesLeases:
         self._local = threading.local()
 
     def get(self, name: str) -> dict[str, Any] | None:
-        """Returns the Lease as the API server has it now, None when there is none."""
+        """Return the Lease object with this name from the API server, or None if it does not exist."""
         with self._client() as client:
             lease = client.kind.objects(client.api, namespace=self._namespace).get_or_none(name=name)
             return None if lease is None else dict(lease.obj)
 
     def replace(self, body: dict[str, Any]) -> dict[str, Any] | None:
-        """Puts the whole Lease if its resourceVersion is still current and returns it as stored, else None."""
+        """Replace a Lease object and return it as stored. Return None if its ``resourceVersion`` is outdated."""
         with self._client() as client:
             lease = client.kind(client.api, body)
             response = client.api.put(**lease.api_kwargs(json=body, timeout=REQUEST_SECONDS))
@@ -65,7 +68,10 @@ class KubernetesLeases:
             return dict(response.json())
 
     def post_event(self, lease: str, *, suffix: str, reason: str, message: str, warning: bool) -> None:
-        """Creates an Event of the World that owns a Lease; one with the same suffix that is there already is enough."""
+        """Create a Kubernetes Event, named ``<world>.<suffix>``, on the World that owns a Lease.
+
+        If an Event of that name already exists, this counts as success. Raises NotAvailable if no World owns the Lease.
+        """
         owners = ((self.get(lease) or {}).get("metadata") or {}).get("ownerReferences") or []
         owner = next((item for item in owners if item.get("kind") == "World"), None)
         if owner is None:
@@ -90,9 +96,9 @@ class KubernetesLeases:
                 client.api.raise_for_status(response)
 
     def watch(self, name: str) -> Iterator[None]:
-        """Yields once for the Lease as it is and once for every change, until the API server ends it.
+        """Watch a Lease, and yield once for its current state and once per change, until the API server ends the watch.
 
-        Raises one of ``TROUBLE`` when it is refused, or silent for longer than a watch may be.
+        Raises one of ``API_ERRORS`` if the watch is refused, or idle for longer than ``WATCH_TIMEOUT_SECONDS``.
         """
         api = self._connect(WATCH_SECONDS)
         with api.session:
@@ -103,13 +109,17 @@ class KubernetesLeases:
 
     def _connect(self, timeout: float) -> pykube.HTTPClient:
         api = pykube.HTTPClient(self._configure(), timeout=timeout)
-        # The proxy that a pod may have in its environment is for alerts and buckets outside of the cluster.
+        # Ignore proxy settings in the pod's environment. They are meant for alert sinks and buckets outside the
+        # cluster.
         api.session.trust_env = False
         return api
 
     @contextmanager
     def _client(self) -> Iterator[_Client]:
-        """Lends the client of this thread, as sessions are not safe to share; one that failed is replaced."""
+        """Provide the calling thread's API client, because sessions are not thread-safe.
+
+        A client is replaced when it gets old, and after any error.
+        """
         client: _Client | None = getattr(self._local, "client", None)
         if client is None or time.monotonic() - client.made > CLIENT_SECONDS:
             api = self._connect(REQUEST_SECONDS)
@@ -124,7 +134,7 @@ class KubernetesLeases:
 
 
 class KubernetesLeaseStore:
-    """The writer lease in a Lease object that the operator has made."""
+    """A lease store backed by a Kubernetes Lease object, which the operator must have created."""
 
     def __init__(self, leases: KubernetesLeases, name: str):
         self._leases = leases
@@ -133,7 +143,7 @@ class KubernetesLeaseStore:
         self._watch: LeaseWatch | None = None
 
     async def read(self) -> LeaseRecord | None:
-        """Returns the record; NotAvailable when the API server or the object is not there."""
+        """Return the lease record. Raise NotAvailable if the API call fails or the Lease object does not exist."""
         body = await _in_thread(self._leases.get, self._name)
         if body is None:
             raise NotAvailable("there is no such Lease", field="lease", value=self._name, remedy="is the operator up?")
@@ -141,7 +151,10 @@ class KubernetesLeaseStore:
         return parse_lease_record(body)
 
     async def write(self, wanted: LeaseWrite) -> LeaseRecord | None:
-        """Puts the Lease as wanted, None when it had changed or has a higher term."""
+        """Update the Lease object by compare-and-swap against the last read, and return the stored record.
+
+        Return None if the Lease has changed since then, or has a higher term.
+        """
         body = self._last
         if body is None or not wanted.may_replace(parse_lease_record(body)):
             return None
@@ -152,7 +165,7 @@ class KubernetesLeaseStore:
         return parse_lease_record(stored)
 
     async def changed(self) -> None:
-        """Returns when the API server tells of the Lease, which it does not when the node may not watch it."""
+        """Wait for a watch event on the Lease. If the node has no permission to watch it, this never returns."""
         if self._watch is None:
             self._watch = LeaseWatch(self._name, self._leases.watch)
         try:
@@ -164,7 +177,10 @@ class KubernetesLeaseStore:
 
 
 class LeaseWatch:
-    """Follows a Lease in a thread of its own, which ends by itself some time after it has been stopped."""
+    """Watches a Lease in a background thread, reconnecting after errors.
+
+    After ``stop``, the thread exits on its own at the next event or timeout.
+    """
 
     def __init__(self, name: str, watch: Callable[[str], Iterator[None]]):
         self._name = name
@@ -172,16 +188,16 @@ class LeaseWatch:
         self._loop = asyncio.get_running_loop()
         self._changed = asyncio.Event()
         self._stopped = threading.Event()
-        # A daemon: no shutdown waits for a read that may last as long as nothing happens.
+        # Use a daemon thread, so that shutdown does not wait for a read that blocks until the next change.
         threading.Thread(target=self._run, name="lease-watch", daemon=True).start()
 
     async def next(self) -> None:
-        """Returns when the watch has reported something since the last call."""
+        """Wait until the watch has reported an event since the last call."""
         await self._changed.wait()
         self._changed.clear()
 
     def stop(self) -> None:
-        """Tells nothing more."""
+        """Stop reporting watch events, and let the background thread exit."""
         self._stopped.set()
 
     def _run(self) -> None:
@@ -193,7 +209,8 @@ class LeaseWatch:
                     heard = True
                     if not self._tell():
                         return
-            except (*TROUBLE, AttributeError, RuntimeError, TypeError) as error:  # pykube takes any line for an object
+            # pykube parses any line of the response as an object, so garbage raises these too
+            except (*TROUBLE, AttributeError, RuntimeError, TypeError) as error:
                 if not (heard or said or self._stopped.is_set()):
                     log.info("Lease %s cannot be watched, and is only read from time to time: %s", self._name, error)
                     said = True
@@ -201,29 +218,30 @@ class LeaseWatch:
             self._stopped.wait(REQUEST_SECONDS)
 
     def _tell(self) -> bool:
-        """False when the event loop that waits for it has ended."""
+        """Wake the waiting task from the watch thread. Return False if the watch is stopped or the loop is closed."""
         if self._stopped.is_set():
             return False
         try:
             self._loop.call_soon_threadsafe(self._changed.set)
         except RuntimeError:
-            return False  # the event loop has ended
+            return False  # the event loop is closed
         return True
 
 
 async def post_event(leases: KubernetesLeases, lease: str, **event: Any) -> None:
-    """Writes an Event of the World that owns a Lease; NotAvailable when that fails."""
+    """Create a Kubernetes Event on the World that owns a Lease, in a thread. Raise NotAvailable on failure."""
     await _in_thread(functools.partial(leases.post_event, lease, **event))
 
 
 def lease_body(body: dict[str, Any], wanted: LeaseWrite, *, now: str) -> dict[str, Any]:
-    """Returns the Lease object that says what is wanted; ``now`` is for people to read."""
+    """Return a copy of a Lease object with a write applied. ``now`` is a timestamp that is only informational."""
     metadata = {**body["metadata"], "resourceVersion": wanted.expected_version}
     metadata.pop("managedFields", None)
     return {**body, "metadata": metadata, "spec": lease_spec(body.get("spec") or {}, wanted, now=now)}
 
 
 async def _in_thread(function: Any, *arguments: Any) -> Any:
+    """Run a blocking Kubernetes call in a thread, and convert its API errors to NotAvailable."""
     try:
         return await asyncio.to_thread(function, *arguments)
     except TROUBLE as error:
