@@ -32,7 +32,7 @@ from agentworld_node.alerts.delivery import AlertDelivery
 from agentworld_node.alerts.queue import ADVICE, RECORD, Letter
 from agentworld_node.alerts.sinks import Sink, SinkFailed
 from agentworld_node.config_files import SettingsFile
-from agentworld_node.lease.loop import lease_loop
+from agentworld_node.lease.loop import create_lease_loop
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.util.aio import sleep_aligned
 
@@ -56,7 +56,7 @@ class Alerts:
         queue = self.delivery.queue
         self.record = RedeliveryRecord(**(queue.note(RECORD) or {}))
         self._advice = _advice(queue.note(ADVICE))
-        self.lease = lease_loop(
+        self.lease = create_lease_loop(
             self.lease_config,
             name="replay",
             node_id=self.node_id,

@@ -71,7 +71,7 @@ class Progress:
         return ConsensusSnapshot(
             view=view,
             connected=tuple(connected),
-            lease=None if self.lease is None else self.lease.sight(),
+            lease=None if self.lease is None else self.lease.observation(),
             leaseless=chain.parameters.leaseless,
             revocations_synced=self.revocations_synced.is_set(),
             waited_ms=self._waited_ms(),

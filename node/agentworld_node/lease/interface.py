@@ -24,7 +24,7 @@ class LeaseStore(Protocol):
         """
         ...
 
-    async def write(self, wanted: LeaseWrite) -> LeaseRecord | None:
+    async def write(self, update: LeaseWrite) -> LeaseRecord | None:
         """Write the lease record by compare-and-swap, and return it as stored.
 
         Return None if the stored record does not have the expected version, or has a higher term.

@@ -23,12 +23,12 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import NotAvailable
 from agentworld_core.ordering.lease import LeaseRecord, LeaseWrite, lease_spec, parse_lease_record
 
-REQUEST_SECONDS = 4.0
-WATCH_SECONDS = 30.0
+REQUEST_TIMEOUT_SECONDS = 4.0
+WATCH_TIMEOUT_SECONDS = 30.0
 """A watch that is idle for this long is restarted, because the API server may have gone away without closing it."""
-CLIENT_SECONDS = 300.0
+CLIENT_LIFETIME_SECONDS = 300.0
 """An API client is replaced after this long: the kubelet rotates the pod's token, and pykube reads it only once."""
-TROUBLE = (pykube.exceptions.PyKubeError, requests.RequestException, OSError, KeyError, ValueError)
+API_ERRORS = (pykube.exceptions.PyKubeError, requests.RequestException, OSError, KeyError, ValueError)
 """The exceptions that pykube raises if the API server refuses a request, is unreachable, or is not configured."""
 
 log = logging.getLogger(__name__)
@@ -40,7 +40,7 @@ class _Client:
 
     api: Any
     kind: Any
-    made: float
+    created_at: float
 
 
 class KubernetesLeases:
@@ -61,7 +61,7 @@ class KubernetesLeases:
         """Replace a Lease object and return it as stored. Return None if its ``resourceVersion`` is outdated."""
         with self._client() as client:
             lease = client.kind(client.api, body)
-            response = client.api.put(**lease.api_kwargs(json=body, timeout=REQUEST_SECONDS))
+            response = client.api.put(**lease.api_kwargs(json=body, timeout=REQUEST_TIMEOUT_SECONDS))
             if response.status_code == 409:
                 return None
             client.api.raise_for_status(response)
@@ -91,7 +91,7 @@ class KubernetesLeases:
         }
         with self._client() as client:
             event = pykube.Event(client.api, body)
-            response = client.api.post(**event.api_kwargs(json=body, obj_list=True, timeout=REQUEST_SECONDS))
+            response = client.api.post(**event.api_kwargs(json=body, obj_list=True, timeout=REQUEST_TIMEOUT_SECONDS))
             if response.status_code != 409:
                 client.api.raise_for_status(response)
 
@@ -100,11 +100,11 @@ class KubernetesLeases:
 
         Raises one of ``API_ERRORS`` if the watch is refused, or idle for longer than ``WATCH_TIMEOUT_SECONDS``.
         """
-        api = self._connect(WATCH_SECONDS)
+        api = self._connect(WATCH_TIMEOUT_SECONDS)
         with api.session:
             kind = pykube.object_factory(api, "coordination.k8s.io/v1", "Lease")
-            named = kind.objects(api, namespace=self._namespace).filter(field_selector={"metadata.name": name})
-            for _ in named.watch():
+            query = kind.objects(api, namespace=self._namespace).filter(field_selector={"metadata.name": name})
+            for _ in query.watch():
                 yield
 
     def _connect(self, timeout: float) -> pykube.HTTPClient:
@@ -121,8 +121,8 @@ class KubernetesLeases:
         A client is replaced when it gets old, and after any error.
         """
         client: _Client | None = getattr(self._local, "client", None)
-        if client is None or time.monotonic() - client.made > CLIENT_SECONDS:
-            api = self._connect(REQUEST_SECONDS)
+        if client is None or time.monotonic() - client.created_at > CLIENT_LIFETIME_SECONDS:
+            api = self._connect(REQUEST_TIMEOUT_SECONDS)
             kind = pykube.object_factory(api, "coordination.k8s.io/v1", "Lease")
             client = self._local.client = _Client(api, kind, time.monotonic())
         try:
@@ -139,7 +139,7 @@ class KubernetesLeaseStore:
     def __init__(self, leases: KubernetesLeases, name: str):
         self._leases = leases
         self._name = name
-        self._last: dict[str, Any] | None = None
+        self._last_body: dict[str, Any] | None = None
         self._watch: LeaseWatch | None = None
 
     async def read(self) -> LeaseRecord | None:
@@ -147,21 +147,21 @@ class KubernetesLeaseStore:
         body = await _in_thread(self._leases.get, self._name)
         if body is None:
             raise NotAvailable("there is no such Lease", field="lease", value=self._name, remedy="is the operator up?")
-        self._last = body
+        self._last_body = body
         return parse_lease_record(body)
 
-    async def write(self, wanted: LeaseWrite) -> LeaseRecord | None:
+    async def write(self, update: LeaseWrite) -> LeaseRecord | None:
         """Update the Lease object by compare-and-swap against the last read, and return the stored record.
 
         Return None if the Lease has changed since then, or has a higher term.
         """
-        body = self._last
-        if body is None or not wanted.may_replace(parse_lease_record(body)):
+        body = self._last_body
+        if body is None or not update.may_replace(parse_lease_record(body)):
             return None
-        stored = await _in_thread(self._leases.replace, lease_body(body, wanted, now=lease_time()))
+        stored = await _in_thread(self._leases.replace, lease_body(body, update, now=lease_time()))
         if stored is None:
             return None
-        self._last = stored
+        self._last_body = stored
         return parse_lease_record(stored)
 
     async def changed(self) -> None:
@@ -201,23 +201,23 @@ class LeaseWatch:
         self._stopped.set()
 
     def _run(self) -> None:
-        said = False
+        error_logged = False
         while not self._stopped.is_set():
-            heard = False
+            received_event = False
             try:
                 for _ in self._watch(self._name):
-                    heard = True
-                    if not self._tell():
+                    received_event = True
+                    if not self._notify():
                         return
             # pykube parses any line of the response as an object, so garbage raises these too
-            except (*TROUBLE, AttributeError, RuntimeError, TypeError) as error:
-                if not (heard or said or self._stopped.is_set()):
+            except (*API_ERRORS, AttributeError, RuntimeError, TypeError) as error:
+                if not (received_event or error_logged or self._stopped.is_set()):
                     log.info("Lease %s cannot be watched, and is only read from time to time: %s", self._name, error)
-                    said = True
-            said = said and not heard
-            self._stopped.wait(REQUEST_SECONDS)
+                    error_logged = True
+            error_logged = error_logged and not received_event
+            self._stopped.wait(REQUEST_TIMEOUT_SECONDS)
 
-    def _tell(self) -> bool:
+    def _notify(self) -> bool:
         """Wake the waiting task from the watch thread. Return False if the watch is stopped or the loop is closed."""
         if self._stopped.is_set():
             return False
@@ -233,16 +233,16 @@ async def post_event(leases: KubernetesLeases, lease: str, **event: Any) -> None
     await _in_thread(functools.partial(leases.post_event, lease, **event))
 
 
-def lease_body(body: dict[str, Any], wanted: LeaseWrite, *, now: str) -> dict[str, Any]:
+def lease_body(body: dict[str, Any], update: LeaseWrite, *, now: str) -> dict[str, Any]:
     """Return a copy of a Lease object with a write applied. ``now`` is a timestamp that is only informational."""
-    metadata = {**body["metadata"], "resourceVersion": wanted.expected_version}
+    metadata = {**body["metadata"], "resourceVersion": update.expected_version}
     metadata.pop("managedFields", None)
-    return {**body, "metadata": metadata, "spec": lease_spec(body.get("spec") or {}, wanted, now=now)}
+    return {**body, "metadata": metadata, "spec": lease_spec(body.get("spec") or {}, update, now=now)}
 
 
 async def _in_thread(function: Any, *arguments: Any) -> Any:
     """Run a blocking Kubernetes call in a thread, and convert its API errors to NotAvailable."""
     try:
         return await asyncio.to_thread(function, *arguments)
-    except TROUBLE as error:
+    except API_ERRORS as error:
         raise NotAvailable(f"the Kubernetes API refused or did not answer: {error}") from error

@@ -83,7 +83,9 @@ async def test_a_record_is_written_for_people_and_read_back(kubernetes: Kubernet
 async def test_it_keeps_what_every_store_promises(
     kubernetes: Kubernetes, name: str, monkeypatch: pytest.MonkeyPatch, check: Check
 ) -> None:
-    monkeypatch.setattr("agentworld_node.lease.kubernetes.CLIENT_SECONDS", 0.0)  # every call reads the configuration
+    monkeypatch.setattr(
+        "agentworld_node.lease.kubernetes.CLIENT_LIFETIME_SECONDS", 0.0
+    )  # every call reads the configuration
     gone: list[str] = []
 
     def configure() -> pykube.KubeConfig:
@@ -115,7 +117,7 @@ async def test_nodes_hand_the_lease_from_one_to_the_other(kubernetes: Kubernetes
         await eventually(lambda: second.view == first.view)
         successor = "v1" if loops[0] is first else "v0"
         assert await first.hand_over(successor) == 2
-        assert await second.taken() == 2
+        assert await second.accept_handover() == 2
         assert (first.is_held, second.is_held, first.view) == (False, True, (2, successor))
         spec = kubernetes.lease(name)["spec"]
         assert (spec["holderIdentity"], spec["leaseTransitions"]) == (successor, 1)

@@ -12,7 +12,7 @@ import pytest
 
 from agentworld_core.errors import NotAvailable
 from agentworld_core.ordering.lease import LeaseRecord, LeaseWrite
-from agentworld_node.lease.file import LOOK_SECONDS, VERSIONS_KEPT, FileLeaseStore
+from agentworld_node.lease.file import POLL_SECONDS, VERSIONS_KEPT, FileLeaseStore
 from tests.prerequisites import needs_linux
 
 ROOT = Path(__file__).parents[4]
@@ -88,7 +88,7 @@ async def test_a_writer_that_slept_over_many_versions_has_lost(path: Path) -> No
         assert record is not None
         version = record.version
     current = await quick.read()
-    assert not slow._link(stale, durable=True), "its number was free again, and yet it is not the record"
+    assert not slow._create_version(stale, durable=True), "its number was free again, and yet it is not the record"
     assert await quick.read() == current
     assert len(os.listdir(path.parent)) == VERSIONS_KEPT
 
@@ -133,14 +133,14 @@ async def test_what_another_writes_is_noticed_once(path: Path) -> None:
     assert await FileLeaseStore(path).write(wanted("a", 1, None)) is not None
     await noticed
     with pytest.raises(TimeoutError):
-        async with asyncio.timeout(2 * LOOK_SECONDS):
+        async with asyncio.timeout(2 * POLL_SECONDS):
             await watching.changed()
 
 
 @pytest.mark.slow
 async def test_a_folder_that_is_gone_is_no_change(tmp_path: Path) -> None:
     with pytest.raises(TimeoutError):
-        async with asyncio.timeout(2 * LOOK_SECONDS):
+        async with asyncio.timeout(2 * POLL_SECONDS):
             await FileLeaseStore(tmp_path / "nowhere" / "lease.json").changed()
 
 

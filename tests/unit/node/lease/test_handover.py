@@ -104,7 +104,7 @@ async def test_any_node_takes_the_wish_and_the_world_goes_on_at_once(world: Memo
 
 @pytest.mark.slow
 async def test_what_may_not_be_is_refused_with_a_reason(world: MemoryWorld, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(handover, "CATCH_UP_SECONDS", 0.0)
+    monkeypatch.setattr(handover, "READY_TIMEOUT_SECONDS", 0.0)
     writer = world.writer() or ""
     target, away, slow = others(world)
     assert "not a validator" in await refusal(world, "g0", wish("g0", 1))
@@ -156,7 +156,7 @@ async def test_a_clean_stop_tells_the_others_that_the_lease_is_free(world: Memor
 async def test_a_writer_that_is_stopped_lets_its_block_be_decided_before_the_lease_is_free(
     world: MemoryWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(handover, "FINISH_SECONDS", 30.0)
+    monkeypatch.setattr(handover, "DRAIN_TIMEOUT_SECONDS", 30.0)
     agents, actions = registrations(1)
     await world.commit("v0", actions)
     writer = world.writer() or ""

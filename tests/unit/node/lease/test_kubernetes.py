@@ -89,7 +89,7 @@ class Api:
     """Answers one watch after the other as it is told: with so many events, and then an end or an error."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, *answers: tuple[int, Exception | None]):
-        monkeypatch.setattr(kubernetes, "REQUEST_SECONDS", 0.01)
+        monkeypatch.setattr(kubernetes, "REQUEST_TIMEOUT_SECONDS", 0.01)
         self._answers = list(answers)
         self.asked = 0
         self.silent = threading.Event()

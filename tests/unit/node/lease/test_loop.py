@@ -229,7 +229,7 @@ async def test_a_lease_that_is_handed_over_goes_to_who_was_named_although_others
         before = asyncio.get_running_loop().time()
         term = await old.loop.hand_over(named)
         assert not old.loop.is_held
-        assert await new.loop.taken() == term == old.views[-1][1]
+        assert await new.loop.accept_handover() == term == old.views[-1][1]
         assert asyncio.get_running_loop().time() - before < DURATION
         await watch(everybody, 1.3)
         assert holder(everybody) is new
