@@ -1,1 +1,1 @@
-"""HTTP API of a node: gateway, control API, probes and metrics."""
+"""The HTTP API of a node: the gateway and control endpoints, health probes and metrics."""

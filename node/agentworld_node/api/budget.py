@@ -26,10 +26,11 @@ OVERDRAFT_BYTES = 16 * 1024 * 1024
 # The headers of an ordinary request are part of the fixed cost of a connection, which the connection limit bounds.
 FREE_BYTES = 4 * 1024
 # While the budget is full, a client must read or send something this often, and finish within HOLD_SECONDS. Without the
-# second rule, a few clients that read very slowly could occupy the budget for ever.
+# second rule, a few clients that read very slowly could occupy the budget forever.
 STALL_SECONDS = 1.0
 HOLD_SECONDS = 10.0
 POLL_SECONDS = 0.05
+# Buffers above this size are tracked, so that the largest one can be exempted from the budget.
 LARGE_BYTES = 1024 * 1024
 
 
@@ -43,7 +44,7 @@ class _Buffer:
 
 
 class Account:
-    """The memory that one connection holds."""
+    """The memory that one connection holds, charged to the server's budget."""
 
     def __init__(self, budget: MemoryBudget, *, address: str, disconnect: Callable[[], None]):
         self.address = address
@@ -84,7 +85,7 @@ class Account:
             self._update()
 
     def try_retain(self, data: bytes) -> bool:
-        """Retain response data if it is small, is held already, or the budget has room. Return whether it was."""
+        """Retain response data if it is small, already held, or fits in the budget. Return whether it was retained."""
         fits = len(data) <= FREE_BYTES or self._budget.holds(data) or self._budget.has_room()
         if fits:
             self.retain(data)
@@ -110,6 +111,7 @@ class Account:
         self.release(len(self._buffers))
 
     def _update(self) -> None:
+        """Update this account's membership in the budget's ``holders``, and enforce the hard limit."""
         holders = self._budget.holders
         if not self.charged_bytes and not self._buffers:
             holders.discard(self)
@@ -121,7 +123,7 @@ class Account:
 
 
 class MemoryBudget:
-    """The sum of all accounts of one server."""
+    """Tracks the memory of all connections of one server, and closes connections to keep it bounded."""
 
     def __init__(self) -> None:
         self.total_bytes = 0
@@ -134,14 +136,14 @@ class MemoryBudget:
         self._room_queue = asyncio.Lock()
 
     def add(self, address: str, size: int) -> None:
-        """Add a positive or negative number of bytes to the totals."""
+        """Add a positive or negative number of bytes to the total and to a client address's share."""
         self.total_bytes += size
         self._bytes_by_address[address] += size
         if not self._bytes_by_address[address]:
             del self._bytes_by_address[address]
 
     def holds(self, data: bytes) -> bool:
-        """Return whether a connection has retained this very object."""
+        """Return whether any connection has retained this buffer, compared by identity."""
         return id(data) in self._buffers
 
     def add_reference(self, data: bytes, address: str) -> None:
@@ -164,17 +166,17 @@ class MemoryBudget:
                 self._large_sizes.remove(len(data))
 
     def has_room(self, address: str | None = None) -> bool:
-        """Return whether the budget has room, or the half of it that one address may use."""
+        """Return whether the budget has room or, given an address, whether that client uses less than half of it."""
         if address is None:
             return self._without_largest(self.total_bytes) < BUDGET_BYTES
         return self._without_largest(self._bytes_by_address[address]) < BUDGET_BYTES // 2
 
     def is_exhausted(self) -> bool:
-        """Return whether so much memory has yet to be freed that no large input can be accepted right now."""
+        """Return whether evicted connections still hold so much memory that no large input can be accepted now."""
         return self._closing_bytes > OVERDRAFT_BYTES
 
     async def make_room(self, address: str | None = None) -> None:
-        """Wait until ``has_room`` is true, and meanwhile close the connections that are overdue."""
+        """Wait until ``has_room`` is true, and meanwhile close connections that stall or hold memory for too long."""
         if address is not None:
             await self._evict_until_room(address)
             return
@@ -205,6 +207,7 @@ class MemoryBudget:
         return size - max(self._large_sizes, default=0)
 
     def _evict(self, candidates: list[Account], *, until: Callable[[], bool]) -> None:
+        """Close candidate connections until ``until`` returns true, starting with the largest and longest idle."""
         now = time.monotonic()
         # A client that is reading has just made progress, so it comes last even if its response is the largest.
         candidates.sort(key=lambda account: account.size * (now - account.progress_at), reverse=True)

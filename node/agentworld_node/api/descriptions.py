@@ -1,4 +1,4 @@
-"""The answer of ``/v1/description``, cached for as long as the active modules stay the same."""
+"""Build the response of ``/v1/description``, and cache it for as long as the active modules stay the same."""
 
 from __future__ import annotations
 
@@ -14,9 +14,10 @@ MAX_CACHED_BYTES = 4 * 1024 * 1024
 
 
 class Descriptions:
-    """Builds one description at a time and keeps the last one.
+    """Builds the description of a world's actions, events and tables, and caches the latest one.
 
-    To build one, the node reads and parses the code of all active modules, which can be 64 MiB.
+    Only one is built at a time, because the node must read and parse the code of all active modules, which can be 64
+    MiB.
     """
 
     def __init__(self) -> None:
@@ -25,7 +26,7 @@ class Descriptions:
         self._text = ""
 
     async def encoded(self, moment: Moment) -> bytes:
-        """Return the description of the world at a height as JSON."""
+        """Return the description of the world in the given state, encoded as JSON."""
         async with self._building:
             key = await asyncio.to_thread(lambda: (open_table(moment.tree), read_rules(moment.tree)))
             text = self._text
@@ -33,5 +34,5 @@ class Descriptions:
                 text = await asyncio.to_thread(lambda: json.dumps(description_of(moment.tree)))
                 if len(text) <= MAX_CACHED_BYTES:
                     self._key, self._text = key, text
-        # Both are JSON objects; the answer is one object with the fields of both.
+        # Merge the two JSON objects into one without parsing them again.
         return f"{json.dumps(moment.identity())[:-1]}, {text[1:]}".encode()

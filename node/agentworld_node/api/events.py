@@ -1,4 +1,10 @@
-"""Committed blocks with their events: as server-sent events, which go on with the world, or as one list."""
+"""Serve ``/v1/events``: committed blocks with their events, as a stream of server-sent events or as a JSON list.
+
+A stream alternates between two modes. While it is behind, it reads blocks from the ledger itself, and uses the event
+index to skip the blocks that cannot match its filter. Once it has caught up, it registers as a subscriber and receives
+each new block from ``Subscribers``, which reads the block once for all streams. A subscriber that falls behind returns
+to the first mode.
+"""
 
 from __future__ import annotations
 
@@ -33,17 +39,17 @@ log = logging.getLogger(__name__)
 
 SSE = "text/event-stream"
 BLOCKS_TOGETHER = 16
-"""Blocks of the past that are read and sent in one step."""
+"""The number of past blocks that are read and sent in one step."""
 BYTES_TOGETHER = 1024 * 1024
 SEARCHED_TOGETHER = 16 * 1024
-"""Blocks whose notes are searched in one step, for which others who read have to wait."""
+"""The number of index entries that are searched in one step. Other readers wait during that step."""
 KINDS_PER_STEP = 8
-"""A filter with a multiple of this many kinds searches that fraction of the blocks in one step."""
+"""A filter with N times this many kinds searches 1/N as many blocks in one step."""
 MAX_SEARCHED = 1024 * 1024
-"""Blocks that are searched for one answer, which a client does not wait for for ever."""
+"""The number of blocks that are searched for one list, so that the client does not wait indefinitely."""
 # Other large responses wait while a list is built. After this time it ends early, and names the height to resume at.
 LIST_SECONDS = 3.0
-# The memory for one kind in a filter: its name, its search key and its entry in the index of followers.
+# The memory for one kind in a filter: its name, its search key and its entry in the index of subscribers.
 FILTER_KIND_BYTES = 512
 # zlib's defaults take 260 KiB for each stream, and these settings 46 KiB.
 GZIP_WINDOW_BITS = 13
@@ -53,7 +59,7 @@ GZIP_MEMORY_LEVEL = 4
 async def answer_events(
     request: web.Request, node: Node, limits: ApiLimits, followers: Followers
 ) -> web.StreamResponse:
-    """Returns the list that a client asks for, or streams until the last block that it wants, or until it leaves."""
+    """Handle a request for events: return a JSON list, or stream until the last requested block or a disconnect."""
     accepts = request.headers.get("Accept", "")
     as_list = JSON in accepts and SSE not in accepts
     start = integer(request, "from", 1 if as_list or "to" in request.query else node.ledger.height + 1, 1, MAX_HEIGHT)
@@ -70,13 +76,14 @@ async def answer_events(
             raise InvalidField("must be a height", field="Last-Event-ID", value=last, remedy="or use from")
         start = height + 1
         if to < start:
-            return web.Response(status=204)  # by which a browser knows that it need not connect again
+            return web.Response(status=204)  # 204 tells a browser's EventSource not to reconnect
     connection_of(request).account.charge("handler", FILTER_KIND_BYTES * len(wanted.kinds))
     if as_list:
         with limits.stream(request):
             async with limits.large_response(request, is_slow=start < node.ledger.first_height):
                 return await _list(request, node, start, to, wanted)
-    # A compressor takes three times the memory of all the rest of a stream, and there may be thousands of these.
+    # Streams for a single agent are not compressed. There may be thousands of them, and a compressor needs three times
+    # as much memory as the rest of a stream.
     of_agent = wanted.agent is not None
     stream = _Stream(request, limits, packs=not of_agent and takes_gzip(request))
     if request.method == "HEAD":
@@ -87,7 +94,8 @@ async def answer_events(
             await _stream_blocks(stream, node, followers, start, to, wanted)
         except AgentWorldError as error:
             log.warning("a stream of events ends: %s", error)
-            # Without the space, which is optional, clients of the first release take no notice, and connect again.
+            # We omit the optional space after "data:". Clients of the first release then ignore this event and
+            # reconnect.
             text = json.dumps({"error": error.as_dict()}, separators=(",", ":"))
             await stream.write(f"event: problem\ndata:{text}\n\n".encode())
         await stream.end()
@@ -95,7 +103,10 @@ async def answer_events(
 
 
 async def _list(request: web.Request, node: Node, start: int, to: int, wanted: EventFilter) -> web.Response:
-    """Returns blocks up to the newest one, or as many as an answer holds; ``next`` is the height to go on with."""
+    """Return a JSON response with the matching blocks from ``start`` to ``to`` or the head, whichever is lower.
+
+    If a size or time limit ends the list early, its field ``next`` is the height to resume at.
+    """
     found: list[bytes] = []
     size, read, height, last = 0, 0, start, min(to, node.ledger.height)
     end = min(last + 1, start + MAX_SEARCHED)
@@ -111,7 +122,7 @@ async def _list(request: web.Request, node: Node, start: int, to: int, wanted: E
 
 
 async def block_events(node: Node, height: int, *, caused_by: str) -> dict[str, Any]:
-    """Return a committed block with the events of one action, from a peer if this node no longer has it."""
+    """Return a committed block with only the events that one action caused. A pruned block is fetched from a peer."""
     if height < node.ledger.first_height:
         block = await node.history.block_events(height)
     else:
@@ -123,7 +134,10 @@ async def block_events(node: Node, height: int, *, caused_by: str) -> dict[str, 
 async def _read(
     node: Node, start: int, end: int, wanted: EventFilter, *, most: int = BLOCKS_TOGETHER
 ) -> tuple[list[tuple[int, bytes]], int, int]:
-    """Returns the next few wanted blocks before a height as JSON, where to go on, and how many it has read."""
+    """Read the next few blocks in ``[start, end)`` that match a filter, from a peer if this node does not have them.
+
+    Returns the matches as ``(height, JSON)`` pairs, the height to resume at, and the number of blocks that were read.
+    """
     if start < node.ledger.first_height:
         block = await node.history.block_events(start)
         text = await in_decoder_thread(lambda: BlockText(block).of(wanted))
@@ -134,6 +148,10 @@ async def _read(
 def _read_own(
     ledger: Ledger, start: int, end: int, wanted: EventFilter, most: int
 ) -> tuple[list[tuple[int, bytes]], int, int]:
+    """Search the local ledger for blocks that match a filter. The result has the same form as in ``_read_blocks``.
+
+    Blocks that were read but did not match are added to the event index, so that later searches can skip them.
+    """
     found: list[tuple[int, bytes]] = []
     in_vain: list[tuple[int, EventKeys]] = []
     # The index entry of each block is searched once for each kind, and a filter can have hundreds of kinds.
@@ -146,45 +164,46 @@ def _read_own(
         except AgentWorldError:
             if count == 1:
                 raise
-            return found, height, count  # those before it are sent first
+            return found, height, count  # send the earlier blocks first; the next call raises the error
         text = block.of(wanted)
         if text is None:
             in_vain.append((height, block.keys))
         else:
             found.append((height, text))
             if len(text) > BYTES_TOGETHER / BLOCKS_TOGETHER:
-                return found, height + 1, count  # large ones go one by one
+                return found, height + 1, count  # a large block ends the batch
     ledger.note_events(in_vain)
     return found, end if len(heights) < most else heights[-1] + 1, len(heights)
 
 
 class _Stream:
-    """Answer to one client, compressed where it ``packs``."""
+    """The server-sent event stream to one client, compressed with gzip if ``compress`` is set."""
 
     def __init__(self, request: web.Request, limits: ApiLimits, *, packs: bool):
         self.request, self.limits = request, limits
         self.account = connection_of(request).account
-        # The second is for nginx, which would hold events back until it has a buffer full of them.
+        # X-Accel-Buffering stops nginx from delaying events until its buffer is full.
         self.response = web.StreamResponse(headers={"Content-Type": SSE, "X-Accel-Buffering": "no"})
         self._packer = None
         if packs:
-            # aiohttp would hold events back, too.
+            # We compress the stream ourselves, because aiohttp's compressor would also delay events.
             self.response.headers["Content-Encoding"] = "gzip"
             self._packer = zlib.compressobj(wbits=16 + GZIP_WINDOW_BITS, memLevel=GZIP_MEMORY_LEVEL)
         self._written = 0.0
         self._passed = 0
 
     async def write(self, text: bytes) -> None:
-        """Sends something at once. It waits for a slow client, which thereby holds up only itself."""
+        """Send data immediately, and wait until the kernel accepts it. A slow client delays only its own stream."""
         if self._packer is not None:
             text = await offload(len(text), _pack, self._packer, text)
         await write_piece(self.request, self.response, text)
         self._written = asyncio.get_running_loop().time()
 
     async def send(self, blocks: list[tuple[int, bytes]], *, passed: int) -> None:
-        """Send blocks, or a keep-alive with the height up to which nothing else is wanted.
+        """Send blocks to the client, or a keep-alive if there are none and one is due.
 
-        The blocks must be retained in the account. They are released and removed from the list once they are sent.
+        ``scanned_height`` is the height up to which no other block matches. The blocks must be retained in the
+        connection's memory account. They are released and removed from the list once they are sent.
         """
         self._passed = max(self._passed, passed, *(height for height, _ in blocks))
         if not blocks:
@@ -198,7 +217,10 @@ class _Stream:
             blocks.clear()
 
     async def read(self, node: Node, start: int, end: int, wanted: EventFilter) -> tuple[list[tuple[int, bytes]], int]:
-        """Read and retain the next few wanted blocks before ``end``. Return them and the height to resume at."""
+        """Read the next few matching blocks before ``end``, and charge them to the connection's memory account.
+
+        Returns the blocks and the height to resume at.
+        """
         try:
             async with self.limits.large_response(self.request, is_slow=start < node.ledger.first_height):
                 blocks, next_height, _ = await _read(node, start, end, wanted)
@@ -210,18 +232,21 @@ class _Stream:
             return [], start
 
     def is_closed(self) -> bool:
-        """True once the client has left, which aiohttp does not report."""
+        """Return whether the client has disconnected. aiohttp does not notify the handler of that."""
         transport = self.request.transport
         return transport is None or transport.is_closing()
 
     async def keep_alive(self, *, quiet_seconds: float = QUIET_SECONDS) -> None:
-        """Sends a comment when there was nothing else for so long."""
+        """Send a keep-alive comment if nothing was sent for ``quiet_seconds``.
+
+        It includes the scanned height as the event id, so that a reconnecting client resumes after it.
+        """
         at = b"id: %d\n" % self._passed if self._passed else b""
         if asyncio.get_running_loop().time() - self._written >= quiet_seconds:
             await self.write(b": alive\n%b\n" % at)
 
     async def end(self) -> None:
-        """Sends what shows the client that it has everything, unless it has left."""
+        """Write the gzip trailer of a compressed stream, which shows the client that the stream is complete."""
         if self._packer is not None and not self.is_closed():
             await self.response.write(self._packer.flush())
 
@@ -238,8 +263,10 @@ def _pack(packer: Any, text: bytes) -> bytes:
 async def _stream_blocks(
     stream: _Stream, node: Node, followers: Followers, height: int, to: int, wanted: EventFilter
 ) -> None:
+    """Send the matching blocks from ``height`` to ``to``, until the client disconnects or the node stops."""
     if height > node.ledger.height:
-        # A client without an answer yet knows by this that it was heard, and waits longer for a restart.
+        # There is no block to send yet. A keep-alive confirms the connection to the client, which then retries for
+        # longer if the node restarts.
         await stream.keep_alive(quiet_seconds=0)
     while height <= to and not node.stopping.is_set() and not stream.is_closed():
         if height <= followers.height:
@@ -258,6 +285,6 @@ async def _stream_blocks(
                 follower.is_sending = True
                 await stream.send(some, passed=followers.passed(follower))
                 follower.is_sending = False
-        if follower.found:  # what came while it was being sent something
+        if follower.found:  # blocks that arrived during the last send
             await stream.send(follower.found, passed=0)
         height = follower.next

@@ -1,7 +1,7 @@
-"""Which names an HTTP server on loopback answers to.
+"""Protect HTTP servers on loopback from DNS rebinding, by checking the Host header.
 
-A website can have its own name lead to 127.0.0.1 (DNS rebinding). To the browser, what answers there is then part of
-the website, which may read it. Only the name that was asked for tells the difference.
+A website can make its own name resolve to 127.0.0.1. The browser then treats the local server as part of that website,
+and lets its scripts read the responses. Only the Host header distinguishes such a request from a legitimate one.
 """
 
 from __future__ import annotations
@@ -22,9 +22,10 @@ _PROXY_HEADERS = ("Forwarded", "Via", "X-Forwarded-For", "X-Forwarded-Host", "X-
 
 
 def check_host(listens_on: str, settings: SettingsFile) -> Middleware:
-    """Returns what refuses requests for names of others, where a server listens on loopback alone.
+    """Return a middleware that rejects requests with an unknown Host header if the server listens only on loopback.
 
-    What listens elsewhere is reached by names that nobody here knows: those of Services, or of a load balancer.
+    A server on another address accepts any host. It is reached through names that the node does not know, such as those
+    of Services or load balancers.
     """
     is_open = listens_on != "localhost" and not _is_address(listens_on, only_loopback=True)
 
@@ -43,15 +44,18 @@ def check_host(listens_on: str, settings: SettingsFile) -> Middleware:
 
 
 def _is_ours(request: web.Request, configured: Collection[str]) -> bool:
+    """Return whether the Host header is a local name, an IP address or a configured name, or comes from a local
+    proxy.
+    """
     found = _HOST.fullmatch(request.headers.get("Host", ""))
     if found is None:
         return False
     name = found["name"].strip("[]").rstrip(".").lower()
-    # No website has a name without a dot: these are localhost and what /etc/hosts has.
+    # A name without a dot cannot belong to a website. It is localhost or comes from /etc/hosts.
     if "." not in name or name.endswith((".localhost", ".localdomain")) or _is_address(name) or name in configured:
         return True
-    # A proxy on this machine may pass on its public name, with the port of its own. A browser that was led here cannot:
-    # it names the port to which it has connected.
+    # A reverse proxy on this machine may forward its public name, together with its own port. A browser in a rebinding
+    # attack cannot imitate that, because it always names the port that it connected to.
     own_port = request.transport.get_extra_info("sockname")[1] if request.transport else None
     is_passed_on = any(header in request.headers for header in _PROXY_HEADERS)
     return is_passed_on and int(found["port"] or 80) != own_port

@@ -10,7 +10,11 @@ from agentworld_core.world.tree import Tree
 
 
 class OpenProposals:
-    """Find the open proposals. The search may pass many closed ones, so it runs only when one is created or closed."""
+    """A cache of the numbers of the open governance proposals.
+
+    Finding them may require a scan over many closed ones, so the scan is repeated only when a proposal is created or
+    closed.
+    """
 
     def __init__(self) -> None:
         self._count = ProposalCount()

@@ -1,4 +1,4 @@
-"""The page that shows a world in browsers: the files beside it, and what browsers are told about them."""
+"""Serve the static files of the web page that shows a world, with strict security headers."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ FOLDER = Path(__file__).parents[1] / "page"
 _KINDS = {".html": "text/html", ".css": "text/css", ".js": "text/javascript"}
 _WITH_SUPERVISOR = "connect-src 'self' http://127.0.0.1:*/v1/time"
 _HEADERS = {
-    # Nothing but these files runs or is loaded, and no text can become a part of the document.
+    # The page can load and run only its own files. Trusted Types prevent any string from being parsed as HTML.
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; "
     "img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
     "require-trusted-types-for 'script'; trusted-types 'none'",
@@ -24,7 +24,10 @@ _HEADERS = {
 
 
 def page_file(node: Node, name: str) -> web.Response:
-    """Returns a file of the page; a node without a state says what it is instead."""
+    """Return a file of the web page. A storage-only node, which has no world state, returns a short notice instead.
+
+    Raises NotFound if the page is disabled or has no such file.
+    """
     config = node.config
     if config.only_stores:
         says = f"{config.node_id} is no gateway of the world {config.world_id}: its roles are"
@@ -37,10 +40,11 @@ def page_file(node: Node, name: str) -> web.Response:
     response = web.Response(body=found, content_type=_KINDS[Path(name).suffix], charset="utf-8", headers=_HEADERS)
     if (
         node.time_control.state.control
-    ):  # the supervisor of this machine, which holds time, has another port at each start
+        # The page's time controls call the local supervisor, whose port changes with each start.
+    ):
         policy = _HEADERS["Content-Security-Policy"]
         response.headers["Content-Security-Policy"] = policy.replace("connect-src 'self'", _WITH_SUPERVISOR)
-    response.enable_compression()  # for who accepts that: a third of the bytes
+    response.enable_compression()  # if the client accepts it; this cuts the size to a third
     return response
 
 

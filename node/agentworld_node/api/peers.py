@@ -1,6 +1,7 @@
-"""What a node says of its peers: ``GET /v1/peers`` and ``GET /v1/providers/HASH``.
+"""Build the responses of ``GET /v1/peers`` and ``GET /v1/providers/HASH``.
 
-Everybody may ask, so no address is in it. Operators have these in the list of peers.
+These endpoints are unauthenticated, so the responses contain no network addresses. Administrators find the addresses in
+the node's peers file.
 """
 
 from __future__ import annotations
@@ -14,10 +15,11 @@ from agentworld_node.node import Node
 
 
 def peers_document(node: Node) -> dict[str, Any]:
-    """Returns the peers that are connected, listed or banned, and how many messages full queues have cost."""
+    """Return the node's connected, configured and banned peers, and the number of messages dropped by full queues."""
     network, now = node.network, monotonic_ms()
     connected, counters = network.connected(), network.counters()
-    listed = {peer.peer_id for peer in node.peers_file.content if peer.peer_id}  # an observer may list addresses alone
+    # an observer may know only a peer's address
+    listed = {peer.peer_id for peer in node.peers_file.content if peer.peer_id}
     names, offsets = _names(node), node.clocks.offsets_ms()
     members = node.ledger.directory_at(node.ledger.height + 1).members
     clock_offsets = {member.peer_id: offsets.get(member.member_id) for member in members}
@@ -44,7 +46,11 @@ def peers_document(node: Node) -> dict[str, Any]:
 
 
 async def providers_document(node: Node, content_hash: str) -> dict[str, Any]:
-    """Returns who has a blob or a block: peers that have proved it, and others that say so."""
+    """Return the nodes that have a blob or block.
+
+    Connected peers prove it by sending the content. Peers that were only found through discovery are listed as not
+    ``proved``.
+    """
     world_id, names = node.config.world_id, _names(node)
     answers = await node.content.holders(content_hash)
     height = node.ledger.height_of(content_hash)
@@ -64,7 +70,7 @@ async def providers_document(node: Node, content_hash: str) -> dict[str, Any]:
 
 
 def _names(node: Node) -> dict[str, tuple[str, tuple[str, ...]]]:
-    """Returns the node id and the roles of peers: of members by the directory, of others what the list tells."""
+    """Map each known peer id to its node id and roles, from the membership directory or else from the peers file."""
     chain = node.ledger.chain
     listed = {peer.peer_id: (peer.node_id, ("storage",) * peer.stores) for peer in node.peers_file.content}
     members = chain.directory_at(chain.next_height).members
@@ -77,6 +83,9 @@ def _identity(names: dict[str, tuple[str, tuple[str, ...]]], peer_id: str) -> di
 
 
 def _score(node: Node, peer_id: str, now: int) -> dict[str, Any]:
+    """Return the fields that describe a peer's reputation: latency, strikes, active bans and the reason for a
+    backoff.
+    """
     score = node.scores.score(peer_id)
     return {
         "latency_ms": min((pace.mean_ms for pace in score.latencies.values()), default=None),

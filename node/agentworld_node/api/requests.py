@@ -1,4 +1,4 @@
-"""HTTP requests and answers: strict parsing, JSON forms, errors, and the OpenAPI document."""
+"""Parse HTTP requests strictly, and turn errors into JSON responses."""
 
 from __future__ import annotations
 
@@ -32,13 +32,17 @@ from agentworld_node.api.limits import (
 )
 
 JSON = "application/json"
+# Smaller responses are not worth compressing.
 PACKED_BYTES = 1024
 _ENCODINGS = ("", "identity", "gzip", "deflate")
 _T = TypeVar("_T")
 
 
 def check_query(parameters: Mapping[Any, Collection[str]]) -> Middleware:
-    """Returns the middleware that refuses parameters which a handler does not know, or which are given twice."""
+    """Return a middleware that rejects unknown or repeated query parameters.
+
+    ``parameters`` maps each handler to the names that it accepts. Other handlers are not checked.
+    """
 
     @web.middleware
     async def check(request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -56,12 +60,15 @@ def check_query(parameters: Mapping[Any, Collection[str]]) -> Middleware:
 
 
 def number(text: str) -> int | None:
-    """Returns a whole number of at most 19 plain digits, None for anything else."""
+    """Parse a non-negative integer of at most 19 ASCII digits. Return None for any other text."""
     return int(text) if text.isascii() and text.isdecimal() and len(text) < 20 else None
 
 
 def integer(request: web.Request, name: str, default: int, low: int, high: int) -> int:
-    """Returns a query parameter that must be a whole number within bounds."""
+    """Return an integer query parameter, or ``default`` if it is absent.
+
+    Raises InvalidField unless it is an integer from ``low`` to ``high``.
+    """
     text = request.query.get(name)
     if text is None:
         return default
@@ -72,7 +79,7 @@ def integer(request: web.Request, name: str, default: int, low: int, high: int) 
 
 
 def flag(request: web.Request, name: str) -> bool:
-    """Returns a query parameter that is on or off; off when it is not given."""
+    """Return a boolean query parameter, or False if it is absent. Raises InvalidField for an invalid value."""
     text = request.query.get(name, "0")
     if text not in ("0", "1", "false", "true"):
         raise InvalidField("must be 0 or 1", field=name, value=text)
@@ -80,13 +87,13 @@ def flag(request: web.Request, name: str) -> bool:
 
 
 def takes_gzip(request: web.Request) -> bool:
-    """True when the client has said that it accepts compressed answers."""
+    """Return whether the request's Accept-Encoding header allows gzip."""
     parts = [part.replace(" ", "").split(";") for part in request.headers.get("Accept-Encoding", "").lower().split(",")]
     return any(name == "gzip" and options not in (["q=0"], ["q=0.0"]) for name, *options in parts)
 
 
 async def packed(request: web.Request, body: bytes) -> web.Response:
-    """Returns a JSON document, compressed where that is worth it and the client accepts it."""
+    """Return a response with an encoded JSON body, compressed if it is large enough and the client accepts gzip."""
     headers = {}
     if len(body) > PACKED_BYTES and takes_gzip(request):
         body = await asyncio.to_thread(gzip.compress, body, 1)
@@ -95,13 +102,16 @@ async def packed(request: web.Request, body: bytes) -> web.Response:
 
 
 def check_kind(request: web.Request, kinds: Collection[str]) -> str:
-    """Returns the media type of the body; raises UnsupportedMediaType for another, or a compression unknown here."""
+    """Return the media type of the request body.
+
+    Raises UnsupportedMediaType if it is not one of ``media_types``, or if the Content-Encoding is not supported.
+    """
     encoding = request.headers.get("Content-Encoding", "").lower()
     if encoding not in _ENCODINGS:
         raise UnsupportedMediaType(
             "is not supported", field="Content-Encoding", value=encoding, remedy="use gzip, deflate or none"
         )
-    # Without the header aiohttp takes it for application/octet-stream, and so it is one of what is not understood.
+    # If the header is missing, aiohttp reports application/octet-stream, which is rejected like any other type.
     if request.content_type not in kinds:
         raise UnsupportedMediaType(
             "is not supported", field="Content-Type", value=request.content_type, remedy=f"use {' or '.join(kinds)}"
@@ -110,7 +120,10 @@ def check_kind(request: web.Request, kinds: Collection[str]) -> str:
 
 
 def message_of(cls: type[_T], body: bytes) -> _T:
-    """Returns the message that a body encodes; errors name the field, or the body when it is no such message at all."""
+    """Decode a CBOR request body as a message of type ``cls``.
+
+    A decoding error names the invalid field, or "body" if the body is not such a message at all.
+    """
     try:
         return decode(cls, body, limit=MAX_BODY_BYTES)
     except (MalformedEncoding, TooLarge) as error:
@@ -118,17 +131,17 @@ def message_of(cls: type[_T], body: bytes) -> _T:
 
 
 def naming_body(error: AgentWorldError, remedy: str) -> AgentWorldError:
-    """Returns the error of a decoder with the body as its field where it names none."""
+    """Return a decoding error. If it names no field, set its field to "body" and give it a default remedy first."""
     if error.field is None:
         error.field, error.remedy = "body", error.remedy or remedy
     return error
 
 
 def json_of(body: bytes, *, most: int = 2 * MAX_ACTIONS_PER_BATCH) -> Any:
-    """Returns the JSON document that a body is; InvalidField says where it is none.
+    """Parse a JSON request body. Raises InvalidField if it is not valid JSON in UTF-8.
 
-    More than ``most`` lists and objects are refused before any is built: an empty one has two bytes here and eighty in
-    memory, and the parser lets nothing else run meanwhile.
+    A body with more than ``max_containers`` lists and objects is rejected before parsing. An empty list takes two bytes
+    in JSON but eighty in memory, and the parser blocks all other threads while it runs.
     """
     if body.count(b"[") + body.count(b"{") > most:
         raise InvalidField(f"holds more than {most} lists and objects", field="body")
@@ -138,21 +151,24 @@ def json_of(body: bytes, *, most: int = 2 * MAX_ACTIONS_PER_BATCH) -> Any:
         raise InvalidField("is not text in UTF-8", field="body", value=error) from error
 
 
-# JSON form of messages: hashes and bytes in hex.
+# Decoding submitted actions. In JSON, hashes and bytes are written in hexadecimal.
 
 CBOR = "application/cbor"
 _BYTE_FIELDS = ("payload_cbor", "signature", "public_key")
 
 
 def actions_from_cbor(body: bytes, *, limit: int) -> tuple[list[ActionEnvelope], bool]:
-    """Returns the submitted actions and whether they came as a list; the body is one encoded action or ``Actions``."""
+    """Decode a CBOR body that is one action or an ``Actions`` message. Return the actions and whether it was a list."""
     if schema_number(body) == schema_number(encode(Actions(()))):
         return list(decode(Actions, body, limit=limit).actions), True
     return [decode(ActionEnvelope, body, limit=limit)], False
 
 
 def actions_from_json(body: object) -> tuple[list[ActionEnvelope], bool]:
-    """Returns the actions of a JSON body and whether they came as a list, ``{"actions": [...]}``."""
+    """Convert a JSON body that is one action or ``{"actions": [...]}``.
+
+    Return the actions and whether it was a list.
+    """
     if isinstance(body, Mapping) and "actions" in body:
         items = body["actions"]
         for name in body:
@@ -165,6 +181,7 @@ def actions_from_json(body: object) -> tuple[list[ActionEnvelope], bool]:
 
 
 def _action_from_json(item: object, prefix: str) -> ActionEnvelope:
+    """Convert one JSON object to an action. ``prefix`` is prepended to the field name in errors."""
     if not isinstance(item, Mapping):
         raise InvalidField("must be an object", field=prefix.rstrip(".") or "body", value=item)
     names = [field.name for field in dataclasses.fields(ActionEnvelope)]
@@ -181,7 +198,7 @@ def _action_from_json(item: object, prefix: str) -> ActionEnvelope:
         values[name] = value
     action = ActionEnvelope(**values)
     try:
-        # Encoding checks every field's rule and names the one that is wrong.
+        # The round trip through the codec validates every field, and its error names the invalid one.
         return decode(ActionEnvelope, encode(action))
     except MalformedEncoding as error:
         error.field = f"{prefix}{error.field}"
@@ -195,9 +212,9 @@ def _from_hex(value: object, field: str) -> bytes:
         raise InvalidField("must be bytes in hexadecimal", field=field, value=value) from None
 
 
-# JSON form of HTTP errors: ``{"error": {code, message, retryable, field?, value?, remedy?}}``.
+# Error responses have the form ``{"error": {code, message, retryable, field?, value?, remedy?}}``.
 #
-# One that says when to come again has ``retry_after_ms`` in it, and the header ``Retry-After``.
+# An error with a retry delay also has the field ``retry_after_ms`` and the header ``Retry-After``.
 
 log = logging.getLogger(__name__)
 
@@ -205,14 +222,18 @@ Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 class UnsupportedMediaType(Unsupported):
-    """The body is of a kind that is not understood here."""
+    """The Content-Type or Content-Encoding of a request is not supported."""
 
     http_status = 415
 
 
 @web.middleware
 async def errors_as_json(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Answers an error of ours with its own status; anything unforeseen is logged and becomes 500 without details."""
+    """Convert a handler's exceptions to JSON error responses.
+
+    An AgentWorldError is sent with its own HTTP status. An unexpected exception is logged and becomes a 500 without
+    details.
+    """
     try:
         return await handler(request)
     except AgentWorldError as error:
@@ -226,7 +247,7 @@ async def errors_as_json(request: web.Request, handler: Handler) -> web.StreamRe
     except web.RequestPayloadError:
         encoding = request.headers.get("Content-Encoding")
         return _answer(InvalidField("does not arrive as its headers say", field="body", value=encoding))
-    except (asyncio.CancelledError, ConnectionError):  # the client has gone
+    except (asyncio.CancelledError, ConnectionError):  # the client has disconnected
         raise
     except Exception:
         log.exception("%s %s failed", request.method, request.path)
@@ -234,7 +255,7 @@ async def errors_as_json(request: web.Request, handler: Handler) -> web.StreamRe
 
 
 def _of_aiohttp(request: web.Request, error: web.HTTPException) -> web.Response:
-    """Says in our words what the HTTP server found before a handler was chosen."""
+    """Convert one of aiohttp's own errors, such as an unknown path or method, to our JSON error format."""
     if isinstance(error, web.HTTPNotFound):
         return _answer(
             NotFound("there is nothing here", field="path", value=request.path, remedy="/openapi.json lists what is")
@@ -262,7 +283,7 @@ _JSON, _CBOR, _TEXT = "application/json", "application/cbor", "text/plain"
 
 @dataclass(frozen=True)
 class Operation:
-    """A route with what the document says of it: its query parameters, and the media types of its answer."""
+    """A route with the details that OpenAPI needs: its query parameters and the media types of its response."""
 
     route: web.RouteDef
     query: tuple[str, ...] = ()
@@ -274,19 +295,20 @@ class Operation:
 
     @property
     def summary(self) -> str:
-        """The first line of what its handler says of itself."""
+        """The first line of the handler's docstring, converted to Markdown."""
         return (self.route.handler.__doc__ or "").partition("\n")[0].replace("``", "`")
 
     @property
     def path(self) -> str:
-        """The path without the patterns of its parameters."""
+        """The route's path without the regular expressions of its parameters."""
         return re.sub(r":[^}]*", "", self.route.path)
 
 
 _RECEIPT = {"$ref": "#/components/schemas/Receipt"}
 _ERROR = {"$ref": "#/components/schemas/Error"}
 
-# What comes with another status than 200 and is not, or not always, an Error: description, media type, schema.
+# The responses other than 200 whose body is not always an Error. For each path and status code, the value is the
+# description, the media type and the schema.
 _OTHER_ANSWERS: dict[str, dict[str, tuple[str, str, dict[str, Any]]]] = {
     "/v1/actions": {
         "202": ("Pooled", _JSON, _RECEIPT),
@@ -306,6 +328,7 @@ _KEY = {"type": "string", "maxLength": MAX_KEY_BYTES}
 _FILTER = {"type": "string", "maxLength": MAX_FILTER_CHARACTERS}
 _HEIGHT = {"type": "integer", "minimum": 1, "maximum": MAX_HEIGHT}
 
+# The description and schema of each parameter. A key of the form "PATH NAME" overrides the entry for one path.
 _PARAMETERS: dict[str, tuple[str, dict[str, Any]]] = {
     "wait": (
         "pooled (default) answers at once; committed answers when the action is in a block",
@@ -344,7 +367,7 @@ _PARAMETERS: dict[str, tuple[str, dict[str, Any]]] = {
 
 
 def openapi_document(operations: Iterable[Operation]) -> dict[str, Any]:
-    """Returns the OpenAPI 3.1 document of these operations."""
+    """Build the OpenAPI 3.1 document for a list of operations."""
     paths: dict[str, dict[str, Any]] = {}
     for each in operations:
         method, path, summary = each.method, each.path, each.summary

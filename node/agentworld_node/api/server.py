@@ -1,8 +1,10 @@
-"""HTTP server of a node, with the table of its routes.
+"""The HTTP server of a node: its request handlers, and the route table ``OPERATIONS`` at the end of the file.
 
-Handlers translate and nothing else: every decision is made by a part of the node. Every error of ours becomes JSON
-``{"error": {code, message, retryable, field?, value?, remedy?, retry_after_ms?}}`` with its own status; anything
-else is logged and becomes 500 ``internal`` without details.
+Handlers only translate between HTTP and the node's components, which make all decisions. An AgentWorldError is sent
+with its own HTTP status as ``{"error": {code, message, retryable, field?, value?, remedy?, retry_after_ms?}}``. Any
+other exception is logged and becomes a 500 with the code ``internal`` and no details.
+
+The first line of each handler's docstring is its summary in ``/openapi.json``, so write it for users of the API.
 """
 
 from __future__ import annotations
@@ -101,9 +103,9 @@ MAX_ENTRIES_BYTES = 1024 * 1024
 # The memory that a request holds for each submitted action besides its bytes: the decoded fields and the result.
 SUBMITTED_ACTION_BYTES = 1024
 KEEPALIVE_SECONDS = 620.0
-"""How long a quiet connection may wait for another request: longer than at load balancers, which keep it for 600 s."""
+"""The idle timeout of a connection. It exceeds the 600 s of load balancers, so that they close the connection first."""
 LAST_SECONDS = 1.0
-"""How long a stop waits for answers that are under way; aiohttp does so twice."""
+"""How long a shutdown waits for responses in progress. aiohttp applies this timeout twice."""
 
 NODE: web.AppKey[Node] = web.AppKey("node", Node)
 REPORTER: web.AppKey[StatusReporter] = web.AppKey("reporter", StatusReporter)
@@ -114,7 +116,7 @@ RATES: web.AppKey[ClientRates] = web.AppKey("rates", ClientRates)
 
 
 def http_server(node: Node) -> BoundedRunner:
-    """Returns the HTTP server of a node, which the node starts and stops."""
+    """Create the HTTP server of a node and register its metrics. ``Node.run`` starts and stops the server."""
     runner = BoundedRunner(
         build_app(node),
         access_log=None,
@@ -128,8 +130,8 @@ def http_server(node: Node) -> BoundedRunner:
 
 
 def build_app(node: Node) -> web.Application:
-    """Returns the HTTP application of a node."""
-    # Probes and scrapers may add parameters of their own to the other paths.
+    """Create the aiohttp application of a node, with its routes, middlewares and background tasks."""
+    # Only the API paths reject unknown query parameters. Probes and scrapers may add their own to the other paths.
     strict = {each.route.handler: each.query for each in OPERATIONS if each.path.startswith(("/v1/", "/control/"))}
     names = check_host(node.config.http_host, node.settings_file)
     middlewares = [bounded_memory, errors_as_json, names, check_query(strict)]
@@ -149,18 +151,22 @@ def build_app(node: Node) -> web.Application:
 
 
 async def _answer_waiting(app: web.Application) -> None:
-    """Answers who waits for a commit or a block, before the server waits for its answers and then cuts them off."""
+    """End the requests that wait for a commit or a new block, so that they get a response before the server stops."""
     app[NODE].gateway.release_waiters()
     app[FOLLOWERS].wake()
 
 
 async def _say_how_to_keep(_request: web.Request, response: web.StreamResponse) -> None:
-    """Tells caches on the way to keep nothing, unless the answer says otherwise: almost all of it changes."""
+    """Disable caching unless the handler has set Cache-Control, because almost all responses change over time."""
     response.headers.setdefault("Cache-Control", "no-store")
 
 
 async def submit(request: web.Request) -> web.Response:
-    """Takes one action or several; ``?wait=committed`` answers when they are in a block, or 504 after ``timeout_s``."""
+    """Submit one or more signed actions; with ``wait=committed``, wait up to ``timeout_s`` for the commit.
+
+    For a single action, the status is 200 if it is committed, 202 if it is in the mempool, and 504 if the wait timed
+    out. For a list, the status is 200 and each action has its own result.
+    """
     node, rates, client = request.app[NODE], request.app[RATES], request.remote or ""
     kind = check_kind(request, (requests.CBOR, JSON))
     wait = request.query.get("wait", "pooled")
@@ -192,15 +198,17 @@ async def submit(request: web.Request) -> web.Response:
 
 
 def _are_of_governance(node: Node, actions: list[ActionEnvelope]) -> bool:
-    """True for actions that no pause holds, so that rules can be changed in it."""
+    """Return whether all actions carry a governance key. These bypass a pause, so that rules can be changed in it."""
     keys = {key.public_key for key in node.ledger.chain.directories[-1].directory.governance}
     return all(action.public_key in keys for action in actions)
 
 
 async def _with_earlier(node: Node, action: ActionEnvelope, result: SubmitResult) -> SubmitResult:
-    """Returns the receipt instead of a refusal of an action that is in a block which this node no longer has.
+    """Check whether an action refused with NonceUsed is in an old block that this node does not have.
 
-    Its client would otherwise take the nonce for one that another program has used, and act a second time.
+    If it is, return its receipt as a duplicate. The client would otherwise assume that another program used the nonce,
+    and would repeat the action. If the check is impossible, return ReceiptPruned or Busy. All other results are
+    returned unchanged.
     """
     try:
         earlier = await node.history.receipt(action.action_id) if isinstance(result, NonceUsed) else None
@@ -218,6 +226,7 @@ async def _with_earlier(node: Node, action: ActionEnvelope, result: SubmitResult
 
 
 def _actions(content_type: str, body: bytes) -> tuple[list[ActionEnvelope], bool]:
+    """Decode the body of a submission. Return the actions, and whether they were sent as a list."""
     if content_type == JSON:
         return requests.actions_from_json(json_of(body))
     try:
@@ -233,16 +242,17 @@ def _result(result: SubmitResult) -> dict[str, Any]:
 
 
 def _receipt_document(receipt: Receipt | PendingAction) -> dict[str, Any]:
-    """Returns a receipt as JSON, or what is known of an action that waits."""
+    """Return the JSON form of a committed action's receipt, or of the status of an action in the mempool."""
     if isinstance(receipt, PendingAction):
         return {"action_id": receipt.action.action_id, "status": "pooled", "accepted_at_ms": receipt.accepted_at_ms}
     return receipt_document(receipt)
 
 
 async def receipt(request: web.Request) -> web.Response:
-    """Returns what is known of an action: ``pooled``, or ``committed`` with its place and outcome.
+    """Get the status of an action: ``pooled``, or ``committed`` with its position and outcome.
 
-    With ``full=1`` also what was signed, the events that it caused, and who has signed the block.
+    With ``full=1``, the response also contains the signed action, the events that it caused, and the signers of its
+    block.
     """
     action_id = check_hash(request.match_info["action_id"], field="action_id")
     node, full = request.app[NODE], flag(request, "full")
@@ -263,7 +273,7 @@ async def receipt(request: web.Request) -> web.Response:
 
 
 async def _whole(node: Node, receipt: Receipt) -> dict[str, Any]:
-    """Returns a committed action with all that belongs to it."""
+    """Return the additional fields of a full receipt: the signed action, its events, and a summary of its block."""
     bundle = await _bundle(node, receipt.height)
     events = await block_events(node, receipt.height, caused_by=receipt.action_id)
     if bundle is None:
@@ -285,14 +295,14 @@ def _signed(action: ActionEnvelope) -> dict[str, Any]:
 
 
 async def _bundle(node: Node, height: int) -> BlockBundle | None:
-    """Returns a block, from a peer where this node no longer has it; None when it is not committed."""
+    """Return the block at a height, or None if it is not committed yet. A pruned block is fetched from a peer."""
     if 0 < height < node.ledger.first_height:
         return (await node.history.blocks(height, limit=1))[0]
     return await asyncio.to_thread(node.ledger.bundle, height)
 
 
 async def head(request: web.Request) -> web.Response:
-    """Returns the newest committed block of this node, signed, with the certificate that proves it."""
+    """Get the node's signed announcement of its latest committed block, with the commit certificate."""
     announce = request.app[NODE].heads.newest()
     if announce is None:
         raise NotFound("no block has been committed yet", remedy="submit an action first")
@@ -300,7 +310,7 @@ async def head(request: web.Request) -> web.Response:
 
 
 async def genesis(request: web.Request) -> web.Response:
-    """Returns the genesis document; its hash is the ETag."""
+    """Get the genesis document of the world. The ETag is its hash."""
     ledger = request.app[NODE].ledger
     async with request.app[LIMITS].large_response(request):
         response = _answer(request, ledger.genesis, genesis_hash=ledger.genesis_hash)
@@ -309,7 +319,7 @@ async def genesis(request: web.Request) -> web.Response:
 
 
 async def blocks(request: web.Request) -> web.Response:
-    """Returns blocks with batches and certificates as CBOR ``Blocks``, from ``from`` on, at most ``limit``."""
+    """List up to ``limit`` blocks from height ``from``, with their batches and certificates, as CBOR ``Blocks``."""
     start = integer(request, "from", 1, 1, MAX_HEIGHT)
     limit = integer(request, "limit", 64, 1, MAX_BLOCKS)
     ledger = request.app[NODE].ledger
@@ -322,7 +332,7 @@ async def blocks(request: web.Request) -> web.Response:
 
 
 async def block(request: web.Request) -> web.Response:
-    """Returns one block by height or hash, with its batch and certificate."""
+    """Get a block by height or hash, with its batch of actions and its commit certificate."""
     ledger, history = request.app[NODE].ledger, request.app[NODE].history
     name = request.match_info["block"]
     height = ledger.height_of(name) if is_hash(name) else number(name)
@@ -340,7 +350,7 @@ async def block(request: web.Request) -> web.Response:
 
 
 async def directory(request: web.Request) -> web.Response:
-    """Returns a directory epoch that the ledger holds, or ``latest``."""
+    """Get the membership directory of an epoch, or the ``latest`` one."""
     name = request.match_info["epoch"]
     epoch = number(name)
     if name != "latest" and epoch is None:
@@ -352,13 +362,13 @@ async def directory(request: web.Request) -> web.Response:
 
 
 async def revocations(request: web.Request) -> web.Response:
-    """Returns every revocation statement that this node holds, sorted by key id."""
+    """List all key revocations that this node has, sorted by key id."""
     ledger = request.app[NODE].ledger
     return _answer(request, ledger.revocations.as_message(ledger.genesis.world_id))
 
 
 async def drafts(request: web.Request) -> web.Response:
-    """Returns the directories and revocations that wait for signatures, as far as this node has heard of them."""
+    """List the draft membership directories and revocations on this node that still need governance signatures."""
     held = request.app[NODE].draft_exchange.drafts()
     if requests.CBOR in request.headers.get("Accept", ""):
         return web.Response(body=encode_value([data for _, data in held]), content_type=requests.CBOR)
@@ -366,9 +376,10 @@ async def drafts(request: web.Request) -> web.Response:
 
 
 async def offer_draft(request: web.Request) -> web.Response:
-    """Takes a directory or revocation that a governance key has signed, as CBOR, and passes it on for others to sign.
+    """Submit a draft membership directory or revocation as CBOR, for other governance keys to sign.
 
-    Nodes keep it for a minute, so it is offered again until it is complete.
+    The draft must be signed by at least one governance key. Nodes gossip it and keep it for a minute, so submit it
+    repeatedly until it has enough signatures.
     """
     check_kind(request, (requests.CBOR,))
     try:
@@ -385,7 +396,7 @@ def _draft_document(draft: Directory | Revocation) -> dict[str, Any]:
 
 
 async def audit(request: web.Request) -> web.Response:
-    """Returns the oldest entries of the node's audit log behind number ``sequence``, and the number of the newest."""
+    """List the entries of the node's audit log after number ``sequence``, with the number of the latest entry."""
     after = integer(request, "sequence", 0, 0, MAX_HEIGHT)
     limit = integer(request, "limit", 64, 1, MAX_ENTRIES)
     held = request.app[NODE].audit
@@ -394,7 +405,7 @@ async def audit(request: web.Request) -> web.Response:
 
 
 async def dead_letters(request: web.Request) -> web.Response:
-    """Returns the node's dead letters behind number ``sequence``: alerts that a sink did not take, and why."""
+    """List the node's dead letters (alerts that a sink did not accept) after number ``sequence``, with the errors."""
     after = integer(request, "sequence", 0, 0, MAX_HEIGHT)
     limit = integer(request, "limit", 64, 1, MAX_ENTRIES)
     found = await _alerts(request).dead_letters(after=after, limit=limit)
@@ -402,7 +413,7 @@ async def dead_letters(request: web.Request) -> web.Response:
 
 
 async def command_alerts(request: web.Request) -> web.Response:
-    """Replays or drops dead letters, or tests the sinks, as a command says that is signed with a key of the node."""
+    """Replay or drop dead letters, or test the alert sinks. The command must be signed with one of the node's keys."""
     check_kind(request, (requests.CBOR,))
     command = message_of(AlertsCommand, await request.app[LIMITS].body(request))
     return web.json_response(await _alerts(request).command(command))
@@ -416,14 +427,14 @@ def _alerts(request: web.Request) -> Alerts:
 
 
 async def evidence(request: web.Request) -> web.Response:
-    """Returns every proof that this node holds of a validator that voted twice, both signed votes in full."""
+    """List this node's equivocation evidence: pairs of conflicting votes that were signed by the same validator."""
     ledger = request.app[NODE].ledger
     held = ledger.evidence.as_message(ledger.genesis.world_id)
     return _answer(request, held, items=[{"hash": evidence_id(item), **document(item)} for item in held.items])
 
 
 async def one_evidence(request: web.Request) -> web.Response:
-    """Returns one proof by its content id."""
+    """Get one piece of equivocation evidence by its hash."""
     content_hash = check_hash(request.match_info["hash"], field="hash")
     found = request.app[NODE].ledger.evidence.get(content_hash)
     if found is None:
@@ -432,9 +443,9 @@ async def one_evidence(request: web.Request) -> web.Response:
 
 
 async def state(request: web.Request) -> web.Response:
-    """Returns the value under a state key, with ``?proof=1`` also the proof against the state root.
+    """Get the value of a state key; with ``proof=1``, also its Merkle proof against the state root.
 
-    It is that of the newest block, or of ``height``.
+    The value is read from the state after the latest block, or after block ``height``.
     """
     key, proof = request.match_info["key"], flag(request, "proof")
     is_past = _may_need_past_state(request)
@@ -447,10 +458,11 @@ async def state(request: web.Request) -> web.Response:
 
 
 async def state_entries(request: web.Request) -> web.Response:
-    """Returns the entries of the state under a prefix, behind ``after``; ``next`` is what to go on after.
+    """List the state entries under ``prefix``. To get the next page, pass the response's ``next`` as ``after``.
 
-    With the ``height`` of the first answer, the others are of the same state. With ``since`` they are the entries that
-    differ from the state after an earlier block, which each has as ``before``; what is gone has no ``value``.
+    Pass the ``height`` of the first response to read all pages from the same state. With ``since``, only the entries
+    that changed after that block are listed. Each has its old value as ``before``, and a deleted entry has no
+    ``value``.
     """
     prefix, after = request.query.get("prefix", ""), request.query.get("after", "")
     for name, text in (("prefix", prefix), ("after", after)):
@@ -458,7 +470,8 @@ async def state_entries(request: web.Request) -> web.Response:
             raise InvalidField(f"must be at most {MAX_KEY_BYTES} bytes", field=name, value=text)
     limit = integer(request, "limit", 64, 1, MAX_STATE_ENTRIES)
     async with request.app[LIMITS].large_response(request, is_slow=_may_need_past_state(request)):
-        since = await _moment(request, "since") if "since" in request.query else None  # from which the other is near
+        # Load the earlier state first, because the later one can then be rebuilt from it with less work.
+        since = await _moment(request, "since") if "since" in request.query else None
         moment = await _moment(request)
 
         def encode_page() -> tuple[bytes, bool]:
@@ -477,7 +490,7 @@ async def state_entries(request: web.Request) -> web.Response:
 
 
 async def description(request: web.Request) -> web.Response:
-    """Returns what can be done in the world: payloads of actions as JSON Schema, and events and tables of modules."""
+    """Describe the world's interface: action payloads as JSON Schema, and the events and tables of its modules."""
     async with request.app[LIMITS].large_response(request, is_slow=_may_need_past_state(request)):
         moment = await _moment(request)
         return await packed(request, await request.app[DESCRIPTIONS].encoded(moment))
@@ -488,7 +501,7 @@ def _may_need_past_state(request: web.Request) -> bool:
 
 
 async def _moment(request: web.Request, name: str = "height") -> Moment:
-    """Returns the state that a request asks for."""
+    """Return the world state at the height in the query parameter ``name``, or the latest state if it is absent."""
     node = request.app[NODE]
     node.ledger.check_executes()
     newest = Moment.of(node.ledger.chain)
@@ -500,7 +513,7 @@ async def _moment(request: web.Request, name: str = "height") -> Moment:
 
 
 async def blob(request: web.Request) -> web.Response:
-    """Returns the bytes of a content id; the client checks that they hash to it."""
+    """Get a blob by its content hash. Clients should verify that the bytes match the hash."""
     content_hash = check_hash(request.match_info["hash"], field="hash")
     node = request.app[NODE]
     try:
@@ -511,22 +524,22 @@ async def blob(request: web.Request) -> web.Response:
             raise
         async with request.app[LIMITS].large_response(request, is_slow=True):
             data = await node.history.blob(content_hash)
-    # What a hash names never changes.
+    # Content-addressed data never changes, so it can be cached forever.
     headers = {"Cache-Control": "public, max-age=31536000, immutable"}
     return web.Response(body=data, content_type="application/octet-stream", headers=headers)
 
 
 async def events(request: web.Request) -> web.StreamResponse:
-    """Streams committed blocks with their events as server-sent events, or lists them for who accepts JSON.
+    """Stream committed blocks and their events as server-sent events, or list them if the client accepts JSON.
 
-    It ends after ``to``; without that the stream goes on with the world, and the list ends at the newest block or says
-    where to go on. ``from`` or the header Last-Event-ID resumes.
+    The response ends after height ``to``. Without it, a stream continues with each new block, and a list ends at the
+    latest block or names the height to resume at. To resume, use ``from`` or the Last-Event-ID header.
     """
     return await answer_events(request, request.app[NODE], request.app[LIMITS], request.app[FOLLOWERS])
 
 
 async def timeline(request: web.Request) -> web.Response:
-    """Returns the blocks that this node has, in spans of equal length: time, actions and refusals of each."""
+    """Summarize this node's blocks in ranges of equal length, with the time, actions and refusals of each."""
     ledger = request.app[NODE].ledger
     start = max(integer(request, "from", 1, 1, MAX_HEIGHT), ledger.first_height)
     to = min(integer(request, "to", MAX_HEIGHT, 1, MAX_HEIGHT), ledger.height)
@@ -537,9 +550,10 @@ async def timeline(request: web.Request) -> web.Response:
 
 
 async def status(request: web.Request) -> web.Response:
-    """Returns what the node knows of itself, its world, its writer and its peers.
+    """Get the status of the node and its view of the world, the sequencer and its peers.
 
-    With a nonce in the header `Agentworld-Nonce`, of up to 64 characters, it is signed with the node's identity.
+    If the request has a nonce of up to 64 characters in the ``Agentworld-Nonce`` header, the status is signed with the
+    node's identity key.
     """
     document = request.app[REPORTER].status().to_json()
     nonce = request.headers.get(NONCE_HEADER)
@@ -551,12 +565,12 @@ async def status(request: web.Request) -> web.Response:
 
 
 async def consensus(request: web.Request) -> web.Response:
-    """Returns the height being decided: round, votes, who is missing, the lease, and why it moves or does not."""
+    """Get the state of consensus at the current height: round, votes, missing voters, lease and stall diagnosis."""
     return web.json_response(request.app[REPORTER].consensus())
 
 
 async def time_(request: web.Request) -> web.Response:
-    """Returns whether the world is paused, its speed, its last beat, and where this machine alone can change that."""
+    """Get the time control state: whether the world is paused, its speed, its last beat and the local control URL."""
     node = request.app[NODE]
     node.time_control.reload()
     hold, last = node.time_control.state, last_beat(node.ledger.chain.tree) if node.ledger.executes else None
@@ -566,21 +580,22 @@ async def time_(request: web.Request) -> web.Response:
 
 
 async def peers(request: web.Request) -> web.Response:
-    """Returns the node's peers: who is connected, how fast they answer, who is banned and why; and lost messages."""
+    """List the node's peers with their connection state, latency and bans, and count the dropped messages."""
     return web.json_response(peers_document(request.app[NODE]))
 
 
 async def providers(request: web.Request) -> web.Response:
-    """Returns which nodes have the content of an id, as the connected peers and lookups say."""
+    """List the nodes that have the content with a given hash, according to connected peers and peer discovery."""
     content_hash = check_hash(request.match_info["hash"], field="hash")
     with request.app[LIMITS].lookup(request):
         return web.json_response(await providers_document(request.app[NODE], content_hash))
 
 
 async def publish_directory(request: web.Request) -> web.Response:
-    """Takes the next directory epoch, signed by governance, as CBOR; taking it again changes nothing.
+    """Submit the membership directory of the next epoch as CBOR, signed by governance. The request is idempotent.
 
-    With ``restore=1`` it comes from a copy of the world: the audit log says so, and an older epoch is refused.
+    ``restore=1`` marks a directory that comes from a backup of the world. The audit log records that, and an older
+    epoch is refused.
     """
     restore = flag(request, "restore")
     check_kind(request, (requests.CBOR,))
@@ -589,7 +604,7 @@ async def publish_directory(request: web.Request) -> web.Response:
 
 
 async def publish_revocation(request: web.Request) -> web.Response:
-    """Takes a revocation statement, signed by governance, as CBOR; it counts at once and for ever."""
+    """Submit a key revocation as CBOR, signed by governance. It takes effect immediately and permanently."""
     force = flag(request, "force")
     check_kind(request, (requests.CBOR,))
     statement = message_of(Revocation, await request.app[LIMITS].body(request))
@@ -597,46 +612,46 @@ async def publish_revocation(request: web.Request) -> web.Response:
 
 
 async def writer(request: web.Request) -> web.Response:
-    """Returns who holds the writer lease; a node that does not see the lease asks a validator."""
+    """Get the holder of the writer lease (the sequencer). A node that cannot see the lease asks a validator."""
     return web.json_response(document(await request.app[NODE].handover.writer()))
 
 
 async def transfer_writer(request: web.Request) -> web.Response:
-    """Hands the writer lease to the validator that governance has named and signed for; answers when it writes."""
+    """Transfer the writer lease to the validator named in a governance-signed request, and wait for the takeover."""
     check_kind(request, (requests.CBOR,))
     transfer = message_of(WriterTransfer, await request.app[LIMITS].body(request))
     return web.json_response(document(await request.app[NODE].handover.transfer(transfer)))
 
 
 async def page(request: web.Request) -> web.Response:
-    """Returns the page that shows the world in a browser."""
+    """Get the web page that shows the world in a browser."""
     return page_file(request.app[NODE], "index.html")
 
 
 async def page_part(request: web.Request) -> web.Response:
-    """Returns a script or the style of the page."""
+    """Get a script or style sheet of the web page."""
     return page_file(request.app[NODE], request.match_info["name"])
 
 
 async def openapi(_request: web.Request) -> web.Response:
-    """Returns the OpenAPI description of this API."""
+    """Get the OpenAPI description of this API."""
     return web.json_response(openapi_document(OPERATIONS))
 
 
 async def livez(request: web.Request) -> web.Response:
-    """Answers 200 while the node can still make progress, 503 when only a restart helps."""
+    """Check liveness: 200 while the node can make progress, 503 if it must be restarted."""
     failure = request.app[NODE].failure()
     return web.Response(text=f"{failure or 'ok'}\n", status=200 if failure is None else 503)
 
 
 async def readyz(request: web.Request) -> web.Response:
-    """Answers 200 when the node is in sync with its peers and takes actions, else 503 with the reason."""
+    """Check readiness: 200 if the node is in sync and accepts actions, otherwise 503 with the reason."""
     reason = request.app[NODE].not_ready()
     return web.Response(text=f"{reason or 'ok'}\n", status=200 if reason is None else 503)
 
 
 async def metrics(request: web.Request) -> web.Response:
-    """Returns counters and gauges in the Prometheus text format."""
+    """Get the node's metrics in the Prometheus text format."""
     from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
 
     page = request.app[NODE].metrics.page()
@@ -644,7 +659,10 @@ async def metrics(request: web.Request) -> web.Response:
 
 
 def _answer(request: web.Request, message: Any, **more: Any) -> web.Response:
-    """Returns a message as CBOR to who accepts that, else as JSON, in which there may be more than in the message."""
+    """Return a response with a message as CBOR if the client accepts that, and otherwise as JSON.
+
+    ``extra_fields`` are added only to the JSON form.
+    """
     if requests.CBOR in request.headers.get("Accept", ""):
         return web.Response(body=encode(message), content_type=requests.CBOR)
     return web.json_response(document(message) | more)
@@ -690,4 +708,4 @@ OPERATIONS = (
     Operation(web.get("/readyz", readyz), media=_TEXT),
     Operation(web.get("/metrics", metrics), media=_TEXT),
 )
-"""Every route; ``/openapi.json`` itself is not in the document."""
+"""The route table. It omits ``/openapi.json``, so that the OpenAPI document does not list itself."""

@@ -25,16 +25,16 @@ from agentworld_node.storage.world_file import WORLD
 
 log = logging.getLogger(__name__)
 
-# Most starts have finished by then, and need no second server.
+# The server starts only after this delay. Most nodes have finished loading by then, and never need it.
 DELAY_SECONDS = 0.5
-# A start without progress for this long has stalled. Some steps are one SQL statement that reads the whole world file
-# and cannot report progress, so the time that a very slow disk needs for that is added.
+# Startup counts as stalled after this long without progress. Some steps are a single SQL statement that reads the whole
+# world file and cannot report progress, so we add the time that a very slow disk needs for that.
 STALL_SECONDS = 600.0
 SLOW_DISK_BYTES_PER_SECOND = 2**20
 
 
 class StartupServer:
-    """Answers on the node's HTTP port until ``stop``: alive, but not ready, with the progress as the reason."""
+    """Serves the node's HTTP port during startup: the node is alive but not ready, with its progress as the reason."""
 
     def __init__(self, config: NodeConfig, progress: StartupProgress):
         self._config = config
@@ -50,12 +50,12 @@ class StartupServer:
         self.stop()
 
     def stop(self) -> None:
-        """Return once the port is free again; calling it twice does nothing."""
+        """Stop the server, and wait until the port is free. A second call does nothing."""
         self._stopped.set()
         self._thread.join()
 
     def stop_before(self, server: web.AppRunner) -> None:
-        """Keep answering until the node's own server is about to listen."""
+        """Arrange for this server to stop just before the node's own ``server`` starts to listen."""
 
         async def stop(_app: web.Application) -> None:
             self.stop()
@@ -77,12 +77,13 @@ class StartupServer:
                 await web.TCPSite(runner, host, self._config.http_port).start()
             await asyncio.to_thread(self._stopped.wait)
         except OSError as error:
-            # If the port is still taken after loading, the node's own server fails with the remedy.
+            # If the port is still in use after loading, the node's own server fails with an error that has a remedy.
             log.warning("cannot answer probes while the node is starting: %s", error)
         finally:
             await runner.cleanup()
 
     def _startup(self) -> Startup:
+        """Return the current startup progress, marked as stalled if it has not advanced for too long."""
         limit_seconds, idle_seconds = STALL_SECONDS, self._progress.idle_seconds
         with contextlib.suppress(FileNotFoundError):
             limit_seconds += Path(self._config.data_folder, WORLD).stat().st_size / SLOW_DISK_BYTES_PER_SECOND

@@ -1,4 +1,4 @@
-"""Status of a node: the document of ``GET /v1/status``, consensus progress, and gauges."""
+"""Report the state of a node through ``GET /v1/status``, ``GET /v1/consensus`` and Prometheus gauges."""
 
 from __future__ import annotations
 
@@ -33,17 +33,17 @@ from agentworld_node.storage.world_file import FORMAT
 
 
 class StatusReporter:
-    """Reader of a node's status."""
+    """Builds the status and consensus documents of a node. Creating it also registers the node's gauges."""
 
     def __init__(self, node: Node):
         self._node = node
         self._started_at = time.monotonic()
-        self._version = metadata.version("agent-world")  # read from a file, which is too much for each status
+        self._version = metadata.version("agent-world")  # cached, because this reads a file
         self._open_proposals = OpenProposals()
         register_gauges(node)
 
     def status(self) -> NodeStatus:
-        """Returns everything the node says of itself."""
+        """Collect the current status from all components of the node."""
         node, ledger, sync = self._node, self._node.ledger, self._node.sync
         chain, revocations, keys = ledger.chain, ledger.revocations, node.keyring.folder.keys
         certificate = ledger.certificate(chain.height)
@@ -51,7 +51,7 @@ class StatusReporter:
         writer, term = node.writer()
         reason = node.not_ready()
         missing = node.healer.missing + node.pruner.unavailable_blocks
-        # What is wrong with the bucket from which the world was restored matters until it is no longer needed.
+        # A problem with the bucket that the world was restored from matters only while data is still missing.
         past_problem = node.restore_bucket.problem if missing or sync.lost_blocks else ""
         return NodeStatus(
             world_id=chain.world_id,
@@ -114,7 +114,7 @@ class StatusReporter:
         )
 
     def consensus(self) -> dict[str, Any]:
-        """Returns the answer to ``GET /v1/consensus``; times are milliseconds, None for what is not known."""
+        """Return the response of ``GET /v1/consensus``. Durations are in milliseconds, and unknown values are None."""
         node, snapshot = self._node, self._node.progress.snapshot()
         found, view = verdict(snapshot), snapshot.view
         document: dict[str, Any] = {
@@ -145,9 +145,9 @@ def _storage_state(node: Node) -> str:
 
 
 def used_ratio(node: Node) -> float:
-    """Returns how full the disk with the data folder is, from 0 to 1; 0 when the system does not say.
+    """Return how full the disk with the data directory is, from 0 to 1, or 0 if that cannot be determined.
 
-    As ``df`` has it: some of a disk may be for others, and is neither used nor free.
+    As in ``df``, space that is reserved for other users counts as neither used nor free.
     """
     try:
         disk = shutil.disk_usage(node.config.data_folder)
@@ -171,7 +171,7 @@ def _epoch(scheduled: ScheduledDirectory) -> Epoch:
 
 
 def _evidence_summary(key: str, evidence: Equivocation) -> EvidenceSummary:
-    """Returns what a proof is about."""
+    """Summarize a pair of conflicting votes: the offender, the height, round and phase, and the two block hashes."""
     first, second = evidence.first, evidence.second
     height, term, attempt, phase = slot_of(first)
     return EvidenceSummary(
@@ -230,20 +230,21 @@ def _place_document(value: LockedValue | None) -> dict[str, Any] | None:
 
 
 def _vote_document(vote: Vote | None) -> dict[str, Any] | None:
-    """Returns what a vote is for: None for no vote yet, a null block hash for a vote for none."""
+    """Return the JSON form of a vote, or None if there is no vote yet. A vote for no block has a null block hash."""
     return None if vote is None else {"block_hash": vote.block_hash}
 
 
-# The gauges of a node: where each is read from when the metrics page is asked for.
+# Gauges. Their values are read on each scrape.
 
 
 def _spare_votes(node: Node) -> int:
+    """Return by how much the weight of the validators that are able to vote exceeds the quorum; it may be negative."""
     directory, voters = node.ledger.directory_at(node.ledger.height + 1), node.voters()
     return sum(member.weight for member in directory.members if member.member_id in voters) - quorum_weight(directory)
 
 
 def register_gauges(node: Node) -> None:
-    """Registers the gauges of everything that a node is made of."""
+    """Register the gauges and counter tables that are read from the node's components on each scrape."""
     ledger, gauge = node.ledger, node.metrics.gauge
     gauge("agentworld_head_height", lambda: ledger.height)
     gauge("agentworld_head_time_seconds", lambda: ledger.chain.time_ms / 1000)

@@ -1,4 +1,9 @@
-"""Those who wait for new blocks: each block is read once for all, and wakes only who gets something of it."""
+"""Fan out new blocks to the event streams that have caught up with the head.
+
+Each new block is read and encoded once for all streams. Subscribers are indexed by the event kinds or the agent in
+their filter, so a block wakes only the streams that it may match. A subscriber that cannot keep up is marked as behind,
+and its stream then reads from the ledger itself.
+"""
 
 from __future__ import annotations
 
@@ -19,21 +24,22 @@ from agentworld_node.util.aio import sleep_aligned
 
 LOOK_SECONDS = 1.0
 QUIET_SECONDS = 15
-"""After which a follower is woken for a sign of life."""
+"""An idle subscriber is woken after this long, so that its stream can send a keep-alive."""
 MAX_WAITING_BYTES = 1024 * 1024
-"""Of blocks for one follower; who is further behind reads them anew."""
-# The texts of a block are cached up to this size, so that followers with the same events share one.
+"""The limit on the blocks queued for one subscriber. Beyond it, the stream must read them from the ledger."""
+# The filtered encodings of a block are cached up to this size, so that subscribers with the same filter share one.
 MAX_CACHED_BYTES = 8 * 1024 * 1024
 TOGETHER = 256
-"""Followers who are told of a block in one step, for which all else has to wait."""
+"""The number of subscribers that receive a block before we yield to the event loop."""
 
 _encoded = json.JSONEncoder(separators=(",", ":")).encode
 
 
 class BlockText:
-    """A block with its events as JSON, made of parts that are encoded once for all who want them.
+    """Renders a block as JSON for different event filters, and encodes each event and outcome only once.
 
-    The events may be an iterator. Only their JSON is kept, because a decoded payload can be twenty times as large.
+    The block's events may be an iterator. Only their JSON is kept, because a decoded payload can be twenty times as
+    large.
     """
 
     def __init__(self, block: dict[str, Any]):
@@ -60,7 +66,10 @@ class BlockText:
             yield kind, payload, actors.get(cause)
 
     def of(self, wanted: EventFilter) -> bytes | None:
-        """Returns it with the wanted events and the actions that caused them, None when it has no such events."""
+        """Return the block as JSON with only the matching events and the outcomes of the actions that caused them.
+
+        Returns None if the filter is not empty and no event matches it.
+        """
         if wanted in self._whole:
             return self._whole[wanted]
         text = self._of(wanted)
@@ -76,7 +85,7 @@ class BlockText:
             for index, keys in zip(self.keys, wanted.keys, strict=True):
                 if keys:
                     events = {place for key in keys for place in index.get(key, ())}
-            # Those that are found by an agent concern it.
+            # The index has already matched the agent. We pass it as the actor, so that only the kind is checked.
             events = sorted(place for place in events if wanted.takes(self._events[place], wanted.agent))
             if not events:
                 return None
@@ -86,29 +95,41 @@ class BlockText:
         return '{}[{}],"events":[{}]}}'.format(self._head, *shown).encode()
 
     def _part(self, place: int) -> str:
-        """Returns an event by its place, or the outcome of an action, whose places count from -1 down."""
+        """Return the JSON of the event at ``index``. A negative index, ``~i``, means the outcome of action ``i``."""
         if place not in self._parts:
             self._parts[place] = _encoded(self._outcomes[~place])
         return self._parts[place]
 
 
 class Follower:
-    """One who waits, with what there is to send: ``news`` is set when there is some, and now and then without."""
+    """The queue of new blocks for one event stream.
+
+    ``wakeup`` is set when blocks are queued, and also when the stream should send a keep-alive or check whether to
+    stop.
+    """
 
     def __init__(self, wanted: EventFilter, start: int, to: int, *, try_retain: Callable[[bytes], bool]):
         self.wanted, self.next, self.to = wanted, start, to
         self._try_retain = try_retain
         self.found: list[tuple[int, bytes]] = []
         self.is_sending = self.is_behind = False
-        """True while it waits for its client, and when it has to read for itself from ``next`` on."""
+        """``is_sending``: the stream waits for its client.
+
+        ``is_behind``: it must read the ledger from ``next_height``.
+        """
         self.news = asyncio.Event()
         self.woken = time.monotonic()
 
     def take(self, height: int, block: BlockText | None) -> None:
-        """Takes in a new block, None when that cannot be read."""
+        """Queue a new block if it matches the filter, and wake the stream if it has work to do.
+
+        ``block`` is None if it could not be read. In that case, or if the queue is full, the subscriber is marked as
+        behind.
+        """
         if self.is_behind or not self.next <= height <= self.to:
             return
-        is_stalled = self.is_sending and self.wanted.agent is not None  # nothing is kept for thousands of these
+        # There may be thousands of agent streams, so we queue nothing for one that is still waiting for its client.
+        is_stalled = self.is_sending and self.wanted.agent is not None
         if block is None or is_stalled or sum(len(text) for _, text in self.found) > MAX_WAITING_BYTES:
             self.is_behind = True
         elif (text := block.of(self.wanted)) is None:
@@ -122,23 +143,27 @@ class Follower:
             self.wake()
 
     def wake(self) -> None:
-        """Lets it look whether it should go on."""
+        """Wake the stream, so that it sends its queued blocks or a keep-alive, or notices that it should stop."""
         self.woken = time.monotonic()
         self.news.set()
 
 
 class Followers:
-    """All who wait for new blocks of a node."""
+    """Delivers each newly committed block to the subscribed event streams of a node."""
 
     def __init__(self, node: Node):
         self._ledger = node.ledger
         self.height = node.ledger.height
-        """The newest block that they have been told of."""
+        """The latest block that has been delivered, or is being delivered, to the subscribers."""
+        # The keys are event names and prefixes, "@" plus an agent id, and "" for subscribers that see every block.
         self._by_key = defaultdict[str, set[Follower]](set)
 
     @contextmanager
     def wait(self, follower: Follower) -> Iterator[None]:
-        """Has somebody who has all blocks up to ``height`` told of those behind it."""
+        """Deliver the blocks after ``height`` to a subscriber for the duration of the context.
+
+        Its stream must already have handled all blocks up to ``height``.
+        """
         names, agents = follower.wanted.keys
         keys = [""] if follower.to < MAX_HEIGHT else [f"@{agent}" for agent in agents] or names or [""]
         for key in keys:
@@ -152,11 +177,14 @@ class Followers:
                     del self._by_key[key]
 
     def passed(self, follower: Follower) -> int:
-        """Returns the height up to which somebody who waits has been told of all; of the newest he may not be yet."""
+        """Return the height up to which all matching blocks have been queued for a subscriber.
+
+        The latest block counts only once the subscriber has received it, because its delivery may still be in progress.
+        """
         return (follower.next if follower.is_behind else max(follower.next, self.height)) - 1
 
     def wake(self) -> None:
-        """Lets all see that the node stops."""
+        """Wake all subscribers, so that they notice that the node is stopping."""
         for follower in self._all():
             follower.wake()
 
@@ -164,7 +192,7 @@ class Followers:
         return set[Follower]().union(*self._by_key.values())
 
     async def tell(self) -> None:
-        """Tells them of each new block until it is cancelled."""
+        """Read each new block and deliver it to the subscribers that it may match, until canceled."""
         while True:
             if not await self._ledger.wait_height(self.height + 1, seconds=3600):
                 continue
@@ -175,7 +203,7 @@ class Followers:
             try:
                 block = await in_decoder_thread(self._read, height)
             except AgentWorldError:
-                told = self._all()  # each finds out for itself why, or gets it from a peer
+                told = self._all()  # each stream then retries the read itself, or fetches the block from a peer
             else:
                 names, agents = block.keys
                 keys = ["", *names, *(f"@{agent}" for agent in agents)]
@@ -185,19 +213,20 @@ class Followers:
                 follower.take(height, block)
                 if number % TOGETHER == 0:
                     await asyncio.sleep(0)
-            del block, told  # or they would stay in memory until the next block
+            del block, told  # otherwise they would stay in memory until the next block
 
     def _read(self, height: int) -> BlockText:
         block = BlockText(self._ledger.lazy_block_events(height))
         if "" in self._by_key:
-            block.of(EVERYTHING)  # in this thread, since it takes longest
+            block.of(EVERYTHING)  # the slowest rendering, so do it here instead of on the event loop
         return block
 
     async def watch(self) -> None:
-        """Wake the followers that are due for a keep-alive, until cancelled."""
+        """Wake the subscribers that are due for a keep-alive, until canceled."""
         while True:
             await sleep_aligned(LOOK_SECONDS)
-            # Some time after it was woken it was sent something.
+            # A stream writes shortly after it is woken. The extra interval ensures that it has been idle for long
+            # enough.
             quiet = time.monotonic() - QUIET_SECONDS - LOOK_SECONDS
             for follower in self._all():
                 if follower.woken < quiet:
