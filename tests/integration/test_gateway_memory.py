@@ -30,7 +30,7 @@ from agentworld_client.util.os_errors import raise_open_file_limit
 from agentworld_core.codec import encode
 from agentworld_core.messages import Actions
 from agentworld_node.api.connections import MAX_CONNECTIONS
-from agentworld_node.api.limits import AGENTS_AT_ONCE, BODIES_AT_ONCE, MAX_BODY_BYTES, STREAMS_AT_ONCE
+from agentworld_node.api.limits import MAX_AGENT_STREAMS, MAX_BODY_BYTES, MAX_CONCURRENT_BODIES, MAX_STREAMS
 from tests.integration.worlds import LocalWorld, agents, registrations, until, world
 
 GATEWAY, VALIDATOR = "aurora-gateway-0", "aurora-0"
@@ -58,18 +58,18 @@ def post(body: bytes, headers: str = "") -> bytes:
 
 def list_clients(height: int) -> Iterator[tuple[str, list[bytes]]]:
     """Yield each kind of client, with the request of each connection."""
-    past_streams = STREAMS_AT_ONCE // 2
-    yield "streams of agents", [get(f"/v1/events?agent=a{n}") for n in range(AGENTS_AT_ONCE - past_streams)]
-    yield "idle connections", [get("/livez")] * (MAX_CONNECTIONS - AGENTS_AT_ONCE)
-    yield "live streams with gzip", [get("/v1/events", "Accept-Encoding: gzip\r\n")] * (STREAMS_AT_ONCE - past_streams)
+    past_streams = MAX_STREAMS // 2
+    yield "streams of agents", [get(f"/v1/events?agent=a{n}") for n in range(MAX_AGENT_STREAMS - past_streams)]
+    yield "idle connections", [get("/livez")] * (MAX_CONNECTIONS - MAX_AGENT_STREAMS)
+    yield "live streams with gzip", [get("/v1/events", "Accept-Encoding: gzip\r\n")] * (MAX_STREAMS - past_streams)
     yield "streams of the past", [get("/v1/events?from=1"), get("/v1/events?from=1&agent=agent-0")] * past_streams
     paths = ["/v1/blocks", f"/v1/blocks/{height}", "/v1/state?prefix=object/", f"/v1/state?height={height - 1}"]
     yield "large responses", [get(path) for path in paths] * 64
     large_headers = "".join(f"X-{n}: {'x' * 8000}\r\n" for n in range(120))
     yield "unfinished headers", [get("/livez", large_headers)[:-2]] * 256
-    yield "unfinished bodies", [post(bytes(MAX_BODY_BYTES))[:-1]] * BODIES_AT_ONCE
+    yield "unfinished bodies", [post(bytes(MAX_BODY_BYTES))[:-1]] * MAX_CONCURRENT_BODIES
     numbers = json.dumps([1.5] * (MAX_BODY_BYTES // 5 - 1)).encode()
-    yield "compressed bodies", [post(gzip.compress(numbers), "Content-Encoding: gzip\r\n")] * BODIES_AT_ONCE
+    yield "compressed bodies", [post(gzip.compress(numbers), "Content-Encoding: gzip\r\n")] * MAX_CONCURRENT_BODIES
 
 
 async def send(client: socket.socket, port: int, request: bytes) -> None:

@@ -29,8 +29,8 @@ from agentworld_node.api.limits import (
     ApiLimits,
     in_decoder_thread,
 )
-from agentworld_node.api.requests import JSON, integer, number, packed, takes_gzip
-from agentworld_node.api.subscribers import QUIET_SECONDS, BlockText, Follower, Followers
+from agentworld_node.api.requests import JSON, accepts_gzip, compressed_json_response, parse_number, query_integer
+from agentworld_node.api.subscribers import KEEPALIVE_INTERVAL_SECONDS, BlockRenderer, Subscriber, Subscribers
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.node import Node
 from agentworld_node.util.aio import offload
@@ -38,14 +38,14 @@ from agentworld_node.util.aio import offload
 log = logging.getLogger(__name__)
 
 SSE = "text/event-stream"
-BLOCKS_TOGETHER = 16
+READ_BATCH_BLOCKS = 16
 """The number of past blocks that are read and sent in one step."""
-BYTES_TOGETHER = 1024 * 1024
-SEARCHED_TOGETHER = 16 * 1024
+READ_BATCH_BYTES = 1024 * 1024
+SEARCH_BATCH_BLOCKS = 16 * 1024
 """The number of index entries that are searched in one step. Other readers wait during that step."""
 KINDS_PER_STEP = 8
 """A filter with N times this many kinds searches 1/N as many blocks in one step."""
-MAX_SEARCHED = 1024 * 1024
+MAX_SEARCHED_BLOCKS = 1024 * 1024
 """The number of blocks that are searched for one list, so that the client does not wait indefinitely."""
 # Other large responses wait while a list is built. After this time it ends early, and names the height to resume at.
 LIST_SECONDS = 3.0
@@ -56,42 +56,44 @@ GZIP_WINDOW_BITS = 13
 GZIP_MEMORY_LEVEL = 4
 
 
-async def answer_events(
-    request: web.Request, node: Node, limits: ApiLimits, followers: Followers
+async def serve_events(
+    request: web.Request, node: Node, limits: ApiLimits, subscribers: Subscribers
 ) -> web.StreamResponse:
     """Handle a request for events: return a JSON list, or stream until the last requested block or a disconnect."""
     accepts = request.headers.get("Accept", "")
     as_list = JSON in accepts and SSE not in accepts
-    start = integer(request, "from", 1 if as_list or "to" in request.query else node.ledger.height + 1, 1, MAX_HEIGHT)
-    to = integer(request, "to", MAX_HEIGHT, 1, MAX_HEIGHT)
+    start = query_integer(
+        request, "from", 1 if as_list or "to" in request.query else node.ledger.height + 1, 1, MAX_HEIGHT
+    )
+    to = query_integer(request, "to", MAX_HEIGHT, 1, MAX_HEIGHT)
     if to < start:
         raise InvalidField(f"is before the first height, {start}", field="to", value=to)
     if len(request.query.get("kind", "")) > MAX_FILTER_CHARACTERS:
         raise InvalidField(f"has more than {MAX_FILTER_CHARACTERS} characters", field="kind")
-    wanted = EventFilter.of(request.query.get("kind", ""), request.query.get("agent"))
-    last = request.headers.get("Last-Event-ID")
-    if last:
-        height = number(last)
+    event_filter = EventFilter.of(request.query.get("kind", ""), request.query.get("agent"))
+    last_event_id = request.headers.get("Last-Event-ID")
+    if last_event_id:
+        height = parse_number(last_event_id)
         if height is None or height >= MAX_HEIGHT:
-            raise InvalidField("must be a height", field="Last-Event-ID", value=last, remedy="or use from")
+            raise InvalidField("must be a height", field="Last-Event-ID", value=last_event_id, remedy="or use from")
         start = height + 1
         if to < start:
             return web.Response(status=204)  # 204 tells a browser's EventSource not to reconnect
-    connection_of(request).account.charge("handler", FILTER_KIND_BYTES * len(wanted.kinds))
+    connection_of(request).account.charge("handler", FILTER_KIND_BYTES * len(event_filter.kinds))
     if as_list:
         with limits.stream(request):
             async with limits.large_response(request, is_slow=start < node.ledger.first_height):
-                return await _list(request, node, start, to, wanted)
+                return await _list_blocks(request, node, start, to, event_filter)
     # Streams for a single agent are not compressed. There may be thousands of them, and a compressor needs three times
     # as much memory as the rest of a stream.
-    of_agent = wanted.agent is not None
-    stream = _Stream(request, limits, packs=not of_agent and takes_gzip(request))
+    of_agent = event_filter.agent is not None
+    stream = _Stream(request, limits, compress=not of_agent and accepts_gzip(request))
     if request.method == "HEAD":
         return stream.response
     with limits.stream(request, of_agent=of_agent):
         await stream.response.prepare(request)
         try:
-            await _stream_blocks(stream, node, followers, start, to, wanted)
+            await _stream_blocks(stream, node, subscribers, start, to, event_filter)
         except AgentWorldError as error:
             log.warning("a stream of events ends: %s", error)
             # We omit the optional space after "data:". Clients of the first release then ignore this event and
@@ -102,23 +104,25 @@ async def answer_events(
         return stream.response
 
 
-async def _list(request: web.Request, node: Node, start: int, to: int, wanted: EventFilter) -> web.Response:
+async def _list_blocks(
+    request: web.Request, node: Node, start: int, to: int, event_filter: EventFilter
+) -> web.Response:
     """Return a JSON response with the matching blocks from ``start`` to ``to`` or the head, whichever is lower.
 
     If a size or time limit ends the list early, its field ``next`` is the height to resume at.
     """
-    found: list[bytes] = []
-    size, read, height, last = 0, 0, start, min(to, node.ledger.height)
-    end = min(last + 1, start + MAX_SEARCHED)
+    block_texts: list[bytes] = []
+    size, read_count, height, last = 0, 0, start, min(to, node.ledger.height)
+    end = min(last + 1, start + MAX_SEARCHED_BLOCKS)
     deadline = time.monotonic() + LIST_SECONDS
-    while height < end and size < MAX_BLOCKS_BYTES and read < MAX_BLOCKS:
-        some, height, count = await _read(node, height, end, wanted, most=MAX_BLOCKS - read)
-        found += [text for _, text in some]
-        size, read = size + sum(len(text) for _, text in some), read + count
+    while height < end and size < MAX_BLOCKS_BYTES and read_count < MAX_BLOCKS:
+        blocks, height, count = await _read_blocks(node, height, end, event_filter, max_blocks=MAX_BLOCKS - read_count)
+        block_texts += [text for _, text in blocks]
+        size, read_count = size + sum(len(text) for _, text in blocks), read_count + count
         if time.monotonic() > deadline:
             break
-    following = str(height if height <= last else "null").encode()
-    return await packed(request, b'{"blocks":[%b],"next":%b}' % (b",".join(found), following))
+    next_height = str(height if height <= last else "null").encode()
+    return await compressed_json_response(request, b'{"blocks":[%b],"next":%b}' % (b",".join(block_texts), next_height))
 
 
 async def block_events(node: Node, height: int, *, caused_by: str) -> dict[str, Any]:
@@ -131,8 +135,8 @@ async def block_events(node: Node, height: int, *, caused_by: str) -> dict[str, 
     return block | {"events": events}
 
 
-async def _read(
-    node: Node, start: int, end: int, wanted: EventFilter, *, most: int = BLOCKS_TOGETHER
+async def _read_blocks(
+    node: Node, start: int, end: int, event_filter: EventFilter, *, max_blocks: int = READ_BATCH_BLOCKS
 ) -> tuple[list[tuple[int, bytes]], int, int]:
     """Read the next few blocks in ``[start, end)`` that match a filter, from a peer if this node does not have them.
 
@@ -140,72 +144,74 @@ async def _read(
     """
     if start < node.ledger.first_height:
         block = await node.history.block_events(start)
-        text = await in_decoder_thread(lambda: BlockText(block).of(wanted))
+        text = await in_decoder_thread(lambda: BlockRenderer(block).of(event_filter))
         return ([] if text is None else [(start, text)]), start + 1, 1
-    return await in_decoder_thread(_read_own, node.ledger, start, end, wanted, min(most, BLOCKS_TOGETHER))
+    return await in_decoder_thread(
+        _read_local_blocks, node.ledger, start, end, event_filter, min(max_blocks, READ_BATCH_BLOCKS)
+    )
 
 
-def _read_own(
-    ledger: Ledger, start: int, end: int, wanted: EventFilter, most: int
+def _read_local_blocks(
+    ledger: Ledger, start: int, end: int, event_filter: EventFilter, max_blocks: int
 ) -> tuple[list[tuple[int, bytes]], int, int]:
     """Search the local ledger for blocks that match a filter. The result has the same form as in ``_read_blocks``.
 
     Blocks that were read but did not match are added to the event index, so that later searches can skip them.
     """
-    found: list[tuple[int, bytes]] = []
-    in_vain: list[tuple[int, EventKeys]] = []
+    matches: list[tuple[int, bytes]] = []
+    non_matches: list[tuple[int, EventKeys]] = []
     # The index entry of each block is searched once for each kind, and a filter can have hundreds of kinds.
-    searches = sum(map(len, wanted.keys))
-    end = min(end, start + max(1, SEARCHED_TOGETHER // max(1, searches // KINDS_PER_STEP)))
-    heights = ledger.heights_with(wanted.keys, start, end, most=most)
+    searches = sum(map(len, event_filter.keys))
+    end = min(end, start + max(1, SEARCH_BATCH_BLOCKS // max(1, searches // KINDS_PER_STEP)))
+    heights = ledger.heights_with(event_filter.keys, start, end, most=max_blocks)
     for count, height in enumerate(heights, 1):
         try:
-            block = BlockText(ledger.lazy_block_events(height))
+            block = BlockRenderer(ledger.lazy_block_events(height))
         except AgentWorldError:
             if count == 1:
                 raise
-            return found, height, count  # send the earlier blocks first; the next call raises the error
-        text = block.of(wanted)
+            return matches, height, count  # send the earlier blocks first; the next call raises the error
+        text = block.of(event_filter)
         if text is None:
-            in_vain.append((height, block.keys))
+            non_matches.append((height, block.keys))
         else:
-            found.append((height, text))
-            if len(text) > BYTES_TOGETHER / BLOCKS_TOGETHER:
-                return found, height + 1, count  # a large block ends the batch
-    ledger.note_events(in_vain)
-    return found, end if len(heights) < most else heights[-1] + 1, len(heights)
+            matches.append((height, text))
+            if len(text) > READ_BATCH_BYTES / READ_BATCH_BLOCKS:
+                return matches, height + 1, count  # a large block ends the batch
+    ledger.note_events(non_matches)
+    return matches, end if len(heights) < max_blocks else heights[-1] + 1, len(heights)
 
 
 class _Stream:
     """The server-sent event stream to one client, compressed with gzip if ``compress`` is set."""
 
-    def __init__(self, request: web.Request, limits: ApiLimits, *, packs: bool):
+    def __init__(self, request: web.Request, limits: ApiLimits, *, compress: bool):
         self.request, self.limits = request, limits
         self.account = connection_of(request).account
         # X-Accel-Buffering stops nginx from delaying events until its buffer is full.
         self.response = web.StreamResponse(headers={"Content-Type": SSE, "X-Accel-Buffering": "no"})
-        self._packer = None
-        if packs:
+        self._compressor = None
+        if compress:
             # We compress the stream ourselves, because aiohttp's compressor would also delay events.
             self.response.headers["Content-Encoding"] = "gzip"
-            self._packer = zlib.compressobj(wbits=16 + GZIP_WINDOW_BITS, memLevel=GZIP_MEMORY_LEVEL)
-        self._written = 0.0
-        self._passed = 0
+            self._compressor = zlib.compressobj(wbits=16 + GZIP_WINDOW_BITS, memLevel=GZIP_MEMORY_LEVEL)
+        self._last_write_at = 0.0
+        self._scanned_height = 0
 
     async def write(self, text: bytes) -> None:
         """Send data immediately, and wait until the kernel accepts it. A slow client delays only its own stream."""
-        if self._packer is not None:
-            text = await offload(len(text), _pack, self._packer, text)
+        if self._compressor is not None:
+            text = await offload(len(text), _compress, self._compressor, text)
         await write_piece(self.request, self.response, text)
-        self._written = asyncio.get_running_loop().time()
+        self._last_write_at = asyncio.get_running_loop().time()
 
-    async def send(self, blocks: list[tuple[int, bytes]], *, passed: int) -> None:
+    async def send(self, blocks: list[tuple[int, bytes]], *, scanned_height: int) -> None:
         """Send blocks to the client, or a keep-alive if there are none and one is due.
 
         ``scanned_height`` is the height up to which no other block matches. The blocks must be retained in the
         connection's memory account. They are released and removed from the list once they are sent.
         """
-        self._passed = max(self._passed, passed, *(height for height, _ in blocks))
+        self._scanned_height = max(self._scanned_height, scanned_height, *(height for height, _ in blocks))
         if not blocks:
             await self.keep_alive()
             return
@@ -216,14 +222,16 @@ class _Stream:
             self.account.release(len(blocks))
             blocks.clear()
 
-    async def read(self, node: Node, start: int, end: int, wanted: EventFilter) -> tuple[list[tuple[int, bytes]], int]:
+    async def read(
+        self, node: Node, start: int, end: int, event_filter: EventFilter
+    ) -> tuple[list[tuple[int, bytes]], int]:
         """Read the next few matching blocks before ``end``, and charge them to the connection's memory account.
 
         Returns the blocks and the height to resume at.
         """
         try:
             async with self.limits.large_response(self.request, is_slow=start < node.ledger.first_height):
-                blocks, next_height, _ = await _read(node, start, end, wanted)
+                blocks, next_height, _ = await _read_blocks(node, start, end, event_filter)
                 for _, text in blocks:
                     self.account.retain(text)
                 return blocks, next_height
@@ -236,19 +244,19 @@ class _Stream:
         transport = self.request.transport
         return transport is None or transport.is_closing()
 
-    async def keep_alive(self, *, quiet_seconds: float = QUIET_SECONDS) -> None:
+    async def keep_alive(self, *, quiet_seconds: float = KEEPALIVE_INTERVAL_SECONDS) -> None:
         """Send a keep-alive comment if nothing was sent for ``quiet_seconds``.
 
         It includes the scanned height as the event id, so that a reconnecting client resumes after it.
         """
-        at = b"id: %d\n" % self._passed if self._passed else b""
-        if asyncio.get_running_loop().time() - self._written >= quiet_seconds:
-            await self.write(b": alive\n%b\n" % at)
+        id_line = b"id: %d\n" % self._scanned_height if self._scanned_height else b""
+        if asyncio.get_running_loop().time() - self._last_write_at >= quiet_seconds:
+            await self.write(b": alive\n%b\n" % id_line)
 
     async def end(self) -> None:
         """Write the gzip trailer of a compressed stream, which shows the client that the stream is complete."""
-        if self._packer is not None and not self.is_closed():
-            await self.response.write(self._packer.flush())
+        if self._compressor is not None and not self.is_closed():
+            await self.response.write(self._compressor.flush())
 
 
 def _frames(blocks: Sequence[tuple[int, bytes]]) -> Iterator[bytes]:
@@ -256,12 +264,12 @@ def _frames(blocks: Sequence[tuple[int, bytes]]) -> Iterator[bytes]:
         yield from (b"id: %d\nevent: block\ndata: " % height, text, b"\n\n")
 
 
-def _pack(packer: Any, text: bytes) -> bytes:
-    return bytes(packer.compress(text) + packer.flush(zlib.Z_SYNC_FLUSH))
+def _compress(compressor: Any, text: bytes) -> bytes:
+    return bytes(compressor.compress(text) + compressor.flush(zlib.Z_SYNC_FLUSH))
 
 
 async def _stream_blocks(
-    stream: _Stream, node: Node, followers: Followers, height: int, to: int, wanted: EventFilter
+    stream: _Stream, node: Node, subscribers: Subscribers, height: int, to: int, event_filter: EventFilter
 ) -> None:
     """Send the matching blocks from ``height`` to ``to``, until the client disconnects or the node stops."""
     if height > node.ledger.height:
@@ -269,22 +277,22 @@ async def _stream_blocks(
         # longer if the node restarts.
         await stream.keep_alive(quiet_seconds=0)
     while height <= to and not node.stopping.is_set() and not stream.is_closed():
-        if height <= followers.height:
-            some, height = await stream.read(node, height, min(to, followers.height) + 1, wanted)
-            await stream.send(some, passed=height - 1)
+        if height <= subscribers.height:
+            blocks, height = await stream.read(node, height, min(to, subscribers.height) + 1, event_filter)
+            await stream.send(blocks, scanned_height=height - 1)
             continue
-        follower = Follower(wanted, height, to, try_retain=stream.account.try_retain)
-        connection_of(stream.request).on_lost = follower.wake
-        with followers.wait(follower):
-            while follower.next <= to and not follower.is_behind and not node.stopping.is_set():
-                await follower.news.wait()
-                follower.news.clear()
+        subscriber = Subscriber(event_filter, height, to, try_retain=stream.account.try_retain)
+        connection_of(stream.request).on_lost = subscriber.wake
+        with subscribers.wait(subscriber):
+            while subscriber.next_height <= to and not subscriber.is_behind and not node.stopping.is_set():
+                await subscriber.wakeup.wait()
+                subscriber.wakeup.clear()
                 if stream.is_closed():
                     return
-                some, follower.found = follower.found, []
-                follower.is_sending = True
-                await stream.send(some, passed=followers.passed(follower))
-                follower.is_sending = False
-        if follower.found:  # blocks that arrived during the last send
-            await stream.send(follower.found, passed=0)
-        height = follower.next
+                blocks, subscriber.queue = subscriber.queue, []
+                subscriber.is_sending = True
+                await stream.send(blocks, scanned_height=subscribers.scanned_height(subscriber))
+                subscriber.is_sending = False
+        if subscriber.queue:  # blocks that arrived during the last send
+            await stream.send(subscriber.queue, scanned_height=0)
+        height = subscriber.next_height

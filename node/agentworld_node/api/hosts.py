@@ -21,17 +21,17 @@ _HOST = re.compile(r"(?P<name>\[[^]]*\]|[^:]*)(?::(?P<port>[0-9]*))?")
 _PROXY_HEADERS = ("Forwarded", "Via", "X-Forwarded-For", "X-Forwarded-Host", "X-Real-IP")
 
 
-def check_host(listens_on: str, settings: SettingsFile) -> Middleware:
+def build_host_check(listens_on: str, settings: SettingsFile) -> Middleware:
     """Return a middleware that rejects requests with an unknown Host header if the server listens only on loopback.
 
     A server on another address accepts any host. It is reached through names that the node does not know, such as those
     of Services or load balancers.
     """
-    is_open = listens_on != "localhost" and not _is_address(listens_on, only_loopback=True)
+    accepts_any_host = listens_on != "localhost" and not _is_ip_address(listens_on, only_loopback=True)
 
     @web.middleware
     async def check(request: web.Request, handler: Handler) -> web.StreamResponse:
-        if not is_open and not _is_ours(request, settings.content.gateway.hosts):
+        if not accepts_any_host and not _is_allowed_host(request, settings.content.gateway.hosts):
             raise Unauthorized(
                 "this is no name of the world here",
                 field="Host",
@@ -43,25 +43,25 @@ def check_host(listens_on: str, settings: SettingsFile) -> Middleware:
     return check
 
 
-def _is_ours(request: web.Request, configured: Collection[str]) -> bool:
+def _is_allowed_host(request: web.Request, configured: Collection[str]) -> bool:
     """Return whether the Host header is a local name, an IP address or a configured name, or comes from a local
     proxy.
     """
-    found = _HOST.fullmatch(request.headers.get("Host", ""))
-    if found is None:
+    match = _HOST.fullmatch(request.headers.get("Host", ""))
+    if match is None:
         return False
-    name = found["name"].strip("[]").rstrip(".").lower()
+    name = match["name"].strip("[]").rstrip(".").lower()
     # A name without a dot cannot belong to a website. It is localhost or comes from /etc/hosts.
-    if "." not in name or name.endswith((".localhost", ".localdomain")) or _is_address(name) or name in configured:
+    if "." not in name or name.endswith((".localhost", ".localdomain")) or _is_ip_address(name) or name in configured:
         return True
     # A reverse proxy on this machine may forward its public name, together with its own port. A browser in a rebinding
     # attack cannot imitate that, because it always names the port that it connected to.
     own_port = request.transport.get_extra_info("sockname")[1] if request.transport else None
-    is_passed_on = any(header in request.headers for header in _PROXY_HEADERS)
-    return is_passed_on and int(found["port"] or 80) != own_port
+    is_proxied = any(header in request.headers for header in _PROXY_HEADERS)
+    return is_proxied and int(match["port"] or 80) != own_port
 
 
-def _is_address(name: str, *, only_loopback: bool = False) -> bool:
+def _is_ip_address(name: str, *, only_loopback: bool = False) -> bool:
     try:
         return ipaddress.ip_address(name).is_loopback or not only_loopback
     except ValueError:

@@ -10,10 +10,10 @@ from aiohttp import web
 from agentworld_core.errors import NotFound
 from agentworld_node.node import Node
 
-FOLDER = Path(__file__).parents[1] / "page"
-_KINDS = {".html": "text/html", ".css": "text/css", ".js": "text/javascript"}
-_WITH_SUPERVISOR = "connect-src 'self' http://127.0.0.1:*/v1/time"
-_HEADERS = {
+PAGE_DIR = Path(__file__).parents[1] / "page"
+_MEDIA_TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript"}
+_CONNECT_SRC_WITH_SUPERVISOR = "connect-src 'self' http://127.0.0.1:*/v1/time"
+_SECURITY_HEADERS = {
     # The page can load and run only its own files. Trusted Types prevent any string from being parsed as HTML.
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; "
     "img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
@@ -30,24 +30,26 @@ def page_file(node: Node, name: str) -> web.Response:
     """
     config = node.config
     if config.only_stores:
-        says = f"{config.node_id} is no gateway of the world {config.world_id}: its roles are"
-        return web.Response(text=f"{says} {', '.join(config.roles)}. The gateways show the world in a browser.\n")
+        notice = f"{config.node_id} is no gateway of the world {config.world_id}: its roles are"
+        return web.Response(text=f"{notice} {', '.join(config.roles)}. The gateways show the world in a browser.\n")
     if not node.settings_file.content.gateway.page:
         raise NotFound("this world shows no page", field="path", remedy="set spec.gateway.page of the World to true")
-    found = _files().get(name)
-    if found is None:
+    content = _load_files().get(name)
+    if content is None:
         raise NotFound("the page has no such file", field="name", value=name)
-    response = web.Response(body=found, content_type=_KINDS[Path(name).suffix], charset="utf-8", headers=_HEADERS)
+    response = web.Response(
+        body=content, content_type=_MEDIA_TYPES[Path(name).suffix], charset="utf-8", headers=_SECURITY_HEADERS
+    )
     if (
         node.time_control.state.control
         # The page's time controls call the local supervisor, whose port changes with each start.
     ):
-        policy = _HEADERS["Content-Security-Policy"]
-        response.headers["Content-Security-Policy"] = policy.replace("connect-src 'self'", _WITH_SUPERVISOR)
+        policy = _SECURITY_HEADERS["Content-Security-Policy"]
+        response.headers["Content-Security-Policy"] = policy.replace("connect-src 'self'", _CONNECT_SRC_WITH_SUPERVISOR)
     response.enable_compression()  # if the client accepts it; this cuts the size to a third
     return response
 
 
 @cache
-def _files() -> dict[str, bytes]:
-    return {file.name: file.read_bytes() for file in FOLDER.iterdir() if file.suffix in _KINDS}
+def _load_files() -> dict[str, bytes]:
+    return {file.name: file.read_bytes() for file in PAGE_DIR.iterdir() if file.suffix in _MEDIA_TYPES}

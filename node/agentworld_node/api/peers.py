@@ -20,23 +20,23 @@ def peers_document(node: Node) -> dict[str, Any]:
     connected, counters = network.connected(), network.counters()
     # an observer may know only a peer's address
     listed = {peer.peer_id for peer in node.peers_file.content if peer.peer_id}
-    names, offsets = _names(node), node.clocks.offsets_ms()
+    names, offsets = _peer_names(node), node.clocks.offsets_ms()
     members = node.ledger.directory_at(node.ledger.height + 1).members
     clock_offsets = {member.peer_id: offsets.get(member.member_id) for member in members}
-    found = dict.fromkeys([*connected, *sorted(listed), *node.scores.banned(now)])
+    peer_ids = dict.fromkeys([*connected, *sorted(listed), *node.scores.banned(now)])
     return {
         "world_id": node.config.world_id,
         "node_id": node.config.node_id,
         "peer_id": network.peer_id,
         "peers": [
             {
-                **_identity(names, peer_id),
+                **_identity_fields(names, peer_id),
                 "listed": peer_id in listed,
                 "connected": peer_id in connected,
                 "clock_offset_ms": clock_offsets.get(peer_id),
-                **_score(node, peer_id, now),
+                **_score_fields(node, peer_id, now),
             }
-            for peer_id in found
+            for peer_id in peer_ids
         ],
         "unresolved": list(network.unresolved()),
         "discovery": {"heard_by": network.discovery.heard_by},
@@ -51,25 +51,26 @@ async def providers_document(node: Node, content_hash: str) -> dict[str, Any]:
     Connected peers prove it by sending the content. Peers that were only found through discovery are listed as not
     ``proved``.
     """
-    world_id, names = node.config.world_id, _names(node)
+    world_id, names = node.config.world_id, _peer_names(node)
     answers = await node.content.holders(content_hash)
     height = node.ledger.height_of(content_hash)
     key = providers_key(world_id, content_hash) if height is None else key_of_block(world_id, height)
-    told = {peer.peer_id for peer in await node.network.discovery.providers(key)} - set(answers)
+    advertised = {peer.peer_id for peer in await node.network.discovery.providers(key)} - set(answers)
     holders = [peer_id for peer_id, has_it in answers.items() if has_it]
     return {
         "hash": content_hash,
         "node_id": node.config.node_id,
         "has_it": node.ledger.has_blob(content_hash) or node.ledger.module_code(content_hash) is not None,
         "providers": [
-            {**_identity(names, peer_id), "proved": peer_id in answers} for peer_id in (*holders, *sorted(told))
+            {**_identity_fields(names, peer_id), "proved": peer_id in answers}
+            for peer_id in (*holders, *sorted(advertised))
         ],
         "asked": len(answers),
-        "silent": [_identity(names, peer_id) for peer_id, has_it in answers.items() if has_it is None],
+        "silent": [_identity_fields(names, peer_id) for peer_id, has_it in answers.items() if has_it is None],
     }
 
 
-def _names(node: Node) -> dict[str, tuple[str, tuple[str, ...]]]:
+def _peer_names(node: Node) -> dict[str, tuple[str, tuple[str, ...]]]:
     """Map each known peer id to its node id and roles, from the membership directory or else from the peers file."""
     chain = node.ledger.chain
     listed = {peer.peer_id: (peer.node_id, ("storage",) * peer.stores) for peer in node.peers_file.content}
@@ -77,12 +78,12 @@ def _names(node: Node) -> dict[str, tuple[str, tuple[str, ...]]]:
     return listed | {member.peer_id: (member.member_id, member.roles) for member in members}
 
 
-def _identity(names: dict[str, tuple[str, tuple[str, ...]]], peer_id: str) -> dict[str, Any]:
+def _identity_fields(names: dict[str, tuple[str, tuple[str, ...]]], peer_id: str) -> dict[str, Any]:
     node_id, roles = names.get(peer_id, ("", ()))
     return {"peer_id": peer_id, "node_id": node_id or None, "roles": list(roles)}
 
 
-def _score(node: Node, peer_id: str, now: int) -> dict[str, Any]:
+def _score_fields(node: Node, peer_id: str, now: int) -> dict[str, Any]:
     """Return the fields that describe a peer's reputation: latency, strikes, active bans and the reason for a
     backoff.
     """

@@ -33,12 +33,12 @@ from agentworld_node.api.limits import (
 
 JSON = "application/json"
 # Smaller responses are not worth compressing.
-PACKED_BYTES = 1024
+MIN_COMPRESSED_BYTES = 1024
 _ENCODINGS = ("", "identity", "gzip", "deflate")
 _T = TypeVar("_T")
 
 
-def check_query(parameters: Mapping[Any, Collection[str]]) -> Middleware:
+def build_query_check(parameters: Mapping[Any, Collection[str]]) -> Middleware:
     """Return a middleware that rejects unknown or repeated query parameters.
 
     ``parameters`` maps each handler to the names that it accepts. Other handlers are not checked.
@@ -50,8 +50,8 @@ def check_query(parameters: Mapping[Any, Collection[str]]) -> Middleware:
         if known is not None:
             for name in request.query:
                 if name not in known:
-                    uses = f"use {', '.join(known)}" if known else "there are none"
-                    raise InvalidField("is not a parameter of this endpoint", field=name, remedy=uses)
+                    remedy = f"use {', '.join(known)}" if known else "there are none"
+                    raise InvalidField("is not a parameter of this endpoint", field=name, remedy=remedy)
                 if len(request.query.getall(name)) > 1:
                     raise InvalidField("is given more than once", field=name, value=request.query.getall(name))
         return await handler(request)
@@ -59,12 +59,12 @@ def check_query(parameters: Mapping[Any, Collection[str]]) -> Middleware:
     return check
 
 
-def number(text: str) -> int | None:
+def parse_number(text: str) -> int | None:
     """Parse a non-negative integer of at most 19 ASCII digits. Return None for any other text."""
     return int(text) if text.isascii() and text.isdecimal() and len(text) < 20 else None
 
 
-def integer(request: web.Request, name: str, default: int, low: int, high: int) -> int:
+def query_integer(request: web.Request, name: str, default: int, low: int, high: int) -> int:
     """Return an integer query parameter, or ``default`` if it is absent.
 
     Raises InvalidField unless it is an integer from ``low`` to ``high``.
@@ -72,13 +72,13 @@ def integer(request: web.Request, name: str, default: int, low: int, high: int) 
     text = request.query.get(name)
     if text is None:
         return default
-    value = number(text)
+    value = parse_number(text)
     if value is None or not low <= value <= high:
         raise InvalidField(f"must be an integer from {low} to {high}", field=name, value=text)
     return value
 
 
-def flag(request: web.Request, name: str) -> bool:
+def query_flag(request: web.Request, name: str) -> bool:
     """Return a boolean query parameter, or False if it is absent. Raises InvalidField for an invalid value."""
     text = request.query.get(name, "0")
     if text not in ("0", "1", "false", "true"):
@@ -86,22 +86,22 @@ def flag(request: web.Request, name: str) -> bool:
     return text in ("1", "true")
 
 
-def takes_gzip(request: web.Request) -> bool:
+def accepts_gzip(request: web.Request) -> bool:
     """Return whether the request's Accept-Encoding header allows gzip."""
     parts = [part.replace(" ", "").split(";") for part in request.headers.get("Accept-Encoding", "").lower().split(",")]
     return any(name == "gzip" and options not in (["q=0"], ["q=0.0"]) for name, *options in parts)
 
 
-async def packed(request: web.Request, body: bytes) -> web.Response:
+async def compressed_json_response(request: web.Request, body: bytes) -> web.Response:
     """Return a response with an encoded JSON body, compressed if it is large enough and the client accepts gzip."""
     headers = {}
-    if len(body) > PACKED_BYTES and takes_gzip(request):
+    if len(body) > MIN_COMPRESSED_BYTES and accepts_gzip(request):
         body = await asyncio.to_thread(gzip.compress, body, 1)
         headers["Content-Encoding"] = "gzip"
     return web.Response(body=body, content_type=JSON, headers=headers)
 
 
-def check_kind(request: web.Request, kinds: Collection[str]) -> str:
+def check_media_type(request: web.Request, media_types: Collection[str]) -> str:
     """Return the media type of the request body.
 
     Raises UnsupportedMediaType if it is not one of ``media_types``, or if the Content-Encoding is not supported.
@@ -112,14 +112,17 @@ def check_kind(request: web.Request, kinds: Collection[str]) -> str:
             "is not supported", field="Content-Encoding", value=encoding, remedy="use gzip, deflate or none"
         )
     # If the header is missing, aiohttp reports application/octet-stream, which is rejected like any other type.
-    if request.content_type not in kinds:
+    if request.content_type not in media_types:
         raise UnsupportedMediaType(
-            "is not supported", field="Content-Type", value=request.content_type, remedy=f"use {' or '.join(kinds)}"
+            "is not supported",
+            field="Content-Type",
+            value=request.content_type,
+            remedy=f"use {' or '.join(media_types)}",
         )
     return request.content_type
 
 
-def message_of(cls: type[_T], body: bytes) -> _T:
+def decode_message(cls: type[_T], body: bytes) -> _T:
     """Decode a CBOR request body as a message of type ``cls``.
 
     A decoding error names the invalid field, or "body" if the body is not such a message at all.
@@ -127,24 +130,24 @@ def message_of(cls: type[_T], body: bytes) -> _T:
     try:
         return decode(cls, body, limit=MAX_BODY_BYTES)
     except (MalformedEncoding, TooLarge) as error:
-        raise naming_body(error, f"send one {cls.SCHEMA_NAME} in {CBOR}") from None  # type: ignore[attr-defined]
+        raise attribute_to_body(error, f"send one {cls.SCHEMA_NAME} in {CBOR}") from None  # type: ignore[attr-defined]
 
 
-def naming_body(error: AgentWorldError, remedy: str) -> AgentWorldError:
+def attribute_to_body(error: AgentWorldError, remedy: str) -> AgentWorldError:
     """Return a decoding error. If it names no field, set its field to "body" and give it a default remedy first."""
     if error.field is None:
         error.field, error.remedy = "body", error.remedy or remedy
     return error
 
 
-def json_of(body: bytes, *, most: int = 2 * MAX_ACTIONS_PER_BATCH) -> Any:
+def parse_json_body(body: bytes, *, max_containers: int = 2 * MAX_ACTIONS_PER_BATCH) -> Any:
     """Parse a JSON request body. Raises InvalidField if it is not valid JSON in UTF-8.
 
     A body with more than ``max_containers`` lists and objects is rejected before parsing. An empty list takes two bytes
     in JSON but eighty in memory, and the parser blocks all other threads while it runs.
     """
-    if body.count(b"[") + body.count(b"{") > most:
-        raise InvalidField(f"holds more than {most} lists and objects", field="body")
+    if body.count(b"[") + body.count(b"{") > max_containers:
+        raise InvalidField(f"holds more than {max_containers} lists and objects", field="body")
     try:
         return parse_json(body.decode(), field="body", parse_float=float)
     except UnicodeDecodeError as error:
@@ -238,36 +241,36 @@ async def errors_as_json(request: web.Request, handler: Handler) -> web.StreamRe
         return await handler(request)
     except AgentWorldError as error:
         # The traceback may be part of a reference cycle, which would keep the request body in memory.
-        return _answer(error.with_traceback(None))
+        return _error_response(error.with_traceback(None))
     except web.HTTPRequestEntityTooLarge:
         remedy = f"send at most {request.client_max_size} bytes"
-        return _answer(TooLarge("has more bytes than are taken", field="body", remedy=remedy))
+        return _error_response(TooLarge("has more bytes than are taken", field="body", remedy=remedy))
     except web.HTTPException as error:
-        return _of_aiohttp(request, error)
+        return _convert_aiohttp_error(request, error)
     except web.RequestPayloadError:
         encoding = request.headers.get("Content-Encoding")
-        return _answer(InvalidField("does not arrive as its headers say", field="body", value=encoding))
+        return _error_response(InvalidField("does not arrive as its headers say", field="body", value=encoding))
     except (asyncio.CancelledError, ConnectionError):  # the client has disconnected
         raise
     except Exception:
         log.exception("%s %s failed", request.method, request.path)
-        return _answer(AgentWorldError("the node failed to answer; its log says why"), status=500)
+        return _error_response(AgentWorldError("the node failed to answer; its log says why"), status=500)
 
 
-def _of_aiohttp(request: web.Request, error: web.HTTPException) -> web.Response:
+def _convert_aiohttp_error(request: web.Request, error: web.HTTPException) -> web.Response:
     """Convert one of aiohttp's own errors, such as an unknown path or method, to our JSON error format."""
     if isinstance(error, web.HTTPNotFound):
-        return _answer(
+        return _error_response(
             NotFound("there is nothing here", field="path", value=request.path, remedy="/openapi.json lists what is")
         )
     if isinstance(error, web.HTTPMethodNotAllowed):
         allowed = ", ".join(sorted(error.allowed_methods))
         refusal = Unsupported("is not possible here", field="method", value=request.method, remedy=f"use {allowed}")
-        return _answer(refusal, status=error.status, headers={"Allow": allowed})
-    return _answer(InvalidField(error.reason, field="request"), status=error.status)
+        return _error_response(refusal, status=error.status, headers={"Allow": allowed})
+    return _error_response(InvalidField(error.reason, field="request"), status=error.status)
 
 
-def _answer(
+def _error_response(
     error: AgentWorldError, *, status: int | None = None, headers: dict[str, str] | None = None
 ) -> web.Response:
     headers = dict(headers or {})
@@ -309,7 +312,7 @@ _ERROR = {"$ref": "#/components/schemas/Error"}
 
 # The responses other than 200 whose body is not always an Error. For each path and status code, the value is the
 # description, the media type and the schema.
-_OTHER_ANSWERS: dict[str, dict[str, tuple[str, str, dict[str, Any]]]] = {
+_OTHER_RESPONSES: dict[str, dict[str, tuple[str, str, dict[str, Any]]]] = {
     "/v1/actions": {
         "202": ("Pooled", _JSON, _RECEIPT),
         "504": (
@@ -376,10 +379,10 @@ def openapi_document(operations: Iterable[Operation]) -> dict[str, Any]:
             "operationId": f"{method}_{path.strip('/').replace('/', '_').replace('{', '').replace('}', '')}",
             "parameters": [_parameter(name, "query", path) for name in each.query] + _path_parameters(path),
             "responses": {
-                "200": {"description": summary, "content": {kind: {} for kind in each.media}},
+                "200": {"description": summary, "content": {media_type: {} for media_type in each.media}},
                 **{
-                    status: {"description": says, "content": {kind: {"schema": schema}}}
-                    for status, (says, kind, schema) in _OTHER_ANSWERS.get(path, {}).items()
+                    status: {"description": description, "content": {media_type: {"schema": schema}}}
+                    for status, (description, media_type, schema) in _OTHER_RESPONSES.get(path, {}).items()
                 },
                 "default": {
                     "description": "Error",
@@ -398,9 +401,9 @@ def openapi_document(operations: Iterable[Operation]) -> dict[str, Any]:
     }
 
 
-def _parameter(name: str, where: str, path: str = "") -> dict[str, Any]:
-    text, schema = _PARAMETERS.get(f"{path} {name}") or _PARAMETERS[name]
-    return {"name": name, "in": where, "required": where == "path", "description": text, "schema": schema}
+def _parameter(name: str, location: str, path: str = "") -> dict[str, Any]:
+    description, schema = _PARAMETERS.get(f"{path} {name}") or _PARAMETERS[name]
+    return {"name": name, "in": location, "required": location == "path", "description": description, "schema": schema}
 
 
 def _path_parameters(path: str) -> list[dict[str, Any]]:
@@ -411,14 +414,20 @@ def _request_body(path: str) -> dict[str, Any]:
     if path != "/v1/actions":
         return {_CBOR: {}}
     action = {"$ref": "#/components/schemas/Action"}
-    several = {"type": "object", "required": ["actions"], "properties": {"actions": {"type": "array", "items": action}}}
-    return {_CBOR: {}, _JSON: {"schema": {"oneOf": [action, several]}}}
+    action_list = {
+        "type": "object",
+        "required": ["actions"],
+        "properties": {"actions": {"type": "array", "items": action}},
+    }
+    return {_CBOR: {}, _JSON: {"schema": {"oneOf": [action, action_list]}}}
 
 
 def _error_schema() -> dict[str, Any]:
-    texts = {name: {"type": "string"} for name in ("code", "message", "reason", "field", "value", "remedy", "waiting")}
-    inner = {"type": "object", "required": ["code", "message", "retryable"], "properties": texts}
-    inner["properties"] = {**texts, "retryable": {"type": "boolean"}, "retry_after_ms": {"type": "integer"}}
+    string_fields = {
+        name: {"type": "string"} for name in ("code", "message", "reason", "field", "value", "remedy", "waiting")
+    }
+    inner = {"type": "object", "required": ["code", "message", "retryable"], "properties": string_fields}
+    inner["properties"] = {**string_fields, "retryable": {"type": "boolean"}, "retry_after_ms": {"type": "integer"}}
     return {"type": "object", "required": ["error"], "properties": {"error": inner}}
 
 

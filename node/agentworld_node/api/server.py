@@ -53,8 +53,8 @@ from agentworld_node.alerts.sinks import document_of
 from agentworld_node.api import requests
 from agentworld_node.api.connections import BoundedRunner, bounded_memory, connection_of
 from agentworld_node.api.descriptions import Descriptions
-from agentworld_node.api.events import SSE, answer_events, block_events
-from agentworld_node.api.hosts import check_host
+from agentworld_node.api.events import SSE, block_events, serve_events
+from agentworld_node.api.hosts import build_host_check
 from agentworld_node.api.limits import (
     MAX_BLOCKS,
     MAX_BLOCKS_BYTES,
@@ -64,10 +64,10 @@ from agentworld_node.api.limits import (
     MAX_STATE_ENTRIES,
     MAX_WAIT_SECONDS,
     ApiLimits,
-    ClientRates,
-    Readers,
+    ClientRateLimiter,
+    StalledReaderMonitor,
+    create_server_logger,
     in_decoder_thread,
-    server_log,
     while_serving,
 )
 from agentworld_node.api.page import page_file
@@ -75,20 +75,20 @@ from agentworld_node.api.peers import peers_document, providers_document
 from agentworld_node.api.requests import (
     JSON,
     Operation,
-    check_kind,
-    check_query,
+    attribute_to_body,
+    build_query_check,
+    check_media_type,
+    compressed_json_response,
+    decode_message,
     errors_as_json,
-    flag,
-    integer,
-    json_of,
-    message_of,
-    naming_body,
-    number,
     openapi_document,
-    packed,
+    parse_json_body,
+    parse_number,
+    query_flag,
+    query_integer,
 )
 from agentworld_node.api.status import StatusReporter
-from agentworld_node.api.subscribers import Followers
+from agentworld_node.api.subscribers import Subscribers
 from agentworld_node.gateway.gateway import Accepted, SubmitResult
 from agentworld_node.ledger.state_view import Moment
 from agentworld_node.membership.draft_exchange import BYTES_PER_KEY
@@ -104,15 +104,15 @@ MAX_ENTRIES_BYTES = 1024 * 1024
 SUBMITTED_ACTION_BYTES = 1024
 KEEPALIVE_SECONDS = 620.0
 """The idle timeout of a connection. It exceeds the 600 s of load balancers, so that they close the connection first."""
-LAST_SECONDS = 1.0
+SHUTDOWN_TIMEOUT_SECONDS = 1.0
 """How long a shutdown waits for responses in progress. aiohttp applies this timeout twice."""
 
 NODE: web.AppKey[Node] = web.AppKey("node", Node)
 REPORTER: web.AppKey[StatusReporter] = web.AppKey("reporter", StatusReporter)
-FOLLOWERS: web.AppKey[Followers] = web.AppKey("followers", Followers)
+SUBSCRIBERS: web.AppKey[Subscribers] = web.AppKey("followers", Subscribers)
 LIMITS: web.AppKey[ApiLimits] = web.AppKey("limits", ApiLimits)
 DESCRIPTIONS: web.AppKey[Descriptions] = web.AppKey("descriptions", Descriptions)
-RATES: web.AppKey[ClientRates] = web.AppKey("rates", ClientRates)
+RATE_LIMITER: web.AppKey[ClientRateLimiter] = web.AppKey("rates", ClientRateLimiter)
 
 
 def http_server(node: Node) -> BoundedRunner:
@@ -120,9 +120,9 @@ def http_server(node: Node) -> BoundedRunner:
     runner = BoundedRunner(
         build_app(node),
         access_log=None,
-        logger=server_log(node.metrics),
+        logger=create_server_logger(node.metrics),
         keepalive_timeout=KEEPALIVE_SECONDS,
-        shutdown_timeout=LAST_SECONDS,
+        shutdown_timeout=SHUTDOWN_TIMEOUT_SECONDS,
     )
     node.metrics.gauge("agentworld_http_buffered_bytes", lambda: runner.connections.budget.total_bytes)
     node.metrics.table("agentworld_http_evicted_total", "limit", lambda: runner.connections.evictions)
@@ -132,31 +132,33 @@ def http_server(node: Node) -> BoundedRunner:
 def build_app(node: Node) -> web.Application:
     """Create the aiohttp application of a node, with its routes, middlewares and background tasks."""
     # Only the API paths reject unknown query parameters. Probes and scrapers may add their own to the other paths.
-    strict = {each.route.handler: each.query for each in OPERATIONS if each.path.startswith(("/v1/", "/control/"))}
-    names = check_host(node.config.http_host, node.settings_file)
-    middlewares = [bounded_memory, errors_as_json, names, check_query(strict)]
+    query_parameters = {
+        each.route.handler: each.query for each in OPERATIONS if each.path.startswith(("/v1/", "/control/"))
+    }
+    host_check = build_host_check(node.config.http_host, node.settings_file)
+    middlewares = [bounded_memory, errors_as_json, host_check, build_query_check(query_parameters)]
     app = web.Application(middlewares=middlewares, client_max_size=MAX_BODY_BYTES)
     app[NODE] = node
     app[REPORTER] = StatusReporter(node)
     app[LIMITS] = ApiLimits()
-    app[FOLLOWERS] = followers = Followers(node)
+    app[SUBSCRIBERS] = subscribers = Subscribers(node)
     app[DESCRIPTIONS] = Descriptions()
-    app[RATES] = ClientRates(node.config.rate_limit, node.metrics)
-    readers = Readers()
-    app.on_response_prepare.extend((readers.note, _say_how_to_keep))
-    app.cleanup_ctx.extend(map(while_serving, (readers.watch, followers.tell, followers.watch)))
-    app.on_shutdown.append(_answer_waiting)
+    app[RATE_LIMITER] = ClientRateLimiter(node.config.rate_limit, node.metrics)
+    reader_monitor = StalledReaderMonitor()
+    app.on_response_prepare.extend((reader_monitor.track, _set_default_cache_control))
+    app.cleanup_ctx.extend(map(while_serving, (reader_monitor.watch, subscribers.deliver_blocks, subscribers.watch)))
+    app.on_shutdown.append(_end_waiting_requests)
     app.add_routes([*(operation.route for operation in OPERATIONS), web.get("/openapi.json", openapi)])
     return app
 
 
-async def _answer_waiting(app: web.Application) -> None:
+async def _end_waiting_requests(app: web.Application) -> None:
     """End the requests that wait for a commit or a new block, so that they get a response before the server stops."""
     app[NODE].gateway.release_waiters()
-    app[FOLLOWERS].wake()
+    app[SUBSCRIBERS].wake()
 
 
-async def _say_how_to_keep(_request: web.Request, response: web.StreamResponse) -> None:
+async def _set_default_cache_control(_request: web.Request, response: web.StreamResponse) -> None:
     """Disable caching unless the handler has set Cache-Control, because almost all responses change over time."""
     response.headers.setdefault("Cache-Control", "no-store")
 
@@ -167,43 +169,45 @@ async def submit(request: web.Request) -> web.Response:
     For a single action, the status is 200 if it is committed, 202 if it is in the mempool, and 504 if the wait timed
     out. For a list, the status is 200 and each action has its own result.
     """
-    node, rates, client = request.app[NODE], request.app[RATES], request.remote or ""
-    kind = check_kind(request, (requests.CBOR, JSON))
+    node, rate_limiter, client = request.app[NODE], request.app[RATE_LIMITER], request.remote or ""
+    media_type = check_media_type(request, (requests.CBOR, JSON))
     wait = request.query.get("wait", "pooled")
     if wait not in ("pooled", "committed"):
         raise InvalidField("must be pooled or committed", field="wait", value=wait)
-    timeout = integer(request, "timeout_s", 30, 1, MAX_WAIT_SECONDS)
-    rates.enter(client)
+    timeout = query_integer(request, "timeout_s", 30, 1, MAX_WAIT_SECONDS)
+    rate_limiter.charge_request(client)
     connection = connection_of(request)
     body = await request.app[LIMITS].body(request)
-    actions, several = await request.app[LIMITS].decode(request, body, partial(_actions, kind))
+    actions, is_list = await request.app[LIMITS].decode(request, body, partial(_decode_actions, media_type))
     del body
     connection.account.charge("handler", SUBMITTED_ACTION_BYTES * len(actions))
-    if node.time_control.is_enabled and not node.config.only_observes and not _are_of_governance(node, actions):
+    if node.time_control.is_enabled and not node.config.only_observes and not _are_governance_actions(node, actions):
         await node.time_control.wait_until_open()
-    admitted, refused = rates.admit(client, actions)
+    admitted, refused = rate_limiter.admit(client, actions)
     results = await node.gateway.submit(admitted, source=client)
     if node.ledger.first_height > 1:
-        results = [await _with_earlier(node, *pair) for pair in zip(admitted, results, strict=True)]
+        results = [await _resolve_used_nonce(node, *pair) for pair in zip(admitted, results, strict=True)]
     if wait == "committed":
         async with connection.while_connected():
             results = await node.gateway.wait_committed(results, seconds=timeout)
-    if several:
-        return web.json_response({"results": [_result(result) for result in (*results, *refused)]})
+    if is_list:
+        return web.json_response({"results": [_result_document(result) for result in (*results, *refused)]})
     result = results[0]
     if isinstance(result, AgentWorldError):
         raise result
-    undecided = 504 if wait == "committed" else 202
-    return web.json_response(_result(result), status=200 if isinstance(result.receipt, Receipt) else undecided)
+    pending_status = 504 if wait == "committed" else 202
+    return web.json_response(
+        _result_document(result), status=200 if isinstance(result.receipt, Receipt) else pending_status
+    )
 
 
-def _are_of_governance(node: Node, actions: list[ActionEnvelope]) -> bool:
+def _are_governance_actions(node: Node, actions: list[ActionEnvelope]) -> bool:
     """Return whether all actions carry a governance key. These bypass a pause, so that rules can be changed in it."""
     keys = {key.public_key for key in node.ledger.chain.directories[-1].directory.governance}
     return all(action.public_key in keys for action in actions)
 
 
-async def _with_earlier(node: Node, action: ActionEnvelope, result: SubmitResult) -> SubmitResult:
+async def _resolve_used_nonce(node: Node, action: ActionEnvelope, result: SubmitResult) -> SubmitResult:
     """Check whether an action refused with NonceUsed is in an old block that this node does not have.
 
     If it is, return its receipt as a duplicate. The client would otherwise assume that another program used the nonce,
@@ -211,11 +215,11 @@ async def _with_earlier(node: Node, action: ActionEnvelope, result: SubmitResult
     returned unchanged.
     """
     try:
-        earlier = await node.history.receipt(action.action_id) if isinstance(result, NonceUsed) else None
+        old_receipt = await node.history.receipt(action.action_id) if isinstance(result, NonceUsed) else None
     except Busy as error:
         return error
-    if earlier is not None:
-        return Accepted(earlier, duplicate=True)
+    if old_receipt is not None:
+        return Accepted(old_receipt, duplicate=True)
     prunes = node.settings_file.content.storage.prune_to_bucket or node.pruned.height > 0
     if prunes and type(result) is NonceUsed:
         # Clients sign an action again after nonce_used, which would repeat one that is in a pruned block.
@@ -225,17 +229,17 @@ async def _with_earlier(node: Node, action: ActionEnvelope, result: SubmitResult
     return result
 
 
-def _actions(content_type: str, body: bytes) -> tuple[list[ActionEnvelope], bool]:
+def _decode_actions(content_type: str, body: bytes) -> tuple[list[ActionEnvelope], bool]:
     """Decode the body of a submission. Return the actions, and whether they were sent as a list."""
     if content_type == JSON:
-        return requests.actions_from_json(json_of(body))
+        return requests.actions_from_json(parse_json_body(body))
     try:
         return requests.actions_from_cbor(body, limit=MAX_BODY_BYTES)
     except (MalformedEncoding, TooLarge) as error:
-        raise naming_body(error, "send one action or actions") from None
+        raise attribute_to_body(error, "send one action or actions") from None
 
 
-def _result(result: SubmitResult) -> dict[str, Any]:
+def _result_document(result: SubmitResult) -> dict[str, Any]:
     if isinstance(result, AgentWorldError):
         return {"error": result.as_dict()}
     return _receipt_document(result.receipt) | ({"duplicate": True} if result.duplicate else {})
@@ -255,31 +259,35 @@ async def receipt(request: web.Request) -> web.Response:
     block.
     """
     action_id = check_hash(request.match_info["action_id"], field="action_id")
-    node, full = request.app[NODE], flag(request, "full")
+    node, full = request.app[NODE], query_flag(request, "full")
     try:
-        found = await node.gateway.receipt(action_id)
+        result = await node.gateway.receipt(action_id)
     except NotFound:
-        earlier = await node.history.receipt(action_id) if node.ledger.first_height > 1 else None
-        if earlier is None:
+        old_receipt = await node.history.receipt(action_id) if node.ledger.first_height > 1 else None
+        if old_receipt is None:
             raise
-        found = earlier
-    answer = _receipt_document(found)
+        result = old_receipt
+    fields = _receipt_document(result)
     if not full:
-        return web.json_response(answer)
-    is_remote = isinstance(found, Receipt) and found.height < node.ledger.first_height
+        return web.json_response(fields)
+    is_remote = isinstance(result, Receipt) and result.height < node.ledger.first_height
     async with request.app[LIMITS].large_response(request, is_slow=is_remote):
-        answer |= {"action": _signed(found.action)} if isinstance(found, PendingAction) else await _whole(node, found)
-        return web.json_response(answer)
+        fields |= (
+            {"action": _action_document(result.action)}
+            if isinstance(result, PendingAction)
+            else await _receipt_details(node, result)
+        )
+        return web.json_response(fields)
 
 
-async def _whole(node: Node, receipt: Receipt) -> dict[str, Any]:
+async def _receipt_details(node: Node, receipt: Receipt) -> dict[str, Any]:
     """Return the additional fields of a full receipt: the signed action, its events, and a summary of its block."""
-    bundle = await _bundle(node, receipt.height)
+    bundle = await _load_block(node, receipt.height)
     events = await block_events(node, receipt.height, caused_by=receipt.action_id)
     if bundle is None:
         raise NotFound("this node has no such block", field="height", value=receipt.height)
     return {
-        "action": _signed(bundle.batch.actions[receipt.position]),
+        "action": _action_document(bundle.batch.actions[receipt.position]),
         "caused": events["events"],
         "block": {
             "block_hash": events["block_hash"],
@@ -290,11 +298,11 @@ async def _whole(node: Node, receipt: Receipt) -> dict[str, Any]:
     }
 
 
-def _signed(action: ActionEnvelope) -> dict[str, Any]:
+def _action_document(action: ActionEnvelope) -> dict[str, Any]:
     return {**document(action), "payload": document(decode_value(action.payload_cbor))}
 
 
-async def _bundle(node: Node, height: int) -> BlockBundle | None:
+async def _load_block(node: Node, height: int) -> BlockBundle | None:
     """Return the block at a height, or None if it is not committed yet. A pruned block is fetched from a peer."""
     if 0 < height < node.ledger.first_height:
         return (await node.history.blocks(height, limit=1))[0]
@@ -306,22 +314,22 @@ async def head(request: web.Request) -> web.Response:
     announce = request.app[NODE].heads.newest()
     if announce is None:
         raise NotFound("no block has been committed yet", remedy="submit an action first")
-    return _answer(request, announce)
+    return _message_response(request, announce)
 
 
 async def genesis(request: web.Request) -> web.Response:
     """Get the genesis document of the world. The ETag is its hash."""
     ledger = request.app[NODE].ledger
     async with request.app[LIMITS].large_response(request):
-        response = _answer(request, ledger.genesis, genesis_hash=ledger.genesis_hash)
+        response = _message_response(request, ledger.genesis, genesis_hash=ledger.genesis_hash)
     response.headers["ETag"] = f'"{ledger.genesis_hash}"'
     return response
 
 
 async def blocks(request: web.Request) -> web.Response:
     """List up to ``limit`` blocks from height ``from``, with their batches and certificates, as CBOR ``Blocks``."""
-    start = integer(request, "from", 1, 1, MAX_HEIGHT)
-    limit = integer(request, "limit", 64, 1, MAX_BLOCKS)
+    start = query_integer(request, "from", 1, 1, MAX_HEIGHT)
+    limit = query_integer(request, "limit", 64, 1, MAX_BLOCKS)
     ledger = request.app[NODE].ledger
     async with request.app[LIMITS].large_response(request, is_slow=start < ledger.first_height):
         if start < ledger.first_height:
@@ -335,7 +343,7 @@ async def block(request: web.Request) -> web.Response:
     """Get a block by height or hash, with its batch of actions and its commit certificate."""
     ledger, history = request.app[NODE].ledger, request.app[NODE].history
     name = request.match_info["block"]
-    height = ledger.height_of(name) if is_hash(name) else number(name)
+    height = ledger.height_of(name) if is_hash(name) else parse_number(name)
     if height is None and is_hash(name) and ledger.first_height > 1:
         height = await history.height_of(name)
     if height is None and not is_hash(name):
@@ -343,36 +351,36 @@ async def block(request: web.Request) -> web.Response:
     bundle = None
     if height is not None:
         async with request.app[LIMITS].large_response(request, is_slow=height < ledger.first_height):
-            bundle = await _bundle(request.app[NODE], height)
+            bundle = await _load_block(request.app[NODE], height)
     if bundle is None:
         raise NotFound("this node has no such block", field="block", value=name)
-    return _answer(request, bundle)
+    return _message_response(request, bundle)
 
 
 async def directory(request: web.Request) -> web.Response:
     """Get the membership directory of an epoch, or the ``latest`` one."""
     name = request.match_info["epoch"]
-    epoch = number(name)
+    epoch = parse_number(name)
     if name != "latest" and epoch is None:
         raise InvalidField("must be an epoch or latest", field="epoch", value=name)
-    found = request.app[NODE].ledger.directory(epoch)
-    if found is None:
+    epoch_directory = request.app[NODE].ledger.directory(epoch)
+    if epoch_directory is None:
         raise NotFound("this node has no such epoch", field="epoch", value=name)
-    return _answer(request, found)
+    return _message_response(request, epoch_directory)
 
 
 async def revocations(request: web.Request) -> web.Response:
     """List all key revocations that this node has, sorted by key id."""
     ledger = request.app[NODE].ledger
-    return _answer(request, ledger.revocations.as_message(ledger.genesis.world_id))
+    return _message_response(request, ledger.revocations.as_message(ledger.genesis.world_id))
 
 
 async def drafts(request: web.Request) -> web.Response:
     """List the draft membership directories and revocations on this node that still need governance signatures."""
-    held = request.app[NODE].draft_exchange.drafts()
+    pending = request.app[NODE].draft_exchange.drafts()
     if requests.CBOR in request.headers.get("Accept", ""):
-        return web.Response(body=encode_value([data for _, data in held]), content_type=requests.CBOR)
-    return web.json_response({"drafts": [_draft_document(draft) for draft, _ in held]})
+        return web.Response(body=encode_value([data for _, data in pending]), content_type=requests.CBOR)
+    return web.json_response({"drafts": [_draft_document(draft) for draft, _ in pending]})
 
 
 async def offer_draft(request: web.Request) -> web.Response:
@@ -381,13 +389,13 @@ async def offer_draft(request: web.Request) -> web.Response:
     The draft must be signed by at least one governance key. Nodes gossip it and keep it for a minute, so submit it
     repeatedly until it has enough signatures.
     """
-    check_kind(request, (requests.CBOR,))
+    check_media_type(request, (requests.CBOR,))
     try:
         draft = directory_or_revocation(await request.app[LIMITS].body(request), limit=BYTES_PER_KEY)
     except (MalformedEncoding, TooLarge) as error:
-        raise naming_body(error, f"send one directory or revocation in {requests.CBOR}") from None
-    held = await request.app[NODE].draft_exchange.offer(draft)
-    return web.json_response({"hash": unsigned_id(held), "signers": [item.key_id for item in held.signatures]})
+        raise attribute_to_body(error, f"send one directory or revocation in {requests.CBOR}") from None
+    merged = await request.app[NODE].draft_exchange.offer(draft)
+    return web.json_response({"hash": unsigned_id(merged), "signers": [item.key_id for item in merged.signatures]})
 
 
 def _draft_document(draft: Directory | Revocation) -> dict[str, Any]:
@@ -397,49 +405,51 @@ def _draft_document(draft: Directory | Revocation) -> dict[str, Any]:
 
 async def audit(request: web.Request) -> web.Response:
     """List the entries of the node's audit log after number ``sequence``, with the number of the latest entry."""
-    after = integer(request, "sequence", 0, 0, MAX_HEIGHT)
-    limit = integer(request, "limit", 64, 1, MAX_ENTRIES)
-    held = request.app[NODE].audit
-    entries = [json.loads(line) for line in held.lines(after, limit)]
-    return web.json_response({"last_sequence": held.last_sequence, "entries": entries})
+    after = query_integer(request, "sequence", 0, 0, MAX_HEIGHT)
+    limit = query_integer(request, "limit", 64, 1, MAX_ENTRIES)
+    audit_log = request.app[NODE].audit
+    entries = [json.loads(line) for line in audit_log.lines(after, limit)]
+    return web.json_response({"last_sequence": audit_log.last_sequence, "entries": entries})
 
 
 async def dead_letters(request: web.Request) -> web.Response:
     """List the node's dead letters (alerts that a sink did not accept) after number ``sequence``, with the errors."""
-    after = integer(request, "sequence", 0, 0, MAX_HEIGHT)
-    limit = integer(request, "limit", 64, 1, MAX_ENTRIES)
-    found = await _alerts(request).dead_letters(after=after, limit=limit)
-    return web.json_response({"letters": [{**vars(letter), "alert": document_of(letter.alert)} for letter in found]})
+    after = query_integer(request, "sequence", 0, 0, MAX_HEIGHT)
+    limit = query_integer(request, "limit", 64, 1, MAX_ENTRIES)
+    letters = await _alerts(request).dead_letters(after=after, limit=limit)
+    return web.json_response({"letters": [{**vars(letter), "alert": document_of(letter.alert)} for letter in letters]})
 
 
 async def command_alerts(request: web.Request) -> web.Response:
     """Replay or drop dead letters, or test the alert sinks. The command must be signed with one of the node's keys."""
-    check_kind(request, (requests.CBOR,))
-    command = message_of(AlertsCommand, await request.app[LIMITS].body(request))
+    check_media_type(request, (requests.CBOR,))
+    command = decode_message(AlertsCommand, await request.app[LIMITS].body(request))
     return web.json_response(await _alerts(request).command(command))
 
 
 def _alerts(request: web.Request) -> Alerts:
-    found = request.app[NODE].alerts
-    if found is None:
+    alerts = request.app[NODE].alerts
+    if alerts is None:
         raise NotFound("this node raises no alerts", field="path", value=request.path, remedy="ask a validator")
-    return found
+    return alerts
 
 
 async def evidence(request: web.Request) -> web.Response:
     """List this node's equivocation evidence: pairs of conflicting votes that were signed by the same validator."""
     ledger = request.app[NODE].ledger
-    held = ledger.evidence.as_message(ledger.genesis.world_id)
-    return _answer(request, held, items=[{"hash": evidence_id(item), **document(item)} for item in held.items])
+    evidence_set = ledger.evidence.as_message(ledger.genesis.world_id)
+    return _message_response(
+        request, evidence_set, items=[{"hash": evidence_id(item), **document(item)} for item in evidence_set.items]
+    )
 
 
-async def one_evidence(request: web.Request) -> web.Response:
+async def evidence_by_hash(request: web.Request) -> web.Response:
     """Get one piece of equivocation evidence by its hash."""
     content_hash = check_hash(request.match_info["hash"], field="hash")
-    found = request.app[NODE].ledger.evidence.get(content_hash)
-    if found is None:
+    item = request.app[NODE].ledger.evidence.get(content_hash)
+    if item is None:
         raise NotFound("this node holds no such proof", field="hash", value=content_hash)
-    return _answer(request, found, hash=content_hash)
+    return _message_response(request, item, hash=content_hash)
 
 
 async def state(request: web.Request) -> web.Response:
@@ -447,14 +457,14 @@ async def state(request: web.Request) -> web.Response:
 
     The value is read from the state after the latest block, or after block ``height``.
     """
-    key, proof = request.match_info["key"], flag(request, "proof")
+    key, proof = request.match_info["key"], query_flag(request, "proof")
     is_past = _may_need_past_state(request)
     is_large = len(request.app[NODE].ledger.chain.tree.get(key.encode()) or b"") > SMALL_BYTES
     async with request.app[LIMITS].large_response(request, is_slow=is_past) if is_past or is_large else nullcontext():
-        answer = (await _moment(request)).read(key, proof=proof)
-    if not answer["found"] and "proof" not in answer:
+        entry = (await _requested_state(request)).read(key, proof=proof)
+    if not entry["found"] and "proof" not in entry:
         raise NotFound("the state has no such key", field="key", value=key, remedy="?proof=1 proves that")
-    return web.json_response(answer)
+    return web.json_response(entry)
 
 
 async def state_entries(request: web.Request) -> web.Response:
@@ -468,11 +478,11 @@ async def state_entries(request: web.Request) -> web.Response:
     for name, text in (("prefix", prefix), ("after", after)):
         if len(text.encode()) > MAX_KEY_BYTES:
             raise InvalidField(f"must be at most {MAX_KEY_BYTES} bytes", field=name, value=text)
-    limit = integer(request, "limit", 64, 1, MAX_STATE_ENTRIES)
+    limit = query_integer(request, "limit", 64, 1, MAX_STATE_ENTRIES)
     async with request.app[LIMITS].large_response(request, is_slow=_may_need_past_state(request)):
         # Load the earlier state first, because the later one can then be rebuilt from it with less work.
-        since = await _moment(request, "since") if "since" in request.query else None
-        moment = await _moment(request)
+        since = await _requested_state(request, "since") if "since" in request.query else None
+        moment = await _requested_state(request)
 
         def encode_page() -> tuple[bytes, bool]:
             # Decoded values can be sixty times as large as their JSON, so each entry is encoded right away.
@@ -486,29 +496,29 @@ async def state_entries(request: web.Request) -> web.Response:
         body, has_more = await in_decoder_thread(encode_page)
         if has_more:
             request.app[NODE].past_states.keep(moment)
-        return await packed(request, body)
+        return await compressed_json_response(request, body)
 
 
 async def description(request: web.Request) -> web.Response:
     """Describe the world's interface: action payloads as JSON Schema, and the events and tables of its modules."""
     async with request.app[LIMITS].large_response(request, is_slow=_may_need_past_state(request)):
-        moment = await _moment(request)
-        return await packed(request, await request.app[DESCRIPTIONS].encoded(moment))
+        moment = await _requested_state(request)
+        return await compressed_json_response(request, await request.app[DESCRIPTIONS].encoded(moment))
 
 
 def _may_need_past_state(request: web.Request) -> bool:
     return "height" in request.query or "since" in request.query
 
 
-async def _moment(request: web.Request, name: str = "height") -> Moment:
+async def _requested_state(request: web.Request, name: str = "height") -> Moment:
     """Return the world state at the height in the query parameter ``name``, or the latest state if it is absent."""
     node = request.app[NODE]
     node.ledger.check_executes()
-    newest = Moment.of(node.ledger.chain)
-    height = integer(request, name, newest.height, 0, MAX_HEIGHT)
-    if height == newest.height:
-        return newest
-    with request.app[LIMITS].past(request):
+    latest = Moment.of(node.ledger.chain)
+    height = query_integer(request, name, latest.height, 0, MAX_HEIGHT)
+    if height == latest.height:
+        return latest
+    with request.app[LIMITS].past_state_query(request):
         return await node.past_states.at(height)
 
 
@@ -535,18 +545,18 @@ async def events(request: web.Request) -> web.StreamResponse:
     The response ends after height ``to``. Without it, a stream continues with each new block, and a list ends at the
     latest block or names the height to resume at. To resume, use ``from`` or the Last-Event-ID header.
     """
-    return await answer_events(request, request.app[NODE], request.app[LIMITS], request.app[FOLLOWERS])
+    return await serve_events(request, request.app[NODE], request.app[LIMITS], request.app[SUBSCRIBERS])
 
 
 async def timeline(request: web.Request) -> web.Response:
     """Summarize this node's blocks in ranges of equal length, with the time, actions and refusals of each."""
     ledger = request.app[NODE].ledger
-    start = max(integer(request, "from", 1, 1, MAX_HEIGHT), ledger.first_height)
-    to = min(integer(request, "to", MAX_HEIGHT, 1, MAX_HEIGHT), ledger.height)
-    buckets = integer(request, "buckets", 300, 1, MAX_BUCKETS)
-    with request.app[LIMITS].past(request):
-        found = await asyncio.to_thread(ledger.timeline, start, to, buckets=buckets)
-    return await packed(request, json.dumps({"from": start, "to": to, "buckets": found}).encode())
+    start = max(query_integer(request, "from", 1, 1, MAX_HEIGHT), ledger.first_height)
+    to = min(query_integer(request, "to", MAX_HEIGHT, 1, MAX_HEIGHT), ledger.height)
+    buckets = query_integer(request, "buckets", 300, 1, MAX_BUCKETS)
+    with request.app[LIMITS].past_state_query(request):
+        ranges = await asyncio.to_thread(ledger.timeline, start, to, buckets=buckets)
+    return await compressed_json_response(request, json.dumps({"from": start, "to": to, "buckets": ranges}).encode())
 
 
 async def status(request: web.Request) -> web.Response:
@@ -555,13 +565,13 @@ async def status(request: web.Request) -> web.Response:
     If the request has a nonce of up to 64 characters in the ``Agentworld-Nonce`` header, the status is signed with the
     node's identity key.
     """
-    document = request.app[REPORTER].status().to_json()
+    fields = request.app[REPORTER].status().to_json()
     nonce = request.headers.get(NONCE_HEADER)
     if nonce is None:
-        return web.json_response(document)
+        return web.json_response(fields)
     if len(nonce) > MAX_NONCE_CHARACTERS:
         raise InvalidField(f"has more than {MAX_NONCE_CHARACTERS} characters", field=NONCE_HEADER)
-    return web.json_response(sign_status(document, nonce, request.app[NODE].identity))
+    return web.json_response(sign_status(fields, nonce, request.app[NODE].identity))
 
 
 async def consensus(request: web.Request) -> web.Response:
@@ -573,10 +583,10 @@ async def time_(request: web.Request) -> web.Response:
     """Get the time control state: whether the world is paused, its speed, its last beat and the local control URL."""
     node = request.app[NODE]
     node.time_control.reload()
-    hold, last = node.time_control.state, last_beat(node.ledger.chain.tree) if node.ledger.executes else None
-    told = {"paused": hold.paused, "speed": hold.speed, "beat": None if last is None else last.beat}
-    told["beat_postponed"] = node.executor.beat.is_postponed
-    return web.json_response(told | {"control": hold.control or None, "recording": hold.recording})
+    time_state, last = node.time_control.state, last_beat(node.ledger.chain.tree) if node.ledger.executes else None
+    fields = {"paused": time_state.paused, "speed": time_state.speed, "beat": None if last is None else last.beat}
+    fields["beat_postponed"] = node.executor.beat.is_postponed
+    return web.json_response(fields | {"control": time_state.control or None, "recording": time_state.recording})
 
 
 async def peers(request: web.Request) -> web.Response:
@@ -597,17 +607,17 @@ async def publish_directory(request: web.Request) -> web.Response:
     ``restore=1`` marks a directory that comes from a backup of the world. The audit log records that, and an older
     epoch is refused.
     """
-    restore = flag(request, "restore")
-    check_kind(request, (requests.CBOR,))
-    proposed = message_of(Directory, await request.app[LIMITS].body(request))
+    restore = query_flag(request, "restore")
+    check_media_type(request, (requests.CBOR,))
+    proposed = decode_message(Directory, await request.app[LIMITS].body(request))
     return web.json_response(await request.app[NODE].membership.submit_directory(proposed, restore=restore))
 
 
 async def publish_revocation(request: web.Request) -> web.Response:
     """Submit a key revocation as CBOR, signed by governance. It takes effect immediately and permanently."""
-    force = flag(request, "force")
-    check_kind(request, (requests.CBOR,))
-    statement = message_of(Revocation, await request.app[LIMITS].body(request))
+    force = query_flag(request, "force")
+    check_media_type(request, (requests.CBOR,))
+    statement = decode_message(Revocation, await request.app[LIMITS].body(request))
     return web.json_response(await request.app[NODE].membership.submit_revocation(statement, force=force))
 
 
@@ -618,8 +628,8 @@ async def writer(request: web.Request) -> web.Response:
 
 async def transfer_writer(request: web.Request) -> web.Response:
     """Transfer the writer lease to the validator named in a governance-signed request, and wait for the takeover."""
-    check_kind(request, (requests.CBOR,))
-    transfer = message_of(WriterTransfer, await request.app[LIMITS].body(request))
+    check_media_type(request, (requests.CBOR,))
+    transfer = decode_message(WriterTransfer, await request.app[LIMITS].body(request))
     return web.json_response(document(await request.app[NODE].handover.transfer(transfer)))
 
 
@@ -628,7 +638,7 @@ async def page(request: web.Request) -> web.Response:
     return page_file(request.app[NODE], "index.html")
 
 
-async def page_part(request: web.Request) -> web.Response:
+async def page_asset(request: web.Request) -> web.Response:
     """Get a script or style sheet of the web page."""
     return page_file(request.app[NODE], request.match_info["name"])
 
@@ -658,36 +668,36 @@ async def metrics(request: web.Request) -> web.Response:
     return web.Response(body=page.encode(), headers={"Content-Type": CONTENT_TYPE_PLAIN_0_0_4})
 
 
-def _answer(request: web.Request, message: Any, **more: Any) -> web.Response:
+def _message_response(request: web.Request, message: Any, **extra_fields: Any) -> web.Response:
     """Return a response with a message as CBOR if the client accepts that, and otherwise as JSON.
 
     ``extra_fields`` are added only to the JSON form.
     """
     if requests.CBOR in request.headers.get("Accept", ""):
         return web.Response(body=encode(message), content_type=requests.CBOR)
-    return web.json_response(document(message) | more)
+    return web.json_response(document(message) | extra_fields)
 
 
-_MESSAGE = (JSON, requests.CBOR)
+_JSON_OR_CBOR = (JSON, requests.CBOR)
 _TEXT = ("text/plain",)
 
 OPERATIONS = (
     Operation(web.post("/v1/actions", submit), query=("wait", "timeout_s")),
     Operation(web.get("/v1/actions/{action_id}", receipt), query=("full",)),
-    Operation(web.get("/v1/head", head), media=_MESSAGE),
-    Operation(web.get("/v1/genesis", genesis), media=_MESSAGE),
+    Operation(web.get("/v1/head", head), media=_JSON_OR_CBOR),
+    Operation(web.get("/v1/genesis", genesis), media=_JSON_OR_CBOR),
     Operation(web.get("/v1/blocks", blocks), query=("from", "limit"), media=(requests.CBOR,)),
-    Operation(web.get("/v1/blocks/{block}", block), media=_MESSAGE),
-    Operation(web.get("/v1/directories/{epoch}", directory), media=_MESSAGE),
-    Operation(web.get("/v1/revocations", revocations), media=_MESSAGE),
-    Operation(web.get("/v1/drafts", drafts), media=_MESSAGE),
+    Operation(web.get("/v1/blocks/{block}", block), media=_JSON_OR_CBOR),
+    Operation(web.get("/v1/directories/{epoch}", directory), media=_JSON_OR_CBOR),
+    Operation(web.get("/v1/revocations", revocations), media=_JSON_OR_CBOR),
+    Operation(web.get("/v1/drafts", drafts), media=_JSON_OR_CBOR),
     Operation(web.post("/v1/drafts", offer_draft)),
     Operation(web.get("/v1/audit", audit), query=("sequence", "limit")),
     Operation(web.get("/v1/dead-letters", dead_letters), query=("sequence", "limit")),
     Operation(web.get("/v1/state", state_entries), query=("prefix", "after", "limit", "height", "since")),
     Operation(web.get("/v1/description", description), query=("height",)),
-    Operation(web.get("/v1/evidence", evidence), media=_MESSAGE),
-    Operation(web.get("/v1/evidence/{hash}", one_evidence), media=_MESSAGE),
+    Operation(web.get("/v1/evidence", evidence), media=_JSON_OR_CBOR),
+    Operation(web.get("/v1/evidence/{hash}", evidence_by_hash), media=_JSON_OR_CBOR),
     Operation(web.get("/v1/state/{key:.+}", state), query=("proof", "height")),
     Operation(web.get("/v1/blobs/{hash}", blob), media=("application/octet-stream",)),
     Operation(web.get("/v1/events", events), query=("from", "to", "kind", "agent"), media=(SSE, JSON)),
@@ -703,7 +713,7 @@ OPERATIONS = (
     Operation(web.post("/control/v1/revocations", publish_revocation), query=("force",)),
     Operation(web.post("/control/v1/alerts", command_alerts)),
     Operation(web.get("/", page), media=("text/html",)),
-    Operation(web.get("/page/{name}", page_part), media=("text/javascript", "text/css")),
+    Operation(web.get("/page/{name}", page_asset), media=("text/javascript", "text/css")),
     Operation(web.get("/livez", livez), media=_TEXT),
     Operation(web.get("/readyz", readyz), media=_TEXT),
     Operation(web.get("/metrics", metrics), media=_TEXT),

@@ -17,7 +17,7 @@ from aiohttp import web
 
 from agentworld_client.startup import Startup
 from agentworld_core.planning.node_config import NodeConfig
-from agentworld_node.api.limits import server_log
+from agentworld_node.api.limits import create_server_logger
 from agentworld_node.api.requests import errors_as_json
 from agentworld_node.network.interface import hosts_to_listen_on
 from agentworld_node.storage.startup_progress import StartupProgress
@@ -70,7 +70,7 @@ class StartupServer:
         app = web.Application(middlewares=[errors_as_json])
         probes = [web.get("/livez", self._livez), web.get("/readyz", self._readyz)]
         app.add_routes([*probes, web.route("*", "/{path:.*}", self._refuse)])
-        runner = web.AppRunner(app, access_log=None, logger=server_log(), shutdown_timeout=0.5)
+        runner = web.AppRunner(app, access_log=None, logger=create_server_logger(), shutdown_timeout=0.5)
         await runner.setup()
         try:
             for host in hosts_to_listen_on(self._config.http_host):

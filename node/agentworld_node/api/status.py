@@ -52,7 +52,7 @@ class StatusReporter:
         reason = node.not_ready()
         missing = node.healer.missing + node.pruner.unavailable_blocks
         # A problem with the bucket that the world was restored from matters only while data is still missing.
-        past_problem = node.restore_bucket.problem if missing or sync.lost_blocks else ""
+        restore_problem = node.restore_bucket.problem if missing or sync.lost_blocks else ""
         return NodeStatus(
             world_id=chain.world_id,
             node_id=node.config.node_id,
@@ -101,7 +101,7 @@ class StatusReporter:
             storage_checked=node.healer.is_whole,
             storage_missing=missing,
             bucket_complete=node.bucket.is_complete,
-            bucket_problem=node.bucket.pruning_problem or node.bucket.problem or past_problem,
+            bucket_problem=node.bucket.pruning_problem or node.bucket.problem or restore_problem,
             bucket_keys=node.bucket.has_keys,
             bucket_complete_ms=node.bucket.complete_ms,
             bucket_height=node.bucket.height,
@@ -116,12 +116,12 @@ class StatusReporter:
     def consensus(self) -> dict[str, Any]:
         """Return the response of ``GET /v1/consensus``. Durations are in milliseconds, and unknown values are None."""
         node, snapshot = self._node, self._node.progress.snapshot()
-        found, view = verdict(snapshot), snapshot.view
+        diagnosis, view = verdict(snapshot), snapshot.view
         document: dict[str, Any] = {
             "world_id": node.config.world_id,
             "node_id": node.config.node_id,
             "votes": node.engine.is_validator,
-            "verdict": dataclasses.asdict(found) | {"waited_ms": snapshot.waited_ms},
+            "verdict": dataclasses.asdict(diagnosis) | {"waited_ms": snapshot.waited_ms},
             "head": {"height": node.ledger.height, "since_ms": node.progress.since_commit_ms()},
             "pool": {"actions": len(node.mempool)},
             "lease": None,
@@ -206,8 +206,8 @@ def _view_document(view: HeightView | None, connected: tuple[str, ...]) -> dict[
             "precommits": view.weight(PRECOMMIT),
         },
         "missing": {"prevotes": view.missing(PREVOTE), "precommits": view.missing(PRECOMMIT)},
-        "locked": _place_document(view.locked),
-        "valid": _place_document(view.valid),
+        "locked": _locked_value_document(view.locked),
+        "valid": _locked_value_document(view.valid),
         "validators": [
             {
                 "validator_id": ballot.validator_id,
@@ -225,7 +225,7 @@ def _round_document(round_: Round) -> dict[str, int]:
     return {"term": round_.term, "attempt": round_.attempt}
 
 
-def _place_document(value: LockedValue | None) -> dict[str, Any] | None:
+def _locked_value_document(value: LockedValue | None) -> dict[str, Any] | None:
     return None if value is None else {**_round_document(value.round), "block_hash": value.block_hash}
 
 

@@ -12,8 +12,8 @@ from typing import Protocol
 from aiohttp import web
 
 from agentworld_core.errors import InvalidField, Unauthorized
-from agentworld_node.api.limits import server_log
-from agentworld_node.api.requests import Handler, errors_as_json, json_of
+from agentworld_node.api.limits import create_server_logger
+from agentworld_node.api.requests import Handler, errors_as_json, parse_json_body
 from agentworld_node.supervisor.desired import Applied
 from agentworld_node.supervisor.manifests import Given, parse_documents
 from agentworld_node.supervisor.ports import LOOPBACK
@@ -69,7 +69,7 @@ class ControlServer:
             ]
         )
         app.on_response_prepare.append(self._let_page_read)
-        self._runner = web.AppRunner(app, access_log=None, logger=server_log(), shutdown_timeout=2)
+        self._runner = web.AppRunner(app, access_log=None, logger=create_server_logger(), shutdown_timeout=2)
         await self._runner.setup()
         await web.TCPSite(self._runner, LOOPBACK, 0).start()
         return f"http://{LOOPBACK}:{self._runner.addresses[0][1]}"
@@ -103,7 +103,7 @@ class ControlServer:
             response.headers["Access-Control-Allow-Origin"] = request.headers["Origin"]
 
     async def _time(self, request: web.Request) -> web.Response:
-        wish = json_of(await request.read())
+        wish = parse_json_body(await request.read())
         if wish and self._supervisor.state.party:
             raise InvalidField(
                 "no party holds the time of a shared world", remedy="`agentworld fork` makes one of your own"
@@ -114,13 +114,13 @@ class ControlServer:
         return web.json_response(dataclasses.asdict(self._supervisor.state))
 
     async def _apply(self, request: web.Request) -> web.Response:
-        documents, dry_run = _read_request(json_of(await request.read(), most=MAX_VALUES))
+        documents, dry_run = _read_request(parse_json_body(await request.read(), max_containers=MAX_VALUES))
         reading = parse_documents(documents)
         applied = self._supervisor.apply(reading.given, dry_run=dry_run)
         return web.json_response(dataclasses.asdict(applied) | {"notices": [*reading.notices, *applied.notices]})
 
     async def _share(self, request: web.Request) -> web.Response:
-        body, kinds = json_of(await request.read()), {name: type(item) for name, item in vars(Wish()).items()}
+        body, kinds = parse_json_body(await request.read()), {name: type(item) for name, item in vars(Wish()).items()}
         if not isinstance(body, dict) or any(type(item) is not kinds.get(name) for name, item in body.items()):
             raise InvalidField("must have the texts at and public, and the flags renew and off", field="body")
         await self._supervisor.share(Wish(**body))

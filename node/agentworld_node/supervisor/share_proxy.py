@@ -24,7 +24,13 @@ from agentworld_node.api.connections import (
     pieces,
     write_piece,
 )
-from agentworld_node.api.limits import MAX_BODY_BYTES, ApiLimits, Readers, server_log, while_serving
+from agentworld_node.api.limits import (
+    MAX_BODY_BYTES,
+    ApiLimits,
+    StalledReaderMonitor,
+    create_server_logger,
+    while_serving,
+)
 from agentworld_node.api.requests import errors_as_json
 
 GUESTS = "127.0.0.2"
@@ -51,7 +57,7 @@ class Door:
     def __init__(self, secrets: Mapping[str, str], gateway: Callable[[], str]):
         self._secrets, self._gateway = secrets, gateway
         self._cookie = ""
-        self._limits, readers = ApiLimits(), Readers()
+        self._limits, readers = ApiLimits(), StalledReaderMonitor()
         connector = aiohttp.TCPConnector(limit=0, local_addr=(GUESTS, 0) if sys.platform == "linux" else None)
         self._session = aiohttp.ClientSession(
             connector=connector,
@@ -62,10 +68,10 @@ class Door:
         )
         app = web.Application(middlewares=[bounded_memory, errors_as_json], client_max_size=MAX_BODY_BYTES)
         app.router.add_route("*", "/{path:.*}", self._answer)
-        app.on_response_prepare.append(readers.note)
+        app.on_response_prepare.append(readers.track)
         app.cleanup_ctx.append(while_serving(readers.watch))
         self._runner = BoundedRunner(
-            app, access_log=None, logger=server_log(), shutdown_timeout=0.1, handler_cancellation=True
+            app, access_log=None, logger=create_server_logger(), shutdown_timeout=0.1, handler_cancellation=True
         )
 
     async def open(self, listening: socket.socket, context: ssl.SSLContext | None) -> None:

@@ -98,14 +98,14 @@ def test_sharing_finds_the_interfaces_without_a_table_of_routes(
 @pytest.mark.real_time
 async def test_readers_are_left_alone_without_tcp_info(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(socket, "TCP_INFO", raising=False)
-    monkeypatch.setattr(limits, "LOOK_SECONDS", 0.01)
-    app, watched = web.Application(), limits.Readers()
-    app.on_response_prepare.append(watched.note)
+    monkeypatch.setattr(limits, "STALL_POLL_SECONDS", 0.01)
+    app, watched = web.Application(), limits.StalledReaderMonitor()
+    app.on_response_prepare.append(watched.track)
     async with TestClient(TestServer(app)) as client, asyncio.TaskGroup() as tasks:
         await client.get("/")
-        assert watched._still
+        assert watched._progress
         watching = tasks.create_task(watched.watch())
-        await eventually(lambda: not watched._still)
+        await eventually(lambda: not watched._progress)
         watching.cancel()
 
 

@@ -36,7 +36,7 @@ async def test_a_block_of_empty_lists_is_never_decoded_as_a_whole(tmp_path: Path
     await grow(ledger, chain)
     tracemalloc.start()
     try:
-        ((_, text),), _, _ = events._read_own(ledger, 2, 3, EVERYTHING, 1)
+        ((_, text),), _, _ = events._read_local_blocks(ledger, 2, 3, EVERYTHING, 1)
         _, peak = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()

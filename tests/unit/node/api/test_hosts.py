@@ -9,7 +9,7 @@ from aiohttp.test_utils import make_mocked_request
 from yarl import URL
 
 from agentworld_core.errors import Unauthorized
-from agentworld_node.api.hosts import check_host
+from agentworld_node.api.hosts import build_host_check
 from tests.unit.node.material import settings_of
 from tests.unit.node.running import MemoryWorld, RunningNode
 
@@ -60,7 +60,7 @@ async def test_what_listens_elsewhere_answers_to_every_name(listens_on: str) -> 
         return web.Response()
 
     request = make_mocked_request("GET", "/", headers={"Host": "aurora-gateway.default.svc"})
-    assert (await check_host(listens_on, settings_of())(request, answer)).status == 200
+    assert (await build_host_check(listens_on, settings_of())(request, answer)).status == 200
     for host in ("127.0.0.1", "::1", "localhost"):
         with pytest.raises(Unauthorized):
-            await check_host(host, settings_of())(request, answer)
+            await build_host_check(host, settings_of())(request, answer)

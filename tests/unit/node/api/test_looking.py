@@ -277,14 +277,14 @@ async def test_a_client_follows_gateways_that_know_no_end_of_a_stream(
 ) -> None:
     """Those of the first release refuse parameters that they do not know."""
     refuse = InvalidField("is not a parameter of this endpoint", field="to")
-    given = requests.integer
+    given = requests.query_integer
 
     def integer(request: Any, name: str, *bounds: int) -> int:
         if name == "to" and name in request.query:
             raise refuse
         return given(request, name, *bounds)
 
-    monkeypatch.setattr("agentworld_node.api.events.integer", integer)
+    monkeypatch.setattr("agentworld_node.api.events.query_integer", integer)
     await walk(http, 3)
     async with GatewayClient(http.url, patience=0) as client:
         assert [block["height"] async for block in client.events(1, to=2)] == [1, 2]

@@ -10,7 +10,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from agentworld_node.api.page import FOLDER
+from agentworld_node.api.page import PAGE_DIR
 from tests.prerequisites import needs_nodejs
 from tests.unit.node.running import MemoryWorld, RunningNode
 
@@ -27,7 +27,7 @@ async def test_a_gateway_shows_the_page_which_loads_nothing_from_elsewhere(node:
         assert "unsafe" not in policy
         named = re.findall(r'(?:src|href)="(?!data:)([^"]+)"', text)
         imported = [
-            f"page/{name}" for file in FOLDER.glob("*.js") for name in re.findall(r'"\./(.+)"', file.read_text())
+            f"page/{name}" for file in PAGE_DIR.glob("*.js") for name in re.findall(r'"\./(.+)"', file.read_text())
         ]
         assert {"page/main.js", "page/style.css", "page/wire.js"} <= {*named, *imported}
         for path in {*named, *imported}:
@@ -58,7 +58,7 @@ async def test_a_node_without_a_state_says_what_it_is(alone: MemoryWorld) -> Non
 @pytest.mark.slow
 @needs_nodejs
 def test_the_scripts_speak_the_wire_and_follow_a_world(tmp_path: Path) -> None:
-    shutil.copytree(FOLDER, tmp_path / "page")
+    shutil.copytree(PAGE_DIR, tmp_path / "page")
     (tmp_path / "package.json").write_text('{"type": "module"}')
     command = (
         "node",

@@ -6,7 +6,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from agentworld_node.api.page import FOLDER
+from agentworld_node.api.page import PAGE_DIR
 from tests.prerequisites import needs_nodejs
 
 SCRIPT = """
@@ -22,7 +22,7 @@ for (const code of ["paused", "busy"]) {
 
 @needs_nodejs
 def test_a_pause_is_waited_for_longer_than_other_refusals(tmp_path: Path) -> None:
-    folder = shutil.copytree(FOLDER, tmp_path / "page")
+    folder = shutil.copytree(PAGE_DIR, tmp_path / "page")
     (folder / "package.json").write_text('{"type": "module"}')
     (folder / "waits.js").write_text(SCRIPT)
     done = subprocess.run(["node", "waits.js"], cwd=folder, capture_output=True, text=True, check=False)

@@ -130,6 +130,6 @@ async def test_bad_hashes_and_too_many_questions_are_refused(
 ) -> None:
     status, found = await ask(world, "/v1/providers/abc")
     assert (status, found["error"]["code"], found["error"]["field"]) == (400, "invalid_field", "hash")
-    monkeypatch.setattr(limits, "LOOKUPS_AT_ONCE", 0)
+    monkeypatch.setattr(limits, "MAX_PEER_LOOKUPS", 0)
     status, found = await ask(world, f"/v1/providers/{'a' * 64}")
     assert (status, found["error"]["code"]) == (503, "busy")

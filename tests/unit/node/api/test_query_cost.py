@@ -18,7 +18,7 @@ from agentworld_core.world.modules.description import parse_payload_schema
 from agentworld_core.world.payloads import fits
 from agentworld_core.world.tree import Tree
 from agentworld_node.api import events
-from agentworld_node.api.limits import Places
+from agentworld_node.api.limits import ConcurrencyLimit
 from agentworld_node.ledger.state_view import Moment
 from tests.unit.node.api.test_looking import walk
 from tests.unit.node.api.test_server import Http, http
@@ -136,7 +136,7 @@ async def test_a_filter_with_many_kinds_searches_fewer_blocks_in_one_step(
     http: Http, node: RunningNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await walk(http, 4)
-    monkeypatch.setattr(events, "SEARCHED_TOGETHER", 8)
+    monkeypatch.setattr(events, "SEARCH_BATCH_BLOCKS", 8)
     search = Mock(wraps=node.node.ledger.heights_with)
     monkeypatch.setattr(node.node.ledger, "heights_with", search)
     kinds = ",".join(["agent.moved", *(f"k{number}" for number in range(200))])
@@ -146,7 +146,7 @@ async def test_a_filter_with_many_kinds_searches_fewer_blocks_in_one_step(
 
 
 def test_taking_a_place_does_not_visit_the_other_clients() -> None:
-    places = Places("streams are open")
+    places = ConcurrencyLimit("streams are open")
 
     def take_one() -> None:
         with places.take("another", max_count=10_000):

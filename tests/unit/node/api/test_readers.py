@@ -15,7 +15,7 @@ from aiohttp.test_utils import TestClient, TestServer
 from yarl import URL
 
 from agentworld_node.api import limits
-from agentworld_node.api.limits import Readers, while_serving
+from agentworld_node.api.limits import StalledReaderMonitor, while_serving
 from agentworld_node.supervisor.share_certificate import server_context
 from tests.unit.node.running import PATIENCE, eventually
 
@@ -33,8 +33,8 @@ async def connect(url: URL) -> socket.socket:
 
 @pytest.mark.slow
 async def test_who_reads_nothing_is_cut_off_and_who_reads_slowly_is_not(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "LOOK_SECONDS", 0.05)
-    monkeypatch.setattr(limits, "STILL_SECONDS", 5.0)
+    monkeypatch.setattr(limits, "STALL_POLL_SECONDS", 0.05)
+    monkeypatch.setattr(limits, "STALL_TIMEOUT_SECONDS", 5.0)
     open_: set[str | None] = set()
 
     async def much(request: web.Request) -> web.StreamResponse:
@@ -48,8 +48,8 @@ async def test_who_reads_nothing_is_cut_off_and_who_reads_slowly_is_not(monkeypa
         return response
 
     app = web.Application()
-    watched = Readers()
-    app.on_response_prepare.append(watched.note)
+    watched = StalledReaderMonitor()
+    app.on_response_prepare.append(watched.track)
     app.cleanup_ctx.append(while_serving(watched.watch))
     app.router.add_get("/", much)
     async with TestServer(app) as server:
@@ -71,20 +71,20 @@ async def test_who_reads_nothing_is_cut_off_and_who_reads_slowly_is_not(monkeypa
 def test_a_connection_that_is_gone_is_forgotten(
     run: Callable[..., None], has_tls: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "LOOK_SECONDS", 0.01)
+    monkeypatch.setattr(limits, "STALL_POLL_SECONDS", 0.01)
     context = server_context(tmp_path, "127.0.0.1", datetime.datetime.now(datetime.UTC))[0] if has_tls else None
 
     async def watch_one_go() -> None:
-        app, watched = web.Application(), Readers()
-        app.on_response_prepare.append(watched.note)
+        app, watched = web.Application(), StalledReaderMonitor()
+        app.on_response_prepare.append(watched.track)
         server = TestServer(app)
         await server.start_server(ssl=context)
         async with TestClient(server) as client:
             await client.get("/", ssl=False)
-            assert watched._still
+            assert watched._progress
         async with asyncio.TaskGroup() as tasks:
             watching = tasks.create_task(watched.watch())
-            await eventually(lambda: not watched._still)
+            await eventually(lambda: not watched._progress)
             watching.cancel()
 
     run(watch_one_go())

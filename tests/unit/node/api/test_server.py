@@ -271,7 +271,7 @@ class TestSubmit:
                 assert error_of((response.status, await response.json()))[:2] == (413, "too_large")
 
     async def test_a_body_that_does_not_come_is_given_up(self, http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr(limits, "BODY_SECONDS", 0.05)
+        monkeypatch.setattr(limits, "BODY_TIMEOUT_SECONDS", 0.05)
 
         async def never() -> AsyncIterator[bytes]:
             yield b"x"
@@ -282,7 +282,7 @@ class TestSubmit:
             assert error_of((response.status, await response.json()))[:2] == (504, "timed_out")
 
     async def test_only_so_many_bodies_are_read_at_once(self, http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr(limits, "BODIES_AT_ONCE", 0)
+        monkeypatch.setattr(limits, "MAX_CONCURRENT_BODIES", 0)
         answer = await http.post("/v1/actions", b"x")
         assert error_of(answer)[:2] == (503, "busy")
         assert answer[1]["error"]["retryable"] is True
@@ -291,7 +291,7 @@ class TestSubmit:
     async def test_who_never_ends_its_bodies_holds_up_nobody_but_itself(
         self, http: Http, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(limits, "BODIES_AT_ONCE", 4)
+        monkeypatch.setattr(limits, "MAX_CONCURRENT_BODIES", 4)
         server = urlsplit(http.url)
         slow = [await asyncio.open_connection(server.hostname, server.port) for _ in range(2)]
         try:
@@ -604,7 +604,7 @@ class TestFollowing:
     async def test_streams_are_counted_and_end_when_the_node_stops(
         self, http: Http, node: RunningNode, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(limits, "STREAMS_AT_ONCE", 1)
+        monkeypatch.setattr(limits, "MAX_STREAMS", 1)
         async with http.session.get(f"{http.url}/v1/events") as response:
             assert error_of(await http.get("/v1/events"))[:2] == (503, "busy")
             assert await response.content.readline() == b": alive\n", "also where nothing happens"
@@ -620,8 +620,8 @@ class TestFollowing:
     async def test_one_address_has_half_of_the_places_and_who_leaves_gives_its_own_back(
         self, http: Http, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(limits, "STREAMS_AT_ONCE", 2)
-        monkeypatch.setattr(subscribers, "LOOK_SECONDS", 0.01)
+        monkeypatch.setattr(limits, "MAX_STREAMS", 2)
+        monkeypatch.setattr(subscribers, "KEEPALIVE_POLL_SECONDS", 0.01)
         async with http.session.get(f"{http.url}/v1/events") as response:
             assert response.status == 200
             assert error_of(await http.get("/v1/events"))[:2] == (503, "busy")

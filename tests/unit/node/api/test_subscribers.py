@@ -15,7 +15,7 @@ import pytest
 from agentworld_client.events import EventFilter
 from agentworld_client.gateway import GatewayClient
 from agentworld_node.api import events, subscribers
-from agentworld_node.api.subscribers import BlockText
+from agentworld_node.api.subscribers import BlockRenderer
 from agentworld_node.ledger.ledger import Ledger
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.world.agents import action, register
@@ -39,7 +39,7 @@ def found(ledger: Ledger, wanted: EventFilter, start: int = 1) -> list[Any]:
     """What a gateway finds, read as it does."""
     texts, height = [], start
     while height <= ledger.height:
-        some, height, _ = events._read_own(ledger, height, ledger.height + 1, wanted, 3)
+        some, height, _ = events._read_local_blocks(ledger, height, ledger.height + 1, wanted, 3)
         texts += [json.loads(text) for _, text in some]
     return texts
 
@@ -124,7 +124,7 @@ def test_events_of_modules_are_found_by_the_names_that_these_give() -> None:
             event("agent.moved", "b", {"agent_id": "ada", "to": [1, 2]}),
         ],
     }
-    text = BlockText(block)
+    text = BlockRenderer(block)
     for kinds in ("lake", "lake.*", "lake.fish.*", "lake.fish.c*", "la*", "module.emitted", "module.*", "fish.*", "."):
         for who in (None, "ada", "bob"):
             wanted = EventFilter.of(kinds, who)
@@ -133,18 +133,18 @@ def test_events_of_modules_are_found_by_the_names_that_these_give() -> None:
 
 
 def test_who_is_slow_gets_no_block_behind_the_last_that_he_wants() -> None:
-    follower = subscribers.Follower(EventFilter(), 1, 2, try_retain=lambda _text: True)
+    follower = subscribers.Subscriber(EventFilter(), 1, 2, try_retain=lambda _text: True)
     for height in (1, 2, 3):
-        follower.take(height, BlockText({"height": height, "outcomes": [], "events": []}))
-    assert [height for height, _ in follower.found] == [1, 2]
+        follower.deliver(height, BlockRenderer({"height": height, "outcomes": [], "events": []}))
+    assert [height for height, _ in follower.queue] == [1, 2]
 
 
 def test_nothing_is_kept_for_an_agent_whose_client_takes_nothing() -> None:
-    follower = subscribers.Follower(EventFilter((), "ada"), 1, 9, try_retain=lambda _text: True)
+    follower = subscribers.Subscriber(EventFilter((), "ada"), 1, 9, try_retain=lambda _text: True)
     follower.is_sending = True
     moved = {"event_id": 1, "tick": 1, "caused_by": "", "kind": "agent.moved", "payload": {"agent_id": "ada"}}
-    follower.take(1, BlockText({"height": 1, "outcomes": [], "events": [moved]}))
-    assert (follower.found, follower.is_behind, follower.next) == ([], True, 1)
+    follower.deliver(1, BlockRenderer({"height": 1, "outcomes": [], "events": [moved]}))
+    assert (follower.queue, follower.is_behind, follower.next_height) == ([], True, 1)
 
 
 class TestWaiting:
@@ -158,11 +158,11 @@ class TestWaiting:
             lines = (await response.text()).split("\n")
         return [json.loads(line[6:]) for line in lines if line.startswith("data: ")]
 
-    @pytest.mark.parametrize("most", [subscribers.MAX_WAITING_BYTES, -1])
+    @pytest.mark.parametrize("most", [subscribers.MAX_QUEUED_BYTES, -1])
     async def test_all_get_what_they_want_of_new_blocks(
         self, http: Http, monkeypatch: pytest.MonkeyPatch, most: int
     ) -> None:
-        monkeypatch.setattr(subscribers, "MAX_WAITING_BYTES", most)  # with none of which they read for themselves
+        monkeypatch.setattr(subscribers, "MAX_QUEUED_BYTES", most)  # with none of which they read for themselves
         queries = ["", "&agent=ada", "&agent=bob", "&kind=agent.moved", "&kind=agent.*&agent=bob", "&kind=lake.*"]
         waiting = [asyncio.create_task(self.follow(http, f"from=2&to=5{query}")) for query in queries]
         await walk(http, 4)
@@ -174,7 +174,9 @@ class TestWaiting:
         self, http: Http, node: RunningNode, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         read, woken = count_reads(node.node.ledger, monkeypatch), []
-        monkeypatch.setattr(subscribers.Follower, "wake", lambda one: (woken.append(one.wanted.agent), one.news.set()))
+        monkeypatch.setattr(
+            subscribers.Subscriber, "wake", lambda one: (woken.append(one.event_filter.agent), one.wakeup.set())
+        )
         answers = [await http.session.get(f"{http.url}/v1/events?agent={name}") for name in ("ada", "ada", "bob")]
         for answer in answers:
             assert await answer.content.readline() == b": alive\n"

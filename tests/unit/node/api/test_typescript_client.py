@@ -18,7 +18,7 @@ from agentworld_client.agent import connect
 from agentworld_client.description import module_refusal
 from agentworld_core.codec import encode
 from agentworld_core.membership.directory import directory_hash
-from agentworld_node.api.page import FOLDER
+from agentworld_node.api.page import PAGE_DIR
 from tests.prerequisites import needs_nodejs
 from tests.unit.core.membership.worlds import first_directory, signed
 from tests.unit.core.world.agents import signer
@@ -42,7 +42,7 @@ async def test_the_programs_of_the_guide_act_in_one_world(node: RunningNode, tmp
 
 
 async def test_the_package_has_its_file_without_a_script(tmp_path: Path) -> None:
-    shutil.copytree(FOLDER, tmp_path / FOLDER.relative_to(ROOT))
+    shutil.copytree(PAGE_DIR, tmp_path / PAGE_DIR.relative_to(ROOT))
     client = tmp_path / CLIENT
     client.mkdir(parents=True)
     shutil.copy(ROOT / CLIENT / "build.js", client)
@@ -275,8 +275,8 @@ async def test_a_directory_by_which_other_rules_count_is_signed_without_its_sign
     for rules in (0, 3):
         directory = signed(dataclasses.replace(first_directory({"a": 1}), rules=rules, signatures=()), "gov")
         program = f"""
-import {{ directoryHash }} from "{FOLDER}/proof.js";
-import {{ decode, unhex }} from "{FOLDER}/wire.js";
+import {{ directoryHash }} from "{PAGE_DIR}/proof.js";
+import {{ decode, unhex }} from "{PAGE_DIR}/wire.js";
 console.log(directoryHash({{ encoded: decode(unhex("{encode(directory).hex()}")) }}));
 """
         assert await run(tmp_path, program) == (0, f"{directory_hash(directory)}\n")
@@ -295,8 +295,8 @@ async def test_javascript_refuses_the_payloads_that_python_refuses(tmp_path: Pat
     worlds = [{"actions": {}, "modules": {"m": {"actions": {"x.y": one}}}} for one in schemas]
     cases = [(world, payload) for world in worlds for payload in payloads]
     program = f"""
-import {{ refusalOf }} from "{FOLDER}/payloads.js";
-import {{ fromJson }} from "{FOLDER}/wire.js";
+import {{ refusalOf }} from "{PAGE_DIR}/payloads.js";
+import {{ fromJson }} from "{PAGE_DIR}/wire.js";
 for (const [world, payload] of fromJson({json.dumps(json.dumps(cases))})) console.log(refusalOf(world, "x.y", payload));
 """
     _, printed = await run(tmp_path, program)
