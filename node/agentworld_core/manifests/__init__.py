@@ -1,1 +1,1 @@
-"""The manifests of a world: World, Validator and MembershipKey, read and checked."""
+"""Schemas, parsing and validation of the World, Validator and MembershipKey resources."""

@@ -1,4 +1,4 @@
-"""World spec: for whom the keys of a world are kept, beside its blocks in the bucket."""
+"""The ``spec.backup`` section of a World: the recipients for whom its key backup is encrypted."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ _GENERATORS = (0x3B6A57B2, 0x26508E6D, 0x1EA119FA, 0x3D4233DD, 0x2A1462B3)
 
 
 def check_recipient(value: str) -> str:
-    """Returns a public key of age, whose checksum is right: with a mistyped one, nobody could ever open the keys."""
+    """Return ``value`` if it is an age public key with a valid Bech32 checksum, and raise InvalidField otherwise.
+
+    The checksum catches typing errors. A backup that was encrypted for a mistyped key could never be decrypted.
+    """
     letters = value.removeprefix(f"{_PREFIX}1")
     is_written_right = len(letters) == 58 and value != letters and not set(letters) - set(_LETTERS)
     expanded = [*(ord(one) >> 5 for one in _PREFIX), 0, *(ord(one) & 31 for one in _PREFIX)]
@@ -29,7 +32,7 @@ def check_recipient(value: str) -> str:
 
 
 def _add(checksum: int, value: int) -> int:
-    """Returns the checksum of Bech32 with one more value."""
+    """Feed one 5-bit value into a running Bech32 checksum, and return the new checksum."""
     top, checksum = checksum >> 25, (checksum & 0x1FFFFFF) << 5 ^ value
     for number, generator in enumerate(_GENERATORS):
         checksum ^= generator if top >> number & 1 else 0
@@ -46,9 +49,10 @@ _recipient = text(
 
 @dataclass(frozen=True, kw_only=True)
 class BackupSpec:
-    """Who can bring the world back from the bucket of ``spec.storage.objectStore`` alone."""
+    """The recipients who can restore the world from nothing but the bucket in ``spec.storage.objectStore``."""
 
-    #: Public keys of age (age1…). The private keys of the world, its network identities and its manifests are kept in
-    #: the bucket too, encrypted for them. Whoever has one of their private halves governs the world. Without any, keep
-    #: the keys yourself.
+    #: Public age keys (age1…) for which the key backup is encrypted. The backup is stored in the bucket, and contains
+    #: the world's private keys, network identities and manifests. Anyone who has the private key of a recipient can
+    #: therefore govern the world. If the list is empty, no key backup is written and you must back up the keys
+    #: yourself.
     recipients: Annotated[tuple[str, ...], names(_recipient, 16)] = ()

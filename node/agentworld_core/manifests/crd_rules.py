@@ -1,6 +1,8 @@
-"""What the resource definitions refuse and ``read`` takes, because it also reads what was stored before a rule.
+"""Local emulation of the CRD validation that the manifest parser does not perform.
 
-Who applies a manifest on one machine is told what an API server would say: both follow the same declarations.
+``read_spec`` is more lenient than the CRDs, because it must also parse resources that were stored before a constraint
+was added. The local supervisor has no API server, so it runs these extra checks when a manifest is applied. They are
+derived from the same declarations as the CRDs, so a user gets the same errors on one machine as on Kubernetes.
 """
 
 from __future__ import annotations
@@ -19,19 +21,22 @@ _MOMENT = r"^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)$"
 
 
 def beyond_definition(resource: Resource, manifest: Mapping[str, Any]) -> list[InvalidField]:
-    """Returns what an API server would refuse in the manifest of a resource that we have read."""
+    """Return the errors that an API server would report for a ``manifest`` that was already parsed into
+    ``resource``.
+    """
     return list(_below(type(resource.spec), manifest.get("spec"), "spec"))
 
 
 def _below(spec: type[Any], given: object, path: str) -> Iterator[InvalidField]:
+    """Yield the CRD violations in the raw ``data`` of one spec class."""
     for name, field in fields_of(spec).items():
         value = given.get(name) if isinstance(given, Mapping) else None
-        if value not in (None, "", {}):  # these stand for the default
+        if value not in (None, "", {}):  # An empty value selects the default.
             yield from _in_value(field.check, value, f"{path}.{name}", field.marks)
 
 
 def _in_value(check: Check, value: Any, path: str, marks: tuple[Any, ...] = ()) -> Iterator[InvalidField]:
-    """Yields what the words of OpenAPI and the rules for a text say against a value, and against all below it."""
+    """Yield the violations of OpenAPI types, formats and pattern rules in a raw value and in its nested values."""
     words = check.schema
     allowed = [words["type"]] if "type" in words else [item["type"] for item in words.get("anyOf", ())]
     types = tuple(_TYPES[name] for name in allowed if name in _TYPES)
@@ -46,9 +51,10 @@ def _in_value(check: Check, value: Any, path: str, marks: tuple[Any, ...] = ()) 
         patterns |= {found[1]: rule.message for rule in rules if (found := _MATCHES.fullmatch(rule.cel))}
         for pattern, says in patterns.items():
             if re.search(pattern, value) is None:
-                yield InvalidField(says, field=path)  # without the value, which may have secrets in it
+                yield InvalidField(says, field=path)  # The value is omitted because it may contain credentials.
     if isinstance(check.of, type):
-        if check.take is mapping and hasattr(check.of, "RULES"):  # what is passed on has not been read
+        # The parser skips passthrough values, so the rules of their class have not been checked yet.
+        if check.take is mapping and hasattr(check.of, "RULES"):
             yield from _unread(check.of, value, path)
         yield from _below(check.of, value, path)
     elif isinstance(check.of, Check):
@@ -58,6 +64,7 @@ def _in_value(check: Check, value: Any, path: str, marks: tuple[Any, ...] = ()) 
 
 
 def _unread(spec: type[Any], value: object, path: str) -> Iterator[InvalidField]:
+    """Parse a passthrough value as ``spec``, and yield the first error if it is invalid."""
     try:
         read(spec, value)
     except InvalidField as error:

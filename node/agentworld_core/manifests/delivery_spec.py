@@ -1,4 +1,4 @@
-"""World spec: revocation, alerts, delivery and replay of dead letters."""
+"""The ``spec.revocation`` and ``spec.replay`` sections of a World: revocation checks, alerts and dead letters."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ from agentworld_core.manifests.fields import (
 
 @dataclass(frozen=True, kw_only=True)
 class LocalSink:
-    """A sink without settings."""
+    """An alert sink that has no settings, written as ``{}`` in a manifest."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class SecretName:
-    """A Secret in the namespace of the World."""
+    """A reference to a Secret in the namespace of the World."""
 
     #: Name of the Secret, in the namespace of this resource.
     name: Annotated[str, object_name]
@@ -38,21 +38,24 @@ class SecretName:
 
 @dataclass(frozen=True, kw_only=True)
 class SecretEntry(SecretName):
-    """One entry of such a Secret."""
+    """A reference to one key of a Secret in the namespace of the World."""
 
-    key: Annotated[str, entry_name] = "token"  #: Entry of the Secret that holds it.
+    key: Annotated[str, entry_name] = "token"  #: Key of the entry in the Secret that holds the value.
 
     @property
     def file_name(self) -> str:
-        """The file in which a node finds it; no name of a Secret holds an underscore."""
+        """The name of the file from which a node reads this entry.
+
+        It is unique, as Secret names have no underscores.
+        """
         return f"{self.name}_{self.key}"
 
 
 @dataclass(frozen=True, kw_only=True)
 class WebSink:
-    """A web server that takes alerts."""
+    """An HTTP endpoint that receives alerts."""
 
-    #: Where to send, http or https, without credentials.
+    #: HTTP or HTTPS URL to which alerts are sent. It must not contain credentials; use secretRef for those.
     url: Annotated[
         str,
         text(2048, check_web_url),
@@ -61,12 +64,13 @@ class WebSink:
             "must be an http or https URL without credentials; put those in secretRef",
         ),
     ]
-    secret_ref: SecretEntry | None = None  #: Secret with the key; none when absent.
+    #: Secret entry that holds the key for authenticating requests. If omitted, requests are not authenticated.
+    secret_ref: SecretEntry | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
 class SinkSpec:
-    """One place where alerts go: exactly one of log, event, webhook and alertmanager."""
+    """A destination for alerts. Exactly one of log, event, webhook and alertmanager must be set."""
 
     RULES: ClassVar = (
         Rule(
@@ -75,12 +79,15 @@ class SinkSpec:
         ),
     )
 
-    log: LocalSink | None = None  #: The log of the node.
-    event: LocalSink | None = None  #: A Kubernetes Event of the World; on one machine the log of the node.
-    #: A web server that takes a JSON document for each alert. The key signs each request (HMAC-SHA256) and is never
-    #: sent.
+    log: LocalSink | None = None  #: Write alerts to the node's log. Takes no settings.
+    #: Record alerts as Kubernetes Events of the World. Outside Kubernetes, they are written to the node's log. Takes no
+    #: settings.
+    event: LocalSink | None = None
+    #: Send each alert to a web server as a JSON document. The key in secretRef signs each request with HMAC-SHA256, and
+    #: is never sent itself.
     webhook: WebSink | None = None
-    #: A Prometheus Alertmanager (API v2), by its address without /api/v2/alerts. The key is sent as bearer token.
+    #: Send alerts to a Prometheus Alertmanager through its API v2. Give the base URL, without /api/v2/alerts. The key
+    #: in secretRef is sent as a bearer token.
     alertmanager: WebSink | None = None
 
     def __post_init__(self) -> None:
@@ -95,34 +102,40 @@ class SinkSpec:
 
 @dataclass(frozen=True, kw_only=True)
 class AlertsSpec:
-    """From which counts on a reconcile raises an alert, and how long the same one stays silent."""
+    """The thresholds at which a comparison of revocation lists raises alerts, and the suppression of repeated
+    alerts.
+    """
 
-    #: A warning is raised when this many validators disagree about revoked keys.
+    #: Number of validators that must disagree about the revoked keys before a warning is raised.
     warn_diverged: Annotated[int, integer(1, 256)] = 1
-    #: A critical alert is raised when somebody else speaks in the names of this many validators.
+    #: Number of validators whose revocation checkpoints must fail signature verification, which suggests impersonation,
+    #: before a critical alert is raised.
     critical_rejected: Annotated[int, integer(1, 4096)] = 1
-    #: How long an alert of one node and code is not repeated at first. While it lasts, each silence is twice as long as
-    #: the last, up to 4h; 0s repeats always.
+    #: Initial time during which an alert with the same node and code is not repeated. While the problem persists, the
+    #: interval doubles with each repetition, up to 4h. 0s disables the suppression.
     suppress_window_ms: Annotated[int, duration("0s", "24h")] = 60_000
 
 
 @dataclass(frozen=True, kw_only=True)
 class DeliverySpec:
-    """The bounds, retries and sinks of the alert queue."""
+    """The size limit, retry policy and sinks of a node's alert queue."""
 
     RULES: ClassVar = (
         Rule("duration(self.backoff) <= duration(self.maxBackoff)", "backoff must not be longer than maxBackoff"),
     )
 
-    #: Most alerts that wait for one sink; more become dead letters.
+    #: Maximum number of alerts that are queued for one sink. Alerts that do not fit become dead letters.
     max_pending: Annotated[int, integer(1, 65_536)] = 256
-    max_attempts: Annotated[int, integer(1, 100)] = 5  #: Tries before an alert becomes a dead letter.
-    #: Longest pause after the first failure; it doubles with each further one. The real one is random.
+    #: Number of delivery attempts after which an alert becomes a dead letter.
+    max_attempts: Annotated[int, integer(1, 100)] = 5
+    #: Upper bound of the delay after the first failed attempt. The bound doubles with each further failure, and the
+    #: actual delay is chosen at random below it.
     backoff_ms: Annotated[int, duration("100ms", "1h")] = 5_000
-    max_backoff_ms: Annotated[int, duration("100ms", "24h")] = 300_000  #: Longest pause between two tries.
-    #: How long a sink may take to answer; 10s when absent.
+    #: Maximum delay between two delivery attempts. Must not be shorter than backoff.
+    max_backoff_ms: Annotated[int, duration("100ms", "24h")] = 300_000
+    #: Timeout for a sink to respond to one attempt. Defaults to 10s.
     timeout_ms: Annotated[int, duration("1s", "5m"), Unfilled()] = 10_000
-    #: Where alerts go; the log of each node when empty.
+    #: Destinations to which alerts are delivered. If the list is empty, each node writes its alerts to its log.
     sinks: Annotated[tuple[SinkSpec, ...], items(secretive(section(SinkSpec)), 16)] = ()
 
     def __post_init__(self) -> None:
@@ -136,38 +149,43 @@ class DeliverySpec:
 
     @property
     def web_sinks(self) -> tuple[WebSink, ...]:
-        """The web servers among the sinks."""
+        """The HTTP endpoints of the webhook and Alertmanager sinks."""
         return tuple(web for sink in self.sinks if (web := sink.webhook or sink.alertmanager) is not None)
 
     @property
     def secrets(self) -> tuple[SecretEntry, ...]:
-        """What the sinks need of Secrets, each entry once."""
+        """The Secret entries that the sinks refer to, without duplicates."""
         return tuple(dict.fromkeys(web.secret_ref for web in self.web_sinks if web.secret_ref is not None))
 
 
 @dataclass(frozen=True, kw_only=True)
 class RevocationSpec:
-    """How often revocations are checked and compared, and what is done about differences."""
+    """How often nodes compare their lists of revoked keys, and how the resulting alerts are raised and delivered."""
 
-    #: How often a node tells the others a checksum of the revoked keys that it knows.
+    #: Interval at which each node sends its peers a checkpoint, which is a checksum of the revoked keys that it knows.
     checkpoint_interval_ms: Annotated[int, duration("1s", "24h")] = 30_000
-    #: How often nodes compare which keys are revoked.
+    #: Interval at which the nodes' lists of revoked keys are compared.
     reconcile_interval_ms: Annotated[int, duration("1s", "24h")] = 60_000
-    #: A node always takes over a revocation that proves itself.
+    #: A node always adopts a revocation that is validly signed, regardless of this setting.
     auto_revoke_missing_keys: Annotated[bool, Unused()] = True
-    alerts: AlertsSpec = AlertsSpec()  #: When a difference becomes an alert, and how often it is repeated.
-    #: How alerts reach their receivers (sinks). One that its sink does not take is kept as a dead letter.
+    #: Thresholds at which differences between the nodes raise an alert, and how often alerts are repeated.
+    alerts: AlertsSpec = AlertsSpec()
+    #: Delivery of alerts to their receivers (sinks). An alert that cannot be delivered is kept as a dead letter.
     delivery: DeliverySpec = DeliverySpec()
 
 
 @dataclass(frozen=True, kw_only=True)
 class RedeliverySpec:
-    """When and how many dead letters are tried again; ``adaptive`` lets each node choose the numbers by its results."""
+    """The schedule and batch size for replaying dead letters, which are alerts that could not be delivered."""
 
-    interval_ms: Annotated[int, duration("1s", "24h")] = 60_000  #: How often each node's dead letters are looked at.
-    max_per_run: Annotated[int, integer(1, 65_536)] = 64  #: Most dead letters of a node in one run.
-    #: After how many letters that ran out of tries one that was crowded out gets its turn.
+    #: Interval between two replay runs for the dead letters of a node.
+    interval_ms: Annotated[int, duration("1s", "24h")] = 60_000
+    #: Maximum number of dead letters of one node that are replayed in one run.
+    max_per_run: Annotated[int, integer(1, 65_536)] = 64
+    #: Number of consecutive dead letters that exhausted their delivery attempts after which a run takes one that was
+    #: evicted from a full queue. This keeps either kind from starving the other.
     max_retry_limit_exceeded_streak: Annotated[int, integer(1, 1_000)] = 3
-    suspend: bool = False  #: Stop replaying.
-    #: Let each node choose maxPerRun and the streak by its backlog and results, beginning with these.
+    suspend: bool = False  #: Suspend the scheduled replay of dead letters.
+    #: Let each node tune maxPerRun and maxRetryLimitExceededStreak according to its backlog and delivery results. The
+    #: configured values are the starting point.
     adaptive: bool = False

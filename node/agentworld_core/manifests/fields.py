@@ -1,11 +1,13 @@
-"""Reader of manifests: the dataclass of a spec declares what each of its fields takes.
+"""Declarative parsing and validation of manifest fields.
 
-A field's annotation names its check, such as ``Annotated[int, integer(1, 100)]``. ``read`` reports everything that is
-wrong at once, each with its path, value and remedy.
+A spec is a dataclass whose annotations declare the valid values of each field with a ``Check``, such as
+``Annotated[int, integer(1, 100)]``. ``read_spec`` builds a spec from parsed YAML or JSON. It reports all invalid fields
+together, each with its path, value and remedy.
 
-The resource definitions are made from the same declarations (``hack/generate-resources``). A field's description is its
-``#:`` comment, that of an item of a list the docstring of its class. What only an API server checks is beside the
-field, as a ``Rule`` or in words of OpenAPI, and for a whole class in its ``RULES``.
+``hack/generate-resources`` generates the CRDs from the same declarations. The description of a field is its ``#:``
+comment, and the description of a list item is the docstring of its class. Constraints that the API server enforces are
+declared next to the field, as a CEL ``Rule`` or as OpenAPI keywords. Rules that involve several fields are in the
+``RULES`` attribute of their class.
 """
 
 from __future__ import annotations
@@ -24,7 +26,10 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.ids import HASH_PATTERN, ID_PATTERN, KEY_ID_PATTERN, check_hash, check_id, check_key_id
 
 Take = Callable[[Any], Any]
-"""Takes the value of a field and returns what it means; raises InvalidField, whose field is a path below the value."""
+"""A function that validates a raw field value and returns the parsed value.
+
+It raises InvalidField for an invalid value. The error's ``field`` is a path relative to that value.
+"""
 
 _Spec = TypeVar("_Spec")
 _Mark = TypeVar("_Mark")
@@ -36,11 +41,11 @@ _UNITS = {
 }
 _QUANTITY = re.compile(rf"([0-9]+)(?:\.([0-9]+))?({'|'.join(_UNITS)})")
 _QUANTITY_OF_MANIFESTS = re.compile(r"[0-9]{1,15}(\.[0-9]{1,9})?[a-zA-Z]*")
-"""The API server writes more digits than a manifest may have."""
+"""The stricter format of quantities in manifests. ``_QUANTITY`` also matches the longer ones from the API server."""
 
 
 def parse_quantity(text: str) -> Fraction | None:
-    """Returns the value of a Kubernetes quantity such as ``10Gi`` or ``500m``, None for other text."""
+    """Return the value of a Kubernetes quantity such as ``10Gi`` or ``500m``, or None if the text is not one."""
     matched = _QUANTITY.fullmatch(text)
     if matched is None:
         return None
@@ -49,7 +54,11 @@ def parse_quantity(text: str) -> Fraction | None:
 
 
 class InvalidManifest(InvalidField):
-    """A manifest breaks one or more rules; ``violations`` lists them all, the message is that of the first."""
+    """Raised when a manifest has one or more invalid fields.
+
+    ``violations`` holds an error for each of them. ``message``, ``field``, ``value`` and ``remedy`` are copied from the
+    first. ``subject`` names the manifest, such as ``World aurora``.
+    """
 
     code = "invalid_manifest"
 
@@ -63,15 +72,16 @@ class InvalidManifest(InvalidField):
         return f"{self.subject}: " + "; ".join(str(violation) for violation in self.violations)
 
 
-# Specs: dataclasses that are read from, compared by, and written with the names of a manifest.
+# Specs: reading, comparing and serializing dataclasses under the field names that manifests use.
 
 
 @dataclass(frozen=True, eq=False)
 class Check:
-    """What a field takes, once for us and once for an API server, as ``schema`` in words of OpenAPI.
+    """The validation of one field: a ``parse`` function for this code, and an OpenAPI ``schema`` for the API server.
 
-    ``of`` is what lies below: a spec, or the check of each item of a list or a mapping. ``format_rule`` replaces the
-    schema's ``pattern`` in the CRD of a spec, because the API server reports a mismatch by printing the pattern.
+    ``nested`` describes the content of a compound value. It is the spec class of an object, or the check for each item
+    of a list or a mapping. ``format_rule`` replaces the schema's ``pattern`` in the CRD of a spec, because the API
+    server reports a mismatch by printing the pattern.
     """
 
     take: Take
@@ -85,10 +95,11 @@ class Check:
 
 @dataclass(frozen=True)
 class Rule:
-    """A rule of an API server in CEL, and what it says when that is broken.
+    """A CEL validation rule for the API server, with the message that it reports when the rule fails.
 
-    Where the expression has ``{path}``, the whole resource is asked, and this is the path of the field in it. ``at`` is
-    the field below a class that the rule is about.
+    If the expression contains ``{path}``, the rule is evaluated on the whole resource, and the placeholder is replaced
+    by the path of the annotated field. For a rule of a class, ``field_path`` selects the field that the error is
+    reported for, such as ``.peerPort``.
     """
 
     cel: str
@@ -98,7 +109,10 @@ class Rule:
 
 @dataclass(frozen=True)
 class Fixed:
-    """Marks a field that never changes, with the reason and the way out."""
+    """Marks a field that cannot be changed after the resource has been created.
+
+    ``reason`` and ``remedy`` form the error message, and ``cel`` is the transition rule that the API server enforces.
+    """
 
     reason: str
     way_out: str
@@ -109,49 +123,51 @@ SAME_ID = (
     "(has(self.{path}) ? self.{path} : self.metadata.name)"
     " == (has(oldSelf.{path}) ? oldSelf.{path} : oldSelf.metadata.name)"
 )
-"""The rule of a fixed id that is the name of the resource when absent."""
+"""The CEL transition rule for an immutable id that defaults to the name of the resource."""
 
 
 @dataclass(frozen=True)
 class Parameter:
-    """Marks a field that the genesis fixes for ever, with the name of its parameter there."""
+    """Marks a field whose value is recorded permanently in the genesis, as the parameter called ``name``."""
 
     name: str
 
 
 @dataclass(frozen=True)
 class Unused:
-    """Marks a field that is accepted and has no effect, with all below it."""
+    """Marks a field that is accepted but has no effect. This includes all its nested fields."""
 
 
 @dataclass(frozen=True)
 class Unfilled:
-    """Marks a field that no release knows yet. The API server does not fill in its default.
+    """Marks a field whose default the API server must not fill in, because a released operator does not know the field.
 
-    While a chart is upgraded the former operator works on beside the new definitions. It refuses every World with a
-    field that it does not know.
+    During a chart upgrade, the old operator keeps running with the new CRDs. It rejects every World that has an unknown
+    field, so a server-side default would make all Worlds invalid for it.
     """
 
 
 @dataclass(frozen=True)
 class Field:
-    """One field of a spec, as it is declared."""
+    """The declaration of one spec field: its attribute name, check, default, and the other ``Annotated`` metadata."""
 
     attribute: str
     check: Check
     default: Any
-    """MISSING for a field that has to be given."""
+    """``MISSING`` if the field is required."""
     marks: tuple[Any, ...]
 
 
 def camel_case(attribute: str) -> str:
-    """Returns how manifests spell the name of an attribute: ``lease_duration_ms`` is ``leaseDuration`` there."""
+    """Return the manifest name of an attribute: camel case without ``_ms``, so ``retry_period_ms`` is
+    ``retryPeriod``.
+    """
     first, *others = attribute.removesuffix("_ms").split("_")
     return first + "".join(word.capitalize() for word in others)
 
 
 def fields_of(spec: Any, spelling: Callable[[str], str] = camel_case) -> Mapping[str, Field]:
-    """Returns the fields of a spec, which is a dataclass, by their names in a document."""
+    """Return the field declarations of a spec class, keyed by the names that ``spelling`` gives its attributes."""
     return _fields_of(spec, spelling)
 
 
@@ -163,20 +179,23 @@ def _fields_of(spec: Any, spelling: Callable[[str], str]) -> Mapping[str, Field]
         default = field.default if field.default_factory is MISSING else field.default_factory()
         hint, *marks = typing.get_args(declared) if typing.get_origin(declared) is typing.Annotated else (declared,)
         check = next((mark for mark in marks if isinstance(mark, Check)), None) or _check_of(hint, spelling)
-        # What a spec lacks is said of its fields.
+        # A nested spec that is absent is not reported as a whole. Each of its required fields is reported instead.
         check = required(check) if default is MISSING and not isinstance(check.of, type) else check
         result[spelling(field.name)] = Field(field.name, check, default, tuple(marks))
     return result
 
 
 def _check_of(hint: Any, spelling: Callable[[str], str]) -> Check:
-    """Returns the check that follows from a type alone: a boolean, or a spec that may be absent."""
+    """Return the check of a field that declares none. Its type must be ``bool`` or a spec class, or an optional one."""
     kind = next(iter(typing.get_args(hint)), hint)
     return boolean if kind is bool else section(kind, spelling)
 
 
 def marked(spec: type[Any], mark: type[_Mark], path: str = "spec") -> Iterator[tuple[str, _Mark]]:
-    """Yields path and mark of each field with such a mark in a spec and those in it, but for lists."""
+    """Yield the path and the mark of each field that is annotated with an instance of ``mark``.
+
+    Nested specs are searched too, but list items are not.
+    """
     for name, field in fields_of(spec).items():
         yield from ((f"{path}.{name}", item) for item in field.marks if isinstance(item, mark))
         if isinstance(field.check.of, type):
@@ -184,10 +203,11 @@ def marked(spec: type[Any], mark: type[_Mark], path: str = "spec") -> Iterator[t
 
 
 def read(spec: type[_Spec], data: object, spelling: Callable[[str], str] = camel_case) -> _Spec:
-    """Returns the spec that a mapping holds; null, an empty text and an empty mapping stand for the default.
+    """Parse a mapping into an instance of ``spec``, or raise InvalidField if it is invalid.
 
-    Rules between fields are up to ``__post_init__``. They are checked when each field is right by itself, as by an API
-    server.
+    For an optional field, null, an empty string and an empty mapping select the default. Constraints between fields
+    belong in the spec's ``__post_init__``. As on an API server, they are checked only if every field is valid by
+    itself.
     """
     given, fields = {} if data is None else mapping(data), fields_of(spec, spelling)
     parts = [(str(name), _unknown(fields), None) for name in given if name not in fields]
@@ -201,7 +221,11 @@ def read(spec: type[_Spec], data: object, spelling: Callable[[str], str] = camel
 
 
 def read_parts(parts: Iterable[tuple[str, Take, object]]) -> dict[str, Any]:
-    """Returns by name what each check makes of its value; raises InvalidManifest with the violations of all."""
+    """Apply the parser of each ``(name, parser, value)`` triple, and return the parsed values by name.
+
+    If any parser fails, raise one InvalidManifest with the violations of all of them. The field path of each violation
+    is prefixed with the name of its part.
+    """
     values: dict[str, Any] = {}
     violations: list[InvalidField] = []
     for name, check, value in parts:
@@ -219,9 +243,9 @@ def read_parts(parts: Iterable[tuple[str, Take, object]]) -> dict[str, Any]:
 
 
 def set_fields(spec: object, plain: object = None, path: str = "spec") -> dict[str, Any]:
-    """Returns path and value of each field that is not as in ``plain``, or without that not the default.
+    """Return the path and value of each field that differs from ``baseline``, or from its default if that is None.
 
-    The fields of a spec in a spec come one by one.
+    Nested specs are compared field by field, which gives paths such as ``spec.mempool.maxActions``.
     """
     found: dict[str, Any] = {}
     for name, field in fields_of(type(spec)).items():
@@ -235,7 +259,10 @@ def set_fields(spec: object, plain: object = None, path: str = "spec") -> dict[s
 
 
 def as_manifest(spec: object, kind: type[Any] | None = None) -> dict[str, Any]:
-    """Returns a spec as ``read`` reads it back, without defaults, and with those fields only that ``kind`` has."""
+    """Serialize a spec into the mapping that ``read_spec`` accepts, omitting the fields that have their default.
+
+    If ``kind`` is given, only the fields of that class are included.
+    """
     fields = fields_of(kind or type(spec))
     values = {name: (field, getattr(spec, field.attribute)) for name, field in fields.items()}
     return {
@@ -246,15 +273,17 @@ def as_manifest(spec: object, kind: type[Any] | None = None) -> dict[str, Any]:
 
 
 def _plain(value: Any) -> Any:
+    """Convert a field value to JSON-compatible data: tuples become lists, and specs become mappings."""
     if isinstance(value, tuple):
         return [_plain(item) for item in value]
     return as_manifest(value) if dataclasses.is_dataclass(value) else value
 
 
 def fitted(check: Check | type[Any], value: Any) -> Any:
-    """Returns what a declaration has room for: the fields that it knows, and as many items of a list as it may have.
+    """Return raw data without the fields that its declaration does not know, and with lists cut to their maximum
+    length.
 
-    An item of which nothing is known goes too: it means something that only a later release can do.
+    A list item that has only unknown fields is dropped entirely, because it describes a feature of a later release.
     """
     below, schema = (check, {}) if isinstance(check, type) else (check.of, check.schema)
     if isinstance(value, Mapping) and isinstance(below, type):
@@ -266,7 +295,7 @@ def fitted(check: Check | type[Any], value: Any) -> Any:
 
 
 def required(check: Check) -> Check:
-    """Takes what a check takes, but no null and no empty text."""
+    """Return a variant of ``check`` that also rejects null and the empty string."""
     low, high = check.schema.get("minimum"), check.schema.get("maximum")
 
     def take_given(value: object) -> Any:
@@ -278,22 +307,28 @@ def required(check: Check) -> Check:
 
 
 def _unknown(known: Iterable[str]) -> Take:
+    """Return a parser for an unknown field. It always raises InvalidField, and lists the known fields in the remedy."""
+
     def refuse(_value: object) -> None:
         raise InvalidField("is not a field", remedy=f"remove it, or use one of: {', '.join(sorted(known)) or 'none'}")
 
     return refuse
 
 
-# Checks. Each takes more words of OpenAPI for its schema; None removes one.
+# Check factories. Where a factory accepts extra keyword arguments, they are added to the field's OpenAPI schema. The
+# value None removes a keyword from the generated CRD.
 
 
 def section(spec: type[Any], spelling: Callable[[str], str] = camel_case, **schema: Any) -> Check:
-    """Takes a mapping that is a spec of its own."""
+    """Return a check that parses a mapping into the nested spec class ``spec``."""
     return Check(functools.partial(read, spec, spelling=spelling), {"type": "object", **schema}, spec)
 
 
 def items(check: Check, limit: int = 256, *, by: Sequence[str] = (), **schema: Any) -> Check:
-    """Takes a list of at most ``limit`` items, each of which passes a check, and none twice ``by`` these fields."""
+    """Return a check for a list of at most ``limit`` items, each of which must pass ``check``. It produces a tuple.
+
+    If ``unique_by`` names fields, no two items may have the same values in all of them.
+    """
 
     def take(value: object) -> tuple[Any, ...]:
         if not isinstance(value, list | tuple) or len(value) > limit:
@@ -311,7 +346,7 @@ def items(check: Check, limit: int = 256, *, by: Sequence[str] = (), **schema: A
 
 
 def names(check: Check, limit: int) -> Check:
-    """Takes a list of texts, each once."""
+    """Return a check for a list of at most ``limit`` distinct, non-empty strings, each of which must pass ``check``."""
     listed = items(required(check), limit, **{"x-kubernetes-list-type": "set"})
 
     def take(value: object) -> tuple[str, ...]:
@@ -324,28 +359,33 @@ def names(check: Check, limit: int) -> Check:
 
 
 def mapping(value: object) -> Mapping[str, Any]:
-    """Returns a mapping, or raises InvalidField."""
+    """Return ``value`` if it is a mapping, and raise InvalidField otherwise."""
     if not isinstance(value, Mapping):
         raise InvalidField("must be a mapping", value=value)
     return value
 
 
 def passed_on(of: type[Any] | Check, **schema: Any) -> Check:
-    """Takes a mapping that Kubernetes, not we, understands; it is passed on as it is."""
+    """Return a check that accepts any mapping and leaves it unparsed, for values that are passed on to Kubernetes.
+
+    ``nested`` declares the content of the mapping for the CRD.
+    """
     return Check(mapping, {"type": "object", **schema}, of)
 
 
 def labels(*reserved: str) -> Check:
-    """Takes a mapping of text to text; names that begin with one of ``reserved`` are ours."""
+    """Return a check for Kubernetes labels. Keys that start with a ``reserved`` prefix are rejected."""
     return _texts("labels", 63, reserved)
 
 
 def object_annotations(*reserved: str) -> Check:
-    """Takes the same with longer texts."""
+    """Return a check for Kubernetes annotations. Keys that start with a ``reserved`` prefix are rejected."""
     return _texts("annotations", 4096, reserved)
 
 
 def _texts(kind: str, limit: int, reserved: tuple[str, ...]) -> Check:
+    """Return a check for a mapping of strings to strings. Only the CRD enforces ``limit``, the length of a value."""
+
     def take_one(name: object, value: object) -> object:
         if not isinstance(name, str) or not isinstance(value, str):
             raise InvalidField("must be text", value=value, remedy=_in_quotes(value))
@@ -365,9 +405,10 @@ def _texts(kind: str, limit: int, reserved: tuple[str, ...]) -> Check:
 
 
 def text(limit: int = 4096, rule: Callable[[str], str] = str, *, mismatch: str = "", **schema: Any) -> Check:
-    """Takes a text of at most ``limit`` characters that, unless it is empty, follows a rule.
+    """Return a check for a string of at most ``limit`` characters.
 
-    ``mismatch`` is the message for a text that does not match the schema's ``pattern``.
+    A non-empty string is then passed to ``rule``, which returns the parsed value or raises InvalidField. ``mismatch``
+    is the API server's message for a string that does not match the schema's ``pattern``.
     """
 
     def take(value: object) -> str:
@@ -390,7 +431,7 @@ identifier = text(
     pattern=f"^{ID_PATTERN}$",
     mismatch="is not an id: use 1 to 63 lower-case letters, digits or '-', and begin and end with a letter or digit",
 )
-"""Takes an id by the grammar of ids."""
+"""Check for the id of a world, node or key resource: 1 to 63 lowercase letters, digits or inner hyphens."""
 
 key_identifier = text(
     rule=functools.partial(check_key_id, field=""),
@@ -398,7 +439,7 @@ key_identifier = text(
     pattern=f"^{KEY_ID_PATTERN}$",
     mismatch="is not a key id: use 32 lower-case hex digits",
 )
-"""Takes the id of a key."""
+"""Check for a key id: 32 lowercase hex digits."""
 
 content_identifier = text(
     rule=functools.partial(check_hash, field=""),
@@ -406,14 +447,14 @@ content_identifier = text(
     pattern=f"^{HASH_PATTERN}$",
     mismatch="is not a content id: use 64 lower-case hex digits",
 )
-"""Takes the id of content, its BLAKE3."""
+"""Check for a content id: a BLAKE3 hash as 64 lowercase hex digits."""
 
 moment = text(64, maxLength=40, format="date-time")
-"""Takes a time as Kubernetes writes it; it stays text."""
+"""Check for an RFC 3339 timestamp. The value stays a string, and only the CRD validates its format."""
 
 
 def matching(pattern: str, message: str, remedy: str, /, *, limit: int = 253, **schema: Any) -> Check:
-    """Takes a text that a pattern matches; ``message`` and ``remedy`` are for others."""
+    """Return a check for a string that matches ``pattern`` in full. A mismatch reports ``message`` and ``remedy``."""
 
     def rule(value: str) -> str:
         if re.fullmatch(pattern, value) is None:
@@ -424,7 +465,7 @@ def matching(pattern: str, message: str, remedy: str, /, *, limit: int = 253, **
 
 
 def secretive(check: Check) -> Check:
-    """Takes what a check takes; its errors do not repeat what was given, since URLs have secrets in them."""
+    """Return a variant of ``check`` whose errors omit the rejected value, since a URL may contain credentials."""
 
     def take(value: object) -> Any:
         try:
@@ -443,7 +484,10 @@ _WEB_URL = re.compile(
 
 
 def check_web_url(value: str) -> str:
-    """Returns a URL that a request can be sent to, its scheme in small letters, as older nodes want it."""
+    """Validate an HTTP or HTTPS URL and return it with a lowercase scheme, which older nodes require.
+
+    Raises InvalidField if the URL is malformed or its port is out of range.
+    """
     found = _WEB_URL.fullmatch(value)
     if found is None or not 0 < int(found["port"] or 80) < 65_536:
         raise InvalidField("is not a URL that can be used", remedy="write http://host:port/path or https://host/path")
@@ -458,20 +502,20 @@ object_name = matching(
     pattern=None,
     minLength=1,
 )
-"""Takes the name of a Secret or a ConfigMap."""
+"""Check for the name of a Secret or a ConfigMap."""
 
 entry_name = matching("[-._a-zA-Z0-9]+", "is not the name of an entry", "use a-z A-Z 0-9 - . _")
-"""Takes the name of an entry in one of them."""
+"""Check for a key in the data of a Secret or a ConfigMap."""
 
 
 def choice(*choices: str) -> Check:
-    """Takes one of a few texts."""
+    """Return a check for a string that must be one of ``choices``."""
     says = f"use {' or '.join(choices)}"
     return matching("|".join(choices), "is not a choice", says, maxLength=32, pattern=None, enum=list(choices))
 
 
 def integer(minimum: int, maximum: int) -> Check:
-    """Takes an integer between both bounds, inclusive."""
+    """Return a check for an integer from ``minimum`` to ``maximum``, inclusive."""
 
     def take(value: object) -> int:
         if type(value) is not int:
@@ -497,11 +541,14 @@ def _boolean(value: object) -> bool:
 
 
 boolean = Check(_boolean, {"type": "boolean"})
-"""Takes true or false."""
+"""Check for true or false."""
 
 
 def duration(minimum: str, maximum: str, *, or_none: bool = False) -> Check:
-    """Takes a duration between both bounds, inclusive, ``or_none`` by 0s; it means milliseconds."""
+    """Return a check for a duration from ``minimum`` to ``maximum``, inclusive, which it parses to milliseconds.
+
+    With ``allow_zero``, ``0s`` is accepted as well.
+    """
     within = f"duration(self) >= duration('{minimum}') && duration(self) <= duration('{maximum}')"
     also, off = (" or 0s", "duration(self) == duration('0s') || ") if or_none else ("", "")
 
@@ -521,6 +568,9 @@ def duration(minimum: str, maximum: str, *, or_none: bool = False) -> Check:
 
 
 def _quantity(value: object) -> str:
+    """Return a Kubernetes quantity as a string, or raise InvalidField with a suggestion such as ``10G`` for ``10
+    GB``.
+    """
     given = str(value) if type(value) in (int, str) else ""
     if not _is_quantity(given):
         meant = "".join(given.split()).removesuffix("B")
@@ -532,11 +582,11 @@ def _quantity(value: object) -> str:
 _PATTERN_OF_SIZES = r"^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$"
 SIZE_FORMAT = _pattern_rule(_PATTERN_OF_SIZES, "is not a size: use a number with a unit, such as 10Gi or 500M")
 quantity = Check(_quantity, {"type": "string", "maxLength": 24, "pattern": _PATTERN_OF_SIZES}, format_rule=SIZE_FORMAT)
-"""Takes a Kubernetes quantity such as ``10Gi``; it stays text."""
+"""Check for a Kubernetes quantity such as ``10Gi``. The value stays a string."""
 
 
 def _in_quotes(value: object) -> str | None:
-    """Returns the remedy for text that YAML has read as something else."""
+    """Return the advice to quote a string that YAML parsed as a boolean or a number, or None for other values."""
     if isinstance(value, bool):
         return "put it in quotes: YAML takes yes, no, on, off, y and n for true and false"
     return "put it in quotes" if isinstance(value, int | float) else None
@@ -546,12 +596,12 @@ def _is_quantity(value: str) -> bool:
     return _QUANTITY_OF_MANIFESTS.fullmatch(value) is not None and parse_quantity(value) is not None
 
 
-# Durations: ``15s``, ``1m30s`` or ``500ms`` in manifests, milliseconds in code.
+# Durations are written as ``15s``, ``1m30s`` or ``500ms`` in manifests, and are milliseconds in code.
 
 _FRACTION = r"(?:\.[0-9]{1,3})?"
 _PARTS = (("h", _FRACTION), ("m(?!s)", _FRACTION), ("s", _FRACTION), ("ms", ""))
 _DURATION = re.compile("".join(f"(?:([0-9]{{1,6}}{fraction}){unit})?" for unit, fraction in _PARTS))
-# An API server neither looks ahead nor needs to.
+# The API server's regular expressions (RE2) have no lookahead. Its pattern matches the same strings without one.
 _FOR_SERVERS = "".join(f"([0-9]{{1,6}}{fraction}{unit})?" for unit, fraction in _PARTS)
 _PATTERN_OF_DURATIONS = f"^{_FOR_SERVERS}$".replace("(?!s)", "").replace("(?:", "(")
 DURATION_FORMAT = _pattern_rule(
@@ -569,10 +619,11 @@ _SIZES = (("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1))
 
 
 def parse_duration(text: object, *, field: str) -> int:
-    """Returns the milliseconds of a duration such as ``1h``, ``1m30s`` or ``500ms``; raises InvalidField otherwise."""
+    """Return a duration such as ``1h``, ``1m30s`` or ``500ms`` in milliseconds, or raise InvalidField for ``field``."""
     matched = _DURATION.fullmatch(text) if isinstance(text, str) and text else None
     if matched is None:
-        # Kubernetes checks the same manifests by the pattern of the resource, so other spellings are only understood.
+        # Other spellings are recognized only to suggest a correction. Accepting them here would allow manifests that
+        # the CRD's pattern rejects on Kubernetes.
         meant = _meant(text) if isinstance(text, str) else None
         usual = "use hours, minutes, seconds, milliseconds in this order, such as 1h, 1m30s, 1.5s or 500ms"
         remedy = f"write {format_duration(meant)}" if meant else usual
@@ -581,7 +632,10 @@ def parse_duration(text: object, *, field: str) -> int:
 
 
 def format_duration(milliseconds: int) -> str:
-    """Returns the shortest text that ``parse_duration`` reads back as the same number: 90000 gives ``1m30s``."""
+    """Format milliseconds as a duration that ``parse_duration`` accepts: 90000 gives ``1m30s``.
+
+    Zero and negative values give ``0s``.
+    """
     if milliseconds <= 0:
         return "0s"
     text = ""
@@ -593,7 +647,10 @@ def format_duration(milliseconds: int) -> str:
 
 
 def _meant(text: str) -> int | None:
-    """Returns the milliseconds of a duration in other words, such as ``10 sec``, ``1d`` or ``PT10S``."""
+    """Return the milliseconds of a duration in an unsupported spelling, such as ``10 sec``, ``1d`` or ``PT10S``.
+
+    Returns None if the text is not recognized.
+    """
     rest, total = re.sub(r"\Ap(?=[0-9]+d)|\Apt|(?<=d)t", "", text.lower()), 0
     while part := _SPELT.match(rest):
         unit = next((unit for unit, pattern in _SPELLINGS.items() if re.fullmatch(pattern, part[2])), None)
@@ -605,6 +662,6 @@ def _meant(text: str) -> int | None:
 
 
 def _milliseconds(number: str, unit: int) -> int:
-    """Returns a decimal number of units in whole milliseconds, without floats."""
+    """Convert a decimal ``number`` of units, each ``unit_ms`` long, to whole milliseconds without using floats."""
     whole, _, fraction = number.partition(".")
     return int(whole) * unit + int(fraction.ljust(3, "0") or 0) * unit // 1_000

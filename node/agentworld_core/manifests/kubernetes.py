@@ -1,4 +1,8 @@
-"""Types of Kubernetes in our resources, as far as an API server checks them; we pass them on as they are."""
+"""Schemas of the standard Kubernetes types that our resources embed, such as tolerations and affinities.
+
+These classes exist so that the CRDs can validate and describe the fields. The values are not parsed into them, and are
+copied into pod specs unchanged.
+"""
 
 from __future__ import annotations
 
@@ -49,77 +53,83 @@ Labels = Annotated[tuple[str, ...], items(text(316), 16)]
 
 @dataclass(frozen=True, kw_only=True)
 class Resources:
-    """Requests and limits of a container."""
+    """The resource requests and limits of a container."""
 
-    requests: Annotated[Any, _amounts] = None  #: What is reserved, such as cpu: 250m and memory: 1Gi.
-    limits: Annotated[Any, _amounts] = None  #: What may be used at most, such as cpu: 2 and memory: 1Gi.
+    #: Compute resources that are reserved for the container, such as cpu: 250m and memory: 1Gi.
+    requests: Annotated[Any, _amounts] = None
+    #: Maximum compute resources that the container may use, such as cpu: 2 and memory: 1Gi.
+    limits: Annotated[Any, _amounts] = None
 
 
 @dataclass(frozen=True, kw_only=True)
 class Variable:
-    """An environment variable."""
+    """An environment variable of the container."""
 
-    name: Annotated[str, _variable_name]  #: Name of the variable.
-    value: Annotated[str, text(4096)] = ""  #: Its value.
+    name: Annotated[str, _variable_name]  #: Name of the environment variable.
+    value: Annotated[str, text(4096)] = ""  #: Value of the environment variable.
 
 
 @dataclass(frozen=True, kw_only=True)
 class Toleration:
-    """A taint that is tolerated."""
+    """A toleration, which allows the pod to run on Kubernetes nodes that have a matching taint."""
 
-    key: Annotated[str, text(316)] = ""  #: Key of the taint; every key when empty, with operator Exists.
-    #: Equal compares the value, Exists does not. Equal when absent.
+    #: Taint key to match. An empty key with the operator Exists matches all taints.
+    key: Annotated[str, text(316)] = ""
+    #: Equal matches taints with the given value, and Exists matches any value. Defaults to Equal.
     operator: Annotated[str, choice("Equal", "Exists")] = ""
-    value: Annotated[str, text(63)] = ""  #: Value of the taint.
-    #: Effect of the taint; every effect when absent.
+    value: Annotated[str, text(63)] = ""  #: Taint value to match with the operator Equal.
+    #: Taint effect to match. If omitted, all effects match.
     effect: Annotated[str, choice("NoSchedule", "PreferNoSchedule", "NoExecute")] = ""
-    #: How long the pod stays on a node with a NoExecute taint; for ever when absent.
+    #: Number of seconds for which the pod stays on a node after a matching NoExecute taint is added. If omitted, the
+    #: pod stays indefinitely.
     toleration_seconds: Annotated[int | None, integer(0, 2**53 - 1)] = None
 
 
 @dataclass(frozen=True, kw_only=True)
 class LabelCondition:
-    """One condition on a label."""
+    """A requirement on the value or the presence of one label."""
 
-    key: Label  #: The label.
-    operator: Annotated[str, choice("In", "NotIn", "Exists", "DoesNotExist")]  #: How the label is compared.
-    values: Texts = ()  #: Values for In and NotIn; empty for the others.
+    key: Label  #: Label key that the requirement applies to.
+    #: Relationship between the label and the values.
+    operator: Annotated[str, choice("In", "NotIn", "Exists", "DoesNotExist")]
+    #: Values to compare with. Required for In and NotIn, and must be empty for Exists and DoesNotExist.
+    values: Texts = ()
 
 
 @dataclass(frozen=True, kw_only=True)
 class LabelSelector:
-    """Labels that must all match."""
+    """A label query. An object matches if it meets all requirements."""
 
-    match_labels: Annotated[Any, labels()] = None  #: Labels that must all have these values.
-    #: Conditions on labels that must all hold.
+    match_labels: Annotated[Any, labels()] = None  #: Labels that an object must have, with exactly these values.
+    #: Label requirements, all of which must be met.
     match_expressions: Annotated[tuple[Any, ...], items(section(LabelCondition), 16)] = ()
 
 
 @dataclass(frozen=True, kw_only=True)
 class NodeCondition:
-    """One condition on a label or a field of a node."""
+    """A requirement on one label or field of a Kubernetes node."""
 
-    key: Label  #: The label or the field.
-    #: How it is compared.
+    key: Label  #: Label key or field path that the requirement applies to.
+    #: Relationship between the label or field and the values.
     operator: Annotated[str, choice("In", "NotIn", "Exists", "DoesNotExist", "Gt", "Lt")]
-    values: Texts = ()  #: Values to compare with; one for Gt and Lt, none for Exists and DoesNotExist.
+    values: Texts = ()  #: Values to compare with. Gt and Lt take exactly one, and Exists and DoesNotExist take none.
 
 
 @dataclass(frozen=True, kw_only=True)
 class NodeTerm:
-    """Conditions that must all hold."""
+    """A set of requirements, all of which a Kubernetes node must meet."""
 
-    #: Conditions on labels of the node.
+    #: Requirements on the labels of the node.
     match_expressions: Annotated[tuple[Any, ...], items(section(NodeCondition), 16)] = ()
-    #: Conditions on fields of the node, such as metadata.name.
+    #: Requirements on the fields of the node, such as metadata.name.
     match_fields: Annotated[tuple[Any, ...], items(section(NodeCondition), 16)] = ()
 
 
 @dataclass(frozen=True, kw_only=True)
 class NodeSelector:
-    """The nodes that are meant."""
+    """A query that selects the Kubernetes nodes that match at least one of its terms."""
 
-    #: At least one of these must hold.
+    #: Node selector terms. A node must match at least one of them.
     node_selector_terms: Annotated[tuple[Any, ...], items(section(NodeTerm), 16, minItems=1)]
 
 
@@ -128,76 +138,86 @@ Weight = Annotated[int, integer(1, 100)]
 
 @dataclass(frozen=True, kw_only=True)
 class NodeWish:
-    """A wish and its weight."""
+    """A weighted preference for the Kubernetes nodes that match a term."""
 
-    weight: Weight  #: How much the wish counts, 1 to 100.
-    preference: NodeTerm  #: Conditions that should all hold.
+    weight: Weight  #: Weight of this preference, from 1 to 100.
+    preference: NodeTerm  #: Requirements that a preferred node meets.
 
 
 @dataclass(frozen=True, kw_only=True)
 class NodeAffinity:
-    """Cluster nodes by their labels."""
+    """The rules that require or prefer certain Kubernetes nodes for a pod."""
 
-    #: Must hold when the pod is placed.
+    #: Requirements that a node must meet for the pod to be scheduled on it.
     required_during_scheduling_ignored_during_execution: NodeSelector | None = None
-    #: Should hold when the pod is placed.
+    #: Preferences that the scheduler tries to satisfy when it chooses a node.
     preferred_during_scheduling_ignored_during_execution: Annotated[Any, items(section(NodeWish), 16)] = ()
 
 
 @dataclass(frozen=True, kw_only=True)
 class PodTerm:
-    """Pods that are meant, and what counts as one place."""
+    """A set of pods, and the topology domain that this pod should share with them (affinity) or avoid
+    (anti-affinity).
+    """
 
-    #: Label of nodes that says what counts as one place, such as kubernetes.io/hostname or topology.kubernetes.io/zone.
+    #: Node label that defines the topology domain, such as kubernetes.io/hostname or topology.kubernetes.io/zone.
     topology_key: Label
-    label_selector: LabelSelector | None = None  #: The pods that are meant; none when absent.
-    match_label_keys: Labels = ()  #: Labels of this pod whose values the other pods must have too.
-    mismatch_label_keys: Labels = ()  #: Labels of this pod whose values the other pods must not have.
-    namespaces: Texts = ()  #: Namespaces of the pods that are meant; that of this resource when absent.
-    namespace_selector: LabelSelector | None = None  #: Namespaces of the pods that are meant, by label.
+    label_selector: LabelSelector | None = None  #: Selects the pods that the term refers to. If omitted, no pods match.
+    match_label_keys: Labels = ()  #: Label keys for which the selected pods must have the same values as this pod.
+    #: Label keys for which the selected pods must have different values than this pod.
+    mismatch_label_keys: Labels = ()
+    #: Namespaces in which pods are selected. Defaults to the namespace of this resource, unless namespaceSelector is
+    #: set.
+    namespaces: Texts = ()
+    namespace_selector: LabelSelector | None = None  #: Selects, by label, the namespaces in which pods are selected.
 
 
 @dataclass(frozen=True, kw_only=True)
 class PodWish:
-    """A wish and its weight."""
+    """A weighted preference for a pod affinity or anti-affinity term."""
 
-    weight: Weight  #: How much the wish counts, 1 to 100.
-    pod_affinity_term: PodTerm  #: Pods that are meant, and what counts as one place.
+    weight: Weight  #: Weight of this preference, from 1 to 100.
+    pod_affinity_term: PodTerm  #: The pods and the topology domain that this preference refers to.
 
 
 @dataclass(frozen=True, kw_only=True)
 class PodAffinity:
-    """Pods that match."""
+    """The rules that place a pod relative to other pods, used for both affinity and anti-affinity."""
 
-    #: Must hold when the pod is placed.
+    #: Terms that must all be satisfied for the pod to be scheduled.
     required_during_scheduling_ignored_during_execution: Annotated[Any, items(section(PodTerm), 8)] = ()
-    #: Should hold when the pod is placed.
+    #: Terms that the scheduler tries to satisfy when it chooses a node.
     preferred_during_scheduling_ignored_during_execution: Annotated[Any, items(section(PodWish), 8)] = ()
 
 
 @dataclass(frozen=True, kw_only=True)
 class Affinity:
-    """Where a pod must or should be placed."""
+    """The scheduling constraints and preferences of a pod."""
 
-    node_affinity: NodeAffinity | None = None  #: Cluster nodes by their labels.
-    pod_affinity: PodAffinity | None = None  #: Near pods that match.
-    pod_anti_affinity: PodAffinity | None = None  #: Away from pods that match.
+    node_affinity: NodeAffinity | None = None  #: Rules that select Kubernetes nodes by their labels or fields.
+    pod_affinity: PodAffinity | None = None  #: Rules that place the pod in the same topology domain as other pods.
+    pod_anti_affinity: PodAffinity | None = None  #: Rules that keep the pod out of the topology domains of other pods.
 
 
 @dataclass(frozen=True, kw_only=True)
 class SpreadConstraint:
-    """One rule of spreading."""
+    """A constraint on how matching pods are spread across topology domains, such as nodes or zones."""
 
-    topology_key: Label  #: Label of nodes that says what counts as one place.
-    #: What happens when the rule cannot hold.
+    topology_key: Label  #: Node label that defines the topology domain, such as topology.kubernetes.io/zone.
+    #: Action to take if the constraint cannot be satisfied: leave the pod pending (DoNotSchedule), or schedule it with
+    #: the least skew (ScheduleAnyway).
     when_unsatisfiable: Annotated[str, choice("DoNotSchedule", "ScheduleAnyway")]
-    max_skew: Annotated[int, integer(1, 100)] = 1  #: By how many pods two places may differ.
-    #: At least how many places must exist; only with DoNotSchedule.
+    #: Maximum difference in the number of matching pods between two domains.
+    max_skew: Annotated[int, integer(1, 100)] = 1
+    #: Minimum number of eligible domains. Allowed only with DoNotSchedule.
     min_domains: Annotated[int | None, integer(1, 1000)] = None
-    #: The pods that are counted; the validators of the world when absent.
+    #: Selects the pods that are counted in each domain. The operator adds no selector, so if this is omitted, no pods
+    #: are counted and the constraint has no effect.
     label_selector: LabelSelector | None = None
-    match_label_keys: Labels = ()  #: Labels of this pod whose values the counted pods must have too.
-    #: Whether nodes that the affinity excludes are counted. Honor when absent.
+    match_label_keys: Labels = ()  #: Label keys for which the counted pods must have the same values as this pod.
+    #: Whether nodes that the pod's node affinity or node selector excludes are left out of the calculation (Honor) or
+    #: included (Ignore). Defaults to Honor.
     node_affinity_policy: Annotated[str, choice("Honor", "Ignore")] = ""
-    #: Whether tainted nodes are counted. Ignore when absent.
+    #: Whether nodes with taints that the pod does not tolerate are left out of the calculation (Honor) or included
+    #: (Ignore). Defaults to Ignore.
     node_taints_policy: Annotated[str, choice("Honor", "Ignore")] = ""

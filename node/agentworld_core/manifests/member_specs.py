@@ -1,4 +1,4 @@
-"""Specs of Validator and MembershipKey."""
+"""The specs of Validator and MembershipKey resources, and the rules for editing them."""
 
 from __future__ import annotations
 
@@ -33,34 +33,37 @@ VALIDATOR_ROLES = ("validator", "storage", "executor", "sequencer", "gateway", "
 
 @dataclass(frozen=True, kw_only=True)
 class KeyReference:
-    """The private key that signs, in a Secret in the namespace of the resource."""
+    """A reference to a private signing key in a Secret in the namespace of the resource."""
 
     name: Annotated[str, text(253, minLength=1)]  #: Name of the Secret, in the namespace of this resource.
-    key: Annotated[str, entry_name] = "private.pem"  #: Key of the PEM in the Secret.
+    #: Key of the entry in the Secret that holds the PEM-encoded private key.
+    key: Annotated[str, entry_name] = "private.pem"
 
 
 @dataclass(frozen=True, kw_only=True)
 class IdentityReference(KeyReference):
-    """The private key of a network identity."""
+    """A reference to the private key of a node's network identity in a Secret."""
 
-    key: Annotated[str, entry_name] = "identity.pem"  #: Key of the PEM in the Secret.
+    #: Key of the entry in the Secret that holds the PEM-encoded private key.
+    key: Annotated[str, entry_name] = "identity.pem"
 
 
 @dataclass(frozen=True, kw_only=True)
 class IdentitySpec:
-    """Who a validator is on the network; without a Secret an identity is made."""
+    """The source of a validator's network identity. An identity is generated unless a Secret provides one."""
 
-    #: Secret with your own Ed25519 key of the network identity (PKCS#8 PEM).
+    #: Secret that holds your own Ed25519 private key for the network identity, in PKCS#8 PEM format.
     secret_ref: IdentityReference | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
 class ValidatorSpec(ValidatorTemplate):
-    """Everything a Validator's manifest says, with defaults filled in."""
+    """The ``spec`` of a Validator, with defaults applied."""
 
-    #: Name of the World in this namespace. Immutable.
+    #: Name of the World that this Validator belongs to, in the same namespace. Immutable.
     world: Annotated[str, identifier, Fixed("a Validator cannot move to another World", "make a new one there")]
-    #: Id among the members and in every vote; the name of this resource when absent. Immutable.
+    #: Id of the validator in the membership directory and in its votes. Defaults to the name of this resource.
+    #: Immutable.
     validator_id: Annotated[
         str,
         identifier,
@@ -70,11 +73,12 @@ class ValidatorSpec(ValidatorTemplate):
             SAME_ID,
         ),
     ] = ""
-    weight: Annotated[int, integer(1, 1_000_000)] = 1  #: Weight of its vote.
-    #: What the node does. With validator it executes blocks and votes. With executor it executes them, and without
-    #: validator it does not vote. With storage it keeps all blocks, without it only those behind its oldest retained
-    #: snapshot. With storage alone it executes nothing. With gateway it takes actions without a vote too. All others
-    #: have no effect. Every validator may be the writer.
+    weight: Annotated[int, integer(1, 1_000_000)] = 1  #: Voting weight of the validator.
+    #: Roles of the node, which must include validator, executor or storage. With validator, the node executes blocks,
+    #: votes, and may become the sequencer; this role cannot be added or removed later. With executor, it executes
+    #: blocks even if it does not vote. With storage, it keeps all blocks instead of only those since its oldest
+    #: retained snapshot; a node that has only this role executes nothing. With gateway, it accepts actions even if it
+    #: does not vote. The other roles have no effect.
     roles: Annotated[
         tuple[str, ...],
         names(choice(*VALIDATOR_ROLES), 8),
@@ -87,9 +91,10 @@ class ValidatorSpec(ValidatorTemplate):
             "the role validator can neither be given nor taken: make another Validator instead",
         ),
     ] = ("validator", "storage")
-    identity: IdentitySpec = IdentitySpec()  #: Identity of the node on the network; one is made when absent.
-    suspend: bool = False  #: Stop the pod and keep the data; it stays a member.
-    drain: bool = False  #: Leave the world: the others go on without it, then the pod stops.
+    identity: IdentitySpec = IdentitySpec()  #: Network identity of the node. If omitted, an identity is generated.
+    suspend: bool = False  #: Stop the validator's pod and keep its data. The validator remains a member of the world.
+    #: Remove the validator from the world. It first leaves the membership directory, and then its pod is stopped.
+    drain: bool = False
 
     def __post_init__(self) -> None:
         if not {"validator", "executor", "storage"}.intersection(self.roles):
@@ -101,7 +106,7 @@ class ValidatorSpec(ValidatorTemplate):
             )
 
     def refused_edits(self, old: ValidatorSpec) -> Iterator[InvalidField]:
-        """Yields what the rules about edits forbid."""
+        """Yield an error if the edit from ``old`` to this spec adds or removes the role ``validator``."""
         if ("validator" in old.roles) is not ("validator" in self.roles):
             yield InvalidField(
                 "the role validator can neither be given nor taken",
@@ -113,7 +118,7 @@ class ValidatorSpec(ValidatorTemplate):
 
 @dataclass(frozen=True, kw_only=True)
 class RotationSpec:
-    """When a key is rotated by itself, and how long the old one stays trusted; interval 0 means never by itself."""
+    """The schedule for rotating a key automatically. An ``interval_ms`` of 0 disables automatic rotation."""
 
     RULES: ClassVar = (
         Rule(
@@ -122,14 +127,15 @@ class RotationSpec:
         ),
     )
 
-    #: How often the key is rotated; only by hand when absent.
+    #: Interval between automatic rotations. Must be at least twice the overlap. If omitted, the key is not rotated on a
+    #: schedule.
     interval_ms: Annotated[int, duration("1s", "87600h")] = 0
-    #: How long the old key is still trusted after the new one signs. Without effect for purpose Governance: there the
-    #: old key ends when the new one begins to count.
+    #: How long the old key remains trusted after the new key starts signing. Has no effect for the purpose Governance,
+    #: where the old key becomes invalid as soon as the new one is active.
     overlap_ms: Annotated[int, duration("1s", "8760h")] = 86_400_000
-    suspend: bool = False  #: Stop the regular rotation.
-    #: Begin the regular rotation only in these hours; at any time when absent. What you ask for by generation or
-    #: revoked does not wait for them.
+    suspend: bool = False  #: Suspend scheduled rotations.
+    #: Daily window in which a scheduled rotation may start. If omitted, it may start at any time. A rotation that you
+    #: request through generation or revoked does not wait for the window.
     window: WindowSpec | None = None
 
     def __post_init__(self) -> None:
@@ -144,22 +150,30 @@ class RotationSpec:
 
 @dataclass(frozen=True, kw_only=True)
 class RevokedSpec:
-    """One revoked key."""
+    """A request to revoke one key."""
 
     RULES: ClassVar = (
         Rule("self == oldSelf", "an entry of revoked cannot be changed: it has been signed and published"),
     )
 
-    key_id: Annotated[str, key_identifier]  #: Id of the key, as in status.keys.
-    reason: Annotated[str, text(256, minLength=1)] = "unspecified"  #: Why, for people and for the record.
-    at: Annotated[str, moment] = ""  #: When; the time at which the operator sees it when absent.
+    key_id: Annotated[str, key_identifier]  #: Id of the key to revoke, as listed in status.keys.
+    #: Human-readable reason for the revocation, which is recorded with it.
+    reason: Annotated[str, text(256, minLength=1)] = "unspecified"
+    #: Time of the revocation. Defaults to the time at which the operator processes this entry.
+    at: Annotated[str, moment] = ""
 
 
 MAX_GENERATION_STEP = 100
-"""Several commits may each raise the generation between two syncs. A typo must not use up all generations."""
+"""The largest increase of ``spec.generation`` in one edit.
+
+It is more than 1 because several commits may each raise the generation between two GitOps syncs. It is limited so that
+a typo cannot use up all generations.
+"""
 _STEP_TOO_LARGE = f"generation grows by at most {MAX_GENERATION_STEP} in one edit"
 _NEVER_BACK = "generation never goes back: an old key is not used again"
 
+# CEL transition rules for the fields that supply a key: the first requires a new value when the generation changes, and
+# the second forbids a new value while the generation stays the same.
 _CHANGES_WITH_GENERATION = (
     "self.spec.generation == oldSelf.spec.generation || !has(self.{path}) || !has(oldSelf.{path})"
     " || self.{path} != oldSelf.{path}"
@@ -173,7 +187,7 @@ _PUBLIC_KEY_REMEDY = "write the 64 hex digits that `agentworld keys show FILE` p
 
 @dataclass(frozen=True, kw_only=True)
 class MembershipKeySpec:
-    """Everything a MembershipKey's manifest says, with defaults filled in."""
+    """The ``spec`` of a MembershipKey, with defaults applied."""
 
     RULES: ClassVar = (
         Rule(
@@ -203,37 +217,41 @@ class MembershipKeySpec:
         ),
     )
 
-    #: Name of the World in this namespace. Immutable.
+    #: Name of the World that this key belongs to, in the same namespace. Immutable.
     world: Annotated[str, identifier, Fixed("a MembershipKey cannot move to another World", "make a new one there")]
-    #: Validator: signs votes and blocks. Governance: signs who is a member and which keys are revoked. Immutable.
+    #: Use of the key. A Validator key signs votes and blocks. A Governance key signs membership changes and
+    #: revocations. Immutable.
     purpose: Annotated[
         str,
         choice("Governance", "Validator"),
         Fixed("the purpose of a key cannot be changed", "make another MembershipKey instead"),
     ] = "Validator"
-    #: Name of the Validator that signs with it; required for purpose Validator. Immutable.
+    #: Name of the Validator that signs with this key. Required for the purpose Validator, and not allowed for
+    #: Governance. Immutable.
     validator: Annotated[
         str,
         identifier,
         Fixed("a key cannot be handed to another validator", "make another MembershipKey instead"),
     ] = ""
-    #: Signature algorithm. Immutable.
+    #: Signature algorithm of the key. Immutable.
     algorithm: Annotated[
         str,
         choice("Ed25519"),
         Fixed("the algorithm of a key cannot be changed", "make another MembershipKey instead"),
     ] = "Ed25519"
-    #: Raise it to rotate the key, by up to 100 in one edit. It cannot be lowered. A revocation or a scheduled rotation
-    #: also creates a generation, so status.activeGeneration may be higher.
+    #: Requested generation of the key. Increase it to rotate the key, by at most 100 in one edit. It cannot be
+    #: decreased. A revocation or a scheduled rotation also creates a generation, so status.activeGeneration may be
+    #: higher.
     generation: Annotated[
         int,
         integer(1, 1_000_000),
         Rule("self >= oldSelf", f"{_NEVER_BACK}. Keep the current value, or raise it to rotate again"),
         Rule(f"self <= oldSelf + {MAX_GENERATION_STEP}", _STEP_TOO_LARGE),
     ] = 1
-    rotation: RotationSpec = RotationSpec()  #: Regular rotation.
-    #: Secret with your own private key (PKCS#8 PEM) for the current generation; one is made when absent. To rotate,
-    #: put a new key into this Secret or name another one, and raise generation.
+    #: Schedule for automatic rotation, and the overlap between an old key and its successor.
+    rotation: RotationSpec = RotationSpec()
+    #: Secret that holds your own private key for the current generation, in PKCS#8 PEM format. If omitted, a key is
+    #: generated. To rotate, put a new key into this Secret or refer to another Secret, and increase generation.
     secret_ref: Annotated[
         KeyReference | None,
         Rule(
@@ -242,8 +260,9 @@ class MembershipKeySpec:
             "the key of this generation exists already: raise generation by one together with secretRef",
         ),
     ] = None
-    #: Public key of a governance key whose private half is kept outside of the cluster, 64 hex digits as `agentworld
-    #: keys show` prints them. What it has to sign waits in the ConfigMap <world>-unsigned.
+    #: Public key of a governance key whose private key is held outside the cluster, as the 64 hex digits that
+    #: `agentworld keys show` prints. Documents that need its signature wait in the ConfigMap <world>-unsigned. Cannot
+    #: be combined with secretRef or rotation.interval.
     public_key: Annotated[
         str,
         matching("[0-9a-f]{64}", "is not a public key", _PUBLIC_KEY_REMEDY, maxLength=64),
@@ -257,11 +276,11 @@ class MembershipKeySpec:
             "the key of this generation exists already: raise generation by one together with publicKey",
         ),
     ] = ""
-    #: Edit it to revoke: ids of keys that must not be trusted any more. Entries cannot be changed or removed,
-    #: except that you may remove an id that is listed in status.unknownKeyIds.
+    #: Keys that must no longer be trusted. Add an entry to revoke a key. Entries cannot be changed or removed, except
+    #: that you may remove an id that is listed in status.unknownKeyIds.
     revoked: Annotated[
         tuple[RevokedSpec, ...],
-        # Without a default the rule would not be asked when the whole list goes.
+        # Without a server-side default, removing the whole list would bypass the transition rule below.
         items(section(RevokedSpec), by=["keyId"], default=[]),
         Rule(
             "oldSelf.{path}.all(o, self.{path}.exists(n, n.keyId == o.keyId) || (has(oldSelf.status)"
@@ -285,6 +304,7 @@ class MembershipKeySpec:
             self._check_kept_elsewhere()
 
     def _check_kept_elsewhere(self) -> None:
+        """Raise InvalidField if ``public_key`` is combined with a setting that needs the private key."""
         if self.purpose != "Governance":
             says = "is for purpose Governance alone: a validator signs with a private key of its own"
             raise InvalidField(says, field="publicKey", value=self.public_key, remedy="remove it")
@@ -298,9 +318,11 @@ class MembershipKeySpec:
     def refused_edits(
         self, old: MembershipKeySpec, *, settled: bool, unknown_key_ids: Collection[str] = ()
     ) -> Iterator[InvalidField]:
-        """Yields what the rules about edits forbid; ``settled`` says that the key of the old generation exists.
+        """Yield an error for each forbidden change from ``old`` to this spec.
 
-        ``unknown_key_ids`` are the entries of ``revoked`` that match no key, and may therefore be removed.
+        ``settled`` is true if the key of the old generation has been created, after which ``secret_ref`` can change
+        only together with the generation. ``unknown_key_ids`` are the entries of ``revoked`` that match no key, and may
+        therefore be removed.
         """
         if self.generation < old.generation:
             yield InvalidField(
@@ -320,6 +342,7 @@ class MembershipKeySpec:
         yield from self._refused_edits_of_revoked(old, unknown_key_ids)
 
     def _refused_edits_of_key(self, old: MembershipKeySpec, *, settled: bool) -> Iterator[InvalidField]:
+        """Yield an error if the key source changes within a generation, or a new generation reuses the public key."""
         secret, public = self.secret_ref.name if self.secret_ref else None, self.public_key or None
         same_secret, same_public = self.secret_ref == old.secret_ref, self.public_key == old.public_key
         if self.generation != old.generation:
@@ -336,6 +359,7 @@ class MembershipKeySpec:
     def _refused_edits_of_revoked(
         self, old: MembershipKeySpec, unknown_key_ids: Collection[str]
     ) -> Iterator[InvalidField]:
+        """Yield an error for each entry of ``revoked`` that was changed, or was removed although it matches a key."""
         kept = {entry.key_id: (index, entry) for index, entry in enumerate(self.revoked)}
         for entry in old.revoked:
             index, found = kept.get(entry.key_id, (0, None))

@@ -1,4 +1,4 @@
-"""Pod and volume settings in manifests; passed on to Kubernetes, ignored on one machine."""
+"""Image, pod and volume settings of manifests. The operator applies them, and the local supervisor ignores them."""
 
 from __future__ import annotations
 
@@ -41,20 +41,21 @@ _tag = text(
 
 @dataclass(frozen=True, kw_only=True)
 class PullSecret:
-    """A Secret of this namespace."""
+    """A reference to an image pull Secret in the namespace of this resource."""
 
     name: Annotated[str, text(253, minLength=1)]  #: Name of the Secret.
 
 
 @dataclass(frozen=True, kw_only=True)
 class ImageSpec:
-    """Which container image the nodes run; an empty repository means the one the operator was started with."""
+    """The container image of the nodes. An empty repository selects the one of the operator's default image."""
 
-    #: Repository, with registry when it is not the default one.
+    #: Image repository, including the registry unless it is the default registry. Defaults to the repository of the
+    #: node image that the operator was installed with.
     repository: Annotated[str, _repository] = ""
-    #: Tag; not used when a digest is given.
+    #: Image tag. Ignored if digest is set. If repository is set without a tag or a digest, the tag is latest.
     tag: Annotated[str, _tag] = ""
-    #: Digest; it wins over the tag.
+    #: Image digest, in the form sha256: followed by 64 hex digits. Takes precedence over tag.
     digest: Annotated[
         str,
         matching(
@@ -65,12 +66,17 @@ class ImageSpec:
             pattern="^sha256:[0-9a-f]{64}$",
         ),
     ] = ""
-    pull_policy: Annotated[str, choice("Always", "IfNotPresent", "Never")] = ""  #: When the image is pulled.
-    #: Secrets with credentials for the registry.
+    #: Image pull policy of the node containers.
+    pull_policy: Annotated[str, choice("Always", "IfNotPresent", "Never")] = ""
+    #: Secrets that hold the credentials for pulling the image.
     pull_secrets: Annotated[tuple[PullSecret, ...], items(section(PullSecret), 16, by=["name"])] = ()
 
     def reference(self, default: str) -> str:
-        """Returns the full image reference; a digest wins over a tag, and what is not given comes from ``default``."""
+        """Return the full image reference, or ``default`` if this spec sets no repository, tag or digest.
+
+        A digest takes precedence over a tag. A missing repository is taken from ``default``, and a repository without a
+        tag or digest gets the tag ``latest``.
+        """
         repository, tag = self.repository, self.tag
         if not repository:
             if not tag and not self.digest:
@@ -89,43 +95,45 @@ def _resources(cpu: str) -> dict[str, Any]:
 
 @dataclass(frozen=True, kw_only=True)
 class PodTemplate:
-    """Resources and scheduling of one node."""
+    """The resources, environment, scheduling and metadata of a node's pod."""
 
-    #: Requests and limits of a validator's container.
+    #: Resource requests and limits of the validator's container.
     resources: Annotated[Mapping[str, Any], passed_on(Resources)] = dataclasses.field(
         default_factory=lambda: _resources("2")
     )
-    #: More environment variables of the node, such as HTTPS_PROXY.
+    #: Additional environment variables for the node's container, such as HTTPS_PROXY.
     env: Annotated[tuple[Mapping[str, Any], ...], items(passed_on(Variable), 32, by=["name"])] = ()
-    #: Labels that a cluster node must have to run the pod.
+    #: Labels that a Kubernetes node must have for the pod to be scheduled on it.
     node_selector: Annotated[Mapping[str, str], labels()] = dataclasses.field(default_factory=dict)
-    #: Taints of cluster nodes that the pod tolerates.
+    #: Tolerations that allow the pod to run on tainted Kubernetes nodes.
     tolerations: Annotated[tuple[Mapping[str, Any], ...], items(passed_on(Toleration), 32)] = ()
-    #: Where the pod must or should be placed.
+    #: Node affinity, pod affinity and pod anti-affinity rules for scheduling the pod.
     affinity: Annotated[Mapping[str, Any], passed_on(Affinity)] = dataclasses.field(default_factory=dict)
-    #: How pods are spread over zones or nodes; spread over nodes where possible when absent.
+    #: Constraints on how the pods are spread across zones or Kubernetes nodes. By default, the scheduler spreads them
+    #: across nodes where possible.
     topology_spread_constraints: Annotated[
         tuple[Mapping[str, Any], ...],
         items(passed_on(SpreadConstraint), 8, by=["topologyKey", "whenUnsatisfiable"]),
     ] = ()
-    priority_class_name: Annotated[str, text(253)] = ""  #: Priority class of the pod.
-    #: More labels for the pod.
+    priority_class_name: Annotated[str, text(253)] = ""  #: Name of the PriorityClass of the pod.
+    #: Additional labels for the pod. The prefixes agentworld.dev/ and app.kubernetes.io/ are reserved.
     pod_labels: Annotated[Mapping[str, str], _own_labels] = dataclasses.field(default_factory=dict)
-    #: More annotations for the pod.
+    #: Additional annotations for the pod. The prefix agentworld.dev/ is reserved.
     pod_annotations: Annotated[Mapping[str, str], _own_annotations] = dataclasses.field(default_factory=dict)
 
 
 @dataclass(frozen=True, kw_only=True)
 class FollowerTemplate(PodTemplate):
-    """The same for a gateway or an observer, by default within what small namespaces allow a container."""
+    """The pod template of gateways and observers. Its default CPU limit is 1, which small namespaces still allow."""
 
-    #: Requests and limits of a container.
+    #: Resource requests and limits of the node's container.
     resources: Annotated[Mapping[str, Any], passed_on(Resources)] = dataclasses.field(
         default_factory=lambda: _resources("1")
     )
 
 
-# What the cluster refuses makes a resource Degraded, and can then be taken back.
+# A CEL prefix that waives a transition rule while the resource is Degraded. If the cluster rejects a new volume size or
+# storage class, the resource becomes Degraded, and the user must be able to revert the edit.
 _REFUSED = (
     "(has(oldSelf.status) && has(oldSelf.status.conditions)"
     " && oldSelf.status.conditions.exists(c, c.type == 'Degraded' && c.status == 'True')) || "
@@ -134,7 +142,7 @@ _REFUSED = (
 
 @dataclass(frozen=True, kw_only=True)
 class VolumeSpec:
-    """The volume of a validator."""
+    """The size, storage class and metadata of a validator's persistent volume."""
 
     RULES: ClassVar = (
         Rule(
@@ -144,8 +152,8 @@ class VolumeSpec:
         ),
     )
 
-    #: Size of the volume. It may grow where the storage class can, and never shrinks; what was refused can be taken
-    #: back.
+    #: Size of the volume. It can be increased if the storage class allows volume expansion. It cannot be decreased,
+    #: except while the resource is Degraded, so that you can revert an increase that the cluster rejected.
     size: Annotated[
         str,
         quantity,
@@ -154,10 +162,11 @@ class VolumeSpec:
             "a volume cannot shrink: keep the size or make it larger",
         ),
     ] = "10Gi"
-    #: Size up to which the operator enlarges the volume by itself, by half each time that it is four fifths full. The
-    #: storage class has to allow expansion. Never when absent.
+    #: Size up to which the operator expands the volume automatically, by 50% each time it is 80% full. The storage
+    #: class must allow volume expansion. If omitted, the volume is not expanded automatically.
     max_size: Annotated[str, quantity] = ""
-    #: Storage class of the volume; the default class of the cluster when absent. Fixed once the volume is there.
+    #: Name of the StorageClass of the volume. Defaults to the cluster's default class. It cannot be changed, except
+    #: while the resource is Degraded, and a change never affects an existing volume.
     storage_class_name: Annotated[
         str,
         text(253, minLength=1),
@@ -167,9 +176,9 @@ class VolumeSpec:
             f"{_REFUSED}(has(self.{{path}}) ? self.{{path}} : '') == (has(oldSelf.{{path}}) ? oldSelf.{{path}} : '')",
         ),
     ] = ""
-    #: More labels for the volume, for backup, cost and the like.
+    #: Additional labels for the PersistentVolumeClaim, for example for backup or cost tools.
     labels: Annotated[Mapping[str, str], _own_labels] = dataclasses.field(default_factory=dict)
-    #: More annotations for the volume.
+    #: Additional annotations for the PersistentVolumeClaim.
     annotations: Annotated[Mapping[str, str], _own_annotations] = dataclasses.field(default_factory=dict)
 
     def __post_init__(self) -> None:
@@ -180,6 +189,6 @@ class VolumeSpec:
 
 @dataclass(frozen=True, kw_only=True)
 class ValidatorTemplate(PodTemplate):
-    """The same for a validator, which has a volume."""
+    """The pod template of a validator, including its persistent volume."""
 
-    storage: VolumeSpec = VolumeSpec()  #: The volume of a validator.
+    storage: VolumeSpec = VolumeSpec()  #: Persistent volume that holds the validator's data.

@@ -1,7 +1,7 @@
-"""The manifest kinds World, Validator and MembershipKey.
+"""The resource kinds World, Validator and MembershipKey, and the parser for their manifests.
 
-``parse_manifest`` applies all defaults and repeats all rules that the API server checks, so that a manifest means the
-same on one machine, and on a cluster whose schema is older than the operator.
+``parse_manifest`` applies the defaults and validates the fields itself instead of relying on the API server. A manifest
+therefore has the same meaning under the local supervisor, and on a cluster whose CRDs are older than the operator.
 """
 
 from __future__ import annotations
@@ -38,14 +38,18 @@ GROUP = "agentworld.dev"
 VERSION = "v1alpha1"
 API_VERSION = f"{GROUP}/{VERSION}"
 MAX_WORLD_NAME = 52
-"""Names made from a World's name, such as ``<world>-governance``, must themselves be ids of at most 63 characters."""
+"""Maximum length of a World's name. Derived names, such as ``<world>-governance``, must fit into 63 characters."""
 
 _texts = labels()
 
 
 @dataclass(frozen=True, kw_only=True)
 class Metadata:
-    """Who a manifest is; ``uid`` and the rest are known only when it comes from an API server."""
+    """The ``metadata`` fields of a resource that this project uses.
+
+    ``uid``, ``generation`` and ``deleting`` are set only for resources that come from an API server. ``deleting`` is
+    true if the resource has a ``deletionTimestamp``.
+    """
 
     name: Annotated[str, identifier]
     namespace: Annotated[str, text(63)] = "default"
@@ -57,13 +61,14 @@ class Metadata:
 
 
 def _read_metadata(value: object) -> Metadata:
-    # What an API server adds (managedFields, ownerReferences, ...) is none of our business, so unknown fields stand.
+    # Unknown fields are ignored here, because the API server adds its own (managedFields, ownerReferences, ...).
     given = mapping(value)
     known = {name: given[name] for name in fields_of(Metadata) if name in given}
     return read(Metadata, {**known, "deleting": given.get("deletionTimestamp") is not None})
 
 
 def _name_rule(kind: str) -> Rule:
+    """Return the CEL rule that requires the name of a resource of this kind to be a valid id."""
     return Rule(
         f"self.metadata.name.matches('^{ID_PATTERN}$')",
         f"the name of a {kind} is 1 to 63 lower-case letters, digits or '-', and begins and ends with a letter or"
@@ -73,18 +78,19 @@ def _name_rule(kind: str) -> Rule:
 
 @dataclass(frozen=True, kw_only=True)
 class _Named:
+    """The base class of the resource kinds, which holds their metadata."""
+
     metadata: Annotated[Metadata, Check(_read_metadata)]
 
     @property
     def name(self) -> str:
-        """The name of the resource."""
         return self.metadata.name
 
 
 @dataclass(frozen=True, kw_only=True)
 class World(_Named):
-    """A World is a deterministic, replayable world for agents: its validators, its writer, its gateway and its
-    membership.
+    """World is a deterministic, replayable simulation for agents. It defines the validators that run the simulation,
+    the gateways through which agents reach it, and the keys that govern its membership.
     """
 
     RULES: ClassVar = (
@@ -96,7 +102,7 @@ class World(_Named):
         ),
     )
 
-    spec: WorldSpec  #: What the world should be.
+    spec: WorldSpec  #: Desired state of the World.
 
     def __post_init__(self) -> None:
         if len(self.name) > MAX_WORLD_NAME or not self.name[:1].isalpha():
@@ -108,20 +114,24 @@ class World(_Named):
 
 @dataclass(frozen=True, kw_only=True)
 class Validator(_Named):
-    """A Validator is one voting member of a World: its pod, its volume, its identity and its weight."""
+    """Validator is a member node of a World that normally executes blocks and votes on them. It defines the node's pod,
+    volume, network identity and voting weight.
+    """
 
     RULES: ClassVar = (_name_rule("Validator"),)
 
-    spec: ValidatorSpec  #: What the validator should be.
+    spec: ValidatorSpec  #: Desired state of the Validator.
 
 
 @dataclass(frozen=True, kw_only=True)
 class MembershipKey(_Named):
-    """A MembershipKey is one named signing key of a World, with its generations, its rotation and its revocations."""
+    """MembershipKey is a named signing key of a World, used by a validator or for governance. It controls the
+    generations, the rotation and the revocation of that key.
+    """
 
     RULES: ClassVar = (_name_rule("MembershipKey"),)
 
-    spec: MembershipKeySpec  #: What the key should be.
+    spec: MembershipKeySpec  #: Desired state of the MembershipKey.
 
 
 Resource = World | Validator | MembershipKey
@@ -134,7 +144,10 @@ _HEAD = {
 
 
 def parse_manifest(manifest: object) -> Resource:
-    """Returns the typed resource of a manifest, or raises InvalidManifest that lists everything wrong with it."""
+    """Parse a manifest into a World, Validator or MembershipKey with all defaults applied.
+
+    Raises InvalidManifest, which lists every invalid field.
+    """
     try:
         resource: Resource = read_parts([("", _read_resource, manifest)])[""]
     except InvalidManifest as error:
@@ -143,7 +156,7 @@ def parse_manifest(manifest: object) -> Resource:
         name = metadata.get("name") if isinstance(metadata, Mapping) else None
         kind = given["kind"] if given.get("kind") in KINDS else "manifest"
         raise InvalidManifest(f"{kind} {name if is_id(name) else '(no name)'}", error.violations) from None
-    # An id that is not given is the name.
+    # worldId and validatorId default to the name of the resource.
     if isinstance(resource, World) and not resource.spec.world_id:
         return dataclasses.replace(resource, spec=dataclasses.replace(resource.spec, world_id=resource.name))
     if isinstance(resource, Validator) and not resource.spec.validator_id:
@@ -152,6 +165,7 @@ def parse_manifest(manifest: object) -> Resource:
 
 
 def _read_resource(manifest: object) -> Resource:
+    """Validate ``apiVersion`` and ``kind``, and parse the rest of the manifest as that kind. ``status`` is ignored."""
     given = {name: value for name, value in mapping(manifest).items() if name != "status"}
     parts = [(name, check, given.pop(name, None)) for name, check in _HEAD.items()]
     kind = parts[-1][-1]

@@ -1,6 +1,7 @@
-"""Statuses of World, Validator and MembershipKey, as the operator writes them.
+"""The status schemas of World, Validator and MembershipKey.
 
-They are declared for the resource definitions, and for the limits of their lists.
+The operator builds each status as a plain dictionary, so these classes are never instantiated. They declare the fields
+for the CRDs, and the list lengths to which the operator truncates a status before it writes it.
 """
 
 from __future__ import annotations
@@ -25,7 +26,8 @@ from agentworld_core.manifests.fields import (
 MAX_ALERT_CODE = 64
 
 Number = Annotated[int | None, integer(0, 2**53 - 1)]
-# Of nodes or keys. No limit of a world counts here: a status must be taken also while something is wrong.
+# A number of nodes or keys. The bound is far above a world's limits, because the API server must also accept the status
+# of a world that violates them.
 Count = Annotated[int | None, integer(0, 1_000_000)]
 Time = Annotated[str, moment]
 Hash = Annotated[str, content_identifier]
@@ -38,15 +40,17 @@ NodeNames = Annotated[tuple[str, ...], names(text(63), 256)]
 
 @dataclass(frozen=True, kw_only=True)
 class Condition:
-    """One statement about this resource."""
+    """One aspect of the current state of this resource."""
 
-    type: Word  #: What the statement is about.
-    #: True, False, or Unknown while it is not known.
+    type: Word  #: Type of the condition, such as Ready.
+    #: Status of the condition: True, False or Unknown.
     status: Annotated[str, choice("True", "False", "Unknown")]
-    observed_generation: Number = None  #: Generation of the spec that was checked.
-    last_transition_time: Time  #: When the status last changed.
-    reason: Word  #: A stable word for programs.
-    message: Annotated[str, text(4096)]  #: What it means and what to do, for people.
+    #: The metadata.generation of the resource for which the condition was evaluated.
+    observed_generation: Number = None
+    last_transition_time: Time  #: Time at which the condition last changed its status.
+    reason: Word  #: Stable, machine-readable reason for the status, in CamelCase.
+    #: Human-readable explanation of the status, with the steps to take if there is a problem.
+    message: Annotated[str, text(4096)]
 
 
 Conditions = Annotated[tuple[Condition, ...], items(section(Condition), 16, by=["type"])]
@@ -54,253 +58,281 @@ Conditions = Annotated[tuple[Condition, ...], items(section(Condition), 16, by=[
 
 @dataclass(frozen=True, kw_only=True)
 class Head:
-    """The newest block that a validator has."""
+    """The latest block that one validator has committed."""
 
     height: Number = None  #: Height of the block.
-    block_hash: Hash = ""  #: Hash (BLAKE3) of the block.
+    block_hash: Hash = ""  #: BLAKE3 hash of the block.
 
 
 @dataclass(frozen=True, kw_only=True)
 class WorldHead(Head):
-    """The newest committed block."""
+    """The latest committed block of the world."""
 
-    state_root: Hash = ""  #: Hash of the whole state of the world after the block.
-    time: Time = ""  #: Time that the block states.
-    term: Number = None  #: Term of the writer, as in sequencer.term, in which it was proposed.
-    signers: Count = None  #: How many validators have signed that it is committed.
+    state_root: Hash = ""  #: Root hash of the world's state after the block.
+    time: Time = ""  #: Timestamp of the block.
+    term: Number = None  #: Sequencer term in which the block was proposed. See status.sequencer.term.
+    signers: Count = None  #: Number of validators that signed the block's commit certificate.
 
 
 @dataclass(frozen=True, kw_only=True)
 class Writer:
-    """The validator that orders the actions (the writer), as its Lease says."""
+    """The current sequencer, which is the validator that orders actions, according to its Lease."""
 
-    holder: ObjectName = ""  #: Name of the writer; empty while there is none.
-    term: Number = None  #: Number of its term, which only grows: so nodes refuse a former writer.
-    lease: ObjectName = ""  #: Name of the Lease.
+    holder: ObjectName = ""  #: Name of the validator that holds the Lease. Empty while there is no sequencer.
+    term: Number = None  #: Term of the sequencer. It only increases, which lets nodes reject a previous sequencer.
+    lease: ObjectName = ""  #: Name of the Lease object.
 
 
 @dataclass(frozen=True, kw_only=True)
 class ValidatorCounts:
-    """The validators."""
+    """The number, readiness and fault tolerance of a world's validators."""
 
-    desired: Count = None  #: How many there should be, those made by hand included.
-    ready: Count = None  #: How many are ready.
-    in_sync: Count = None  #: How many have the newest block.
-    quorum: Number = None  #: Weight that has to agree.
-    tolerates: Count = None  #: How many may fail while blocks go on.
-    summary: Annotated[str, text(16)] = ""  #: Ready and desired in one word, such as 3/4.
-    #: In a shared world, the weight that can vote and that of all parties, such as 3/4. There quorum and tolerates are
-    #: of the whole world too, and the other fields of this party.
+    desired: Count = None  #: Number of voting validators that the world should have, including manually created ones.
+    ready: Count = None  #: Number of these validators that are ready.
+    in_sync: Count = None  #: Number of these validators that are in sync with the latest block.
+    quorum: Number = None  #: Total voting weight that is required to commit a block.
+    tolerates: Count = None  #: Number of validators that can fail without stopping block production.
+    summary: Annotated[str, text(16)] = ""  #: Ready and desired validators in short form, such as 3/4.
+    #: Available and total voting weight of all parties, such as 3/4. Set only in a shared world, where quorum and
+    #: tolerates also cover all parties, and the other fields cover only this party.
     votes: Annotated[str, text(48)] = ""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Party:
-    """One party, as the nodes of this one see it."""
+    """One party of a shared world, as observed by the nodes of this party."""
 
-    name: Id  #: Its name.
-    members: NodeNames = ()  #: Ids of its validators.
-    weight: Number = None  #: Weight of their votes.
-    present: Number = None  #: Weight of those that can vote now.
-    height: Number = None  #: Newest block that one of them is known to have.
+    name: Id  #: Name of the party.
+    members: NodeNames = ()  #: Ids of the party's validators.
+    weight: Number = None  #: Total voting weight of the party's validators.
+    present: Number = None  #: Voting weight of the party's validators that can currently vote.
+    height: Number = None  #: Highest block that any of the party's validators is known to have.
 
 
 @dataclass(frozen=True, kw_only=True)
 class DirectoryState:
-    """The signed list of members and their keys (directory) that is in force."""
+    """The active membership directory, which is the signed list of validators and their keys."""
 
-    epoch: Number = None  #: Its number (epoch); each change of members or keys brings the next.
-    hash: Hash = ""  #: Its hash (BLAKE3).
-    applied_by: Count = None  #: How many nodes apply it.
+    epoch: Number = None  #: Epoch of the directory. Each change of members or keys increases it by one.
+    hash: Hash = ""  #: BLAKE3 hash of the directory.
+    applied_by: Count = None  #: Number of nodes that have activated this directory.
 
 
 @dataclass(frozen=True, kw_only=True)
 class Revocation:
-    """One revoked key."""
+    """A revoked key, and how far its revocation has spread to the nodes."""
 
-    key_id: KeyId  #: Id of the key.
-    reason: Annotated[str, text(256)] = ""  #: Why it was revoked.
-    revoked_at: Time = ""  #: When it was revoked.
-    statement: Hash = ""  #: Hash (BLAKE3) of the signed statement.
-    applied_by: Count = None  #: How many nodes refuse the key.
-    pending_nodes: NodeNames = ()  #: Nodes that have not confirmed.
+    key_id: KeyId  #: Id of the revoked key.
+    reason: Annotated[str, text(256)] = ""  #: Reason that was given for the revocation.
+    revoked_at: Time = ""  #: Time at which the key was revoked.
+    statement: Hash = ""  #: BLAKE3 hash of the signed revocation statement.
+    applied_by: Count = None  #: Number of nodes that have confirmed that they reject the key.
+    pending_nodes: NodeNames = ()  #: Nodes that have not confirmed the revocation yet.
 
 
 @dataclass(frozen=True, kw_only=True)
 class Comparison:
-    """The last comparison of revoked keys."""
+    """The result of the latest comparison of the validators' lists of revoked keys."""
 
-    last_checkpoint_time: Time = ""  #: When nodes last told each other checksums of the revoked keys they know.
-    last_reconcile_time: Time = ""  #: When revocations were last compared.
-    next_reconcile_time: Time = ""  #: When they are compared next.
-    drained: Number = None  #: Validators whose checksum was compared.
-    in_sync: Number = None  #: Validators that agreed, the one that compared included.
-    diverged: Number = None  #: Validators that did not agree.
-    merged: Number = None  #: Revocations that were taken over.
-    rejected: Number = None  #: Validators in whose name somebody else sent a checksum.
+    #: Time of the latest checkpoint, in which a node sends its peers a checksum of the revoked keys that it knows.
+    last_checkpoint_time: Time = ""
+    last_reconcile_time: Time = ""  #: Time of the latest comparison.
+    next_reconcile_time: Time = ""  #: Time at which the next comparison is due.
+    #: Number of validators whose checksums were compared, including the validator that ran the comparison.
+    drained: Number = None
+    in_sync: Number = None  #: Number of validators that agreed, including the validator that ran the comparison.
+    diverged: Number = None  #: Number of validators that knew a different set of revoked keys.
+    merged: Number = None  #: Number of revocations that the comparing validator adopted from the others.
+    #: Number of validators for which a checkpoint failed signature verification, which suggests impersonation.
+    rejected: Number = None
 
 
 @dataclass(frozen=True, kw_only=True)
 class Replay:
-    """One validator, and the schedule by which its dead letters are replayed."""
+    """The alert counters of one validator, and the replay schedule of its dead letters."""
 
     target_node: Id  #: Name of the Validator.
-    last_replay_time: Time = ""  #: When its dead letters were last replayed.
-    next_replay_time: Time = ""  #: When they are replayed next; absent while there are none, or before the first time.
-    #: Whether the next run begins with a letter that was crowded out.
+    last_replay_time: Time = ""  #: Time at which the validator's dead letters were last replayed.
+    #: Time at which the next replay is due. Not set before the first replay, while there are no dead letters, or while
+    #: replay is suspended.
+    next_replay_time: Time = ""
+    #: Whether the next replay starts with a dead letter that was evicted from a full queue.
     prefer_capacity_evicted: bool | None = None
-    dead_letters: Number = None  #: Dead letters that are left.
-    pending: Number = None  #: Alerts that wait for delivery.
-    delivered: Number = None  #: Alerts that arrived.
-    dropped: Number = None  #: Alerts that were given up.
-    suppressed: Number = None  #: Findings that were counted in the next alert about the same, instead of raising one.
-    replayed_total: Number = None  #: Dead letters that were ever replayed.
-    holder: ObjectName = ""  #: Who replays and holds the Lease for it, the operator or else the node itself.
-    #: With spec.replay.adaptive, what was changed last, and why.
+    dead_letters: Number = None  #: Number of dead letters that the validator currently holds.
+    pending: Number = None  #: Number of alerts that are queued for delivery.
+    delivered: Number = None  #: Number of alerts that were delivered.
+    dropped: Number = None  #: Number of dead letters that were deleted without being delivered.
+    #: Number of repeated findings that were counted in a later alert instead of raising their own.
+    suppressed: Number = None
+    replayed_total: Number = None  #: Total number of dead letters that have been replayed.
+    #: Holder of the Lease that coordinates the replay: the operator, or otherwise the node itself.
+    holder: ObjectName = ""
+    #: Latest adjustment of the replay settings, and the reason for it. Set only with spec.replay.adaptive.
     decision: Annotated[str, text(1024)] = ""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Emitted:
-    """One node and code."""
+    """The latest alert with one combination of node and code."""
 
-    node: Id  #: The node.
-    code: Annotated[str, text(MAX_ALERT_CODE, minLength=1)]  #: What the alert is about.
-    time: Time  #: When it was last raised.
+    node: Id  #: Id of the node that the alert is about.
+    code: Annotated[str, text(MAX_ALERT_CODE, minLength=1)]  #: Code that identifies the kind of alert.
+    time: Time  #: Time at which the alert was last raised.
 
 
 @dataclass(frozen=True, kw_only=True)
 class AlertCounters:
-    """What became of all alerts."""
+    """The number of alerts in each delivery state, summed over all validators."""
 
-    accepted: Number = None  #: Alerts that were taken in.
-    delivered: Number = None  #: Alerts that arrived.
-    pending: Number = None  #: Alerts that wait.
-    dead: Number = None  #: Alerts that are dead letters.
-    dropped: Number = None  #: Alerts that were given up.
+    accepted: Number = None  #: Number of alerts that were accepted for delivery.
+    delivered: Number = None  #: Number of alerts that were delivered.
+    pending: Number = None  #: Number of alerts that are queued for delivery.
+    dead: Number = None  #: Number of alerts that are currently dead letters.
+    dropped: Number = None  #: Number of dead letters that were deleted without being delivered.
 
 
 @dataclass(frozen=True, kw_only=True)
 class Alerts:
-    """The alerts of all validators."""
+    """A summary of the alerts of all validators."""
 
-    #: When an alert was last raised, for each node and code.
+    #: Time at which an alert was last raised, for each combination of node and code.
     last_emitted: Annotated[tuple[Emitted, ...], items(section(Emitted), 512, by=["node", "code"])] = ()
-    suppressed: Number = None  #: Findings that were counted in the next alert about the same, instead of raising one.
-    #: What became of all alerts, each counted once for each sink: accepted = delivered + pending + dead + dropped.
+    #: Number of repeated findings that were counted in a later alert instead of raising their own.
+    suppressed: Number = None
+    #: Number of alerts in each delivery state. An alert is counted once per sink, and accepted = delivered + pending +
+    #: dead + dropped.
     counters: AlertCounters | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
 class Evidence:
-    """One proof."""
+    """Proof of equivocation: two conflicting votes or proposals that this validator signed."""
 
-    hash: Hash  #: Hash (BLAKE3) of the proof.
-    height: Number = None  #: Height of the two votes or proposals.
-    term: Number = None  #: Term of the writer, as in sequencer.term.
-    attempt: Number = None  #: Which attempt in this term to decide the block.
-    #: What was signed twice: a proposal of a block, or a vote of the first phase (prevote) or the second (precommit).
+    hash: Hash  #: BLAKE3 hash of the proof.
+    height: Number = None  #: Block height of the two conflicting messages.
+    term: Number = None  #: Sequencer term of the two messages. See status.sequencer.term of the World.
+    attempt: Number = None  #: Consensus attempt within that term.
+    #: Kind of message that was signed twice: a block proposal, a first-phase vote (prevote) or a second-phase vote
+    #: (precommit).
     phase: Annotated[str, text(32)] = ""
-    first_block_hash: Hash = ""  #: Block of one of them; absent for none.
-    second_block_hash: Hash = ""  #: Block of the other; absent for none.
-    observed_time: Time = ""  #: When it was found.
-    #: Both signed messages, as agentworld evidence check reads them. They are the base64 of the encoded Equivocation of
-    #: the wire, at most 944 characters.
+    #: Hash of the block in the first message. Not set if that message is a vote for no block.
+    first_block_hash: Hash = ""
+    #: Hash of the block in the second message. Not set if that message is a vote for no block.
+    second_block_hash: Hash = ""
+    observed_time: Time = ""  #: Time at which the operator first saw the proof.
+    #: Both signed messages, in the form that `agentworld evidence check` reads: the Equivocation wire message in
+    #: base64, at most 944 characters long.
     proof: Annotated[str, text(1024, pattern="^[A-Za-z0-9+/]+={0,2}$")] = ""
 
 
 @dataclass(frozen=True, kw_only=True)
 class WorldEvidence(Evidence):
-    """One proof."""
+    """Proof of equivocation: two conflicting votes or proposals that one validator signed."""
 
-    validator: Id  #: Id of the validator that signed both.
+    validator: Id  #: Id of the validator that signed both messages.
 
 
 @dataclass(frozen=True, kw_only=True)
 class Observers:
-    """The observers."""
+    """The readiness and the external address of a world's observers."""
 
-    ready: Count = None  #: How many are ready.
-    #: Host and port for agentworld observe --peer; absent while the peer port is not open to the outside of the
+    ready: Count = None  #: Number of observer pods that are ready.
+    #: Host and port to pass to `agentworld observe --peer`. Not set unless the peer port is exposed outside the
     #: cluster.
     address: Annotated[str, text(512)] = ""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Storage:
-    """How many validators hold the whole world."""
+    """How well the ledger is replicated across the validators and the bucket."""
 
-    #: Validators that hold it, as they found when they last read their disks, and the bucket.
+    #: Number of complete copies of the ledger: validators that had all of it when they last checked their disks, plus
+    #: the bucket.
     holders: Count = None
-    #: How many should, 3 or all if there are fewer. Give more validators the role storage where it is not reached.
+    #: Target number of complete copies: 3, or the number of validators if that is lower. If holders stays below it,
+    #: give more validators the role storage.
     wanted: Count = None
-    missing: Number = None  #: Blocks, and parts of them, that validators lack and fetch from others.
-    #: Validators with the role storage that do not hold it yet, or do not answer.
+    #: Number of blocks and parts of blocks that validators are missing and are fetching from their peers.
+    missing: Number = None
+    #: Validators with the role storage that do not have a complete copy yet, or do not respond.
     pending_nodes: NodeNames = ()
-    #: Whether the bucket of spec.storage.objectStore holds it too. It is one of the holders if it has the keys as well.
+    #: Whether the bucket in spec.storage.objectStore holds the complete ledger. The bucket counts toward holders only
+    #: if it also has a key backup, or if you supplied all keys yourself.
     bucket_complete: bool | None = None
-    #: Last block up to which the bucket has all: these come back if everything else is lost.
+    #: Height up to which the bucket holds every block. These blocks can be restored if all nodes are lost.
     bucket_height: Number = None
-    #: Why nodes cannot use the bucket, new blocks do not get there, or no world could begin from it, and what to do.
+    #: Description of a problem with the bucket, and how to fix it. Set if nodes cannot use the bucket, if new blocks do
+    #: not reach it, or if the world could not be restored from it.
     bucket_problem: Annotated[str, text(1024)] = ""
-    #: When the bucket last held all blocks. A world that makes none says so once an hour.
+    #: Time at which the bucket was last known to hold all blocks. In a world that produces no blocks, it is updated
+    #: once an hour.
     bucket_time: Time = ""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Endpoints:
-    """Where the world is reached."""
+    """The addresses at which clients reach the world."""
 
-    gateway: Annotated[str, text(2048)] = ""  #: URL of the gateway inside the cluster.
+    gateway: Annotated[str, text(2048)] = ""  #: URL of the gateway Service inside the cluster.
 
 
 @dataclass(frozen=True, kw_only=True)
 class Wait:
-    """Something that the World waits for, and that should end by itself."""
+    """An operation that the World is waiting for, and that is expected to finish without intervention."""
 
-    id: Id  #: Identifies the wait. It changes when the wait makes progress.
-    condition: Word  #: Type of the condition that waits.
-    deadline: Time  #: When Degraded reports the wait, with the reason ProgressDeadlineExceeded.
+    id: Id  #: Identifier of the wait. It changes when the operation makes progress.
+    condition: Word  #: Type of the condition that reports the wait.
+    #: Time after which the Degraded condition reports the wait, with the reason ProgressDeadlineExceeded.
+    deadline: Time
 
 
 @dataclass(frozen=True, kw_only=True)
 class WorldStatus:
-    """What the world is; derived, and made again when lost."""
+    """Most recently observed state of the World. The operator derives it, and rebuilds it if it is lost."""
 
-    observed_generation: Number = None  #: Generation of the spec that this status speaks of.
-    #: What is true of this resource right now: Ready, Initialized, Progressing, Degraded, QuorumAvailable, Moving,
+    observed_generation: Number = None  #: The metadata.generation of the resource that this status describes.
+    #: Current conditions of the World: Ready, Initialized, Progressing, Degraded, QuorumAvailable, Moving,
     #: DirectoryConverged, RevocationsConverged, AlertsDelivered, Paused, FaultTolerant and FieldsEffective.
     conditions: Conditions = ()
-    #: The deadline of each wait that should end by itself.
+    #: Operations in progress that are expected to finish without intervention, each with its deadline.
     waits: Annotated[tuple[Wait, ...], items(section(Wait), 16, by=["id"])] = ()
-    phase: Annotated[str, text(32)] = ""  #: One word that sums up the conditions, for people.
-    genesis_hash: Hash = ""  #: Hash (BLAKE3) of the genesis, with which the world begins; set once.
-    head: WorldHead | None = None  #: The newest committed block.
-    sequencer: Writer | None = None  #: The validator that orders the actions (the writer), as its Lease says.
-    validators: ValidatorCounts | None = None  #: The validators.
-    #: With spec.join, who this party is: public keys and addresses, signed. It is no secret; send it to the others.
+    phase: Annotated[str, text(32)] = ""  #: One-word summary of the conditions, for display.
+    #: BLAKE3 hash of the genesis, the signed first document that identifies the world. It is set once.
+    genesis_hash: Hash = ""
+    head: WorldHead | None = None  #: Latest committed block.
+    #: Current sequencer, which is the validator that orders actions (also called the writer), according to its Lease.
+    #: Not set in a shared world.
+    sequencer: Writer | None = None
+    validators: ValidatorCounts | None = None  #: Number, readiness and fault tolerance of the validators.
+    #: Signed card of this party, with its public keys and addresses. It contains no secrets; send it to the other
+    #: parties. Set only with spec.join.
     card: Annotated[str, text(2**17)] = ""
-    #: With spec.join, the parties of the world.
+    #: Parties of the shared world. Set only with spec.join.
     parties: Annotated[tuple[Party, ...], items(section(Party), 256, by=["name"])] = ()
-    selector: Annotated[str, text(1024)] = ""  #: Selector of the validators' pods, for the scale subresource.
-    directory: DirectoryState | None = None  #: The signed list of members and their keys (directory) that is in force.
-    #: The last 1,024 revoked keys, and who has not confirmed them.
+    selector: Annotated[str, text(1024)] = ""  #: Label selector of the validator pods, for the scale subresource.
+    #: Active membership directory, which is the signed list of validators and their keys.
+    directory: DirectoryState | None = None
+    #: The 1,024 most recently revoked keys, each with the nodes that have not confirmed the revocation.
     revocations: Annotated[tuple[Revocation, ...], items(section(Revocation), 1024, by=["keyId"])] = ()
-    revoked_keys: Count = None  #: How many keys are revoked.
-    #: The last comparison of the revoked keys of all validators. Its times move only when the status changes otherwise;
-    #: agentworld revocations status shows them as they are.
+    revoked_keys: Count = None  #: Total number of revoked keys.
+    #: Result of the latest comparison of the validators' lists of revoked keys. Its times are updated only when another
+    #: part of the status changes; `agentworld revocations status` shows the current ones.
     reconcile: Comparison | None = None
-    #: Alerts and dead letters of each validator that ever had an alert. Each is counted once for each sink.
+    #: Alert and dead letter counters for each validator that has ever raised an alert. An alert is counted once per
+    #: sink.
     replay: Annotated[tuple[Replay, ...], items(section(Replay), 256, by=["targetNode"])] = ()
-    dead_letters: Number = None  #: Alerts of all nodes that no receiver took (dead letters).
-    alerts: Alerts | None = None  #: The alerts of all validators.
-    #: Proofs that validators signed twice, the first 16 that were found, each with both signed messages. A node shows
-    #: those that it holds at /v1/evidence.
+    #: Number of dead letters on all validators. A dead letter is an alert that could not be delivered.
+    dead_letters: Number = None
+    alerts: Alerts | None = None  #: Summary of the alerts of all validators.
+    #: The first 16 proofs that validators signed conflicting messages, each with both messages. A node serves the
+    #: proofs that it holds at /v1/evidence.
     evidence: Annotated[tuple[WorldEvidence, ...], items(section(WorldEvidence), 16, by=["hash"])] = ()
-    observers: Observers | None = None  #: The observers; absent without any.
-    #: How many validators hold the whole world, that is all blocks with all that belongs to them.
+    #: Readiness and address of the observers. Not set if the world has no observers.
+    observers: Observers | None = None
+    #: Replication of the ledger across the validators and the bucket. A complete copy has all blocks and all data that
+    #: they refer to.
     storage: Storage | None = None
-    endpoints: Endpoints | None = None  #: Where the world is reached.
+    endpoints: Endpoints | None = None  #: Addresses at which clients reach the world.
 
 
 PHASES = ("Pending", "Starting", "Syncing", "Voting", "Serving", "Lagging", "Draining", "Suspended", "Failed")
@@ -308,23 +340,25 @@ PHASES = ("Pending", "Starting", "Syncing", "Voting", "Serving", "Lagging", "Dra
 
 @dataclass(frozen=True, kw_only=True)
 class ValidatorStatus:
-    """What the validator is; derived, and made again when lost."""
+    """Most recently observed state of the Validator. The operator derives it, and rebuilds it if it is lost."""
 
-    observed_generation: Number = None  #: Generation of the spec that this status speaks of.
-    #: What is true of this resource right now: Ready, InSync, Member, KeyReady and Degraded.
+    observed_generation: Number = None  #: The metadata.generation of the resource that this status describes.
+    #: Current conditions of the Validator: Ready, InSync, Member, KeyReady and Degraded.
     conditions: Conditions = ()
-    phase: Annotated[str, choice(*PHASES)] = ""  #: Where it is in its life.
-    peer_id: Annotated[str, text(128)] = ""  #: Network identity (libp2p peer id).
-    public_key: Annotated[str, text(128)] = ""  #: Public key with which it signs, 64 hex digits.
-    pod: ObjectName = ""  #: Name of its pod.
-    lease: ObjectName = ""  #: Not used.
-    head: Head | None = None  #: The newest block that it has.
-    lag: Number = None  #: Blocks that it is behind the world.
-    directory_epoch: Number = None  #: Number of the list of members (directory) that it applies.
-    revoked_set_hash: Hash = ""  #: Checksum of the revoked keys that it knows.
-    last_seen_time: Time = ""  #: When it was last heard of.
-    #: Proofs that it signed twice, the first 16 that were found, each with both signed messages. A node shows those
-    #: that it holds at /v1/evidence.
+    phase: Annotated[str, choice(*PHASES)] = ""  #: Current phase in the validator's lifecycle.
+    peer_id: Annotated[str, text(128)] = ""  #: Network identity of the node, as a libp2p peer id.
+    public_key: Annotated[str, text(128)] = ""  #: Public key of the validator's active signing key, as 64 hex digits.
+    pod: ObjectName = ""  #: Name of the validator's pod.
+    lease: ObjectName = ""  #: Not used. The operator does not set this field.
+    head: Head | None = None  #: Latest block that the validator has committed.
+    lag: Number = None  #: Number of blocks by which the validator is behind the world's latest block.
+    directory_epoch: Number = None  #: Epoch of the membership directory that is active on the validator.
+    revoked_set_hash: Hash = ""  #: Checksum of the set of revoked keys that the validator knows.
+    #: Time at which the validator last responded to the operator. It is updated only when another part of the status
+    #: changes.
+    last_seen_time: Time = ""
+    #: The first 16 proofs that this validator signed conflicting messages, each with both messages. A node serves the
+    #: proofs that it holds at /v1/evidence.
     evidence: Annotated[tuple[Evidence, ...], items(section(Evidence), 16, by=["hash"])] = ()
 
 
@@ -333,38 +367,41 @@ STATES = ("Pending", "Trusted", "Active", "Retiring", "Retired", "Revoked")
 
 @dataclass(frozen=True, kw_only=True)
 class Key:
-    """One key."""
+    """The state of one generation of this key."""
 
     key_id: KeyId  #: Id of the key.
-    generation: Annotated[int | None, integer(1, 1_000_000)] = None  #: Its number; each rotation brings the next.
-    public_key: Annotated[str, text(128)] = ""  #: Its public key, 64 hex digits.
-    #: Pending (no node trusts it yet), Trusted, Active (it signs), Retiring (another one signs, and it still counts),
-    #: Retired (it does not count any more) or Revoked.
+    #: Generation of the key. Each rotation creates a higher one.
+    generation: Annotated[int | None, integer(1, 1_000_000)] = None
+    public_key: Annotated[str, text(128)] = ""  #: Public key, as 64 hex digits.
+    #: Lifecycle state of the key: Pending (not trusted by any node yet), Trusted (trusted, but not signing yet), Active
+    #: (signing), Retiring (replaced, but still trusted), Retired (no longer trusted) or Revoked.
     state: Annotated[str, choice(*STATES)] = ""
-    not_before: Time = ""  #: From when on it signs.
-    not_after: Time = ""  #: Until when it is trusted.
-    revoked_at: Time = ""  #: When it was revoked.
-    reason: Annotated[str, text(256)] = ""  #: Why it was revoked.
-    acknowledged_by: Count = None  #: How many nodes confirmed its state.
-    pending_nodes: NodeNames = ()  #: Nodes that have not confirmed its state.
+    not_before: Time = ""  #: Time at which the key started signing.
+    not_after: Time = ""  #: Time until which the key is trusted. Set once its successor has started signing.
+    revoked_at: Time = ""  #: Time at which the key was revoked.
+    reason: Annotated[str, text(256)] = ""  #: Reason that was given for the revocation.
+    acknowledged_by: Count = None  #: Number of nodes that have confirmed the key's current state.
+    pending_nodes: NodeNames = ()  #: Nodes that have not confirmed the key's current state yet.
 
 
 @dataclass(frozen=True, kw_only=True)
 class MembershipKeyStatus:
-    """What the key is; derived, and made again when lost."""
+    """Most recently observed state of the MembershipKey. The operator derives it, and rebuilds it if it is lost."""
 
-    observed_generation: Number = None  #: Generation of the spec that this status speaks of.
-    #: What is true of this resource right now: Ready, Rotating, RevocationsConverged and Degraded.
+    observed_generation: Number = None  #: The metadata.generation of the resource that this status describes.
+    #: Current conditions of the MembershipKey: Ready, Rotating, RevocationsConverged and Degraded.
     conditions: Conditions = ()
-    active_key_id: KeyId = ""  #: Id of the key that signs now.
-    active_generation: Annotated[int | None, integer(1, 1_000_000)] = None  #: Generation of the key that signs now.
-    public_key: Annotated[str, text(128)] = ""  #: Public key of the key that signs now, 64 hex digits.
-    keys: Annotated[tuple[Key, ...], items(section(Key), 64, by=["keyId"])] = ()  #: All keys of this name.
-    next_rotation_time: Time = ""  #: Time of the next regular rotation.
-    #: When the pending rotation or revocation counts as stalled, and Degraded becomes True.
+    active_key_id: KeyId = ""  #: Id of the active key, which is the one that currently signs.
+    active_generation: Annotated[int | None, integer(1, 1_000_000)] = None  #: Generation of the active key.
+    public_key: Annotated[str, text(128)] = ""  #: Public key of the active key, as 64 hex digits.
+    #: Generations of this key, oldest first. Only the latest 64 are listed.
+    keys: Annotated[tuple[Key, ...], items(section(Key), 64, by=["keyId"])] = ()
+    next_rotation_time: Time = ""  #: Time of the next scheduled rotation.
+    #: Time at which the pending rotation or revocation is considered stalled, and the Degraded condition becomes True.
     progress_deadline: Time = ""
-    #: Entries of spec.revoked that match no key of the world. They have revoked nothing, and may be removed.
+    #: Ids in spec.revoked that match no key of the world. These entries have revoked nothing, and may be removed.
     unknown_key_ids: Annotated[tuple[str, ...], names(key_identifier, 256)] = ()
-    failures: Annotated[int | None, integer(0, 1_000_000), Unused()] = None  #: Failed tries of the step at hand.
-    #: When the step at hand is tried again.
+    #: Number of failed attempts at the current step.
+    failures: Annotated[int | None, integer(0, 1_000_000), Unused()] = None
+    #: Time at which the current step is retried.
     next_attempt_time: Annotated[str, moment, Unused()] = ""

@@ -1,4 +1,4 @@
-"""Window of maintenance: the hours in which what nobody waits for is done."""
+"""Maintenance windows: the daily hours in which pod replacements or scheduled key rotations may start."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ _DAY_MS = 24 * 60 * 60 * 1000
 
 
 def _time_of_day() -> Any:
+    """Return a check for a time of day in the form ``HH:MM``."""
     return matching(
         "([01][0-9]|2[0-3]):[0-5][0-9]",
         "is not a time of day",
@@ -23,12 +24,14 @@ def _time_of_day() -> Any:
 
 @dataclass(frozen=True, kw_only=True)
 class WindowSpec:
-    """Hours of every day, in UTC; they may go over midnight."""
+    """A daily maintenance window in UTC. It spans midnight if ``end`` is earlier than ``start``."""
 
     RULES: ClassVar = (Rule("self.start != self.end", "start and end are the same: the window would never be open"),)
 
-    start: Annotated[str, _time_of_day()]  #: When it opens, in UTC, such as 01:30.
-    end: Annotated[str, _time_of_day()]  #: When it closes, in UTC, such as 05:00.
+    start: Annotated[str, _time_of_day()]  #: Time of day at which the window opens, as HH:MM in UTC, such as 01:30.
+    #: Time of day at which the window closes, as HH:MM in UTC, such as 05:00. If it is earlier than start, the window
+    #: spans midnight.
+    end: Annotated[str, _time_of_day()]
 
     def __post_init__(self) -> None:
         if self.start == self.end:
@@ -38,16 +41,16 @@ class WindowSpec:
 
     @property
     def start_ms(self) -> int:
-        """When it opens, after midnight."""
+        """The opening time, in milliseconds after midnight UTC."""
         return _after_midnight(self.start)
 
     @property
     def end_ms(self) -> int:
-        """When it closes, after midnight."""
+        """The closing time, in milliseconds after midnight UTC."""
         return _after_midnight(self.end)
 
     def opens_ms(self, now_ms: int) -> int:
-        """Returns when it opens next; now while it is open."""
+        """Return the Unix time in milliseconds at which the window next opens, or ``now_ms`` if it is open now."""
         passed = (now_ms - self.start_ms) % _DAY_MS
         return now_ms if passed < (self.end_ms - self.start_ms) % _DAY_MS else now_ms + _DAY_MS - passed
 

@@ -1,4 +1,4 @@
-"""World spec: all fields with their rules and defaults."""
+"""The ``spec`` of a World and most of its sections, with their defaults and validation rules."""
 
 from __future__ import annotations
 
@@ -46,6 +46,7 @@ from agentworld_core.ordering.lease import LeaseTimings
 from agentworld_core.world.modules.capacity import MAX_STATE_LIMIT, MIN_STATE_LIMIT
 from agentworld_core.world.state import BOUNDED_STATE, FORK_VERSION, MAX_PROTOCOL_VERSION, ORDERED_NONCES
 
+# libp2p is enabled by default in worlds whose genesis has this protocol version or a lower one.
 LAST_RULES_OF_LIBP2P = 2
 MAX_WORKERS = 64
 MAX_RATE = 1_000_000
@@ -53,23 +54,25 @@ MAX_RATE = 1_000_000
 
 @dataclass(frozen=True, kw_only=True)
 class ConfigMapKey:
-    """A key of a ConfigMap in the namespace of the World."""
+    """A reference to one key of a ConfigMap in the namespace of the World."""
 
     name: Annotated[str, object_name]  #: Name of the ConfigMap.
-    key: Annotated[str, entry_name]  #: Key in binaryData, as kubectl create configmap --from-file puts it.
+    #: Key of the file in the ConfigMap's binaryData, as written by `kubectl create configmap --from-file`.
+    key: Annotated[str, entry_name]
 
 
 @dataclass(frozen=True, kw_only=True)
 class ArtifactSpec:
-    """Where the code of a module is: in a key of a ConfigMap, or wherever a file has this content id (``blob``)."""
+    """The location of a module's code or of a fork's initial state: a ConfigMap key, or a content id (``blob``)."""
 
     RULES: ClassVar = (
         Rule("has(self.configMapKeyRef) != has(self.blob)", "name exactly one source: configMapKeyRef or blob"),
     )
 
-    config_map_key_ref: ConfigMapKey | None = None  #: A key of a ConfigMap in the namespace of this resource.
-    #: Content id (BLAKE3, 64 hex digits), which is looked for in the ConfigMaps of this namespace with the label
-    #: agentworld.dev/artifact: "true".
+    #: ConfigMap key that holds the file, in the namespace of this resource. Set either this field or blob.
+    config_map_key_ref: ConfigMapKey | None = None
+    #: Content id of the file: its BLAKE3 hash, as 64 hex digits. The file is searched for in the ConfigMaps of this
+    #: namespace that have the label agentworld.dev/artifact: "true".
     blob: Annotated[str, content_identifier] = ""
 
     def __post_init__(self) -> None:
@@ -79,12 +82,12 @@ class ArtifactSpec:
 
 @dataclass(frozen=True, kw_only=True)
 class ModuleSpec:
-    """One module. Its manifest lies beside its code: for the key counter.wasm under counter.json, or else
-    manifest.json.
+    """A module that is active from the first block. Its manifest must be stored next to its code: for the key
+    counter.wasm, under counter.json or, failing that, under manifest.json.
     """
 
-    module_id: Annotated[str, identifier]  #: Id of the module, as in its manifest.
-    #: Version of the module, as in its manifest, such as 1.0.0.
+    module_id: Annotated[str, identifier]  #: Id of the module. Must match the module's manifest.
+    #: Version of the module, such as 1.0.0. Must match the module's manifest.
     version: Annotated[
         str,
         text(
@@ -93,7 +96,7 @@ class ModuleSpec:
             mismatch="is not a version: use letters, digits and . + -, such as 1.0.0",
         ),
     ]
-    artifact: ArtifactSpec  #: Where its WebAssembly code comes from.
+    artifact: ArtifactSpec  #: Location of the module's WebAssembly code.
 
 
 _state_limit = integer(MIN_STATE_LIMIT, MAX_STATE_LIMIT)
@@ -105,7 +108,7 @@ _parameter = Check(
 
 @dataclass(frozen=True, kw_only=True)
 class GenesisSpec:
-    """What the world begins with beyond the built-in kernel."""
+    """The initial modules, state and protocol settings of a world, which are recorded in its genesis."""
 
     RULES: ClassVar = (
         Rule(
@@ -118,25 +121,27 @@ class GenesisSpec:
         ),
     )
 
-    #: Modules, which are programs with rules of the world, that are active from the first block. Their code and
-    #: manifests become part of the genesis, 896 KiB together; larger ones are brought in later, by agentworld module
-    #: publish. The ConfigMaps are not needed any more once the world is initialized.
+    #: Modules that are active from the first block. A module is a WebAssembly program that implements rules of the
+    #: world. The code and manifests are embedded in the genesis and may total 896 KiB; add larger modules later with
+    #: `agentworld module publish`. The ConfigMaps can be deleted once the world is initialized.
     modules: Annotated[tuple[ModuleSpec, ...], items(section(ModuleSpec), 64, by=["moduleId"])] = ()
-    #: Time from one beat of the world to the next, on which modules act when nobody else does; 0s for none. Beats make
-    #: blocks only while an active module subscribes to step.beat.
+    #: Interval between beats, the periodic timer events that let modules act without an action from an agent. 0s
+    #: disables beats. Beats produce blocks only while an active module subscribes to step.beat.
     beat_ms: Annotated[int | None, duration("100ms", "24h", or_none=True), Parameter("beat_ms")] = None
-    #: State to begin with: what another world had at a height, in the file that agentworld fork makes. The worldId must
-    #: be another one. Agents keep their keys.
+    #: Initial state of a fork: the file that `agentworld fork` creates from another world's state at some height. The
+    #: fork must have a different worldId. Agents keep their keys.
     state: Annotated[Mapping[str, Any], passed_on(ArtifactSpec)] = dataclasses.field(default_factory=dict)
-    #: Protocol version, which defines the result of every action. Default: the newest, but 3 on Kubernetes if image
-    #: differs from the operator's and maxStateBytes is absent. Nodes that do not support it exit with newer_format.
+    #: Protocol version, which defines the result of every action. Defaults to the newest version, except that it
+    #: defaults to 3 on Kubernetes if the image differs from the operator's and maxStateBytes is omitted. Nodes that do
+    #: not support the version exit with the error newer_format.
     rules: Annotated[int | None, integer(1, MAX_PROTOCOL_VERSION), Parameter("rules")] = None
-    #: Initial maximum size of the world's state; 134217728 (128 MiB) when absent. Nodes need about four times as much
-    #: memory. Change it in a running world with agentworld proposal state-limit. Needs rules 4.
+    #: Initial size limit of the world's state, in bytes. Defaults to 134217728 (128 MiB). Nodes need about four times
+    #: as much memory. Use `agentworld proposal state-limit` to change the limit of a running world. Requires protocol
+    #: version 4 or later.
     max_state_bytes: Annotated[int | None, integer(MIN_STATE_LIMIT, MAX_STATE_LIMIT), Parameter("max_state_bytes")] = (
         None
     )
-    #: Parameters of the kernel and the modules, by name; integers or text.
+    #: Named parameters for the kernel and the modules, as integers or strings.
     parameters: Annotated[Mapping[str, Any], passed_on(_parameter, maxProperties=64), Unused()] = dataclasses.field(
         default_factory=dict
     )
@@ -157,50 +162,52 @@ class GenesisSpec:
 
 @dataclass(frozen=True, kw_only=True)
 class ValidatorsSpec:
-    """How many validators are made for the world, and from what."""
+    """The number of Validators that are created for a world, and their template."""
 
-    #: How many Validators named <world>-<n> the operator keeps; 0 for only those made by hand. kubectl scale changes
-    #: this.
+    #: Number of Validators, named <world>-<n>, that the operator maintains. Set it to 0 to use only manually created
+    #: Validators. `kubectl scale` changes this field.
     replicas: Annotated[int, integer(0, 100)] = 1
-    #: Template of their pods and volumes.
+    #: Template for the pods and volumes of these Validators.
     template: ValidatorTemplate = dataclasses.field(default_factory=ValidatorTemplate)
 
 
 @dataclass(frozen=True, kw_only=True)
 class ConsensusSpec:
-    """The fault model and the size and pace of blocks; None leaves the choice to the genesis."""
+    """The fault model, and the size and rate of blocks. A field that is None gets the default of a new genesis."""
 
-    #: Byzantine needs more than two thirds of the votes and tolerates lies; Crash needs more than half and tolerates
-    #: only crashes.
+    #: Fault model of the consensus. Byzantine requires more than two thirds of the voting weight for a quorum, and
+    #: tolerates malicious validators. Crash requires more than half, and tolerates only validators that stop.
     fault_model: Annotated[str, choice("Byzantine", "Crash")] = "Byzantine"
-    #: Shortest time between two blocks, and the longest that an action waits for one to be proposed.
+    #: Minimum time between two blocks. It is also the longest time that an action waits for the next block to be
+    #: proposed.
     block_interval_ms: Annotated[int | None, duration("10ms", "1h"), Parameter("block_interval_ms")] = None
-    #: Most actions in a block.
+    #: Maximum number of actions in a block.
     max_actions: Annotated[int | None, integer(1, MAX_ACTIONS_PER_BATCH), Parameter("max_batch_actions")] = None
-    #: Most bytes of actions in a block; more than 960 KiB has no effect.
+    #: Maximum total size of the actions in a block, in bytes. Values above 960 KiB have the same effect as 960 KiB.
     max_payload_bytes: Annotated[int | None, integer(1024, 2**24), Parameter("max_batch_bytes")] = None
 
 
 @dataclass(frozen=True, kw_only=True)
 class MempoolSpec:
-    """How many actions may wait, in all, of one actor and of one source, for how long, and how many threads check them.
+    """The limits on a node's pending actions, and the number of threads that verify their signatures.
 
-    ``max_per_source`` None is half of ``max_actions``; there and in ``expiry_ms`` 0 means no limit.
-    ``verification_workers`` 0 means one for each core, up to eight.
+    A ``max_per_source`` of None means half of ``max_actions``. For ``max_per_source`` and ``expiry_ms``, 0 means no
+    limit. A ``verification_workers`` of 0 means one thread per core, up to eight.
     """
 
     RULES: ClassVar = (Rule("self.maxPerActor <= self.maxActions", "maxPerActor must not exceed maxActions"),)
 
-    #: Most actions that wait; more are refused as busy. The last 1/16 is reserved for senders with few waiting actions,
-    #: and governance keys have a little room beyond the limit.
+    #: Maximum number of pending actions on a node. Further actions are rejected as busy. The last 1/16 is reserved for
+    #: senders with few pending actions, and governance keys may exceed the limit slightly.
     max_actions: Annotated[int, integer(1, 1_000_000)] = 10_000
-    max_per_actor: Annotated[int, integer(1, 4096)] = 256  #: Most waiting actions that a node takes from one actor.
-    #: Most actions of one client address or peer that wait; 0 for no limit, half of maxActions when absent. The
-    #: last 1/16 is reserved for senders with few waiting actions.
+    #: Maximum number of pending actions from one actor on a node. Must not exceed maxActions.
+    max_per_actor: Annotated[int, integer(1, 4096)] = 256
+    #: Maximum number of pending actions from one client address or peer. Defaults to half of maxActions, and 0 disables
+    #: the limit. The last 1/16 is reserved for senders with few pending actions.
     max_per_source: Annotated[int | None, integer(0, 1_000_000)] = None
-    #: How long an action waits at a node before the node forgets it; 0s for ever.
+    #: Time after which a node discards an action that is still pending. 0s disables the expiry.
     expiry_ms: Annotated[int, duration("0s", "24h")] = 600_000
-    #: Threads of a node that check signatures; one for each core, up to eight, when absent.
+    #: Number of threads that verify signatures on each node. Defaults to one per core, up to eight.
     verification_workers: Annotated[int, integer(1, MAX_WORKERS)] = 0
 
     def __post_init__(self) -> None:
@@ -215,7 +222,7 @@ class MempoolSpec:
 
 @dataclass(frozen=True, kw_only=True)
 class SequencerSpec:
-    """The timings of the writer's lease."""
+    """The timings of the lease that elects the sequencer, which is the validator that orders actions."""
 
     RULES: ClassVar = (
         Rule(
@@ -229,11 +236,12 @@ class SequencerSpec:
         ),
     )
 
-    #: How long the writer may be silent before another validator takes its place.
+    #: Time for which the sequencer may fail to renew its lease before another validator takes over.
     lease_duration_ms: Annotated[int, duration("1s", "1h")] = 15_000
-    #: How long the writer tries to show that it is there before it stops writing.
+    #: Time for which the sequencer keeps trying to renew its lease before it stops ordering actions.
     renew_deadline_ms: Annotated[int, duration("500ms", "1h")] = 10_000
-    retry_period_ms: Annotated[int, duration("100ms", "1h")] = 2_000  #: Pause between two tries.
+    #: Delay between two attempts to acquire or renew the lease.
+    retry_period_ms: Annotated[int, duration("100ms", "1h")] = 2_000
 
     def __post_init__(self) -> None:
         try:
@@ -251,10 +259,14 @@ class SequencerSpec:
 
 
 _REGION = re.compile(r"[/.]s3[.-](?:dualstack\.)?([a-z]{2}(?:-[a-z]+)+-\d+|[a-z]{2}-[a-z]{3}(?=\.scw\.cloud))\.")
-"""The region in hosts such as s3.eu-central-1.wasabisys.com; without a number it could be somebody's name."""
+"""Matches the region in a host name such as s3.eu-central-1.wasabisys.com.
+
+Except at Scaleway, the region must end in a number. Otherwise any hyphenated name could be mistaken for a region.
+"""
 
 
 def _host_url(value: str) -> str:
+    """Return the normalized URL of an object store, or raise InvalidField if it has a path or credentials."""
     if re.fullmatch(r"(?i:https?)://[^/@\s]+/?", value) is None:
         raise InvalidField("is not the URL of a host", remedy="write https://host:port, and name a key in secretRef")
     return check_web_url(value)
@@ -262,7 +274,7 @@ def _host_url(value: str) -> str:
 
 @dataclass(frozen=True, kw_only=True)
 class ObjectStoreSpec:
-    """A bucket of an S3-compatible object store."""
+    """The location of a bucket in an S3-compatible object store, and the Secret with its credentials."""
 
     #: Name of the bucket.
     bucket: Annotated[
@@ -276,7 +288,7 @@ class ObjectStoreSpec:
             pattern="^[a-z0-9][a-z0-9.-]*[a-z0-9]$",
         ),
     ]
-    #: URL of the object store; that of the region at AWS when absent.
+    #: URL of the object store, without a path or credentials. Defaults to the AWS S3 endpoint of the region.
     endpoint: Annotated[
         str,
         secretive(text(2048, _host_url)),
@@ -285,65 +297,76 @@ class ObjectStoreSpec:
             "must be an http or https URL of a host, without credentials",
         ),
     ] = ""
-    region: Annotated[str, text(63)] = ""  #: Region of the bucket; the one in the endpoint when absent.
-    #: Folder in the bucket; in it, each World has one that is named after its worldId.
+    #: Region of the bucket. Defaults to the region in the endpoint's host name, or otherwise to us-east-1.
+    region: Annotated[str, text(63)] = ""
+    #: Key prefix within the bucket. Each World stores its objects below this prefix, in a directory named after its
+    #: worldId.
     prefix: Annotated[str, text(512)] = ""
-    path_style: bool = True  #: Put the bucket into the path, and not into the host name.
-    #: Secret with the keys accessKeyId and secretAccessKey. Without it nothing is stored, as nodes never use the
-    #: identity of their machine.
+    #: Use path-style addressing, which puts the bucket name into the URL's path instead of its host name.
+    path_style: bool = True
+    #: Secret with the credentials for the bucket, under the keys accessKeyId and secretAccessKey. Nothing is stored
+    #: without it, because nodes never use the cloud identity of their machine.
     secret_ref: SecretName | None = None
 
     @property
     def signing_region(self) -> str:
-        """The region for which requests are signed, which most object stores check."""
+        """The region for signing requests: ``region``, or else the one in the endpoint, or else ``us-east-1``.
+
+        Most object stores reject a request that was signed for another region.
+        """
         named = _REGION.search(self.endpoint)
         return self.region or (named.group(1) if named else "us-east-1")
 
     @property
     def url(self) -> str:
-        """Where requests for the bucket go, without their path."""
+        """The base URL for requests to the bucket, without a path. Unless ``path_style`` is set, the host has the
+        bucket.
+        """
         china = ".cn" if self.region.startswith("cn-") else ""
         url = self.endpoint.rstrip("/") or f"https://s3.{self.signing_region}.amazonaws.com{china}"
         return url if self.path_style else url.replace("://", f"://{self.bucket}.", 1)
 
     @property
     def secrets(self) -> tuple[SecretEntry, ...]:
-        """The entries of its Secret: the id of the key, and the key."""
+        """The Secret entries that hold the access key id and the secret access key. Empty without ``secret_ref``."""
         keys, given = ("accessKeyId", "secretAccessKey"), self.secret_ref
         return tuple(SecretEntry(name=given.name, key=key) for key in keys) if given else ()
 
 
 @dataclass(frozen=True, kw_only=True)
 class AgeIdentity(SecretName):
-    """An entry of a Secret with the private half of one of spec.backup.recipients."""
+    """A reference to the Secret entry that holds the age private key of one of ``spec.backup.recipients``."""
 
-    #: Entry of the Secret, a file that age-keygen wrote, as kubectl create secret generic --from-file puts it.
+    #: Key of the entry in the Secret that holds the file written by age-keygen. `kubectl create secret generic
+    #: --from-file` uses the file's name as the key.
     key: Annotated[str, entry_name] = "key.txt"
 
 
 @dataclass(frozen=True, kw_only=True)
 class RestoreSpec:
-    """A copy of a world in a bucket; ``from_`` None stands for the bucket of ``spec.storage.objectStore``."""
+    """The backup from which a world is restored. If ``from_`` is None, it is in the bucket of ``spec.storage``."""
 
-    #: Bucket that has the world. Without it, that of spec.storage.objectStore, where the world then goes on.
+    #: Bucket that holds the backup. Defaults to spec.storage.objectStore, in which case the restored world continues to
+    #: write to the same bucket.
     from_: ObjectStoreSpec | None = None
-    #: Secret with the identity of age that opens the keys of the world. It may be deleted once the world is
-    #: initialized. Not needed where MembershipKeys name the keys in secretRef.
+    #: Secret with the age identity (private key) that decrypts the world's key backup. It can be deleted once the world
+    #: is initialized. Not required if MembershipKeys supply the keys through secretRef.
     identity_ref: AgeIdentity | None = None
-    #: Go back to this block; the newest when absent. Later ones are left out for good, so the world then needs another
-    #: prefix in spec.storage.objectStore than in from.
+    #: Height of the last block to restore. Defaults to the latest block. Later blocks are left out permanently, so
+    #: spec.storage.objectStore must then use a different prefix than from.
     height: Annotated[int | None, integer(1, 2**53 - 1)] = None
-    #: Hash of the genesis, which only the wanted world has: whoever writes to the bucket could put another one there.
-    #: Where this is absent, an event says which one was taken, and of several none is.
+    #: Expected genesis hash of the world. Set it, because anyone with write access to the bucket could put another
+    #: world there. If omitted, an Event reports the hash of the restored world, and nothing is restored if the bucket
+    #: holds several.
     genesis_hash: Annotated[str, content_identifier] = ""
-    #: Where too few validators have their keys for a quorum, give all of them new ones. The World then waits until the
-    #: holders of the governance keys have signed the list of members that names them.
+    #: Give all validators new keys if too few of their keys can be restored for a quorum. The World then waits until
+    #: the holders of the governance keys have signed the membership directory with the new keys.
     new_keys: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)
 class StorageSpec:
-    """What a node keeps and in which pieces."""
+    """The settings for a node's snapshots, journal and size limit, and for the bucket that backs up the ledger."""
 
     RULES: ClassVar = (
         Rule(
@@ -354,23 +377,25 @@ class StorageSpec:
         ),
     )
 
-    #: Target size of a chunk of a snapshot.
+    #: Target size of a snapshot chunk, in bytes.
     snapshot_chunk_bytes: Annotated[int, integer(4096, 2**22), Unused()] = 262_144
-    #: Events in one part of the journal, the record of all events.
+    #: Number of events in one segment of the journal, which is the record of all events.
     journal_events_per_segment: Annotated[int | None, integer(1, 65_536), Parameter("journal_events_per_segment")] = (
         None
     )
-    #: Blocks between two snapshots, which are copies of the whole state.
+    #: Number of blocks between two snapshots. A snapshot is a copy of the whole state.
     snapshot_interval: Annotated[int | None, integer(1, 1_000_000), Parameter("snapshot_interval")] = None
-    retain_snapshots: Annotated[int, integer(1, 1_000)] = 10  #: Snapshots that are kept.
-    #: Size of the file with all that a node keeps of the world, at which it takes no new actions; no limit when absent.
+    retain_snapshots: Annotated[int, integer(1, 1_000)] = 10  #: Number of snapshots that each node retains.
+    #: Size limit of a node's database file, in bytes. A node that reaches it stops accepting new actions. If omitted,
+    #: there is no limit.
     max_blob_bytes: Annotated[int, integer(2**20, 2**53 - 1)] = 0
-    #: An S3-compatible bucket, one more holder of all blocks with all that belongs to them. Nodes with the role storage
-    #: fill it. They never remove anything from it, and no lifecycle rule may do so.
+    #: S3-compatible bucket that holds an additional copy of all blocks and the data that they refer to. Nodes with the
+    #: role storage upload to it. They never delete objects, and the bucket must have no lifecycle rule that does.
     object_store: ObjectStoreSpec | None = None
-    #: Let nodes with the role storage delete blocks older than their retained snapshots, after reading them back from
-    #: objectStore. Volumes then stop growing, and old blocks are served from the bucket, which holds their only copy.
-    #: Receipts of pruned actions can no longer be looked up by id. Switching it off downloads all blocks again.
+    #: Let nodes with the role storage delete the blocks that are older than their retained snapshots, after reading
+    #: them back from objectStore. Volumes then stop growing, and old blocks are served from the bucket, which holds
+    #: their only copy. Receipts of pruned actions can no longer be looked up by id. If you disable this again, the
+    #: nodes download all blocks. Requires objectStore with a secretRef.
     prune_to_bucket: Annotated[bool, Unfilled()] = False
 
     def __post_init__(self) -> None:
@@ -381,17 +406,19 @@ class StorageSpec:
 
 @dataclass(frozen=True, kw_only=True)
 class ServiceSpec:
-    """The Service in front of gateways or observers."""
+    """The settings of the Kubernetes Service for gateways or observers."""
 
     type: Annotated[str, choice("ClusterIP", "NodePort", "LoadBalancer")] = "ClusterIP"  #: Type of the Service.
-    port: Annotated[int, integer(1, 65_535)] = 8080  #: Port of the Service for HTTP.
-    #: Annotations of the Service.
+    port: Annotated[int, integer(1, 65_535)] = 8080  #: HTTP port of the Service.
+    #: Annotations to add to the Service.
     annotations: Annotated[Mapping[str, str], object_annotations()] = dataclasses.field(default_factory=dict)
 
 
 @dataclass(frozen=True, kw_only=True)
 class ObserverServiceSpec(ServiceSpec):
-    """The Service in front of the observers; it has the peer port too where it is open to the outside."""
+    """The settings of the observers' Service, which also exposes the peer port if it is a NodePort or a
+    LoadBalancer.
+    """
 
     RULES: ClassVar = (
         Rule(
@@ -401,7 +428,8 @@ class ObserverServiceSpec(ServiceSpec):
         ),
     )
 
-    peer_port: Annotated[int, integer(1, 65_535)] = 4001  #: Port of the Service for other nodes.
+    #: Port of the Service for peer-to-peer connections from other nodes. Must differ from port.
+    peer_port: Annotated[int, integer(1, 65_535)] = 4001
 
     def __post_init__(self) -> None:
         if self.peer_port == self.port:
@@ -412,21 +440,22 @@ class ObserverServiceSpec(ServiceSpec):
 
 @dataclass(frozen=True, kw_only=True)
 class RateLimitSpec:
-    """How many actions a client may submit; ``burst`` 0 means as many at once as in a second."""
+    """The rate at which one client address may submit actions. A ``burst`` of 0 means one second's worth."""
 
-    requests_per_second: Annotated[int, integer(1, MAX_RATE)]  #: Actions a second that a client may submit for long.
-    #: Actions that a client may submit at once; those of a request beyond them are refused, to be sent again. As
-    #: requestsPerSecond when absent.
+    #: Sustained number of actions per second that a client may submit.
+    requests_per_second: Annotated[int, integer(1, MAX_RATE)]
+    #: Number of actions that a client may submit in a burst. Further actions in a request are rejected, and the client
+    #: must resend them. Defaults to requestsPerSecond.
     burst: Annotated[int, integer(1, MAX_RATE)] = 0
 
 
 @dataclass(frozen=True, kw_only=True)
 class FollowerSpec:
-    """Equal nodes without a vote, and the Service in front of them."""
+    """The settings of a group of identical non-voting nodes (gateways or observers) and of their Service."""
 
-    replicas: Annotated[int, integer(0, 100)] = 1  #: How many pods run.
-    service: ServiceSpec = ServiceSpec()  #: The Service in front of them.
-    #: Template of their pods.
+    replicas: Annotated[int, integer(0, 100)] = 1  #: Number of pods to run.
+    service: ServiceSpec = ServiceSpec()  #: Service that exposes these pods.
+    #: Template for these pods.
     template: Annotated[FollowerTemplate, section(FollowerTemplate, default=None)] = dataclasses.field(
         default_factory=FollowerTemplate
     )
@@ -437,51 +466,54 @@ _host_name = matching("[a-z0-9]([-.a-z0-9]*[a-z0-9])?", "is not the name of a ho
 
 @dataclass(frozen=True, kw_only=True)
 class GatewaySpec(FollowerSpec):
-    """How clients reach the world."""
+    """The settings of the gateways, the non-voting nodes that serve the HTTP API and accept actions from clients."""
 
-    #: How many actions a client address may submit to a node. Each action of a request counts; reading, and what
-    #: governance has signed, does not. No limit when absent.
+    #: Limit on the rate at which one client address may submit actions to one node. Each action in a request counts,
+    #: but reads and actions signed by governance keys do not. If omitted, there is no limit.
     rate_limit: RateLimitSpec | None = None
-    #: Actions a second that a node takes from one agent, from whatever address; as many at once. Only what the agent
-    #: has signed counts. No limit when absent.
+    #: Number of actions per second that a node accepts from one agent, across all addresses. It is also the burst size.
+    #: Only actions with a valid signature of the agent count. If omitted, there is no limit.
     actions_per_agent: Annotated[int, integer(1, MAX_RATE), Unfilled()] = 0
-    #: Show the world in browsers, at the root of each gateway. True when absent.
+    #: Serve the web UI at the root path of each gateway. Defaults to true.
     page: Annotated[bool, Unfilled()] = True
-    #: Names, beside localhost, under which browsers on one machine reach the gateway, such as aurora.test. On
-    #: Kubernetes it answers to every name.
+    #: Host names, in addition to localhost, under which browsers may reach the gateway when the world runs on one
+    #: machine, such as aurora.test. On Kubernetes, the gateway accepts every host name.
     hosts: Annotated[tuple[str, ...], names(_host_name, 16), Unfilled()] = ()
 
 
 @dataclass(frozen=True, kw_only=True)
 class ObserversSpec(FollowerSpec):
-    """The nodes that follow the world and take no actions."""
+    """The settings of the observers, the non-voting nodes that follow the world and do not accept actions."""
 
-    replicas: Annotated[int, integer(0, 100)] = 0  #: How many pods run.
-    #: The Service in front of them. With type NodePort or LoadBalancer it opens the peer port too, so that observers
-    #: outside of the cluster can follow the world.
+    replicas: Annotated[int, integer(0, 100)] = 0  #: Number of pods to run.
+    #: Service that exposes these pods. With the type NodePort or LoadBalancer, it also exposes the peer port, so that
+    #: observers outside the cluster can follow the world.
     service: ObserverServiceSpec = ObserverServiceSpec()
 
 
 @dataclass(frozen=True, kw_only=True)
 class NetworkSpec:
-    """How nodes reach each other."""
+    """The settings of the peer-to-peer network between nodes."""
 
-    #: Port on which nodes listen for each other.
+    #: Port on which nodes listen for connections from their peers. Must not be 8080, which is the HTTP port.
     port: Annotated[
         int,
         integer(1024, 65_535),
         Rule("self != 8080", "8080 is the port of the node's HTTP server: use another, such as 4001"),
     ] = 4001
-    #: How often a node announces again what it has.
+    #: Interval at which a node announces again to its peers which blocks, snapshot and membership directories it can
+    #: serve.
     republish_interval_ms: Annotated[int, duration("1s", "24h")] = 300_000
-    network_policy: bool = True  #: Make NetworkPolicies that let in only what a node needs.
-    #: Enable libp2p in addition to TLS streams, for nodes of 0.1.0 with data format 1 and for libp2p clients. A change
-    #: needs no restart. Default: enabled if the genesis has protocol version 2 or lower.
+    network_policy: bool = True  #: Create NetworkPolicies that admit only the traffic that the nodes need.
+    #: Enable libp2p in addition to TLS streams, for nodes of release 0.1.0 with data format 1 and for libp2p clients. A
+    #: change takes effect without a restart. By default, libp2p is enabled if the genesis has protocol version 2 or
+    #: lower.
     libp2p: bool | None = None
 
     def speaks_libp2p(self, first_rules: int) -> bool:
-        """Returns what ``libp2p`` says or stands for, in a world whose genesis has the rules of this number."""
-        # No release that needs libp2p can run a world that begins with later rules, so no upgrade parts a world.
+        """Return whether libp2p is enabled. Unless ``libp2p`` is set, the protocol version of the genesis decides."""
+        # The releases that need libp2p cannot run a world whose genesis has a later protocol version. This default
+        # therefore never partitions a world during an upgrade.
         return first_rules <= LAST_RULES_OF_LIBP2P if self.libp2p is None else self.libp2p
 
     def __post_init__(self) -> None:
@@ -493,15 +525,15 @@ class NetworkSpec:
 
 @dataclass(frozen=True, kw_only=True)
 class LoggingSpec:
-    """What nodes write into their logs."""
+    """The logging settings of the nodes."""
 
-    #: The least serious messages that are written. Nodes take a change up while they run.
+    #: Minimum severity of the messages that nodes log. A change takes effect without a restart.
     level: Annotated[str, choice("debug", "info", "warning", "error")] = "info"
 
 
 @dataclass(frozen=True, kw_only=True)
 class GovernanceSpec:
-    """Whose signatures change the membership; no keys means one that is made for the world."""
+    """The keys whose signatures authorize membership changes. If ``keys`` is empty, one key is generated."""
 
     RULES: ClassVar = (
         Rule(
@@ -510,11 +542,13 @@ class GovernanceSpec:
         ),
     )
 
-    #: Names of MembershipKeys with purpose Governance; the operator makes <world>-governance when empty.
+    #: Names of the MembershipKeys that govern the world. They must have the purpose Governance. If the list is empty,
+    #: the operator creates the key <world>-governance.
     keys: Annotated[tuple[str, ...], names(identifier, 16)] = ()
-    threshold: Annotated[int, integer(1, 16)] = 1  #: How many of them must sign.
-    #: Protocol version to upgrade a running world to; this cannot be undone. The upgrade waits until all validators
-    #: support the version. Absent: the world keeps its version.
+    #: Number of governance keys that must sign a change. Must not exceed the number of keys.
+    threshold: Annotated[int, integer(1, 16)] = 1
+    #: Protocol version to upgrade a running world to. The upgrade waits until all validators support the version, and
+    #: cannot be undone. If omitted, the world keeps its version.
     rules: Annotated[int | None, integer(ORDERED_NONCES, MAX_PROTOCOL_VERSION)] = None
 
     def __post_init__(self) -> None:
@@ -533,48 +567,50 @@ _address = matching(ADDRESS_PATTERN, "is not an address", "use host:port or [ipv
 
 @dataclass(frozen=True, kw_only=True)
 class JoinServiceSpec:
-    """The Service in front of each validator of a party."""
+    """The settings of the Services that expose a party's validators to the other parties, one for each validator."""
 
-    #: Type of the Services. With NodePort the port of an address is the node port.
+    #: Type of the Services. With NodePort, the port of each entry in addresses is used as the node port.
     type: Annotated[str, choice("ClusterIP", "NodePort", "LoadBalancer")] = "LoadBalancer"
-    #: Annotations of the Services.
+    #: Annotations to add to the Services.
     annotations: Annotated[Mapping[str, str], object_annotations()] = dataclasses.field(default_factory=dict)
 
 
 @dataclass(frozen=True, kw_only=True)
 class JoinSpec:
-    """The shared world of which this World is one party."""
+    """The settings with which this World joins a shared world as one of its parties."""
 
-    #: Hash of the genesis of that world; no other is taken. While it is absent the party makes its keys, shows its card
-    #: and waits.
+    #: Genesis hash of the shared world. No other genesis is accepted. While this is omitted, the party creates its
+    #: keys, publishes its card in status.card, and waits.
     genesis_hash: Annotated[str, content_identifier] = ""
-    #: Addresses (host:port) of nodes of that world, to begin with. Its members are found without them from then on.
+    #: Bootstrap addresses (host:port) of nodes of the shared world. After the first contact, members are found without
+    #: them.
     peers: Annotated[tuple[str, ...], names(_address, 64)] = ()
-    #: Where the other parties reach the validators of this one (host:port): the first is that of <world>-0, and so on.
-    #: A validator without one has to reach a quorum of the others.
+    #: Addresses (host:port) at which the other parties reach this party's validators. The first belongs to <world>-0,
+    #: the second to <world>-1, and so on. A validator without an address must be able to connect to a quorum of the
+    #: others.
     addresses: Annotated[tuple[str, ...], names(_address, 100)] = ()
-    #: On Kubernetes, the Service of each validator, to which its address is to lead. A validator without an address
-    #: gets that of its load balancer.
+    #: Service that is created for each validator on Kubernetes. The validator's entry in addresses must route to this
+    #: Service. A validator without an entry uses the address of its load balancer.
     service: JoinServiceSpec = JoinServiceSpec()
 
 
 @dataclass(frozen=True, kw_only=True)
 class UpdateStrategySpec:
-    """When pods are replaced after an edit, or for a new image of the operator."""
+    """How and when pods are replaced after an edit of the spec, or after the operator's default image has changed."""
 
-    #: RollingUpdate replaces validators one at a time, each once the one before votes again, and the writer last.
-    #: OnDelete leaves each until you delete its pod.
+    #: Update strategy for validators. RollingUpdate replaces them one at a time, waits for each to vote again, and
+    #: replaces the sequencer last. OnDelete replaces a validator only when you delete its pod.
     type: Annotated[str, choice("RollingUpdate", "OnDelete")] = "RollingUpdate"
-    pause: bool = False  #: Replace no pod for now, gateways and observers included.
-    #: Replace pods only in these hours; at any time when absent.
+    pause: bool = False  #: Pause all pod replacements, including those of gateways and observers.
+    #: Daily window in which pods may be replaced. If omitted, they may be replaced at any time.
     window: WindowSpec | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
 class WorldSpec:
-    """Everything a World's manifest says, with defaults filled in."""
+    """The ``spec`` of a World, with defaults applied."""
 
-    #: Id of the world on the network and in every signature; the name of this resource when absent. Immutable.
+    #: Id of the world on the network and in every signature. Defaults to the name of this resource. Immutable.
     world_id: Annotated[
         str,
         identifier,
@@ -584,10 +620,11 @@ class WorldSpec:
             SAME_ID,
         ),
     ] = ""
-    #: Image of the node pods; each part that is absent is the one the operator was installed with.
+    #: Container image of the node pods. If omitted, the node image that the operator was installed with is used.
     image: ImageSpec = dataclasses.field(default_factory=ImageSpec)
-    #: How the world begins; empty and without modules when absent. Immutable once the world is initialized: from then
-    #: on it has its genesis, a document on which every block hangs.
+    #: Initial modules, state and protocol settings. They are recorded in the genesis, the signed first document from
+    #: which all blocks descend, so they are immutable once the world is initialized. By default, the world starts empty
+    #: and without modules.
     genesis: Annotated[
         GenesisSpec,
         section(GenesisSpec, default={}),
@@ -599,8 +636,9 @@ class WorldSpec:
             " proposals, or make another World instead",
         ),
     ] = GenesisSpec()
-    #: Be one party of a world that several run together, and make no genesis. The name of this resource is that of the
-    #: party, and worldId that of the world. Members, threshold and fault model are then up to all parties.
+    #: Join a shared world, which several parties run together, instead of creating a genesis. The name of this resource
+    #: is the name of the party, and worldId is the id of the shared world. The parties jointly decide on the members,
+    #: the governance threshold and the fault model.
     join: Annotated[
         JoinSpec | None,
         section(JoinSpec),
@@ -623,34 +661,40 @@ class WorldSpec:
             "one party cannot take the world back to a height or give it new keys: remove that from spec.restore",
         ),
     ] = None
-    validators: ValidatorsSpec = ValidatorsSpec()  #: The validators that the operator makes.
-    consensus: ConsensusSpec = ConsensusSpec()  #: How blocks are agreed on.
-    mempool: MempoolSpec = MempoolSpec()  #: Actions that wait for a block.
-    #: How soon another validator orders the actions when the one that does (the writer) is lost. leaseDuration >
-    #: renewDeadline > retryPeriod x 1.2.
+    validators: ValidatorsSpec = ValidatorsSpec()  #: Validators that the operator creates for the world.
+    consensus: ConsensusSpec = ConsensusSpec()  #: Fault model of the consensus, and the size and rate of blocks.
+    #: Limits of the mempool, in which each node keeps the actions that are waiting for a block.
+    mempool: MempoolSpec = MempoolSpec()
+    #: Lease timings of the sequencer, the validator that orders actions (also called the writer). They determine how
+    #: quickly another validator takes over when it fails, and must satisfy leaseDuration > renewDeadline > retryPeriod
+    #: x 1.2.
     sequencer: SequencerSpec = SequencerSpec()
-    storage: StorageSpec = StorageSpec()  #: How nodes store the world.
-    #: For whom the keys of the world are kept in the bucket of spec.storage.objectStore.
+    #: Snapshots, retention and size limit of the nodes' data, and the bucket that backs up the ledger.
+    storage: StorageSpec = StorageSpec()
+    #: Encrypted backup of the world's keys, which is stored in the bucket of spec.storage.objectStore.
     backup: BackupSpec = dataclasses.field(default_factory=BackupSpec)
-    #: Begin with the copy of a lost world in a bucket. It counts until the world is initialized and is ignored after
-    #: that, so it may stay: applied to a new cluster, the same manifest brings the world back. While the bucket has
-    #: nothing of it, the World waits. The old world must not run any more. On one machine use agentworld restore.
+    #: Restore a lost world from its backup in a bucket. The original world must no longer be running. The World waits
+    #: while the bucket holds no backup of it. This field is ignored once the world is initialized, so it can stay in
+    #: the manifest: applying the same manifest to a new cluster then restores the world. Outside Kubernetes, use
+    #: `agentworld restore` instead.
     restore: RestoreSpec | None = None
-    gateway: GatewaySpec = GatewaySpec()  #: The HTTP gateway for agents and tools.
-    observers: ObserversSpec = ObserversSpec()  #: Nodes that follow and verify the world without a vote.
-    network: NetworkSpec = NetworkSpec()  #: How nodes find and reach each other.
-    logging: Annotated[LoggingSpec, Unfilled()] = LoggingSpec()  #: What nodes write into their logs.
-    #: Alerts and where they go, and how validators compare which keys are revoked.
+    gateway: GatewaySpec = GatewaySpec()  #: Gateways, the non-voting nodes that serve the HTTP API to agents and tools.
+    #: Observers, the non-voting nodes that follow and verify the world and do not accept actions.
+    observers: ObserversSpec = ObserversSpec()
+    network: NetworkSpec = NetworkSpec()  #: Peer-to-peer network between the nodes.
+    logging: Annotated[LoggingSpec, Unfilled()] = LoggingSpec()  #: Logging settings of the nodes.
+    #: Comparison of the validators' lists of revoked keys, and the delivery of all alerts.
     revocation: RevocationSpec = dataclasses.field(default_factory=RevocationSpec)
-    #: How alerts that no receiver took (dead letters) are sent again.
+    #: Replay of dead letters, which are alerts that could not be delivered.
     replay: RedeliverySpec = dataclasses.field(default_factory=RedeliverySpec)
-    governance: GovernanceSpec = GovernanceSpec()  #: The keys that decide who is a member, and which keys are revoked.
-    #: How a change reaches the pods that run.
+    #: Governance keys, which authorize membership changes and key revocations.
+    governance: GovernanceSpec = GovernanceSpec()
+    #: How and when running pods are replaced to apply a change.
     update_strategy: Annotated[UpdateStrategySpec, Unfilled()] = UpdateStrategySpec()
-    paused: bool = False  #: The operator changes nothing; what runs goes on.
-    hibernated: bool = False  #: Stop all pods and keep the data.
-    #: What happens when the World is deleted to what cannot be made again. Retain keeps the volumes, the keys and the
-    #: genesis, and a World of the same name can go on with them; Delete deletes them for ever.
+    paused: bool = False  #: Pause reconciliation. The operator changes nothing, and running pods keep running.
+    hibernated: bool = False  #: Stop all pods of the world and keep their data.
+    #: Policy for the volumes, the keys and the genesis, which cannot be recreated, when the World is deleted. Retain
+    #: keeps them, so that a new World with the same name can resume from them. Delete deletes them permanently.
     deletion_policy: Annotated[str, choice("Retain", "Delete")] = "Retain"
 
     def __post_init__(self) -> None:
@@ -663,6 +707,6 @@ class WorldSpec:
 
     @property
     def secrets(self) -> tuple[SecretEntry, ...]:
-        """The entries of Secrets that nodes need: for sinks of alerts, and for the object store."""
+        """The Secret entries that nodes need for the alert sinks and the object store."""
         store = self.storage.object_store
         return (*self.revocation.delivery.secrets, *(store.secrets if store else ()))
