@@ -285,7 +285,7 @@ def _may_need_libp2p(genesis: Genesis | None) -> bool:
 
     Until the genesis is known, any world may have such nodes.
     """
-    return not libp2p_notice() and (genesis is None or NetworkSpec().speaks_libp2p(genesis.parameters.rules))
+    return not libp2p_notice() and (genesis is None or NetworkSpec().is_libp2p_enabled(genesis.parameters.rules))
 
 
 def _load_local_genesis(folder: Path, origin: Origin) -> Genesis | None:

@@ -14,7 +14,7 @@ from agentworld_control.restore.key_backup import KeyBackup
 from agentworld_core.codec import decode, encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
-from agentworld_core.manifests.fields import as_manifest, read
+from agentworld_core.manifests.fields import as_manifest, read_spec
 from agentworld_core.manifests.world_spec import RestoreSpec
 from agentworld_core.membership.drafts import Draft, read_draft
 from agentworld_core.messages import Genesis, Revocations
@@ -74,7 +74,7 @@ class RestoreHandoff:
                 kept=KeyBackup.decode(entries[_KEYS]),
                 revocations=decode(Revocations, entries[_REVOCATIONS]),
                 height=int(entries[_HEIGHT]),
-                past=read(RestoreSpec, json.loads(entries[_PAST])) if _PAST in entries else None,
+                past=read_spec(RestoreSpec, json.loads(entries[_PAST])) if _PAST in entries else None,
                 renewal=read_draft(entries[_RENEWAL], file=_RENEWAL) if _RENEWAL in entries else None,
             )
         except (KeyError, ValueError) as error:

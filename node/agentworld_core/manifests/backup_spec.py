@@ -7,11 +7,11 @@ from typing import Annotated
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
-from agentworld_core.manifests.fields import names, text
+from agentworld_core.manifests.fields import text, unique_strings
 
 _PREFIX = "age"
-_LETTERS = "qpzry9x8gf2tvdw0s3jn54khce6mua7l"
-_GENERATORS = (0x3B6A57B2, 0x26508E6D, 0x1EA119FA, 0x3D4233DD, 0x2A1462B3)
+_BECH32_ALPHABET = "qpzry9x8gf2tvdw0s3jn54khce6mua7l"
+_BECH32_GENERATORS = (0x3B6A57B2, 0x26508E6D, 0x1EA119FA, 0x3D4233DD, 0x2A1462B3)
 
 
 def check_recipient(value: str) -> str:
@@ -19,10 +19,13 @@ def check_recipient(value: str) -> str:
 
     The checksum catches typing errors. A backup that was encrypted for a mistyped key could never be decrypted.
     """
-    letters = value.removeprefix(f"{_PREFIX}1")
-    is_written_right = len(letters) == 58 and value != letters and not set(letters) - set(_LETTERS)
-    expanded = [*(ord(one) >> 5 for one in _PREFIX), 0, *(ord(one) & 31 for one in _PREFIX)]
-    if not is_written_right or functools.reduce(_add, [*expanded, *map(_LETTERS.index, letters)], 1) != 1:
+    data = value.removeprefix(f"{_PREFIX}1")
+    is_well_formed = len(data) == 58 and value != data and not set(data) - set(_BECH32_ALPHABET)
+    expanded_prefix = [*(ord(char) >> 5 for char in _PREFIX), 0, *(ord(char) & 31 for char in _PREFIX)]
+    if (
+        not is_well_formed
+        or functools.reduce(_bech32_step, [*expanded_prefix, *map(_BECH32_ALPHABET.index, data)], 1) != 1
+    ):
         raise InvalidField(
             "is not a public key of age",
             value=value,
@@ -31,11 +34,11 @@ def check_recipient(value: str) -> str:
     return value
 
 
-def _add(checksum: int, value: int) -> int:
+def _bech32_step(checksum: int, value: int) -> int:
     """Feed one 5-bit value into a running Bech32 checksum, and return the new checksum."""
-    top, checksum = checksum >> 25, (checksum & 0x1FFFFFF) << 5 ^ value
-    for number, generator in enumerate(_GENERATORS):
-        checksum ^= generator if top >> number & 1 else 0
+    top_bits, checksum = checksum >> 25, (checksum & 0x1FFFFFF) << 5 ^ value
+    for bit, generator in enumerate(_BECH32_GENERATORS):
+        checksum ^= generator if top_bits >> bit & 1 else 0
     return checksum
 
 
@@ -55,4 +58,4 @@ class BackupSpec:
     #: the world's private keys, network identities and manifests. Anyone who has the private key of a recipient can
     #: therefore govern the world. If the list is empty, no key backup is written and you must back up the keys
     #: yourself.
-    recipients: Annotated[tuple[str, ...], names(_recipient, 16)] = ()
+    recipients: Annotated[tuple[str, ...], unique_strings(_recipient, 16)] = ()

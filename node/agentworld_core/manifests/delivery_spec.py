@@ -7,8 +7,8 @@ from typing import Annotated, ClassVar
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.fields import (
+    NoServerDefault,
     Rule,
-    Unfilled,
     Unused,
     check_web_url,
     duration,
@@ -17,7 +17,7 @@ from agentworld_core.manifests.fields import (
     integer,
     items,
     object_name,
-    secretive,
+    redacted,
     section,
     text,
 )
@@ -91,11 +91,11 @@ class SinkSpec:
     alertmanager: WebSink | None = None
 
     def __post_init__(self) -> None:
-        given = [kind for kind, sink in vars(self).items() if sink is not None]
-        if len(given) != 1:
-            found = f"names {' and '.join(given)}" if given else "names no sink"
+        kinds = [kind for kind, sink in vars(self).items() if sink is not None]
+        if len(kinds) != 1:
+            problem = f"names {' and '.join(kinds)}" if kinds else "names no sink"
             raise InvalidField(
-                f"{found}, not one",
+                f"{problem}, not one",
                 remedy="write `log: {}`, `event: {}`, `webhook: {url: …}` or `alertmanager: {url: …}`",
             )
 
@@ -134,9 +134,9 @@ class DeliverySpec:
     #: Maximum delay between two delivery attempts. Must not be shorter than backoff.
     max_backoff_ms: Annotated[int, duration("100ms", "24h")] = 300_000
     #: Timeout for a sink to respond to one attempt. Defaults to 10s.
-    timeout_ms: Annotated[int, duration("1s", "5m"), Unfilled()] = 10_000
+    timeout_ms: Annotated[int, duration("1s", "5m"), NoServerDefault()] = 10_000
     #: Destinations to which alerts are delivered. If the list is empty, each node writes its alerts to its log.
-    sinks: Annotated[tuple[SinkSpec, ...], items(secretive(section(SinkSpec)), 16)] = ()
+    sinks: Annotated[tuple[SinkSpec, ...], items(redacted(section(SinkSpec)), 16)] = ()
 
     def __post_init__(self) -> None:
         if self.max_backoff_ms < self.backoff_ms:

@@ -25,7 +25,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import HASH_PATTERN, ID_PATTERN, KEY_ID_PATTERN, check_hash, check_id, check_key_id
 
-Take = Callable[[Any], Any]
+Parser = Callable[[Any], Any]
 """A function that validates a raw field value and returns the parsed value.
 
 It raises InvalidField for an invalid value. The error's ``field`` is a path relative to that value.
@@ -33,14 +33,14 @@ It raises InvalidField for an invalid value. The error's ``field`` is a path rel
 
 _Spec = TypeVar("_Spec")
 _Mark = TypeVar("_Mark")
-_UNITS = {
+_QUANTITY_UNITS = {
     "": Fraction(1),
     "m": Fraction(1, 1000),
     **{unit: Fraction(1000**power) for power, unit in enumerate(("k", "M", "G", "T", "P", "E"), 1)},
     **{unit: Fraction(1024**power) for power, unit in enumerate(("Ki", "Mi", "Gi", "Ti", "Pi", "Ei"), 1)},
 }
-_QUANTITY = re.compile(rf"([0-9]+)(?:\.([0-9]+))?({'|'.join(_UNITS)})")
-_QUANTITY_OF_MANIFESTS = re.compile(r"[0-9]{1,15}(\.[0-9]{1,9})?[a-zA-Z]*")
+_QUANTITY = re.compile(rf"([0-9]+)(?:\.([0-9]+))?({'|'.join(_QUANTITY_UNITS)})")
+_MANIFEST_QUANTITY = re.compile(r"[0-9]{1,15}(\.[0-9]{1,9})?[a-zA-Z]*")
 """The stricter format of quantities in manifests. ``_QUANTITY`` also matches the longer ones from the API server."""
 
 
@@ -50,7 +50,7 @@ def parse_quantity(text: str) -> Fraction | None:
     if matched is None:
         return None
     whole, fraction, unit = matched.groups(default="")
-    return Fraction(int(whole + fraction), 10 ** len(fraction)) * _UNITS[unit]
+    return Fraction(int(whole + fraction), 10 ** len(fraction)) * _QUANTITY_UNITS[unit]
 
 
 class InvalidManifest(InvalidField):
@@ -84,13 +84,13 @@ class Check:
     server reports a mismatch by printing the pattern.
     """
 
-    take: Take
+    parse: Parser
     schema: Mapping[str, Any] = dataclasses.field(default_factory=dict)
-    of: type[Any] | Check | None = None
+    nested: type[Any] | Check | None = None
     format_rule: Rule | None = None
 
     def __call__(self, value: object) -> Any:
-        return self.take(value)
+        return self.parse(value)
 
 
 @dataclass(frozen=True)
@@ -104,22 +104,22 @@ class Rule:
 
     cel: str
     message: str
-    at: str = ""
+    field_path: str = ""
 
 
 @dataclass(frozen=True)
-class Fixed:
+class Immutable:
     """Marks a field that cannot be changed after the resource has been created.
 
     ``reason`` and ``remedy`` form the error message, and ``cel`` is the transition rule that the API server enforces.
     """
 
     reason: str
-    way_out: str
+    remedy: str
     cel: str = "self == oldSelf"
 
 
-SAME_ID = (
+ID_UNCHANGED_RULE = (
     "(has(self.{path}) ? self.{path} : self.metadata.name)"
     " == (has(oldSelf.{path}) ? oldSelf.{path} : oldSelf.metadata.name)"
 )
@@ -127,7 +127,7 @@ SAME_ID = (
 
 
 @dataclass(frozen=True)
-class Parameter:
+class GenesisParameter:
     """Marks a field whose value is recorded permanently in the genesis, as the parameter called ``name``."""
 
     name: str
@@ -139,7 +139,7 @@ class Unused:
 
 
 @dataclass(frozen=True)
-class Unfilled:
+class NoServerDefault:
     """Marks a field whose default the API server must not fill in, because a released operator does not know the field.
 
     During a chart upgrade, the old operator keeps running with the new CRDs. It rejects every World that has an unknown
@@ -173,54 +173,54 @@ def fields_of(spec: Any, spelling: Callable[[str], str] = camel_case) -> Mapping
 
 @functools.cache
 def _fields_of(spec: Any, spelling: Callable[[str], str]) -> Mapping[str, Field]:
-    hints, result = typing.get_type_hints(spec, include_extras=True), {}
+    hints, fields = typing.get_type_hints(spec, include_extras=True), {}
     for field in dataclasses.fields(spec):
         declared = hints[field.name]
         default = field.default if field.default_factory is MISSING else field.default_factory()
         hint, *marks = typing.get_args(declared) if typing.get_origin(declared) is typing.Annotated else (declared,)
-        check = next((mark for mark in marks if isinstance(mark, Check)), None) or _check_of(hint, spelling)
+        check = next((mark for mark in marks if isinstance(mark, Check)), None) or _implicit_check(hint, spelling)
         # A nested spec that is absent is not reported as a whole. Each of its required fields is reported instead.
-        check = required(check) if default is MISSING and not isinstance(check.of, type) else check
-        result[spelling(field.name)] = Field(field.name, check, default, tuple(marks))
-    return result
+        check = required(check) if default is MISSING and not isinstance(check.nested, type) else check
+        fields[spelling(field.name)] = Field(field.name, check, default, tuple(marks))
+    return fields
 
 
-def _check_of(hint: Any, spelling: Callable[[str], str]) -> Check:
+def _implicit_check(hint: Any, spelling: Callable[[str], str]) -> Check:
     """Return the check of a field that declares none. Its type must be ``bool`` or a spec class, or an optional one."""
     kind = next(iter(typing.get_args(hint)), hint)
     return boolean if kind is bool else section(kind, spelling)
 
 
-def marked(spec: type[Any], mark: type[_Mark], path: str = "spec") -> Iterator[tuple[str, _Mark]]:
+def marked_fields(spec: type[Any], mark: type[_Mark], path: str = "spec") -> Iterator[tuple[str, _Mark]]:
     """Yield the path and the mark of each field that is annotated with an instance of ``mark``.
 
     Nested specs are searched too, but list items are not.
     """
     for name, field in fields_of(spec).items():
         yield from ((f"{path}.{name}", item) for item in field.marks if isinstance(item, mark))
-        if isinstance(field.check.of, type):
-            yield from marked(field.check.of, mark, f"{path}.{name}")
+        if isinstance(field.check.nested, type):
+            yield from marked_fields(field.check.nested, mark, f"{path}.{name}")
 
 
-def read(spec: type[_Spec], data: object, spelling: Callable[[str], str] = camel_case) -> _Spec:
+def read_spec(spec: type[_Spec], data: object, spelling: Callable[[str], str] = camel_case) -> _Spec:
     """Parse a mapping into an instance of ``spec``, or raise InvalidField if it is invalid.
 
     For an optional field, null, an empty string and an empty mapping select the default. Constraints between fields
     belong in the spec's ``__post_init__``. As on an API server, they are checked only if every field is valid by
     itself.
     """
-    given, fields = {} if data is None else mapping(data), fields_of(spec, spelling)
-    parts = [(str(name), _unknown(fields), None) for name in given if name not in fields]
+    raw_values, fields = {} if data is None else mapping(data), fields_of(spec, spelling)
+    parts = [(str(name), _unknown_field_parser(fields), None) for name in raw_values if name not in fields]
     parts += [
-        (name, field.check, given.get(name))
+        (name, field.check, raw_values.get(name))
         for name, field in fields.items()
-        if field.default is MISSING or given.get(name) is not None
+        if field.default is MISSING or raw_values.get(name) is not None
     ]
     values = read_parts(parts)
     return spec(**{fields[name].attribute: value for name, value in values.items() if value not in ("", {})})
 
 
-def read_parts(parts: Iterable[tuple[str, Take, object]]) -> dict[str, Any]:
+def read_parts(parts: Iterable[tuple[str, Parser, object]]) -> dict[str, Any]:
     """Apply the parser of each ``(name, parser, value)`` triple, and return the parsed values by name.
 
     If any parser fails, raise one InvalidManifest with the violations of all of them. The field path of each violation
@@ -233,29 +233,29 @@ def read_parts(parts: Iterable[tuple[str, Take, object]]) -> dict[str, Any]:
             values[name] = check(value)
         except InvalidField as error:
             for violation in error.violations if isinstance(error, InvalidManifest) else (error,):
-                below = violation.field or ""
-                dot = "." if name and below and not below.startswith("[") else ""
-                violation.field = f"{name}{dot}{below}" or None
+                subpath = violation.field or ""
+                separator = "." if name and subpath and not subpath.startswith("[") else ""
+                violation.field = f"{name}{separator}{subpath}" or None
                 violations.append(violation)
     if violations:
         raise InvalidManifest("", violations)
     return values
 
 
-def set_fields(spec: object, plain: object = None, path: str = "spec") -> dict[str, Any]:
+def changed_fields(spec: object, baseline: object = None, path: str = "spec") -> dict[str, Any]:
     """Return the path and value of each field that differs from ``baseline``, or from its default if that is None.
 
     Nested specs are compared field by field, which gives paths such as ``spec.mempool.maxActions``.
     """
-    found: dict[str, Any] = {}
+    changed: dict[str, Any] = {}
     for name, field in fields_of(type(spec)).items():
         value = getattr(spec, field.attribute)
-        default = field.default if plain is None else getattr(plain, field.attribute)
+        default = field.default if baseline is None else getattr(baseline, field.attribute)
         if dataclasses.is_dataclass(value) and dataclasses.is_dataclass(default):
-            found |= set_fields(value, default, f"{path}.{name}")
+            changed |= changed_fields(value, default, f"{path}.{name}")
         elif value != default:
-            found[f"{path}.{name}"] = value
-    return found
+            changed[f"{path}.{name}"] = value
+    return changed
 
 
 def as_manifest(spec: object, kind: type[Any] | None = None) -> dict[str, Any]:
@@ -266,53 +266,53 @@ def as_manifest(spec: object, kind: type[Any] | None = None) -> dict[str, Any]:
     fields = fields_of(kind or type(spec))
     values = {name: (field, getattr(spec, field.attribute)) for name, field in fields.items()}
     return {
-        name: format_duration(value) if field.attribute.endswith("_ms") else _plain(value)
+        name: format_duration(value) if field.attribute.endswith("_ms") else _to_json_value(value)
         for name, (field, value) in values.items()
         if value != field.default
     }
 
 
-def _plain(value: Any) -> Any:
+def _to_json_value(value: Any) -> Any:
     """Convert a field value to JSON-compatible data: tuples become lists, and specs become mappings."""
     if isinstance(value, tuple):
-        return [_plain(item) for item in value]
+        return [_to_json_value(item) for item in value]
     return as_manifest(value) if dataclasses.is_dataclass(value) else value
 
 
-def fitted(check: Check | type[Any], value: Any) -> Any:
+def prune_to_schema(check: Check | type[Any], value: Any) -> Any:
     """Return raw data without the fields that its declaration does not know, and with lists cut to their maximum
     length.
 
     A list item that has only unknown fields is dropped entirely, because it describes a feature of a later release.
     """
-    below, schema = (check, {}) if isinstance(check, type) else (check.of, check.schema)
-    if isinstance(value, Mapping) and isinstance(below, type):
-        fields = fields_of(below)
-        return {name: fitted(fields[name].check, item) for name, item in value.items() if name in fields}
-    if isinstance(value, list) and isinstance(below, Check):
-        return [kept for item in value[: schema["maxItems"]] if (kept := fitted(below, item)) or not item]
+    nested, schema = (check, {}) if isinstance(check, type) else (check.nested, check.schema)
+    if isinstance(value, Mapping) and isinstance(nested, type):
+        fields = fields_of(nested)
+        return {name: prune_to_schema(fields[name].check, item) for name, item in value.items() if name in fields}
+    if isinstance(value, list) and isinstance(nested, Check):
+        return [pruned for item in value[: schema["maxItems"]] if (pruned := prune_to_schema(nested, item)) or not item]
     return value
 
 
 def required(check: Check) -> Check:
     """Return a variant of ``check`` that also rejects null and the empty string."""
-    low, high = check.schema.get("minimum"), check.schema.get("maximum")
+    minimum, maximum = check.schema.get("minimum"), check.schema.get("maximum")
 
-    def take_given(value: object) -> Any:
+    def parse_required(value: object) -> Any:
         if value is None or value == "":
-            raise InvalidField("is required", remedy=None if low is None else f"give {low} to {high}")
+            raise InvalidField("is required", remedy=None if minimum is None else f"give {minimum} to {maximum}")
         return check(value)
 
-    return dataclasses.replace(check, take=take_given)
+    return dataclasses.replace(check, parse=parse_required)
 
 
-def _unknown(known: Iterable[str]) -> Take:
+def _unknown_field_parser(known: Iterable[str]) -> Parser:
     """Return a parser for an unknown field. It always raises InvalidField, and lists the known fields in the remedy."""
 
-    def refuse(_value: object) -> None:
+    def reject(_value: object) -> None:
         raise InvalidField("is not a field", remedy=f"remove it, or use one of: {', '.join(sorted(known)) or 'none'}")
 
-    return refuse
+    return reject
 
 
 # Check factories. Where a factory accepts extra keyword arguments, they are added to the field's OpenAPI schema. The
@@ -321,41 +321,45 @@ def _unknown(known: Iterable[str]) -> Take:
 
 def section(spec: type[Any], spelling: Callable[[str], str] = camel_case, **schema: Any) -> Check:
     """Return a check that parses a mapping into the nested spec class ``spec``."""
-    return Check(functools.partial(read, spec, spelling=spelling), {"type": "object", **schema}, spec)
+    return Check(functools.partial(read_spec, spec, spelling=spelling), {"type": "object", **schema}, spec)
 
 
-def items(check: Check, limit: int = 256, *, by: Sequence[str] = (), **schema: Any) -> Check:
+def items(check: Check, limit: int = 256, *, unique_by: Sequence[str] = (), **schema: Any) -> Check:
     """Return a check for a list of at most ``limit`` items, each of which must pass ``check``. It produces a tuple.
 
     If ``unique_by`` names fields, no two items may have the same values in all of them.
     """
 
-    def take(value: object) -> tuple[Any, ...]:
+    def parse(value: object) -> tuple[Any, ...]:
         if not isinstance(value, list | tuple) or len(value) > limit:
             raise InvalidField(f"must be a list of at most {limit} items", value=value)
-        found = tuple(read_parts((f"[{index}]", check, item) for index, item in enumerate(value)).values())
-        keys = [[item.get(name) for name in by] for item in value] if by else []
+        parsed = tuple(read_parts((f"[{index}]", check, item) for index, item in enumerate(value)).values())
+        keys = [[item.get(name) for name in unique_by] for item in value] if unique_by else []
         for index, key in enumerate(keys):
             if key in keys[:index]:
-                raise InvalidField("is there twice", field=f"[{index}].{by[0]}", value=key[0], remedy="give it once")
-        return found
+                raise InvalidField(
+                    "is there twice", field=f"[{index}].{unique_by[0]}", value=key[0], remedy="give it once"
+                )
+        return parsed
 
-    merges = {"x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": list(by)} if by else {}
-    words = {"type": "array", "maxItems": limit, "x-kubernetes-list-type": "atomic", **merges, **schema}
-    return Check(take, words, check)
+    merge_keywords = (
+        {"x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": list(unique_by)} if unique_by else {}
+    )
+    keywords = {"type": "array", "maxItems": limit, "x-kubernetes-list-type": "atomic", **merge_keywords, **schema}
+    return Check(parse, keywords, check)
 
 
-def names(check: Check, limit: int) -> Check:
+def unique_strings(check: Check, limit: int) -> Check:
     """Return a check for a list of at most ``limit`` distinct, non-empty strings, each of which must pass ``check``."""
-    listed = items(required(check), limit, **{"x-kubernetes-list-type": "set"})
+    list_check = items(required(check), limit, **{"x-kubernetes-list-type": "set"})
 
-    def take(value: object) -> tuple[str, ...]:
-        found: tuple[str, ...] = listed(value)
-        if len(dict.fromkeys(found)) != len(found):
+    def parse(value: object) -> tuple[str, ...]:
+        strings: tuple[str, ...] = list_check(value)
+        if len(dict.fromkeys(strings)) != len(strings):
             raise InvalidField("names something twice", value=value, remedy="remove the duplicate")
-        return found
+        return strings
 
-    return dataclasses.replace(listed, take=take)
+    return dataclasses.replace(list_check, parse=parse)
 
 
 def mapping(value: object) -> Mapping[str, Any]:
@@ -365,43 +369,45 @@ def mapping(value: object) -> Mapping[str, Any]:
     return value
 
 
-def passed_on(of: type[Any] | Check, **schema: Any) -> Check:
+def passthrough(nested: type[Any] | Check, **schema: Any) -> Check:
     """Return a check that accepts any mapping and leaves it unparsed, for values that are passed on to Kubernetes.
 
     ``nested`` declares the content of the mapping for the CRD.
     """
-    return Check(mapping, {"type": "object", **schema}, of)
+    return Check(mapping, {"type": "object", **schema}, nested)
 
 
 def labels(*reserved: str) -> Check:
     """Return a check for Kubernetes labels. Keys that start with a ``reserved`` prefix are rejected."""
-    return _texts("labels", 63, reserved)
+    return _string_map("labels", 63, reserved)
 
 
 def object_annotations(*reserved: str) -> Check:
     """Return a check for Kubernetes annotations. Keys that start with a ``reserved`` prefix are rejected."""
-    return _texts("annotations", 4096, reserved)
+    return _string_map("annotations", 4096, reserved)
 
 
-def _texts(kind: str, limit: int, reserved: tuple[str, ...]) -> Check:
+def _string_map(kind: str, limit: int, reserved: tuple[str, ...]) -> Check:
     """Return a check for a mapping of strings to strings. Only the CRD enforces ``limit``, the length of a value."""
 
-    def take_one(name: object, value: object) -> object:
+    def parse_entry(name: object, value: object) -> object:
         if not isinstance(name, str) or not isinstance(value, str):
-            raise InvalidField("must be text", value=value, remedy=_in_quotes(value))
+            raise InvalidField("must be text", value=value, remedy=_quoting_remedy(value))
         if name.startswith(reserved):
             raise InvalidField("is a name that is ours", remedy=f"use names without {', '.join(reserved)}")
         return value
 
-    def take(value: object) -> dict[str, Any]:
-        return read_parts((str(name), functools.partial(take_one, name), item) for name, item in mapping(value).items())
+    def parse(value: object) -> dict[str, Any]:
+        return read_parts(
+            (str(name), functools.partial(parse_entry, name), item) for name, item in mapping(value).items()
+        )
 
     schema: dict[str, Any] = {"type": "object", "maxProperties": 32}
     if reserved:
         rule = " && ".join(f"!k.startsWith('{prefix}')" for prefix in reserved)
-        says = f"{kind} of {' and '.join(reserved)} are set by the operator: choose another prefix"
-        schema["x-kubernetes-validations"] = [{"rule": f"self.all(k, {rule})", "message": says}]
-    return Check(take, schema, text(limit))
+        message = f"{kind} of {' and '.join(reserved)} are set by the operator: choose another prefix"
+        schema["x-kubernetes-validations"] = [{"rule": f"self.all(k, {rule})", "message": message}]
+    return Check(parse, schema, text(limit))
 
 
 def text(limit: int = 4096, rule: Callable[[str], str] = str, *, mismatch: str = "", **schema: Any) -> Check:
@@ -411,14 +417,16 @@ def text(limit: int = 4096, rule: Callable[[str], str] = str, *, mismatch: str =
     is the API server's message for a string that does not match the schema's ``pattern``.
     """
 
-    def take(value: object) -> str:
+    def parse(value: object) -> str:
         if not isinstance(value, str) or len(value) > limit:
-            raise InvalidField(f"must be text of at most {limit} characters", value=value, remedy=_in_quotes(value))
+            raise InvalidField(
+                f"must be text of at most {limit} characters", value=value, remedy=_quoting_remedy(value)
+            )
         return rule(value) if value else value
 
     pattern = schema.get("pattern")
     format_rule = _pattern_rule(pattern, mismatch) if pattern and mismatch else None
-    return Check(take, {"type": "string", "maxLength": limit, **schema}, format_rule=format_rule)
+    return Check(parse, {"type": "string", "maxLength": limit, **schema}, format_rule=format_rule)
 
 
 def _pattern_rule(pattern: str, message: str) -> Rule:
@@ -449,7 +457,7 @@ content_identifier = text(
 )
 """Check for a content id: a BLAKE3 hash as 64 lowercase hex digits."""
 
-moment = text(64, maxLength=40, format="date-time")
+date_time = text(64, maxLength=40, format="date-time")
 """Check for an RFC 3339 timestamp. The value stays a string, and only the CRD validates its format."""
 
 
@@ -464,10 +472,10 @@ def matching(pattern: str, message: str, remedy: str, /, *, limit: int = 253, **
     return text(limit, rule, mismatch=f"{message}: {remedy}", **{"pattern": f"^{pattern}$", **schema})
 
 
-def secretive(check: Check) -> Check:
+def redacted(check: Check) -> Check:
     """Return a variant of ``check`` whose errors omit the rejected value, since a URL may contain credentials."""
 
-    def take(value: object) -> Any:
+    def parse(value: object) -> Any:
         try:
             return check(value)
         except InvalidField as error:
@@ -475,7 +483,7 @@ def secretive(check: Check) -> Check:
                 violation.value = None
             raise
 
-    return dataclasses.replace(check, take=take)
+    return dataclasses.replace(check, parse=parse)
 
 
 _WEB_URL = re.compile(
@@ -488,8 +496,8 @@ def check_web_url(value: str) -> str:
 
     Raises InvalidField if the URL is malformed or its port is out of range.
     """
-    found = _WEB_URL.fullmatch(value)
-    if found is None or not 0 < int(found["port"] or 80) < 65_536:
+    matched = _WEB_URL.fullmatch(value)
+    if matched is None or not 0 < int(matched["port"] or 80) < 65_536:
         raise InvalidField("is not a URL that can be used", remedy="write http://host:port/path or https://host/path")
     scheme, _, rest = value.partition("://")
     return f"{scheme.lower()}://{rest}"
@@ -510,14 +518,14 @@ entry_name = matching("[-._a-zA-Z0-9]+", "is not the name of an entry", "use a-z
 
 def choice(*choices: str) -> Check:
     """Return a check for a string that must be one of ``choices``."""
-    says = f"use {' or '.join(choices)}"
-    return matching("|".join(choices), "is not a choice", says, maxLength=32, pattern=None, enum=list(choices))
+    remedy = f"use {' or '.join(choices)}"
+    return matching("|".join(choices), "is not a choice", remedy, maxLength=32, pattern=None, enum=list(choices))
 
 
 def integer(minimum: int, maximum: int) -> Check:
     """Return a check for an integer from ``minimum`` to ``maximum``, inclusive."""
 
-    def take(value: object) -> int:
+    def parse(value: object) -> int:
         if type(value) is not int:
             is_quoted = isinstance(value, str) and value.strip().isdecimal()
             raise InvalidField(
@@ -527,11 +535,11 @@ def integer(minimum: int, maximum: int) -> Check:
             raise InvalidField("is out of range", value=value, remedy=f"use {minimum} to {maximum}")
         return value
 
-    words = {"type": "integer", "format": "int32" if maximum < 2**31 else "int64"}
-    return Check(take, {**words, "minimum": minimum, "maximum": maximum})
+    keywords = {"type": "integer", "format": "int32" if maximum < 2**31 else "int64"}
+    return Check(parse, {**keywords, "minimum": minimum, "maximum": maximum})
 
 
-def _boolean(value: object) -> bool:
+def _parse_boolean(value: object) -> bool:
     if not isinstance(value, bool):
         is_quoted = isinstance(value, str) and value.strip().lower() in ("true", "false")
         raise InvalidField(
@@ -540,52 +548,58 @@ def _boolean(value: object) -> bool:
     return value
 
 
-boolean = Check(_boolean, {"type": "boolean"})
+boolean = Check(_parse_boolean, {"type": "boolean"})
 """Check for true or false."""
 
 
-def duration(minimum: str, maximum: str, *, or_none: bool = False) -> Check:
+def duration(minimum: str, maximum: str, *, allow_zero: bool = False) -> Check:
     """Return a check for a duration from ``minimum`` to ``maximum``, inclusive, which it parses to milliseconds.
 
     With ``allow_zero``, ``0s`` is accepted as well.
     """
-    within = f"duration(self) >= duration('{minimum}') && duration(self) <= duration('{maximum}')"
-    also, off = (" or 0s", "duration(self) == duration('0s') || ") if or_none else ("", "")
+    range_rule = f"duration(self) >= duration('{minimum}') && duration(self) <= duration('{maximum}')"
+    or_zero, zero_rule = (" or 0s", "duration(self) == duration('0s') || ") if allow_zero else ("", "")
 
-    def take(value: object) -> int:
+    def parse(value: object) -> int:
         milliseconds = parse_duration(value, field="")
-        is_off = or_none and milliseconds == 0
-        if not is_off and not parse_duration(minimum, field="") <= milliseconds <= parse_duration(maximum, field=""):
-            raise InvalidField("is out of range", value=value, remedy=f"use {minimum} to {maximum}{also}")
+        is_disabled = allow_zero and milliseconds == 0
+        if not is_disabled and not parse_duration(minimum, field="") <= milliseconds <= parse_duration(
+            maximum, field=""
+        ):
+            raise InvalidField("is out of range", value=value, remedy=f"use {minimum} to {maximum}{or_zero}")
         return milliseconds
 
     rule = {
-        "rule": off + within,
-        "message": f"must lie between {minimum} and {maximum}{also.replace(' or', ', or be')}",
+        "rule": zero_rule + range_rule,
+        "message": f"must lie between {minimum} and {maximum}{or_zero.replace(' or', ', or be')}",
     }
-    schema = {"type": "string", "minLength": 2, "maxLength": 32, "pattern": _PATTERN_OF_DURATIONS}
-    return Check(take, {**schema, "x-kubernetes-validations": [rule]}, format_rule=DURATION_FORMAT)
+    schema = {"type": "string", "minLength": 2, "maxLength": 32, "pattern": _DURATION_PATTERN}
+    return Check(parse, {**schema, "x-kubernetes-validations": [rule]}, format_rule=DURATION_FORMAT)
 
 
-def _quantity(value: object) -> str:
+def _parse_manifest_quantity(value: object) -> str:
     """Return a Kubernetes quantity as a string, or raise InvalidField with a suggestion such as ``10G`` for ``10
     GB``.
     """
-    given = str(value) if type(value) in (int, str) else ""
-    if not _is_quantity(given):
-        meant = "".join(given.split()).removesuffix("B")
-        usual = "use a number with a unit, such as 10Gi or 500m"
-        raise InvalidField("is not a quantity", value=value, remedy=f"write {meant}" if _is_quantity(meant) else usual)
-    return given
+    raw_text = str(value) if type(value) in (int, str) else ""
+    if not _is_quantity(raw_text):
+        corrected = "".join(raw_text.split()).removesuffix("B")
+        general_remedy = "use a number with a unit, such as 10Gi or 500m"
+        raise InvalidField(
+            "is not a quantity", value=value, remedy=f"write {corrected}" if _is_quantity(corrected) else general_remedy
+        )
+    return raw_text
 
 
-_PATTERN_OF_SIZES = r"^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$"
-SIZE_FORMAT = _pattern_rule(_PATTERN_OF_SIZES, "is not a size: use a number with a unit, such as 10Gi or 500M")
-quantity = Check(_quantity, {"type": "string", "maxLength": 24, "pattern": _PATTERN_OF_SIZES}, format_rule=SIZE_FORMAT)
+_SIZE_PATTERN = r"^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$"
+SIZE_FORMAT = _pattern_rule(_SIZE_PATTERN, "is not a size: use a number with a unit, such as 10Gi or 500M")
+quantity = Check(
+    _parse_manifest_quantity, {"type": "string", "maxLength": 24, "pattern": _SIZE_PATTERN}, format_rule=SIZE_FORMAT
+)
 """Check for a Kubernetes quantity such as ``10Gi``. The value stays a string."""
 
 
-def _in_quotes(value: object) -> str | None:
+def _quoting_remedy(value: object) -> str | None:
     """Return the advice to quote a string that YAML parsed as a boolean or a number, or None for other values."""
     if isinstance(value, bool):
         return "put it in quotes: YAML takes yes, no, on, off, y and n for true and false"
@@ -593,29 +607,29 @@ def _in_quotes(value: object) -> str | None:
 
 
 def _is_quantity(value: str) -> bool:
-    return _QUANTITY_OF_MANIFESTS.fullmatch(value) is not None and parse_quantity(value) is not None
+    return _MANIFEST_QUANTITY.fullmatch(value) is not None and parse_quantity(value) is not None
 
 
 # Durations are written as ``15s``, ``1m30s`` or ``500ms`` in manifests, and are milliseconds in code.
 
 _FRACTION = r"(?:\.[0-9]{1,3})?"
-_PARTS = (("h", _FRACTION), ("m(?!s)", _FRACTION), ("s", _FRACTION), ("ms", ""))
-_DURATION = re.compile("".join(f"(?:([0-9]{{1,6}}{fraction}){unit})?" for unit, fraction in _PARTS))
+_DURATION_UNITS = (("h", _FRACTION), ("m(?!s)", _FRACTION), ("s", _FRACTION), ("ms", ""))
+_DURATION = re.compile("".join(f"(?:([0-9]{{1,6}}{fraction}){unit})?" for unit, fraction in _DURATION_UNITS))
 # The API server's regular expressions (RE2) have no lookahead. Its pattern matches the same strings without one.
-_FOR_SERVERS = "".join(f"([0-9]{{1,6}}{fraction}{unit})?" for unit, fraction in _PARTS)
-_PATTERN_OF_DURATIONS = f"^{_FOR_SERVERS}$".replace("(?!s)", "").replace("(?:", "(")
+_DURATION_GROUPS = "".join(f"([0-9]{{1,6}}{fraction}{unit})?" for unit, fraction in _DURATION_UNITS)
+_DURATION_PATTERN = f"^{_DURATION_GROUPS}$".replace("(?!s)", "").replace("(?:", "(")
 DURATION_FORMAT = _pattern_rule(
-    _PATTERN_OF_DURATIONS, "is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms"
+    _DURATION_PATTERN, "is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms"
 )
-_SPELLINGS = {
+_UNIT_SPELLINGS = {
     "d": "d|days?",
     "h": "h|hrs?|hours?",
     "m": "m|mins?|minutes?",
     "s": "s|secs?|seconds?",
     "ms": "ms|msecs?|milliseconds?",
 }
-_SPELT = re.compile(r"\s*([0-9]{1,6}(?:\.[0-9]{1,3})?)\s*([a-z]+)\s*")
-_SIZES = (("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1))
+_NUMBER_AND_UNIT = re.compile(r"\s*([0-9]{1,6}(?:\.[0-9]{1,3})?)\s*([a-z]+)\s*")
+_UNIT_MILLISECONDS = (("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1))
 
 
 def parse_duration(text: object, *, field: str) -> int:
@@ -624,11 +638,15 @@ def parse_duration(text: object, *, field: str) -> int:
     if matched is None:
         # Other spellings are recognized only to suggest a correction. Accepting them here would allow manifests that
         # the CRD's pattern rejects on Kubernetes.
-        meant = _meant(text) if isinstance(text, str) else None
-        usual = "use hours, minutes, seconds, milliseconds in this order, such as 1h, 1m30s, 1.5s or 500ms"
-        remedy = f"write {format_duration(meant)}" if meant else usual
+        guessed_ms = _guess_duration(text) if isinstance(text, str) else None
+        general_remedy = "use hours, minutes, seconds, milliseconds in this order, such as 1h, 1m30s, 1.5s or 500ms"
+        remedy = f"write {format_duration(guessed_ms)}" if guessed_ms else general_remedy
         raise InvalidField("is not a duration", field=field, value=text, remedy=remedy)
-    return sum(_milliseconds(part, size) for part, (_, size) in zip(matched.groups(), _SIZES, strict=True) if part)
+    return sum(
+        _to_milliseconds(part, size)
+        for part, (_, size) in zip(matched.groups(), _UNIT_MILLISECONDS, strict=True)
+        if part
+    )
 
 
 def format_duration(milliseconds: int) -> str:
@@ -639,29 +657,29 @@ def format_duration(milliseconds: int) -> str:
     if milliseconds <= 0:
         return "0s"
     text = ""
-    for unit, size in _SIZES:
+    for unit, size in _UNIT_MILLISECONDS:
         count, milliseconds = divmod(milliseconds, size)
         if count:
             text += f"{count}{unit}"
     return text
 
 
-def _meant(text: str) -> int | None:
+def _guess_duration(text: str) -> int | None:
     """Return the milliseconds of a duration in an unsupported spelling, such as ``10 sec``, ``1d`` or ``PT10S``.
 
     Returns None if the text is not recognized.
     """
     rest, total = re.sub(r"\Ap(?=[0-9]+d)|\Apt|(?<=d)t", "", text.lower()), 0
-    while part := _SPELT.match(rest):
-        unit = next((unit for unit, pattern in _SPELLINGS.items() if re.fullmatch(pattern, part[2])), None)
+    while part := _NUMBER_AND_UNIT.match(rest):
+        unit = next((unit for unit, pattern in _UNIT_SPELLINGS.items() if re.fullmatch(pattern, part[2])), None)
         if unit is None:
             return None
-        total += _milliseconds(part[1], 86_400_000 if unit == "d" else dict(_SIZES)[unit])
+        total += _to_milliseconds(part[1], 86_400_000 if unit == "d" else dict(_UNIT_MILLISECONDS)[unit])
         rest = rest[part.end() :]
     return None if rest else total
 
 
-def _milliseconds(number: str, unit: int) -> int:
+def _to_milliseconds(number: str, unit_ms: int) -> int:
     """Convert a decimal ``number`` of units, each ``unit_ms`` long, to whole milliseconds without using floats."""
     whole, _, fraction = number.partition(".")
-    return int(whole) * unit + int(fraction.ljust(3, "0") or 0) * unit // 1_000
+    return int(whole) * unit_ms + int(fraction.ljust(3, "0") or 0) * unit_ms // 1_000

@@ -17,12 +17,12 @@ from agentworld_core.manifests.fields import (
     items,
     labels,
     mapping,
-    passed_on,
+    passthrough,
     section,
     text,
 )
 
-_amounts = passed_on(
+_resource_quantities = passthrough(
     Check(
         mapping,
         {
@@ -46,9 +46,9 @@ _variable_name = text(
     pattern="^[A-Za-z_][A-Za-z0-9_]*$",
     mismatch="is not a variable name: use letters, digits and '_', and do not begin with a digit",
 )
-Label = Annotated[str, text(316, minLength=1)]
-Texts = Annotated[tuple[str, ...], items(text(63), 32)]
-Labels = Annotated[tuple[str, ...], items(text(316), 16)]
+LabelKey = Annotated[str, text(316, minLength=1)]
+ShortStrings = Annotated[tuple[str, ...], items(text(63), 32)]
+LabelKeys = Annotated[tuple[str, ...], items(text(316), 16)]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -56,13 +56,13 @@ class Resources:
     """The resource requests and limits of a container."""
 
     #: Compute resources that are reserved for the container, such as cpu: 250m and memory: 1Gi.
-    requests: Annotated[Any, _amounts] = None
+    requests: Annotated[Any, _resource_quantities] = None
     #: Maximum compute resources that the container may use, such as cpu: 2 and memory: 1Gi.
-    limits: Annotated[Any, _amounts] = None
+    limits: Annotated[Any, _resource_quantities] = None
 
 
 @dataclass(frozen=True, kw_only=True)
-class Variable:
+class EnvVar:
     """An environment variable of the container."""
 
     name: Annotated[str, _variable_name]  #: Name of the environment variable.
@@ -86,14 +86,14 @@ class Toleration:
 
 
 @dataclass(frozen=True, kw_only=True)
-class LabelCondition:
+class LabelSelectorRequirement:
     """A requirement on the value or the presence of one label."""
 
-    key: Label  #: Label key that the requirement applies to.
+    key: LabelKey  #: Label key that the requirement applies to.
     #: Relationship between the label and the values.
     operator: Annotated[str, choice("In", "NotIn", "Exists", "DoesNotExist")]
     #: Values to compare with. Required for In and NotIn, and must be empty for Exists and DoesNotExist.
-    values: Texts = ()
+    values: ShortStrings = ()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -102,27 +102,27 @@ class LabelSelector:
 
     match_labels: Annotated[Any, labels()] = None  #: Labels that an object must have, with exactly these values.
     #: Label requirements, all of which must be met.
-    match_expressions: Annotated[tuple[Any, ...], items(section(LabelCondition), 16)] = ()
+    match_expressions: Annotated[tuple[Any, ...], items(section(LabelSelectorRequirement), 16)] = ()
 
 
 @dataclass(frozen=True, kw_only=True)
-class NodeCondition:
+class NodeSelectorRequirement:
     """A requirement on one label or field of a Kubernetes node."""
 
-    key: Label  #: Label key or field path that the requirement applies to.
+    key: LabelKey  #: Label key or field path that the requirement applies to.
     #: Relationship between the label or field and the values.
     operator: Annotated[str, choice("In", "NotIn", "Exists", "DoesNotExist", "Gt", "Lt")]
-    values: Texts = ()  #: Values to compare with. Gt and Lt take exactly one, and Exists and DoesNotExist take none.
+    values: ShortStrings = ()  #: Values to compare with. Gt and Lt take exactly one, and Exists and DoesNotExist take none.
 
 
 @dataclass(frozen=True, kw_only=True)
-class NodeTerm:
+class NodeSelectorTerm:
     """A set of requirements, all of which a Kubernetes node must meet."""
 
     #: Requirements on the labels of the node.
-    match_expressions: Annotated[tuple[Any, ...], items(section(NodeCondition), 16)] = ()
+    match_expressions: Annotated[tuple[Any, ...], items(section(NodeSelectorRequirement), 16)] = ()
     #: Requirements on the fields of the node, such as metadata.name.
-    match_fields: Annotated[tuple[Any, ...], items(section(NodeCondition), 16)] = ()
+    match_fields: Annotated[tuple[Any, ...], items(section(NodeSelectorRequirement), 16)] = ()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -130,18 +130,18 @@ class NodeSelector:
     """A query that selects the Kubernetes nodes that match at least one of its terms."""
 
     #: Node selector terms. A node must match at least one of them.
-    node_selector_terms: Annotated[tuple[Any, ...], items(section(NodeTerm), 16, minItems=1)]
+    node_selector_terms: Annotated[tuple[Any, ...], items(section(NodeSelectorTerm), 16, minItems=1)]
 
 
 Weight = Annotated[int, integer(1, 100)]
 
 
 @dataclass(frozen=True, kw_only=True)
-class NodeWish:
+class PreferredSchedulingTerm:
     """A weighted preference for the Kubernetes nodes that match a term."""
 
     weight: Weight  #: Weight of this preference, from 1 to 100.
-    preference: NodeTerm  #: Requirements that a preferred node meets.
+    preference: NodeSelectorTerm  #: Requirements that a preferred node meets.
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -151,33 +151,35 @@ class NodeAffinity:
     #: Requirements that a node must meet for the pod to be scheduled on it.
     required_during_scheduling_ignored_during_execution: NodeSelector | None = None
     #: Preferences that the scheduler tries to satisfy when it chooses a node.
-    preferred_during_scheduling_ignored_during_execution: Annotated[Any, items(section(NodeWish), 16)] = ()
+    preferred_during_scheduling_ignored_during_execution: Annotated[
+        Any, items(section(PreferredSchedulingTerm), 16)
+    ] = ()
 
 
 @dataclass(frozen=True, kw_only=True)
-class PodTerm:
+class PodAffinityTerm:
     """A set of pods, and the topology domain that this pod should share with them (affinity) or avoid
     (anti-affinity).
     """
 
     #: Node label that defines the topology domain, such as kubernetes.io/hostname or topology.kubernetes.io/zone.
-    topology_key: Label
+    topology_key: LabelKey
     label_selector: LabelSelector | None = None  #: Selects the pods that the term refers to. If omitted, no pods match.
-    match_label_keys: Labels = ()  #: Label keys for which the selected pods must have the same values as this pod.
+    match_label_keys: LabelKeys = ()  #: Label keys for which the selected pods must have the same values as this pod.
     #: Label keys for which the selected pods must have different values than this pod.
-    mismatch_label_keys: Labels = ()
+    mismatch_label_keys: LabelKeys = ()
     #: Namespaces in which pods are selected. Defaults to the namespace of this resource, unless namespaceSelector is
     #: set.
-    namespaces: Texts = ()
+    namespaces: ShortStrings = ()
     namespace_selector: LabelSelector | None = None  #: Selects, by label, the namespaces in which pods are selected.
 
 
 @dataclass(frozen=True, kw_only=True)
-class PodWish:
+class WeightedPodAffinityTerm:
     """A weighted preference for a pod affinity or anti-affinity term."""
 
     weight: Weight  #: Weight of this preference, from 1 to 100.
-    pod_affinity_term: PodTerm  #: The pods and the topology domain that this preference refers to.
+    pod_affinity_term: PodAffinityTerm  #: The pods and the topology domain that this preference refers to.
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -185,9 +187,11 @@ class PodAffinity:
     """The rules that place a pod relative to other pods, used for both affinity and anti-affinity."""
 
     #: Terms that must all be satisfied for the pod to be scheduled.
-    required_during_scheduling_ignored_during_execution: Annotated[Any, items(section(PodTerm), 8)] = ()
+    required_during_scheduling_ignored_during_execution: Annotated[Any, items(section(PodAffinityTerm), 8)] = ()
     #: Terms that the scheduler tries to satisfy when it chooses a node.
-    preferred_during_scheduling_ignored_during_execution: Annotated[Any, items(section(PodWish), 8)] = ()
+    preferred_during_scheduling_ignored_during_execution: Annotated[
+        Any, items(section(WeightedPodAffinityTerm), 8)
+    ] = ()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -203,7 +207,7 @@ class Affinity:
 class SpreadConstraint:
     """A constraint on how matching pods are spread across topology domains, such as nodes or zones."""
 
-    topology_key: Label  #: Node label that defines the topology domain, such as topology.kubernetes.io/zone.
+    topology_key: LabelKey  #: Node label that defines the topology domain, such as topology.kubernetes.io/zone.
     #: Action to take if the constraint cannot be satisfied: leave the pod pending (DoNotSchedule), or schedule it with
     #: the least skew (ScheduleAnyway).
     when_unsatisfiable: Annotated[str, choice("DoNotSchedule", "ScheduleAnyway")]
@@ -214,7 +218,7 @@ class SpreadConstraint:
     #: Selects the pods that are counted in each domain. The operator adds no selector, so if this is omitted, no pods
     #: are counted and the constraint has no effect.
     label_selector: LabelSelector | None = None
-    match_label_keys: Labels = ()  #: Label keys for which the counted pods must have the same values as this pod.
+    match_label_keys: LabelKeys = ()  #: Label keys for which the counted pods must have the same values as this pod.
     #: Whether nodes that the pod's node affinity or node selector excludes are left out of the calculation (Honor) or
     #: included (Ignore). Defaults to Honor.
     node_affinity_policy: Annotated[str, choice("Honor", "Ignore")] = ""

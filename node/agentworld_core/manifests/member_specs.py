@@ -8,10 +8,11 @@ from typing import Annotated, ClassVar
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.fields import (
-    SAME_ID,
-    Fixed,
+    ID_UNCHANGED_RULE,
+    Immutable,
     Rule,
     choice,
+    date_time,
     duration,
     entry_name,
     format_duration,
@@ -20,10 +21,9 @@ from agentworld_core.manifests.fields import (
     items,
     key_identifier,
     matching,
-    moment,
-    names,
     section,
     text,
+    unique_strings,
 )
 from agentworld_core.manifests.pod_template import ValidatorTemplate
 from agentworld_core.manifests.window_spec import WindowSpec
@@ -61,16 +61,16 @@ class ValidatorSpec(ValidatorTemplate):
     """The ``spec`` of a Validator, with defaults applied."""
 
     #: Name of the World that this Validator belongs to, in the same namespace. Immutable.
-    world: Annotated[str, identifier, Fixed("a Validator cannot move to another World", "make a new one there")]
+    world: Annotated[str, identifier, Immutable("a Validator cannot move to another World", "make a new one there")]
     #: Id of the validator in the membership directory and in its votes. Defaults to the name of this resource.
     #: Immutable.
     validator_id: Annotated[
         str,
         identifier,
-        Fixed(
+        Immutable(
             "validatorId cannot be changed: votes are signed with it",
             "make another Validator instead",
-            SAME_ID,
+            ID_UNCHANGED_RULE,
         ),
     ] = ""
     weight: Annotated[int, integer(1, 1_000_000)] = 1  #: Voting weight of the validator.
@@ -81,7 +81,7 @@ class ValidatorSpec(ValidatorTemplate):
     #: does not vote. The other roles have no effect.
     roles: Annotated[
         tuple[str, ...],
-        names(choice(*VALIDATOR_ROLES), 8),
+        unique_strings(choice(*VALIDATOR_ROLES), 8),
         Rule(
             "self.exists(r, r == 'validator' || r == 'executor' || r == 'storage')",
             "a Validator has the role validator, executor or storage; observers and gateways are set in the World",
@@ -105,7 +105,7 @@ class ValidatorSpec(ValidatorTemplate):
                 remedy="add the role validator, or executor or storage for a node that does not vote",
             )
 
-    def refused_edits(self, old: ValidatorSpec) -> Iterator[InvalidField]:
+    def edit_violations(self, old: ValidatorSpec) -> Iterator[InvalidField]:
         """Yield an error if the edit from ``old`` to this spec adds or removes the role ``validator``."""
         if ("validator" in old.roles) is not ("validator" in self.roles):
             yield InvalidField(
@@ -160,7 +160,7 @@ class RevokedSpec:
     #: Human-readable reason for the revocation, which is recorded with it.
     reason: Annotated[str, text(256, minLength=1)] = "unspecified"
     #: Time of the revocation. Defaults to the time at which the operator processes this entry.
-    at: Annotated[str, moment] = ""
+    at: Annotated[str, date_time] = ""
 
 
 MAX_GENERATION_STEP = 100
@@ -170,7 +170,7 @@ It is more than 1 because several commits may each raise the generation between 
 a typo cannot use up all generations.
 """
 _STEP_TOO_LARGE = f"generation grows by at most {MAX_GENERATION_STEP} in one edit"
-_NEVER_BACK = "generation never goes back: an old key is not used again"
+_GENERATION_DECREASED = "generation never goes back: an old key is not used again"
 
 # CEL transition rules for the fields that supply a key: the first requires a new value when the generation changes, and
 # the second forbids a new value while the generation stays the same.
@@ -178,7 +178,7 @@ _CHANGES_WITH_GENERATION = (
     "self.spec.generation == oldSelf.spec.generation || !has(self.{path}) || !has(oldSelf.{path})"
     " || self.{path} != oldSelf.{path}"
 )
-_STAYS_OTHERWISE = (
+_FIXED_WITHIN_GENERATION = (
     "self.spec.generation != oldSelf.spec.generation"
     " || (has(self.{path}) ? has(oldSelf.{path}) && self.{path} == oldSelf.{path} : !has(oldSelf.{path}))"
 )
@@ -218,26 +218,26 @@ class MembershipKeySpec:
     )
 
     #: Name of the World that this key belongs to, in the same namespace. Immutable.
-    world: Annotated[str, identifier, Fixed("a MembershipKey cannot move to another World", "make a new one there")]
+    world: Annotated[str, identifier, Immutable("a MembershipKey cannot move to another World", "make a new one there")]
     #: Use of the key. A Validator key signs votes and blocks. A Governance key signs membership changes and
     #: revocations. Immutable.
     purpose: Annotated[
         str,
         choice("Governance", "Validator"),
-        Fixed("the purpose of a key cannot be changed", "make another MembershipKey instead"),
+        Immutable("the purpose of a key cannot be changed", "make another MembershipKey instead"),
     ] = "Validator"
     #: Name of the Validator that signs with this key. Required for the purpose Validator, and not allowed for
     #: Governance. Immutable.
     validator: Annotated[
         str,
         identifier,
-        Fixed("a key cannot be handed to another validator", "make another MembershipKey instead"),
+        Immutable("a key cannot be handed to another validator", "make another MembershipKey instead"),
     ] = ""
     #: Signature algorithm of the key. Immutable.
     algorithm: Annotated[
         str,
         choice("Ed25519"),
-        Fixed("the algorithm of a key cannot be changed", "make another MembershipKey instead"),
+        Immutable("the algorithm of a key cannot be changed", "make another MembershipKey instead"),
     ] = "Ed25519"
     #: Requested generation of the key. Increase it to rotate the key, by at most 100 in one edit. It cannot be
     #: decreased. A revocation or a scheduled rotation also creates a generation, so status.activeGeneration may be
@@ -245,7 +245,7 @@ class MembershipKeySpec:
     generation: Annotated[
         int,
         integer(1, 1_000_000),
-        Rule("self >= oldSelf", f"{_NEVER_BACK}. Keep the current value, or raise it to rotate again"),
+        Rule("self >= oldSelf", f"{_GENERATION_DECREASED}. Keep the current value, or raise it to rotate again"),
         Rule(f"self <= oldSelf + {MAX_GENERATION_STEP}", _STEP_TOO_LARGE),
     ] = 1
     #: Schedule for automatic rotation, and the overlap between an old key and its successor.
@@ -256,7 +256,7 @@ class MembershipKeySpec:
         KeyReference | None,
         Rule(
             "!(has(oldSelf.status) && has(oldSelf.status.keys) && oldSelf.status.keys.exists(k, has(k.generation)"
-            f" && k.generation == oldSelf.spec.generation)) || {_STAYS_OTHERWISE}",
+            f" && k.generation == oldSelf.spec.generation)) || {_FIXED_WITHIN_GENERATION}",
             "the key of this generation exists already: raise generation by one together with secretRef",
         ),
     ] = None
@@ -272,7 +272,7 @@ class MembershipKeySpec:
             " made",
         ),
         Rule(
-            _STAYS_OTHERWISE,
+            _FIXED_WITHIN_GENERATION,
             "the key of this generation exists already: raise generation by one together with publicKey",
         ),
     ] = ""
@@ -281,7 +281,7 @@ class MembershipKeySpec:
     revoked: Annotated[
         tuple[RevokedSpec, ...],
         # Without a server-side default, removing the whole list would bypass the transition rule below.
-        items(section(RevokedSpec), by=["keyId"], default=[]),
+        items(section(RevokedSpec), unique_by=["keyId"], default=[]),
         Rule(
             "oldSelf.{path}.all(o, self.{path}.exists(n, n.keyId == o.keyId) || (has(oldSelf.status)"
             " && has(oldSelf.status.unknownKeyIds) && o.keyId in oldSelf.status.unknownKeyIds))",
@@ -301,21 +301,21 @@ class MembershipKeySpec:
                 "has no meaning for purpose Governance", field="validator", value=self.validator, remedy="remove it"
             )
         if self.public_key:
-            self._check_kept_elsewhere()
+            self._check_offline_key()
 
-    def _check_kept_elsewhere(self) -> None:
+    def _check_offline_key(self) -> None:
         """Raise InvalidField if ``public_key`` is combined with a setting that needs the private key."""
         if self.purpose != "Governance":
-            says = "is for purpose Governance alone: a validator signs with a private key of its own"
-            raise InvalidField(says, field="publicKey", value=self.public_key, remedy="remove it")
+            message = "is for purpose Governance alone: a validator signs with a private key of its own"
+            raise InvalidField(message, field="publicKey", value=self.public_key, remedy="remove it")
         if self.secret_ref is not None:
-            says = "stands beside secretRef, and a key is kept either here or elsewhere"
-            raise InvalidField(says, field="publicKey", value=self.public_key, remedy="remove one of them")
+            message = "stands beside secretRef, and a key is kept either here or elsewhere"
+            raise InvalidField(message, field="publicKey", value=self.public_key, remedy="remove one of them")
         if self.rotation.interval_ms:
-            says = "has no meaning with publicKey: only who keeps the private key can make the next one"
-            raise InvalidField(says, field="rotation.interval", remedy="remove it")
+            message = "has no meaning with publicKey: only who keeps the private key can make the next one"
+            raise InvalidField(message, field="rotation.interval", remedy="remove it")
 
-    def refused_edits(
+    def edit_violations(
         self, old: MembershipKeySpec, *, settled: bool, unknown_key_ids: Collection[str] = ()
     ) -> Iterator[InvalidField]:
         """Yield an error for each forbidden change from ``old`` to this spec.
@@ -326,7 +326,7 @@ class MembershipKeySpec:
         """
         if self.generation < old.generation:
             yield InvalidField(
-                _NEVER_BACK,
+                _GENERATION_DECREASED,
                 field="spec.generation",
                 value=self.generation,
                 remedy=f"use {old.generation}, or {old.generation + 1} to rotate",
@@ -338,41 +338,46 @@ class MembershipKeySpec:
                 value=self.generation,
                 remedy=f"use {old.generation + 1}",
             )
-        yield from self._refused_edits_of_key(old, settled=settled)
-        yield from self._refused_edits_of_revoked(old, unknown_key_ids)
+        yield from self._key_source_violations(old, settled=settled)
+        yield from self._revoked_list_violations(old, unknown_key_ids)
 
-    def _refused_edits_of_key(self, old: MembershipKeySpec, *, settled: bool) -> Iterator[InvalidField]:
+    def _key_source_violations(self, old: MembershipKeySpec, *, settled: bool) -> Iterator[InvalidField]:
         """Yield an error if the key source changes within a generation, or a new generation reuses the public key."""
-        secret, public = self.secret_ref.name if self.secret_ref else None, self.public_key or None
-        same_secret, same_public = self.secret_ref == old.secret_ref, self.public_key == old.public_key
+        secret_name, public_key = self.secret_ref.name if self.secret_ref else None, self.public_key or None
+        same_secret, same_public_key = self.secret_ref == old.secret_ref, self.public_key == old.public_key
         if self.generation != old.generation:
-            if public and same_public:
-                says, way_out = "a new generation needs a new public key", "write that of another, or remove publicKey"
-                yield InvalidField(says, field="spec.publicKey", value=public, remedy=f"{way_out} to have a key made")
+            if public_key and same_public_key:
+                message, remedy = (
+                    "a new generation needs a new public key",
+                    "write that of another, or remove publicKey",
+                )
+                yield InvalidField(
+                    message, field="spec.publicKey", value=public_key, remedy=f"{remedy} to have a key made"
+                )
             return
-        says, way_out = "the key of this generation exists already", "raise generation by one together with"
+        message, remedy = "the key of this generation exists already", "raise generation by one together with"
         if settled and not same_secret:
-            yield InvalidField(says, field="spec.secretRef", value=secret, remedy=f"{way_out} secretRef")
-        if not same_public:
-            yield InvalidField(says, field="spec.publicKey", value=public, remedy=f"{way_out} publicKey")
+            yield InvalidField(message, field="spec.secretRef", value=secret_name, remedy=f"{remedy} secretRef")
+        if not same_public_key:
+            yield InvalidField(message, field="spec.publicKey", value=public_key, remedy=f"{remedy} publicKey")
 
-    def _refused_edits_of_revoked(
+    def _revoked_list_violations(
         self, old: MembershipKeySpec, unknown_key_ids: Collection[str]
     ) -> Iterator[InvalidField]:
         """Yield an error for each entry of ``revoked`` that was changed, or was removed although it matches a key."""
-        kept = {entry.key_id: (index, entry) for index, entry in enumerate(self.revoked)}
+        new_entries = {entry.key_id: (index, entry) for index, entry in enumerate(self.revoked)}
         for entry in old.revoked:
-            index, found = kept.get(entry.key_id, (0, None))
-            if found is None and entry.key_id in unknown_key_ids:
+            index, new_entry = new_entries.get(entry.key_id, (0, None))
+            if new_entry is None and entry.key_id in unknown_key_ids:
                 continue
-            if found is None:
+            if new_entry is None:
                 yield InvalidField(
                     "an entry of revoked cannot be removed: a revocation is for ever",
                     field="spec.revoked",
                     value=entry.key_id,
                     remedy="put it back as it was",
                 )
-            elif found != entry:
+            elif new_entry != entry:
                 yield InvalidField(
                     "an entry of revoked cannot be changed: it has been signed and published",
                     field=f"spec.revoked[{index}]",

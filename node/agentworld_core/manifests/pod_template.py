@@ -9,7 +9,7 @@ from typing import Annotated, Any, ClassVar
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.fields import (
-    Fixed,
+    Immutable,
     Rule,
     choice,
     items,
@@ -17,15 +17,15 @@ from agentworld_core.manifests.fields import (
     matching,
     object_annotations,
     parse_quantity,
-    passed_on,
+    passthrough,
     quantity,
     section,
     text,
 )
-from agentworld_core.manifests.kubernetes import Affinity, Resources, SpreadConstraint, Toleration, Variable
+from agentworld_core.manifests.kubernetes import Affinity, EnvVar, Resources, SpreadConstraint, Toleration
 
-_own_labels = labels("agentworld.dev/", "app.kubernetes.io/")
-_own_annotations = object_annotations("agentworld.dev/")
+_custom_labels = labels("agentworld.dev/", "app.kubernetes.io/")
+_custom_annotations = object_annotations("agentworld.dev/")
 _repository = text(
     512,
     maxLength=255,
@@ -69,7 +69,7 @@ class ImageSpec:
     #: Image pull policy of the node containers.
     pull_policy: Annotated[str, choice("Always", "IfNotPresent", "Never")] = ""
     #: Secrets that hold the credentials for pulling the image.
-    pull_secrets: Annotated[tuple[PullSecret, ...], items(section(PullSecret), 16, by=["name"])] = ()
+    pull_secrets: Annotated[tuple[PullSecret, ...], items(section(PullSecret), 16, unique_by=["name"])] = ()
 
     def reference(self, default: str) -> str:
         """Return the full image reference, or ``default`` if this spec sets no repository, tag or digest.
@@ -89,8 +89,8 @@ class ImageSpec:
         return f"{repository}:{tag or 'latest'}"
 
 
-def _resources(cpu: str) -> dict[str, Any]:
-    return {"requests": {"cpu": "100m", "memory": "256Mi"}, "limits": {"cpu": cpu, "memory": "1Gi"}}
+def _default_resources(cpu_limit: str) -> dict[str, Any]:
+    return {"requests": {"cpu": "100m", "memory": "256Mi"}, "limits": {"cpu": cpu_limit, "memory": "1Gi"}}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -98,28 +98,28 @@ class PodTemplate:
     """The resources, environment, scheduling and metadata of a node's pod."""
 
     #: Resource requests and limits of the validator's container.
-    resources: Annotated[Mapping[str, Any], passed_on(Resources)] = dataclasses.field(
-        default_factory=lambda: _resources("2")
+    resources: Annotated[Mapping[str, Any], passthrough(Resources)] = dataclasses.field(
+        default_factory=lambda: _default_resources("2")
     )
     #: Additional environment variables for the node's container, such as HTTPS_PROXY.
-    env: Annotated[tuple[Mapping[str, Any], ...], items(passed_on(Variable), 32, by=["name"])] = ()
+    env: Annotated[tuple[Mapping[str, Any], ...], items(passthrough(EnvVar), 32, unique_by=["name"])] = ()
     #: Labels that a Kubernetes node must have for the pod to be scheduled on it.
     node_selector: Annotated[Mapping[str, str], labels()] = dataclasses.field(default_factory=dict)
     #: Tolerations that allow the pod to run on tainted Kubernetes nodes.
-    tolerations: Annotated[tuple[Mapping[str, Any], ...], items(passed_on(Toleration), 32)] = ()
+    tolerations: Annotated[tuple[Mapping[str, Any], ...], items(passthrough(Toleration), 32)] = ()
     #: Node affinity, pod affinity and pod anti-affinity rules for scheduling the pod.
-    affinity: Annotated[Mapping[str, Any], passed_on(Affinity)] = dataclasses.field(default_factory=dict)
+    affinity: Annotated[Mapping[str, Any], passthrough(Affinity)] = dataclasses.field(default_factory=dict)
     #: Constraints on how the pods are spread across zones or Kubernetes nodes. By default, the scheduler spreads them
     #: across nodes where possible.
     topology_spread_constraints: Annotated[
         tuple[Mapping[str, Any], ...],
-        items(passed_on(SpreadConstraint), 8, by=["topologyKey", "whenUnsatisfiable"]),
+        items(passthrough(SpreadConstraint), 8, unique_by=["topologyKey", "whenUnsatisfiable"]),
     ] = ()
     priority_class_name: Annotated[str, text(253)] = ""  #: Name of the PriorityClass of the pod.
     #: Additional labels for the pod. The prefixes agentworld.dev/ and app.kubernetes.io/ are reserved.
-    pod_labels: Annotated[Mapping[str, str], _own_labels] = dataclasses.field(default_factory=dict)
+    pod_labels: Annotated[Mapping[str, str], _custom_labels] = dataclasses.field(default_factory=dict)
     #: Additional annotations for the pod. The prefix agentworld.dev/ is reserved.
-    pod_annotations: Annotated[Mapping[str, str], _own_annotations] = dataclasses.field(default_factory=dict)
+    pod_annotations: Annotated[Mapping[str, str], _custom_annotations] = dataclasses.field(default_factory=dict)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -127,14 +127,14 @@ class FollowerTemplate(PodTemplate):
     """The pod template of gateways and observers. Its default CPU limit is 1, which small namespaces still allow."""
 
     #: Resource requests and limits of the node's container.
-    resources: Annotated[Mapping[str, Any], passed_on(Resources)] = dataclasses.field(
-        default_factory=lambda: _resources("1")
+    resources: Annotated[Mapping[str, Any], passthrough(Resources)] = dataclasses.field(
+        default_factory=lambda: _default_resources("1")
     )
 
 
 # A CEL prefix that waives a transition rule while the resource is Degraded. If the cluster rejects a new volume size or
 # storage class, the resource becomes Degraded, and the user must be able to revert the edit.
-_REFUSED = (
+_UNLESS_DEGRADED = (
     "(has(oldSelf.status) && has(oldSelf.status.conditions)"
     " && oldSelf.status.conditions.exists(c, c.type == 'Degraded' && c.status == 'True')) || "
 )
@@ -158,7 +158,7 @@ class VolumeSpec:
         str,
         quantity,
         Rule(
-            f"{_REFUSED}quantity(self.{{path}}).compareTo(quantity(oldSelf.{{path}})) >= 0",
+            f"{_UNLESS_DEGRADED}quantity(self.{{path}}).compareTo(quantity(oldSelf.{{path}})) >= 0",
             "a volume cannot shrink: keep the size or make it larger",
         ),
     ] = "10Gi"
@@ -170,16 +170,16 @@ class VolumeSpec:
     storage_class_name: Annotated[
         str,
         text(253, minLength=1),
-        Fixed(
+        Immutable(
             "the storage class of a volume cannot be changed",
             "make another Validator instead",
-            f"{_REFUSED}(has(self.{{path}}) ? self.{{path}} : '') == (has(oldSelf.{{path}}) ? oldSelf.{{path}} : '')",
+            f"{_UNLESS_DEGRADED}(has(self.{{path}}) ? self.{{path}} : '') == (has(oldSelf.{{path}}) ? oldSelf.{{path}} : '')",
         ),
     ] = ""
     #: Additional labels for the PersistentVolumeClaim, for example for backup or cost tools.
-    labels: Annotated[Mapping[str, str], _own_labels] = dataclasses.field(default_factory=dict)
+    labels: Annotated[Mapping[str, str], _custom_labels] = dataclasses.field(default_factory=dict)
     #: Additional annotations for the PersistentVolumeClaim.
-    annotations: Annotated[Mapping[str, str], _own_annotations] = dataclasses.field(default_factory=dict)
+    annotations: Annotated[Mapping[str, str], _custom_annotations] = dataclasses.field(default_factory=dict)
 
     def __post_init__(self) -> None:
         if self.max_size and (parse_quantity(self.max_size) or 0) < (parse_quantity(self.size) or 0):

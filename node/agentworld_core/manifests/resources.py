@@ -25,8 +25,8 @@ from agentworld_core.manifests.fields import (
     labels,
     mapping,
     matching,
-    read,
     read_parts,
+    read_spec,
     required,
     section,
     text,
@@ -40,7 +40,7 @@ API_VERSION = f"{GROUP}/{VERSION}"
 MAX_WORLD_NAME = 52
 """Maximum length of a World's name. Derived names, such as ``<world>-governance``, must fit into 63 characters."""
 
-_texts = labels()
+_string_map = labels()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -53,8 +53,8 @@ class Metadata:
 
     name: Annotated[str, identifier]
     namespace: Annotated[str, text(63)] = "default"
-    labels: Annotated[Mapping[str, str], _texts] = dataclasses.field(default_factory=dict)
-    annotations: Annotated[Mapping[str, str], _texts] = dataclasses.field(default_factory=dict)
+    labels: Annotated[Mapping[str, str], _string_map] = dataclasses.field(default_factory=dict)
+    annotations: Annotated[Mapping[str, str], _string_map] = dataclasses.field(default_factory=dict)
     uid: Annotated[str, text(128)] = ""
     generation: Annotated[int, integer(0, 2**63 - 1)] = 0
     deleting: bool = False
@@ -62,9 +62,9 @@ class Metadata:
 
 def _read_metadata(value: object) -> Metadata:
     # Unknown fields are ignored here, because the API server adds its own (managedFields, ownerReferences, ...).
-    given = mapping(value)
-    known = {name: given[name] for name in fields_of(Metadata) if name in given}
-    return read(Metadata, {**known, "deleting": given.get("deletionTimestamp") is not None})
+    metadata = mapping(value)
+    known_fields = {name: metadata[name] for name in fields_of(Metadata) if name in metadata}
+    return read_spec(Metadata, {**known_fields, "deleting": metadata.get("deletionTimestamp") is not None})
 
 
 def _name_rule(kind: str) -> Rule:
@@ -77,7 +77,7 @@ def _name_rule(kind: str) -> Rule:
 
 
 @dataclass(frozen=True, kw_only=True)
-class _Named:
+class _ResourceBase:
     """The base class of the resource kinds, which holds their metadata."""
 
     metadata: Annotated[Metadata, Check(_read_metadata)]
@@ -88,7 +88,7 @@ class _Named:
 
 
 @dataclass(frozen=True, kw_only=True)
-class World(_Named):
+class World(_ResourceBase):
     """World is a deterministic, replayable simulation for agents. It defines the validators that run the simulation,
     the gateways through which agents reach it, and the keys that govern its membership.
     """
@@ -113,7 +113,7 @@ class World(_Named):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Validator(_Named):
+class Validator(_ResourceBase):
     """Validator is a member node of a World that normally executes blocks and votes on them. It defines the node's pod,
     volume, network identity and voting weight.
     """
@@ -124,7 +124,7 @@ class Validator(_Named):
 
 
 @dataclass(frozen=True, kw_only=True)
-class MembershipKey(_Named):
+class MembershipKey(_ResourceBase):
     """MembershipKey is a named signing key of a World, used by a validator or for governance. It controls the
     generations, the rotation and the revocation of that key.
     """
@@ -137,7 +137,7 @@ class MembershipKey(_Named):
 Resource = World | Validator | MembershipKey
 _KINDS: dict[str, type[Resource]] = {"World": World, "Validator": Validator, "MembershipKey": MembershipKey}
 KINDS = tuple(_KINDS)
-_HEAD = {
+_TYPE_CHECKS = {
     "apiVersion": required(matching(re.escape(API_VERSION), "is not ours", f"use {API_VERSION}")),
     "kind": required(choice(*KINDS)),
 }
@@ -151,10 +151,10 @@ def parse_manifest(manifest: object) -> Resource:
     try:
         resource: Resource = read_parts([("", _read_resource, manifest)])[""]
     except InvalidManifest as error:
-        given = manifest if isinstance(manifest, Mapping) else {}
-        metadata = given.get("metadata")
+        document = manifest if isinstance(manifest, Mapping) else {}
+        metadata = document.get("metadata")
         name = metadata.get("name") if isinstance(metadata, Mapping) else None
-        kind = given["kind"] if given.get("kind") in KINDS else "manifest"
+        kind = document["kind"] if document.get("kind") in KINDS else "manifest"
         raise InvalidManifest(f"{kind} {name if is_id(name) else '(no name)'}", error.violations) from None
     # worldId and validatorId default to the name of the resource.
     if isinstance(resource, World) and not resource.spec.world_id:
@@ -166,10 +166,10 @@ def parse_manifest(manifest: object) -> Resource:
 
 def _read_resource(manifest: object) -> Resource:
     """Validate ``apiVersion`` and ``kind``, and parse the rest of the manifest as that kind. ``status`` is ignored."""
-    given = {name: value for name, value in mapping(manifest).items() if name != "status"}
-    parts = [(name, check, given.pop(name, None)) for name, check in _HEAD.items()]
+    document = {name: value for name, value in mapping(manifest).items() if name != "status"}
+    parts = [(name, check, document.pop(name, None)) for name, check in _TYPE_CHECKS.items()]
     kind = parts[-1][-1]
     if kind in KINDS:
-        parts.append(("", section(_KINDS[kind]), given))
+        parts.append(("", section(_KINDS[kind]), document))
     resource: Resource = read_parts(parts)[""]
     return resource

@@ -13,14 +13,14 @@ from agentworld_core.manifests.fields import (
     Unused,
     choice,
     content_identifier,
+    date_time,
     integer,
     items,
     key_identifier,
     matching,
-    moment,
-    names,
     section,
     text,
+    unique_strings,
 )
 
 MAX_ALERT_CODE = 64
@@ -29,31 +29,31 @@ Number = Annotated[int | None, integer(0, 2**53 - 1)]
 # A number of nodes or keys. The bound is far above a world's limits, because the API server must also accept the status
 # of a world that violates them.
 Count = Annotated[int | None, integer(0, 1_000_000)]
-Time = Annotated[str, moment]
+Time = Annotated[str, date_time]
 Hash = Annotated[str, content_identifier]
 KeyId = Annotated[str, key_identifier]
-Word = Annotated[str, matching("[A-Z][A-Za-z0-9]*", "is not a word", "", maxLength=64)]
+CamelCaseWord = Annotated[str, matching("[A-Z][A-Za-z0-9]*", "is not a word", "", maxLength=64)]
 ObjectName = Annotated[str, text(253)]
 Id = Annotated[str, text(63, minLength=1)]
-NodeNames = Annotated[tuple[str, ...], names(text(63), 256)]
+NodeNames = Annotated[tuple[str, ...], unique_strings(text(63), 256)]
 
 
 @dataclass(frozen=True, kw_only=True)
 class Condition:
     """One aspect of the current state of this resource."""
 
-    type: Word  #: Type of the condition, such as Ready.
+    type: CamelCaseWord  #: Type of the condition, such as Ready.
     #: Status of the condition: True, False or Unknown.
     status: Annotated[str, choice("True", "False", "Unknown")]
     #: The metadata.generation of the resource for which the condition was evaluated.
     observed_generation: Number = None
     last_transition_time: Time  #: Time at which the condition last changed its status.
-    reason: Word  #: Stable, machine-readable reason for the status, in CamelCase.
+    reason: CamelCaseWord  #: Stable, machine-readable reason for the status, in CamelCase.
     #: Human-readable explanation of the status, with the steps to take if there is a problem.
     message: Annotated[str, text(4096)]
 
 
-Conditions = Annotated[tuple[Condition, ...], items(section(Condition), 16, by=["type"])]
+Conditions = Annotated[tuple[Condition, ...], items(section(Condition), 16, unique_by=["type"])]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -75,7 +75,7 @@ class WorldHead(Head):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Writer:
+class SequencerStatus:
     """The current sequencer, which is the validator that orders actions, according to its Lease."""
 
     holder: ObjectName = ""  #: Name of the validator that holds the Lease. Empty while there is no sequencer.
@@ -131,7 +131,7 @@ class Revocation:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Comparison:
+class RevocationComparison:
     """The result of the latest comparison of the validators' lists of revoked keys."""
 
     #: Time of the latest checkpoint, in which a node sends its peers a checksum of the revoked keys that it knows.
@@ -148,7 +148,7 @@ class Comparison:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Replay:
+class ReplayStatus:
     """The alert counters of one validator, and the replay schedule of its dead letters."""
 
     target_node: Id  #: Name of the Validator.
@@ -172,7 +172,7 @@ class Replay:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Emitted:
+class EmittedAlert:
     """The latest alert with one combination of node and code."""
 
     node: Id  #: Id of the node that the alert is about.
@@ -196,7 +196,9 @@ class Alerts:
     """A summary of the alerts of all validators."""
 
     #: Time at which an alert was last raised, for each combination of node and code.
-    last_emitted: Annotated[tuple[Emitted, ...], items(section(Emitted), 512, by=["node", "code"])] = ()
+    last_emitted: Annotated[
+        tuple[EmittedAlert, ...], items(section(EmittedAlert), 512, unique_by=["node", "code"])
+    ] = ()
     #: Number of repeated findings that were counted in a later alert instead of raising their own.
     suppressed: Number = None
     #: Number of alerts in each delivery state. An alert is counted once per sink, and accepted = delivered + pending +
@@ -281,7 +283,7 @@ class Wait:
     """An operation that the World is waiting for, and that is expected to finish without intervention."""
 
     id: Id  #: Identifier of the wait. It changes when the operation makes progress.
-    condition: Word  #: Type of the condition that reports the wait.
+    condition: CamelCaseWord  #: Type of the condition that reports the wait.
     #: Time after which the Degraded condition reports the wait, with the reason ProgressDeadlineExceeded.
     deadline: Time
 
@@ -295,38 +297,38 @@ class WorldStatus:
     #: DirectoryConverged, RevocationsConverged, AlertsDelivered, Paused, FaultTolerant and FieldsEffective.
     conditions: Conditions = ()
     #: Operations in progress that are expected to finish without intervention, each with its deadline.
-    waits: Annotated[tuple[Wait, ...], items(section(Wait), 16, by=["id"])] = ()
+    waits: Annotated[tuple[Wait, ...], items(section(Wait), 16, unique_by=["id"])] = ()
     phase: Annotated[str, text(32)] = ""  #: One-word summary of the conditions, for display.
     #: BLAKE3 hash of the genesis, the signed first document that identifies the world. It is set once.
     genesis_hash: Hash = ""
     head: WorldHead | None = None  #: Latest committed block.
     #: Current sequencer, which is the validator that orders actions (also called the writer), according to its Lease.
     #: Not set in a shared world.
-    sequencer: Writer | None = None
+    sequencer: SequencerStatus | None = None
     validators: ValidatorCounts | None = None  #: Number, readiness and fault tolerance of the validators.
     #: Signed card of this party, with its public keys and addresses. It contains no secrets; send it to the other
     #: parties. Set only with spec.join.
     card: Annotated[str, text(2**17)] = ""
     #: Parties of the shared world. Set only with spec.join.
-    parties: Annotated[tuple[Party, ...], items(section(Party), 256, by=["name"])] = ()
+    parties: Annotated[tuple[Party, ...], items(section(Party), 256, unique_by=["name"])] = ()
     selector: Annotated[str, text(1024)] = ""  #: Label selector of the validator pods, for the scale subresource.
     #: Active membership directory, which is the signed list of validators and their keys.
     directory: DirectoryState | None = None
     #: The 1,024 most recently revoked keys, each with the nodes that have not confirmed the revocation.
-    revocations: Annotated[tuple[Revocation, ...], items(section(Revocation), 1024, by=["keyId"])] = ()
+    revocations: Annotated[tuple[Revocation, ...], items(section(Revocation), 1024, unique_by=["keyId"])] = ()
     revoked_keys: Count = None  #: Total number of revoked keys.
     #: Result of the latest comparison of the validators' lists of revoked keys. Its times are updated only when another
     #: part of the status changes; `agentworld revocations status` shows the current ones.
-    reconcile: Comparison | None = None
+    reconcile: RevocationComparison | None = None
     #: Alert and dead letter counters for each validator that has ever raised an alert. An alert is counted once per
     #: sink.
-    replay: Annotated[tuple[Replay, ...], items(section(Replay), 256, by=["targetNode"])] = ()
+    replay: Annotated[tuple[ReplayStatus, ...], items(section(ReplayStatus), 256, unique_by=["targetNode"])] = ()
     #: Number of dead letters on all validators. A dead letter is an alert that could not be delivered.
     dead_letters: Number = None
     alerts: Alerts | None = None  #: Summary of the alerts of all validators.
     #: The first 16 proofs that validators signed conflicting messages, each with both messages. A node serves the
     #: proofs that it holds at /v1/evidence.
-    evidence: Annotated[tuple[WorldEvidence, ...], items(section(WorldEvidence), 16, by=["hash"])] = ()
+    evidence: Annotated[tuple[WorldEvidence, ...], items(section(WorldEvidence), 16, unique_by=["hash"])] = ()
     #: Readiness and address of the observers. Not set if the world has no observers.
     observers: Observers | None = None
     #: Replication of the ledger across the validators and the bucket. A complete copy has all blocks and all data that
@@ -335,7 +337,7 @@ class WorldStatus:
     endpoints: Endpoints | None = None  #: Addresses at which clients reach the world.
 
 
-PHASES = ("Pending", "Starting", "Syncing", "Voting", "Serving", "Lagging", "Draining", "Suspended", "Failed")
+VALIDATOR_PHASES = ("Pending", "Starting", "Syncing", "Voting", "Serving", "Lagging", "Draining", "Suspended", "Failed")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -345,7 +347,7 @@ class ValidatorStatus:
     observed_generation: Number = None  #: The metadata.generation of the resource that this status describes.
     #: Current conditions of the Validator: Ready, InSync, Member, KeyReady and Degraded.
     conditions: Conditions = ()
-    phase: Annotated[str, choice(*PHASES)] = ""  #: Current phase in the validator's lifecycle.
+    phase: Annotated[str, choice(*VALIDATOR_PHASES)] = ""  #: Current phase in the validator's lifecycle.
     peer_id: Annotated[str, text(128)] = ""  #: Network identity of the node, as a libp2p peer id.
     public_key: Annotated[str, text(128)] = ""  #: Public key of the validator's active signing key, as 64 hex digits.
     pod: ObjectName = ""  #: Name of the validator's pod.
@@ -359,14 +361,14 @@ class ValidatorStatus:
     last_seen_time: Time = ""
     #: The first 16 proofs that this validator signed conflicting messages, each with both messages. A node serves the
     #: proofs that it holds at /v1/evidence.
-    evidence: Annotated[tuple[Evidence, ...], items(section(Evidence), 16, by=["hash"])] = ()
+    evidence: Annotated[tuple[Evidence, ...], items(section(Evidence), 16, unique_by=["hash"])] = ()
 
 
-STATES = ("Pending", "Trusted", "Active", "Retiring", "Retired", "Revoked")
+KEY_STATES = ("Pending", "Trusted", "Active", "Retiring", "Retired", "Revoked")
 
 
 @dataclass(frozen=True, kw_only=True)
-class Key:
+class KeyGeneration:
     """The state of one generation of this key."""
 
     key_id: KeyId  #: Id of the key.
@@ -375,7 +377,7 @@ class Key:
     public_key: Annotated[str, text(128)] = ""  #: Public key, as 64 hex digits.
     #: Lifecycle state of the key: Pending (not trusted by any node yet), Trusted (trusted, but not signing yet), Active
     #: (signing), Retiring (replaced, but still trusted), Retired (no longer trusted) or Revoked.
-    state: Annotated[str, choice(*STATES)] = ""
+    state: Annotated[str, choice(*KEY_STATES)] = ""
     not_before: Time = ""  #: Time at which the key started signing.
     not_after: Time = ""  #: Time until which the key is trusted. Set once its successor has started signing.
     revoked_at: Time = ""  #: Time at which the key was revoked.
@@ -395,13 +397,13 @@ class MembershipKeyStatus:
     active_generation: Annotated[int | None, integer(1, 1_000_000)] = None  #: Generation of the active key.
     public_key: Annotated[str, text(128)] = ""  #: Public key of the active key, as 64 hex digits.
     #: Generations of this key, oldest first. Only the latest 64 are listed.
-    keys: Annotated[tuple[Key, ...], items(section(Key), 64, by=["keyId"])] = ()
+    keys: Annotated[tuple[KeyGeneration, ...], items(section(KeyGeneration), 64, unique_by=["keyId"])] = ()
     next_rotation_time: Time = ""  #: Time of the next scheduled rotation.
     #: Time at which the pending rotation or revocation is considered stalled, and the Degraded condition becomes True.
     progress_deadline: Time = ""
     #: Ids in spec.revoked that match no key of the world. These entries have revoked nothing, and may be removed.
-    unknown_key_ids: Annotated[tuple[str, ...], names(key_identifier, 256)] = ()
+    unknown_key_ids: Annotated[tuple[str, ...], unique_strings(key_identifier, 256)] = ()
     #: Number of failed attempts at the current step.
     failures: Annotated[int | None, integer(0, 1_000_000), Unused()] = None
     #: Time at which the current step is retried.
-    next_attempt_time: Annotated[str, moment, Unused()] = ""
+    next_attempt_time: Annotated[str, date_time, Unused()] = ""

@@ -42,19 +42,19 @@ class WindowSpec:
     @property
     def start_ms(self) -> int:
         """The opening time, in milliseconds after midnight UTC."""
-        return _after_midnight(self.start)
+        return _ms_after_midnight(self.start)
 
     @property
     def end_ms(self) -> int:
         """The closing time, in milliseconds after midnight UTC."""
-        return _after_midnight(self.end)
+        return _ms_after_midnight(self.end)
 
-    def opens_ms(self, now_ms: int) -> int:
+    def next_open_ms(self, now_ms: int) -> int:
         """Return the Unix time in milliseconds at which the window next opens, or ``now_ms`` if it is open now."""
-        passed = (now_ms - self.start_ms) % _DAY_MS
-        return now_ms if passed < (self.end_ms - self.start_ms) % _DAY_MS else now_ms + _DAY_MS - passed
+        since_start_ms = (now_ms - self.start_ms) % _DAY_MS
+        return now_ms if since_start_ms < (self.end_ms - self.start_ms) % _DAY_MS else now_ms + _DAY_MS - since_start_ms
 
 
-def _after_midnight(time_of_day: str) -> int:
+def _ms_after_midnight(time_of_day: str) -> int:
     hours, minutes = time_of_day.split(":")
     return (int(hours) * 60 + int(minutes)) * 60_000

@@ -12,12 +12,12 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.backup_spec import BackupSpec
 from agentworld_core.manifests.delivery_spec import RedeliverySpec, RevocationSpec, SecretEntry, SecretName
 from agentworld_core.manifests.fields import (
-    SAME_ID,
+    ID_UNCHANGED_RULE,
     Check,
-    Fixed,
-    Parameter,
+    GenesisParameter,
+    Immutable,
+    NoServerDefault,
     Rule,
-    Unfilled,
     Unused,
     check_web_url,
     choice,
@@ -30,13 +30,13 @@ from agentworld_core.manifests.fields import (
     items,
     mapping,
     matching,
-    names,
     object_annotations,
     object_name,
-    passed_on,
-    secretive,
+    passthrough,
+    redacted,
     section,
     text,
+    unique_strings,
 )
 from agentworld_core.manifests.pod_template import FollowerTemplate, ImageSpec, ValidatorTemplate
 from agentworld_core.manifests.window_spec import WindowSpec
@@ -47,7 +47,7 @@ from agentworld_core.world.modules.capacity import MAX_STATE_LIMIT, MIN_STATE_LI
 from agentworld_core.world.state import BOUNDED_STATE, FORK_VERSION, MAX_PROTOCOL_VERSION, ORDERED_NONCES
 
 # libp2p is enabled by default in worlds whose genesis has this protocol version or a lower one.
-LAST_RULES_OF_LIBP2P = 2
+LAST_LIBP2P_PROTOCOL_VERSION = 2
 MAX_WORKERS = 64
 MAX_RATE = 1_000_000
 
@@ -124,25 +124,25 @@ class GenesisSpec:
     #: Modules that are active from the first block. A module is a WebAssembly program that implements rules of the
     #: world. The code and manifests are embedded in the genesis and may total 896 KiB; add larger modules later with
     #: `agentworld module publish`. The ConfigMaps can be deleted once the world is initialized.
-    modules: Annotated[tuple[ModuleSpec, ...], items(section(ModuleSpec), 64, by=["moduleId"])] = ()
+    modules: Annotated[tuple[ModuleSpec, ...], items(section(ModuleSpec), 64, unique_by=["moduleId"])] = ()
     #: Interval between beats, the periodic timer events that let modules act without an action from an agent. 0s
     #: disables beats. Beats produce blocks only while an active module subscribes to step.beat.
-    beat_ms: Annotated[int | None, duration("100ms", "24h", or_none=True), Parameter("beat_ms")] = None
+    beat_ms: Annotated[int | None, duration("100ms", "24h", allow_zero=True), GenesisParameter("beat_ms")] = None
     #: Initial state of a fork: the file that `agentworld fork` creates from another world's state at some height. The
     #: fork must have a different worldId. Agents keep their keys.
-    state: Annotated[Mapping[str, Any], passed_on(ArtifactSpec)] = dataclasses.field(default_factory=dict)
+    state: Annotated[Mapping[str, Any], passthrough(ArtifactSpec)] = dataclasses.field(default_factory=dict)
     #: Protocol version, which defines the result of every action. Defaults to the newest version, except that it
     #: defaults to 3 on Kubernetes if the image differs from the operator's and maxStateBytes is omitted. Nodes that do
     #: not support the version exit with the error newer_format.
-    rules: Annotated[int | None, integer(1, MAX_PROTOCOL_VERSION), Parameter("rules")] = None
+    rules: Annotated[int | None, integer(1, MAX_PROTOCOL_VERSION), GenesisParameter("rules")] = None
     #: Initial size limit of the world's state, in bytes. Defaults to 134217728 (128 MiB). Nodes need about four times
     #: as much memory. Use `agentworld proposal state-limit` to change the limit of a running world. Requires protocol
     #: version 4 or later.
-    max_state_bytes: Annotated[int | None, integer(MIN_STATE_LIMIT, MAX_STATE_LIMIT), Parameter("max_state_bytes")] = (
-        None
-    )
+    max_state_bytes: Annotated[
+        int | None, integer(MIN_STATE_LIMIT, MAX_STATE_LIMIT), GenesisParameter("max_state_bytes")
+    ] = None
     #: Named parameters for the kernel and the modules, as integers or strings.
-    parameters: Annotated[Mapping[str, Any], passed_on(_parameter, maxProperties=64), Unused()] = dataclasses.field(
+    parameters: Annotated[Mapping[str, Any], passthrough(_parameter, maxProperties=64), Unused()] = dataclasses.field(
         default_factory=dict
     )
 
@@ -180,11 +180,11 @@ class ConsensusSpec:
     fault_model: Annotated[str, choice("Byzantine", "Crash")] = "Byzantine"
     #: Minimum time between two blocks. It is also the longest time that an action waits for the next block to be
     #: proposed.
-    block_interval_ms: Annotated[int | None, duration("10ms", "1h"), Parameter("block_interval_ms")] = None
+    block_interval_ms: Annotated[int | None, duration("10ms", "1h"), GenesisParameter("block_interval_ms")] = None
     #: Maximum number of actions in a block.
-    max_actions: Annotated[int | None, integer(1, MAX_ACTIONS_PER_BATCH), Parameter("max_batch_actions")] = None
+    max_actions: Annotated[int | None, integer(1, MAX_ACTIONS_PER_BATCH), GenesisParameter("max_batch_actions")] = None
     #: Maximum total size of the actions in a block, in bytes. Values above 960 KiB have the same effect as 960 KiB.
-    max_payload_bytes: Annotated[int | None, integer(1024, 2**24), Parameter("max_batch_bytes")] = None
+    max_payload_bytes: Annotated[int | None, integer(1024, 2**24), GenesisParameter("max_batch_bytes")] = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -265,7 +265,7 @@ Except at Scaleway, the region must end in a number. Otherwise any hyphenated na
 """
 
 
-def _host_url(value: str) -> str:
+def _check_endpoint_url(value: str) -> str:
     """Return the normalized URL of an object store, or raise InvalidField if it has a path or credentials."""
     if re.fullmatch(r"(?i:https?)://[^/@\s]+/?", value) is None:
         raise InvalidField("is not the URL of a host", remedy="write https://host:port, and name a key in secretRef")
@@ -291,7 +291,7 @@ class ObjectStoreSpec:
     #: URL of the object store, without a path or credentials. Defaults to the AWS S3 endpoint of the region.
     endpoint: Annotated[
         str,
-        secretive(text(2048, _host_url)),
+        redacted(text(2048, _check_endpoint_url)),
         Rule(
             r"self.matches(r'^(?i:https?)://[^/@\s]+/?$')",
             "must be an http or https URL of a host, without credentials",
@@ -314,23 +314,23 @@ class ObjectStoreSpec:
 
         Most object stores reject a request that was signed for another region.
         """
-        named = _REGION.search(self.endpoint)
-        return self.region or (named.group(1) if named else "us-east-1")
+        matched = _REGION.search(self.endpoint)
+        return self.region or (matched.group(1) if matched else "us-east-1")
 
     @property
     def url(self) -> str:
         """The base URL for requests to the bucket, without a path. Unless ``path_style`` is set, the host has the
         bucket.
         """
-        china = ".cn" if self.region.startswith("cn-") else ""
-        url = self.endpoint.rstrip("/") or f"https://s3.{self.signing_region}.amazonaws.com{china}"
+        domain_suffix = ".cn" if self.region.startswith("cn-") else ""
+        url = self.endpoint.rstrip("/") or f"https://s3.{self.signing_region}.amazonaws.com{domain_suffix}"
         return url if self.path_style else url.replace("://", f"://{self.bucket}.", 1)
 
     @property
     def secrets(self) -> tuple[SecretEntry, ...]:
         """The Secret entries that hold the access key id and the secret access key. Empty without ``secret_ref``."""
-        keys, given = ("accessKeyId", "secretAccessKey"), self.secret_ref
-        return tuple(SecretEntry(name=given.name, key=key) for key in keys) if given else ()
+        keys, secret = ("accessKeyId", "secretAccessKey"), self.secret_ref
+        return tuple(SecretEntry(name=secret.name, key=key) for key in keys) if secret else ()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -380,11 +380,11 @@ class StorageSpec:
     #: Target size of a snapshot chunk, in bytes.
     snapshot_chunk_bytes: Annotated[int, integer(4096, 2**22), Unused()] = 262_144
     #: Number of events in one segment of the journal, which is the record of all events.
-    journal_events_per_segment: Annotated[int | None, integer(1, 65_536), Parameter("journal_events_per_segment")] = (
-        None
-    )
+    journal_events_per_segment: Annotated[
+        int | None, integer(1, 65_536), GenesisParameter("journal_events_per_segment")
+    ] = None
     #: Number of blocks between two snapshots. A snapshot is a copy of the whole state.
-    snapshot_interval: Annotated[int | None, integer(1, 1_000_000), Parameter("snapshot_interval")] = None
+    snapshot_interval: Annotated[int | None, integer(1, 1_000_000), GenesisParameter("snapshot_interval")] = None
     retain_snapshots: Annotated[int, integer(1, 1_000)] = 10  #: Number of snapshots that each node retains.
     #: Size limit of a node's database file, in bytes. A node that reaches it stops accepting new actions. If omitted,
     #: there is no limit.
@@ -396,7 +396,7 @@ class StorageSpec:
     #: them back from objectStore. Volumes then stop growing, and old blocks are served from the bucket, which holds
     #: their only copy. Receipts of pruned actions can no longer be looked up by id. If you disable this again, the
     #: nodes download all blocks. Requires objectStore with a secretRef.
-    prune_to_bucket: Annotated[bool, Unfilled()] = False
+    prune_to_bucket: Annotated[bool, NoServerDefault()] = False
 
     def __post_init__(self) -> None:
         if self.prune_to_bucket and not (self.object_store and self.object_store.secret_ref):
@@ -473,12 +473,12 @@ class GatewaySpec(FollowerSpec):
     rate_limit: RateLimitSpec | None = None
     #: Number of actions per second that a node accepts from one agent, across all addresses. It is also the burst size.
     #: Only actions with a valid signature of the agent count. If omitted, there is no limit.
-    actions_per_agent: Annotated[int, integer(1, MAX_RATE), Unfilled()] = 0
+    actions_per_agent: Annotated[int, integer(1, MAX_RATE), NoServerDefault()] = 0
     #: Serve the web UI at the root path of each gateway. Defaults to true.
-    page: Annotated[bool, Unfilled()] = True
+    page: Annotated[bool, NoServerDefault()] = True
     #: Host names, in addition to localhost, under which browsers may reach the gateway when the world runs on one
     #: machine, such as aurora.test. On Kubernetes, the gateway accepts every host name.
-    hosts: Annotated[tuple[str, ...], names(_host_name, 16), Unfilled()] = ()
+    hosts: Annotated[tuple[str, ...], unique_strings(_host_name, 16), NoServerDefault()] = ()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -510,11 +510,11 @@ class NetworkSpec:
     #: lower.
     libp2p: bool | None = None
 
-    def speaks_libp2p(self, first_rules: int) -> bool:
+    def is_libp2p_enabled(self, genesis_protocol_version: int) -> bool:
         """Return whether libp2p is enabled. Unless ``libp2p`` is set, the protocol version of the genesis decides."""
         # The releases that need libp2p cannot run a world whose genesis has a later protocol version. This default
         # therefore never partitions a world during an upgrade.
-        return first_rules <= LAST_RULES_OF_LIBP2P if self.libp2p is None else self.libp2p
+        return genesis_protocol_version <= LAST_LIBP2P_PROTOCOL_VERSION if self.libp2p is None else self.libp2p
 
     def __post_init__(self) -> None:
         if self.port == 8080:
@@ -544,7 +544,7 @@ class GovernanceSpec:
 
     #: Names of the MembershipKeys that govern the world. They must have the purpose Governance. If the list is empty,
     #: the operator creates the key <world>-governance.
-    keys: Annotated[tuple[str, ...], names(identifier, 16)] = ()
+    keys: Annotated[tuple[str, ...], unique_strings(identifier, 16)] = ()
     #: Number of governance keys that must sign a change. Must not exceed the number of keys.
     threshold: Annotated[int, integer(1, 16)] = 1
     #: Protocol version to upgrade a running world to. The upgrade waits until all validators support the version, and
@@ -552,13 +552,13 @@ class GovernanceSpec:
     rules: Annotated[int | None, integer(ORDERED_NONCES, MAX_PROTOCOL_VERSION)] = None
 
     def __post_init__(self) -> None:
-        most = max(len(self.keys), 1)
-        if self.threshold > most:
+        max_threshold = max(len(self.keys), 1)
+        if self.threshold > max_threshold:
             raise InvalidField(
                 "asks for more signatures than there are keys",
                 field="threshold",
                 value=self.threshold,
-                remedy=f"use at most {most}, or name more keys in governance.keys",
+                remedy=f"use at most {max_threshold}, or name more keys in governance.keys",
             )
 
 
@@ -584,11 +584,11 @@ class JoinSpec:
     genesis_hash: Annotated[str, content_identifier] = ""
     #: Bootstrap addresses (host:port) of nodes of the shared world. After the first contact, members are found without
     #: them.
-    peers: Annotated[tuple[str, ...], names(_address, 64)] = ()
+    peers: Annotated[tuple[str, ...], unique_strings(_address, 64)] = ()
     #: Addresses (host:port) at which the other parties reach this party's validators. The first belongs to <world>-0,
     #: the second to <world>-1, and so on. A validator without an address must be able to connect to a quorum of the
     #: others.
-    addresses: Annotated[tuple[str, ...], names(_address, 100)] = ()
+    addresses: Annotated[tuple[str, ...], unique_strings(_address, 100)] = ()
     #: Service that is created for each validator on Kubernetes. The validator's entry in addresses must route to this
     #: Service. A validator without an entry uses the address of its load balancer.
     service: JoinServiceSpec = JoinServiceSpec()
@@ -614,10 +614,10 @@ class WorldSpec:
     world_id: Annotated[
         str,
         identifier,
-        Fixed(
+        Immutable(
             "worldId cannot be changed: it is part of every signature",
             "make another World instead",
-            SAME_ID,
+            ID_UNCHANGED_RULE,
         ),
     ] = ""
     #: Container image of the node pods. If omitted, the node image that the operator was installed with is used.
@@ -682,7 +682,7 @@ class WorldSpec:
     #: Observers, the non-voting nodes that follow and verify the world and do not accept actions.
     observers: ObserversSpec = ObserversSpec()
     network: NetworkSpec = NetworkSpec()  #: Peer-to-peer network between the nodes.
-    logging: Annotated[LoggingSpec, Unfilled()] = LoggingSpec()  #: Logging settings of the nodes.
+    logging: Annotated[LoggingSpec, NoServerDefault()] = LoggingSpec()  #: Logging settings of the nodes.
     #: Comparison of the validators' lists of revoked keys, and the delivery of all alerts.
     revocation: RevocationSpec = dataclasses.field(default_factory=RevocationSpec)
     #: Replay of dead letters, which are alerts that could not be delivered.
@@ -690,7 +690,7 @@ class WorldSpec:
     #: Governance keys, which authorize membership changes and key revocations.
     governance: GovernanceSpec = GovernanceSpec()
     #: How and when running pods are replaced to apply a change.
-    update_strategy: Annotated[UpdateStrategySpec, Unfilled()] = UpdateStrategySpec()
+    update_strategy: Annotated[UpdateStrategySpec, NoServerDefault()] = UpdateStrategySpec()
     paused: bool = False  #: Pause reconciliation. The operator changes nothing, and running pods keep running.
     hibernated: bool = False  #: Stop all pods of the world and keep their data.
     #: Policy for the volumes, the keys and the genesis, which cannot be recreated, when the World is deleted. Retain
@@ -702,8 +702,8 @@ class WorldSpec:
             remedy = "remove it; `agentworld found -f` takes it for all"
             raise InvalidField("a party makes no genesis", field="genesis", remedy=remedy)
         if self.join is not None and self.restore is not None and (self.restore.height or self.restore.new_keys):
-            says = "one party cannot take the world back to a height or give it new keys"
-            raise InvalidField(says, field="restore", remedy="remove height and newKeys")
+            message = "one party cannot take the world back to a height or give it new keys"
+            raise InvalidField(message, field="restore", remedy="remove height and newKeys")
 
     @property
     def secrets(self) -> tuple[SecretEntry, ...]:

@@ -12,7 +12,7 @@ from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, 
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.fork_state import FirstState, import_fork_state
 from agentworld_core.ledger.genesis import check_genesis, genesis_hash, inherited_state
-from agentworld_core.manifests.fields import InvalidManifest, read
+from agentworld_core.manifests.fields import InvalidManifest, read_spec
 from agentworld_core.manifests.resources import World
 from agentworld_core.manifests.world_spec import ArtifactSpec, GenesisSpec, ModuleSpec
 from agentworld_core.membership.directory import check_shape, first_directory, is_shared
@@ -213,7 +213,7 @@ def artifacts_of(genesis: GenesisSpec) -> list[ArtifactSpec]:
     """Returns where the modules come from, and the state unless what is said of it is wrong."""
     found = [item.artifact for item in genesis.modules]
     with contextlib.suppress(InvalidManifest):
-        found += [read(ArtifactSpec, genesis.state)] if genesis.state else []
+        found += [read_spec(ArtifactSpec, genesis.state)] if genesis.state else []
     return found
 
 
@@ -259,7 +259,7 @@ def _state(
     """Returns the state that the spec names as a genesis carries it, and what a world takes over of it."""
     if not genesis.state:
         return b"", None
-    source, key = _place(read(ArtifactSpec, genesis.state), _STATE, config_maps, sources)
+    source, key = _place(read_spec(ArtifactSpec, genesis.state), _STATE, config_maps, sources)
     try:
         return source.files[key], import_fork_state(decode(FirstState, source.files[key], limit=GENESIS_LIMIT))
     except AgentWorldError as error:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from agentworld_core.errors import InvalidField
-from agentworld_core.manifests.fields import Fixed, Unused, marked, parse_quantity, set_fields
+from agentworld_core.manifests.fields import Immutable, Unused, changed_fields, marked_fields, parse_quantity
 from agentworld_core.manifests.resources import MembershipKey, Resource, Validator, World
 from agentworld_core.manifests.world_spec import GenesisSpec, WorldSpec
 from agentworld_core.messages import GenesisModule, Parameters, manifest_of, split_modules
@@ -30,11 +30,11 @@ def check_change(
     """
     if type(old) is not type(new) or old.name != new.name:
         raise ValueError("the old and the new manifest are of different objects")
-    before, after = set_fields(old.spec, new.spec), set_fields(new.spec, old.spec)
+    before, after = changed_fields(old.spec, new.spec), changed_fields(new.spec, old.spec)
     violations = []
-    for path, fixed in marked(type(old.spec), Fixed):
+    for path, fixed in marked_fields(type(old.spec), Immutable):
         if path in after:
-            remedy = f"leave {before[path]}, or {fixed.way_out}" if before[path] else f"remove it, or {fixed.way_out}"
+            remedy = f"leave {before[path]}, or {fixed.remedy}" if before[path] else f"remove it, or {fixed.remedy}"
             violations.append(InvalidField(fixed.reason, field=path, value=after[path] or None, remedy=remedy))
     for path in ("spec.validators.template.storage.size", "spec.storage.size"):
         if path in after and (parse_quantity(after[path]) or 0) < (parse_quantity(before[path]) or 0):
@@ -53,9 +53,9 @@ def check_change(
         says = "join cannot be added, removed or given another genesisHash once the world is initialized"
         violations.append(InvalidField(says, field="spec.join", remedy="leave it as it was, or make another World"))
     if isinstance(old, Validator) and isinstance(new, Validator):
-        violations += new.spec.refused_edits(old.spec)
+        violations += new.spec.edit_violations(old.spec)
     if isinstance(old, MembershipKey) and isinstance(new, MembershipKey):
-        violations += new.spec.refused_edits(old.spec, settled=settled, unknown_key_ids=unknown_key_ids)
+        violations += new.spec.edit_violations(old.spec, settled=settled, unknown_key_ids=unknown_key_ids)
     return violations
 
 
@@ -65,7 +65,7 @@ def _pinned(world: World) -> str | None:
 
 def without_effect(world: World, parameters: Parameters) -> list[str]:
     """Returns the paths of fields that are set to something else than the genesis document has fixed for ever."""
-    given = set_fields(world.spec)
+    given = changed_fields(world.spec)
     return [
         path for path in given if path in GENESIS_FIELDS and given[path] != getattr(parameters, GENESIS_FIELDS[path])
     ]
@@ -84,8 +84,10 @@ def not_effective(resource: Resource) -> list[str]:
         return ["spec.roles"] if any(role not in EFFECTIVE_ROLES for role in resource.spec.roles) else []
     if not isinstance(resource, World):
         return []
-    given = set_fields(resource.spec)
+    given = changed_fields(resource.spec)
     # Keys are kept beside the blocks, and without a bucket nowhere.
     lonely = ["spec.backup"] if resource.spec.backup.recipients and resource.spec.storage.object_store is None else []
     lonely += [path for path in _UP_TO_ALL if path in given and resource.spec.join is not None]
-    return lonely + [idle for idle, _ in marked(WorldSpec, Unused) if any(path.startswith(idle) for path in given)]
+    return lonely + [
+        idle for idle, _ in marked_fields(WorldSpec, Unused) if any(path.startswith(idle) for path in given)
+    ]

@@ -417,7 +417,7 @@ def next_rotation_ms(spec: MembershipKeySpec, ring: KeyRing, *, now_ms: int) -> 
     due_ms = progress.signing_since_ms + rotation.interval_ms
     if rotation.window is None:
         return due_ms
-    opens_ms = rotation.window.opens_ms(max(due_ms, now_ms))
+    opens_ms = rotation.window.next_open_ms(max(due_ms, now_ms))
     return due_ms if opens_ms == now_ms else opens_ms
 
 

@@ -19,12 +19,12 @@ from agentworld_core.manifests.fields import (
     as_manifest,
     camel_case,
     choice,
-    fitted,
     identifier,
     integer,
-    names,
-    read,
+    prune_to_schema,
+    read_spec,
     text,
+    unique_strings,
 )
 from agentworld_core.manifests.world_spec import (
     MAX_RATE,
@@ -45,7 +45,7 @@ ROLES = ("validator", "sequencer", "storage", "gateway", "observer", "executor")
 _count = integer(0, 2**53 - 1)
 _port = integer(0, 65_535)
 _T = TypeVar("_T")
-_texts = names(text(), 256)
+_texts = unique_strings(text(), 256)
 PEERS_FILE = "peers.json"
 """Name of the file with the validators and their addresses."""
 SETTINGS_FILE = "settings.json"
@@ -161,7 +161,7 @@ class NodeSettings:
     def from_dict(data: Mapping[str, Any]) -> NodeSettings:
         """Returns the settings, without those that only a later release knows; InvalidField names one that is wrong."""
         outside = {section: {name: data[name]} for name, section in _OUTSIDE.items() if name in data}
-        return _read(NodeSettings, fitted(NodeSettings, {**outside, **data}), spelling=camel_case)
+        return _read(NodeSettings, prune_to_schema(NodeSettings, {**outside, **data}), spelling=camel_case)
 
 
 _OUTSIDE = {"republishInterval": "network", "objectStore": "storage"}
@@ -185,7 +185,12 @@ class NodeConfig:
 
     world_id: Annotated[str, identifier]
     node_id: Annotated[str, identifier]
-    roles: Annotated[tuple[str, ...], names(choice(*ROLES), 8)] = ("validator", "sequencer", "storage", "gateway")
+    roles: Annotated[tuple[str, ...], unique_strings(choice(*ROLES), 8)] = (
+        "validator",
+        "sequencer",
+        "storage",
+        "gateway",
+    )
     data_folder: Annotated[str, text()] = ""
     key_folder: Annotated[str, text()] = ""
     identity_file: Annotated[str, text()] = ""
@@ -246,7 +251,7 @@ class NodeConfig:
 
 def _read(kind: type[_T], data: Mapping[str, Any], *, spelling: Callable[[str], str]) -> _T:
     try:
-        return read(kind, data, spelling)
+        return read_spec(kind, data, spelling)
     except InvalidManifest as error:
         raise error.violations[0] from None
 

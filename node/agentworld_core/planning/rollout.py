@@ -66,7 +66,7 @@ def hold_of(strategy: UpdateStrategySpec, *, now_ms: int) -> RollStep | None:
     if strategy.pause:
         return RollStep(held=True, waits="spec.updateStrategy.pause is set; they are replaced once it is false")
     window = strategy.window
-    opens_ms = now_ms if window is None else window.opens_ms(now_ms)
+    opens_ms = now_ms if window is None else window.next_open_ms(now_ms)
     if window is None or opens_ms == now_ms:
         return None
     says = f"spec.updateStrategy.window is closed; they are replaced from {window.start} UTC on"

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import is_peer_id
-from agentworld_core.manifests.fields import Parameter, marked, set_fields
+from agentworld_core.manifests.fields import GenesisParameter, changed_fields, marked_fields
 from agentworld_core.manifests.member_specs import MembershipKeySpec, ValidatorSpec
 from agentworld_core.manifests.resources import MembershipKey, Metadata, Validator, World
 from agentworld_core.manifests.world_spec import FollowerSpec, WorldSpec
@@ -50,7 +50,7 @@ NEW_WORLD = Parameters(
 )
 """What the genesis of a new world fixes where its manifest says nothing; docs/performance.md has the measurements."""
 
-GENESIS_FIELDS = {path: parameter.name for path, parameter in marked(WorldSpec, Parameter)}
+GENESIS_FIELDS = {path: parameter.name for path, parameter in marked_fields(WorldSpec, GenesisParameter)}
 """Fields of a World that its genesis fixes for ever, each with the name of its parameter there."""
 
 
@@ -193,7 +193,7 @@ def governance_key_names(world: World) -> tuple[str, ...]:
 
 def world_parameters(world: World) -> Parameters:
     """Returns the rules that all nodes share, as a genesis document made from this manifest fixes them."""
-    given = set_fields(world.spec)
+    given = changed_fields(world.spec)
     parameters = {name: given[path] for path, name in GENESIS_FIELDS.items() if path in given}
     return dataclasses.replace(NEW_WORLD, **parameters)
 

@@ -21,7 +21,7 @@ from agentworld_client.bucket.source import BucketSource, find_genesis
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.delivery_spec import SecretName
-from agentworld_core.manifests.fields import InvalidManifest, read
+from agentworld_core.manifests.fields import InvalidManifest, read_spec
 from agentworld_core.manifests.resources import World, parse_manifest
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_core.text_input import decode_text
@@ -184,7 +184,7 @@ def _parse_bucket_url(url: str, region: str) -> tuple[ObjectStoreSpec, str]:
         region = region or os.environ.get("AWS_REGION") or os.environ.get("AWS_DEFAULT_REGION") or ""
     fields = {"bucket": path[0], "endpoint": endpoint, "region": region, "prefix": "/".join(path[1:-1])}
     try:
-        store = read(ObjectStoreSpec, fields)
+        store = read_spec(ObjectStoreSpec, fields)
     except InvalidManifest as error:
         raise error.violations[0] from None
     return dataclasses.replace(store, secret_ref=SecretName(name="bucket")), path[-1]

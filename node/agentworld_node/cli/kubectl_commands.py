@@ -17,7 +17,7 @@ from agentworld_client.util.clock import timestamp, unix_ms
 from agentworld_control import conditions as reasons
 from agentworld_core.errors import AgentWorldError, NotAvailable, NotFound, StateMismatch, TimedOut, Unauthorized
 from agentworld_core.ledger.genesis import genesis_hash
-from agentworld_core.manifests.fields import read
+from agentworld_core.manifests.fields import read_spec
 from agentworld_core.manifests.world_spec import UpdateStrategySpec
 from agentworld_core.membership.directory import directory_hash
 from agentworld_core.membership.drafts import Draft, read_draft
@@ -184,7 +184,7 @@ def _roll_blocker(spec: Mapping[str, Any], *, now_ms: int) -> str:
     for field in ("hibernated", "paused"):
         if spec.get(field):
             return f"spec.{field} is set; they are once it is false"
-    delay = validators_wait(read(UpdateStrategySpec, spec.get("updateStrategy")), now_ms=now_ms)
+    delay = validators_wait(read_spec(UpdateStrategySpec, spec.get("updateStrategy")), now_ms=now_ms)
     return "" if delay is None else delay.waits
 
 

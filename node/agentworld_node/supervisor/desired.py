@@ -13,7 +13,7 @@ from agentworld_client.util.extras import libp2p_notice
 from agentworld_control.membership import parse_manifest_time
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
-from agentworld_core.manifests.fields import fields_of, set_fields
+from agentworld_core.manifests.fields import changed_fields, fields_of
 from agentworld_core.manifests.member_specs import ValidatorSpec
 from agentworld_core.manifests.pod_template import ValidatorTemplate
 from agentworld_core.manifests.resources import MembershipKey, Metadata, Resource, Validator, World
@@ -273,4 +273,4 @@ def unsupported_fields(resource: Resource) -> list[str]:
 def _unused(resource: Resource) -> list[str]:
     """Returns the path of each field that is set and that only a cluster can follow."""
     found = ["metadata.namespace"] if resource.metadata.namespace != Metadata(name="x").namespace else []
-    return found + [path for path in set_fields(resource.spec) if path.startswith(_FOR_CLUSTERS[type(resource)])]
+    return found + [path for path in changed_fields(resource.spec) if path.startswith(_FOR_CLUSTERS[type(resource)])]

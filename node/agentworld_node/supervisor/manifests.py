@@ -14,7 +14,7 @@ from typing import Any, ClassVar
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField
-from agentworld_core.manifests.crd_rules import beyond_definition
+from agentworld_core.manifests.crd_rules import crd_violations
 from agentworld_core.manifests.fields import InvalidManifest
 from agentworld_core.manifests.resources import GROUP, KINDS, Resource, World, parse_manifest
 from agentworld_core.manifests.world_spec import GenesisSpec
@@ -117,7 +117,7 @@ def read_manifests(paths: Iterable[Path]) -> Reading:
     complaints += [
         Complaint(item.source, str(item), problem)
         for item in reading.given
-        for problem in beyond_definition(item.resource, item.manifest)
+        for problem in crd_violations(item.resource, item.manifest)
     ]
     if complaints:
         raise RefusedManifests(complaints)

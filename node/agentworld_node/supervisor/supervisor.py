@@ -282,7 +282,11 @@ class Supervisor:
             lines += self._warn_of_addresses(declared.topology())
             modules = [manifest_of(item, "module") for item in split_modules(genesis.modules)[0]] if genesis else []
             lines += [f"module {item['path']}: {item['message']}" for item in subscription_warnings(modules)]
-        if genesis and declared.world.spec.network.speaks_libp2p(genesis.parameters.rules) and (how := libp2p_notice()):
+        if (
+            genesis
+            and declared.world.spec.network.is_libp2p_enabled(genesis.parameters.rules)
+            and (how := libp2p_notice())
+        ):
             says = "nodes of earlier releases and programs on libp2p cannot reach this world"
             lines.append(f"{says}. If it has none, set spec.network.libp2p to false. Else: {how}")
         keys = [item.resource for item in given if isinstance(item.resource, MembershipKey)]

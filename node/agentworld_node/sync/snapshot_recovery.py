@@ -46,7 +46,7 @@ async def regain_snapshot(
     genesis = read_genesis(Path(config.genesis_file))
     settings = watch_settings(config)
     settings.reload()
-    speaks_libp2p = settings.content.network.speaks_libp2p(genesis.parameters.rules)
+    speaks_libp2p = settings.content.network.is_libp2p_enabled(genesis.parameters.rules)
     network = network or TlsNetwork(
         NetworkConfig(seed=load(Path(config.identity_file)).seed), libp2p=lambda: speaks_libp2p
     )

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import Any, cast
 
 from agentworld_core.dataclass import dataclass
-from agentworld_core.manifests.fields import read
+from agentworld_core.manifests.fields import read_spec
 from agentworld_core.manifests.resources import World
 from agentworld_core.manifests.world_spec import RestoreSpec
 from agentworld_core.messages import Directory
@@ -112,7 +112,7 @@ class WorldScope:
         This is recorded during the restore, so later edits of ``spec.restore`` have no effect on it.
         """
         value = annotation(self.genesis_config_map, RESTORED_FROM) if self.genesis_config_map else ""
-        return read(RestoreSpec, json.loads(value)) if value else None
+        return read_spec(RestoreSpec, json.loads(value)) if value else None
 
     @property
     def rekey(self) -> Renewal:

@@ -13,7 +13,7 @@ from collections.abc import Mapping
 
 from agentworld_control import conditions as reasons
 from agentworld_core.dataclass import dataclass
-from agentworld_core.manifests.fields import set_fields
+from agentworld_core.manifests.fields import changed_fields
 from agentworld_core.manifests.resources import MembershipKey
 from agentworld_core.membership.directory import find_member
 from agentworld_core.membership.parties import party_of_id
@@ -87,7 +87,9 @@ async def ensure_implied_resources(scope: WorldScope) -> tuple[str, ...]:
         # next.
         if stored is not None and stored is scope.snapshot.raw_validators.get(resource.name):
             validator = next(item for item in scope.snapshot.validators if item.name == resource.name)
-            overruled += [f"Validator {validator.name} {path}" for path in set_fields(validator.spec, resource.spec)]
+            overruled += [
+                f"Validator {validator.name} {path}" for path in changed_fields(validator.spec, resource.spec)
+            ]
     return tuple(overruled)
 
 

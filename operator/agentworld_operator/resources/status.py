@@ -7,7 +7,7 @@ from typing import Any
 
 from agentworld_client.util.clock import parse_time
 from agentworld_control.conditions import Condition, serialize_conditions
-from agentworld_core.manifests.fields import fitted
+from agentworld_core.manifests.fields import prune_to_schema
 
 
 def milliseconds_of(text: object) -> int:
@@ -59,5 +59,5 @@ def fit_to_schema(kind: type[Any], values: Mapping[str, Any]) -> dict[str, Any]:
     ``kind`` is the class that declares the status schema. A single item too many would make the API server reject the
     whole status.
     """
-    status: dict[str, Any] = fitted(kind, without_empty(values))
+    status: dict[str, Any] = prune_to_schema(kind, without_empty(values))
     return status

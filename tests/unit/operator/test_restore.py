@@ -8,7 +8,7 @@ import json
 import pytest
 
 from agentworld_control.restore.handoff import RestoreHandoff
-from agentworld_core.manifests.fields import read
+from agentworld_core.manifests.fields import read_spec
 from agentworld_core.manifests.world_spec import ObjectStoreSpec, RestoreSpec
 from agentworld_core.messages import Revocations
 from agentworld_operator.plan.files import read_genesis
@@ -64,7 +64,7 @@ async def test_one_that_goes_back_has_its_past_in_another_place_than_its_future(
 
 async def test_a_rehearsal_reads_the_bucket_of_the_other_and_writes_to_none() -> None:
     harness, found = await restored()
-    past = RestoreSpec(from_=read(ObjectStoreSpec, STORE["objectStore"]), height=411)
+    past = RestoreSpec(from_=read_spec(ObjectStoreSpec, STORE["objectStore"]), height=411)
     secret = dataclasses.replace(found, past=past).manifest("aurora")
     harness.kube.remove("Secret", "aurora-restored")
     harness.kube.put({**secret, "metadata": {**secret["metadata"], "namespace": "default"}})

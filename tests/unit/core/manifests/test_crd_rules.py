@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from agentworld_core.errors import InvalidField
-from agentworld_core.manifests.crd_rules import beyond_definition
+from agentworld_core.manifests.crd_rules import crd_violations
 from agentworld_core.manifests.resources import World, parse_manifest
 from tests.chart.cases import CASES, LARGEST, Case, sinks, validator, world
 
@@ -16,7 +16,7 @@ MADE = [case for case in (*CASES, *LARGEST) if case.before is None and case.name
 
 def refusals(manifest: dict[str, object]) -> str:
     try:
-        return "; ".join(map(str, beyond_definition(parse_manifest(manifest), manifest)))
+        return "; ".join(map(str, crd_violations(parse_manifest(manifest), manifest)))
     except InvalidField as error:
         return str(error)
 
