@@ -83,9 +83,8 @@ async def test_a_record_is_written_for_people_and_read_back(kubernetes: Kubernet
 async def test_it_keeps_what_every_store_promises(
     kubernetes: Kubernetes, name: str, monkeypatch: pytest.MonkeyPatch, check: Check
 ) -> None:
-    monkeypatch.setattr(
-        "agentworld_node.lease.kubernetes.CLIENT_LIFETIME_SECONDS", 0.0
-    )  # every call reads the configuration
+    # Make every call read the configuration.
+    monkeypatch.setattr("agentworld_node.lease.kubernetes.CLIENT_LIFETIME_SECONDS", 0.0)
     gone: list[str] = []
 
     def configure() -> pykube.KubeConfig:

@@ -206,7 +206,7 @@ async def test_a_report_contains_the_votes_that_wait_for_the_next_height(tmp_pat
         witness, network = world.nodes["v0"].node, world.nodes["v1"].network
         vote = nil_prevote(world, "v1", height=2)
         await network.publish(topic("aurora", "consensus.vote"), encode(vote))
-        await eventually(lambda: witness.validator._early, what="the vote waits for height 2")
+        await eventually(lambda: witness.validator._buffered, what="the vote waits for height 2")
         question = encode(GetVotes("aurora", "v1"))
         answer = await network.request(peer_id("v0"), protocol("get_votes"), question, timeout=60)
         assert decode(VoteReport, answer).votes == (vote,)
@@ -243,7 +243,7 @@ async def test_a_report_contains_the_proposal_that_waits_for_the_next_height(tmp
         )
         body = dataclasses.replace(body, proposal=sign(body.proposal, signer("v1")))
         await network.publish(topic("aurora", "consensus.proposal"), encode(body))
-        await eventually(lambda: witness.validator._early, what="the proposal waits for height 2")
+        await eventually(lambda: witness.validator._buffered, what="the proposal waits for height 2")
         question = encode(GetVotes("aurora", "v1"))
         answer = await network.request(peer_id("v0"), protocol("get_votes"), question, timeout=60)
         assert decode(VoteReport, answer).proposals == (body.proposal,)

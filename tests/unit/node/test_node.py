@@ -290,7 +290,11 @@ class TestIdle:
             assert len(asyncio.all_tasks()) <= tasks + 8
             for one in world.nodes.values():
                 node = one.node
-                assert (len(node.sync._claims), len(node.gateway._own), len(node.validator._timers)) == (0, 0, 0)
+                assert (len(node.sync._claims), len(node.gateway._own_actions), len(node.validator._timers)) == (
+                    0,
+                    0,
+                    0,
+                )
 
 
 def watched(material: Material, take: Callable[[Any], None]) -> WatchedFile[Any]:

@@ -114,14 +114,14 @@ async def test_a_restart_keeps_the_senders(tmp_path: Path) -> None:
         role = it.gateway()
         await role.submit(FLOOD, source=FLOODER)
         await role.submit([LIGHT], source=FLOODER)
-        file.write(role.waiting())
+        file.write(role.pending_actions())
     async with rig(tmp_path) as it:
         it.mempool.batch_limits = BatchLimits(max_actions=8)
-        assert await it.gateway().take_up(file.load()) == []
+        assert await it.gateway().restore_actions(file.load()) == []
         assert LIGHT in next_batch(it)[:2]
 
 
-@pytest.mark.parametrize(("limit", "value"), [("QUEUED_MESSAGES", 10), ("QUEUED_BYTES", 1000)])
+@pytest.mark.parametrize(("limit", "value"), [("MAX_QUEUED_MESSAGES", 10), ("MAX_QUEUED_BYTES", 1000)])
 async def test_a_full_gossip_queue_makes_room_for_another_client_and_serves_it_next(
     monkeypatch: pytest.MonkeyPatch, limit: str, value: int
 ) -> None:

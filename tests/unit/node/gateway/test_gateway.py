@@ -132,7 +132,7 @@ class TestGossip:
             await send(peer, action("ada", "agent.move", {"to": [1, 1]}, 1))
             await eventually(lambda: len(it.mempool) == 1)
 
-    @pytest.mark.parametrize(("limit", "value"), [("QUEUED_BYTES", 3 * 300), ("QUEUED_MESSAGES", 3)])
+    @pytest.mark.parametrize(("limit", "value"), [("MAX_QUEUED_BYTES", 3 * 300), ("MAX_QUEUED_MESSAGES", 3)])
     async def test_what_waits_to_be_checked_is_bounded_in_messages_and_bytes(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit: str, value: int
     ) -> None:
@@ -242,7 +242,7 @@ class TestSubmission:
             count = heard.count(register("ada"))
             await eventually(lambda: heard.count(register("bob")) >= count + 3)
             assert heard.count(register("ada")) <= count + 1
-            assert [one.action for one in role.waiting() if one.own] == [register("bob")]
+            assert [one.action for one in role.pending_actions() if one.own] == [register("bob")]
 
     async def test_a_turn_repeats_only_so_much_and_the_longest_waiting_first(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

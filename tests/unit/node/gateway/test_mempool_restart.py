@@ -24,7 +24,7 @@ from tests.unit.node.running import eventually, memory_world
 
 
 def keeper(role: GatewayRole, file: MempoolFile) -> MempoolPersistence:
-    return MempoolPersistence(file, restore_actions=role.take_up, pending_actions=role.waiting)
+    return MempoolPersistence(file, restore_actions=role.restore_actions, pending_actions=role.pending_actions)
 
 
 def pool_file(folder: Path) -> MempoolFile:
@@ -107,12 +107,12 @@ async def test_the_file_is_there_until_everything_in_it_is_in_the_pool_and_twice
         seen: list[bool] = []
 
         async def take(some: list[SavedAction]) -> list[SavedAction]:
-            again = await role.take_up(some)
+            again = await role.restore_actions(some)
             seen.append(file.path.exists())
             return again
 
-        pool = MempoolPersistence(file, restore_actions=take, pending_actions=role.waiting)  # type: ignore[arg-type]
-        await pool.take_up()
+        pool = MempoolPersistence(file, restore_actions=take, pending_actions=role.pending_actions)  # type: ignore[arg-type]
+        await pool.restore()
         assert (seen, file.path.exists()) == ([True], True), "the start may still fail"
         await pool.run()
         assert not file.path.exists()
@@ -120,7 +120,7 @@ async def test_the_file_is_there_until_everything_in_it_is_in_the_pool_and_twice
         # A crash before the file was gone: it is taken up again.
         file.path.write_bytes(before)
         pool = keeper(role, file)
-        await pool.take_up()
+        await pool.restore()
         await pool.run()
         assert [entry.action for entry in it.mempool] == [register("ada"), register("bob")]
         assert from_source(it.mempool, "client 192.0.2.1") == 2
@@ -148,7 +148,7 @@ async def test_what_the_state_refuses_by_now_is_dropped_and_told_and_what_is_in_
         role = it.gateway()
         await it.apply(*chain.bundles)
         pool = keeper(role, file)
-        await pool.take_up()
+        await pool.restore()
         await pool.run()
         assert [entry.action for entry in it.mempool] == [good]
         assert late.action_id in caplog.text
@@ -173,7 +173,7 @@ async def test_a_start_after_the_clock_was_set_back_takes_what_seems_to_come_fro
         monkeypatch.setattr(actions_module, "MAX_CLOCK_AHEAD_MS", -(10**15))
         (refused,) = await role.submit([waits])
         assert isinstance(refused, InvalidField)
-        await pool.take_up()
+        await pool.restore()
         assert [entry.action for entry in it.mempool] == [waits]
 
 
@@ -190,7 +190,7 @@ async def test_what_finds_no_room_is_taken_up_when_there_is_some_and_is_in_no_da
         it.mempool.limits = MempoolLimits(max_actions=3)
         role = it.gateway()
         pool = keeper(role, file)
-        await pool.take_up()
+        await pool.restore()
         assert [entry.action for entry in it.mempool] == everything[:3]
         assert [one.action for one in file.load()] == everything
         it.tasks.create_task(pool.run())
@@ -212,7 +212,7 @@ async def test_the_next_run_knows_who_brought_what_how_long_it_waited_and_what_i
         await role.submit([register("ada")], source="192.0.2.1")
         it.mempool.add(register("bob"), source="peer x", now_ms=gateway_module.monotonic_ms() - 5_000)
         first = keeper(role, file)
-        await first.take_up()
+        await first.restore()
         await first.save()
     ada, bob = file.load()
     assert (ada.action, ada.source, ada.own) == (register("ada"), "client 192.0.2.1", True)
@@ -223,7 +223,7 @@ async def test_the_next_run_knows_who_brought_what_how_long_it_waited_and_what_i
     monkeypatch.setattr(gateway_module, "unix_ms", lambda: 5678)
     async with rig(tmp_path / "two") as it:
         role = it.gateway()
-        await keeper(role, file).take_up()
+        await keeper(role, file).restore()
         assert list(role._own_actions) == [register("ada").action_id]
         assert list(it.mempool)[1].since_ms <= gateway_module.monotonic_ms() - 5_000
         assert from_source(it.mempool, "peer x") == 1
@@ -240,7 +240,7 @@ async def test_a_full_disk_at_the_stop_is_told_and_a_run_that_took_nothing_up_ov
         await keeper(role, file).save()
         assert [one.action for one in file.load()] == [register("ada")]
         pool = keeper(role, file)
-        await pool.take_up()
+        await pool.restore()
 
         def refuse(_kept: object) -> None:
             raise OSError(28, "No space left on device")
