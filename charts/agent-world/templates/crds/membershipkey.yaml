@@ -80,7 +80,8 @@ spec:
       priority: 1
     schema:
       openAPIV3Schema:
-        description: A MembershipKey is one named signing key of a World, with its generations, its rotation and its revocations.
+        description: MembershipKey is a named signing key of a World, used by a validator or for governance. It controls the
+          generations, the rotation and the revocation of that key.
         type: object
         required: [spec]
         properties:
@@ -93,12 +94,12 @@ spec:
           metadata:
             type: object
           spec:
-            description: What the key should be.
+            description: Desired state of the MembershipKey.
             type: object
             required: [world]
             properties:
               world:
-                description: Name of the World in this namespace. Immutable.
+                description: Name of the World that this key belongs to, in the same namespace. Immutable.
                 type: string
                 maxLength: 63
                 x-kubernetes-validations:
@@ -108,8 +109,8 @@ spec:
                 - rule: self == oldSelf
                   message: 'a MembershipKey cannot move to another World: make a new one there'
               purpose:
-                description: 'Validator: signs votes and blocks. Governance: signs who is a member and which keys are revoked.
-                  Immutable.'
+                description: Use of the key. A Validator key signs votes and blocks. A Governance key signs membership changes
+                  and revocations. Immutable.
                 type: string
                 maxLength: 32
                 enum: [Governance, Validator]
@@ -118,7 +119,8 @@ spec:
                   message: 'the purpose of a key cannot be changed: make another MembershipKey instead'
                 default: Validator
               validator:
-                description: Name of the Validator that signs with it; required for purpose Validator. Immutable.
+                description: Name of the Validator that signs with this key. Required for the purpose Validator, and not allowed
+                  for Governance. Immutable.
                 type: string
                 maxLength: 63
                 x-kubernetes-validations:
@@ -128,7 +130,7 @@ spec:
                 - rule: self == oldSelf
                   message: 'a key cannot be handed to another validator: make another MembershipKey instead'
               algorithm:
-                description: Signature algorithm. Immutable.
+                description: Signature algorithm of the key. Immutable.
                 type: string
                 maxLength: 32
                 enum: [Ed25519]
@@ -137,8 +139,9 @@ spec:
                   message: 'the algorithm of a key cannot be changed: make another MembershipKey instead'
                 default: Ed25519
               generation:
-                description: Raise it to rotate the key, by up to 100 in one edit. It cannot be lowered. A revocation or a
-                  scheduled rotation also creates a generation, so status.activeGeneration may be higher.
+                description: Requested generation of the key. Increase it to rotate the key, by at most 100 in one edit. It
+                  cannot be decreased. A revocation or a scheduled rotation also creates a generation, so status.activeGeneration
+                  may be higher.
                 type: integer
                 format: int32
                 minimum: 1
@@ -151,12 +154,12 @@ spec:
                   message: generation grows by at most 100 in one edit
                 default: 1
               rotation:
-                description: Regular rotation.
+                description: Schedule for automatic rotation, and the overlap between an old key and its successor.
                 type: object
                 properties:
                   interval:
-                    description: How often the key is rotated; only by hand when absent. A duration such as 500ms, 15s, 1m30s
-                      or 24h.
+                    description: Interval between automatic rotations. Must be at least twice the overlap. If omitted, the
+                      key is not rotated on a schedule. A duration such as 500ms, 15s, 1m30s or 24h.
                     type: string
                     minLength: 2
                     maxLength: 32
@@ -167,9 +170,9 @@ spec:
                     - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
                       message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                   overlap:
-                    description: 'How long the old key is still trusted after the new one signs. Without effect for purpose
-                      Governance: there the old key ends when the new one begins to count. A duration such as 500ms, 15s,
-                      1m30s or 24h.'
+                    description: How long the old key remains trusted after the new key starts signing. Has no effect for
+                      the purpose Governance, where the old key becomes invalid as soon as the new one is active. A duration
+                      such as 500ms, 15s, 1m30s or 24h.
                     type: string
                     minLength: 2
                     maxLength: 32
@@ -181,24 +184,25 @@ spec:
                       message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                     default: 24h
                   suspend:
-                    description: Stop the regular rotation.
+                    description: Suspend scheduled rotations.
                     type: boolean
                     default: false
                   window:
-                    description: Begin the regular rotation only in these hours; at any time when absent. What you ask for
-                      by generation or revoked does not wait for them.
+                    description: Daily window in which a scheduled rotation may start. If omitted, it may start at any time.
+                      A rotation that you request through generation or revoked does not wait for the window.
                     type: object
                     required: [start, end]
                     properties:
                       start:
-                        description: When it opens, in UTC, such as 01:30.
+                        description: Time of day at which the window opens, as HH:MM in UTC, such as 01:30.
                         type: string
                         maxLength: 5
                         x-kubernetes-validations:
                         - rule: self.matches(r'^([01][0-9]|2[0-3]):[0-5][0-9]$')
                           message: 'is not a time of day: write hours and minutes in UTC, such as 01:30'
                       end:
-                        description: When it closes, in UTC, such as 05:00.
+                        description: Time of day at which the window closes, as HH:MM in UTC, such as 05:00. If it is earlier
+                          than start, the window spans midnight.
                         type: string
                         maxLength: 5
                         x-kubernetes-validations:
@@ -214,8 +218,8 @@ spec:
                   message: 'interval must be at least twice overlap: a key has to retire before the next rotation'
                 default: {}
               secretRef:
-                description: Secret with your own private key (PKCS#8 PEM) for the current generation; one is made when absent.
-                  To rotate, put a new key into this Secret or name another one, and raise generation.
+                description: Secret that holds your own private key for the current generation, in PKCS#8 PEM format. If omitted,
+                  a key is generated. To rotate, put a new key into this Secret or refer to another Secret, and increase generation.
                 type: object
                 required: [name]
                 properties:
@@ -225,7 +229,7 @@ spec:
                     maxLength: 253
                     minLength: 1
                   key:
-                    description: Key of the PEM in the Secret.
+                    description: Key of the entry in the Secret that holds the PEM-encoded private key.
                     type: string
                     maxLength: 253
                     x-kubernetes-validations:
@@ -233,40 +237,41 @@ spec:
                       message: 'is not the name of an entry: use a-z A-Z 0-9 - . _'
                     default: private.pem
               publicKey:
-                description: Public key of a governance key whose private half is kept outside of the cluster, 64 hex digits
-                  as `agentworld keys show` prints them. What it has to sign waits in the ConfigMap <world>-unsigned.
+                description: Public key of a governance key whose private key is held outside the cluster, as the 64 hex digits
+                  that `agentworld keys show` prints. Documents that need its signature wait in the ConfigMap <world>-unsigned.
+                  Cannot be combined with secretRef or rotation.interval.
                 type: string
                 maxLength: 64
                 x-kubernetes-validations:
                 - rule: self.matches(r'^[0-9a-f]{64}$')
                   message: 'is not a public key: write the 64 hex digits that `agentworld keys show FILE` prints'
               revoked:
-                description: 'Edit it to revoke: ids of keys that must not be trusted any more. Entries cannot be changed
-                  or removed, except that you may remove an id that is listed in status.unknownKeyIds.'
+                description: Keys that must no longer be trusted. Add an entry to revoke a key. Entries cannot be changed
+                  or removed, except that you may remove an id that is listed in status.unknownKeyIds.
                 type: array
                 maxItems: 256
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [keyId]
                 items:
-                  description: One revoked key.
+                  description: A request to revoke one key.
                   type: object
                   required: [keyId]
                   properties:
                     keyId:
-                      description: Id of the key, as in status.keys.
+                      description: Id of the key to revoke, as listed in status.keys.
                       type: string
                       maxLength: 32
                       x-kubernetes-validations:
                       - rule: self.matches(r'^[0-9a-f]{32}$')
                         message: 'is not a key id: use 32 lower-case hex digits'
                     reason:
-                      description: Why, for people and for the record.
+                      description: Human-readable reason for the revocation, which is recorded with it.
                       type: string
                       maxLength: 256
                       minLength: 1
                       default: unspecified
                     at:
-                      description: When; the time at which the operator sees it when absent.
+                      description: Time of the revocation. Defaults to the time at which the operator processes this entry.
                       type: string
                       maxLength: 40
                       format: date-time
@@ -291,79 +296,80 @@ spec:
               message: 'only who keeps the private key can make the next one: remove rotation.interval or publicKey'
               fieldPath: .publicKey
           status:
-            description: What the key is; derived, and made again when lost.
+            description: Most recently observed state of the MembershipKey. The operator derives it, and rebuilds it if it
+              is lost.
             type: object
             properties:
               observedGeneration:
-                description: Generation of the spec that this status speaks of.
+                description: The metadata.generation of the resource that this status describes.
                 type: integer
                 format: int64
                 minimum: 0
                 maximum: 9007199254740991
               conditions:
-                description: 'What is true of this resource right now: Ready, Rotating, RevocationsConverged and Degraded.'
+                description: 'Current conditions of the MembershipKey: Ready, Rotating, RevocationsConverged and Degraded.'
                 type: array
                 maxItems: 16
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [type]
                 items:
-                  description: One statement about this resource.
+                  description: One aspect of the current state of this resource.
                   type: object
                   required: [type, status, lastTransitionTime, reason, message]
                   properties:
                     type:
-                      description: What the statement is about.
+                      description: Type of the condition, such as Ready.
                       type: string
                       maxLength: 64
                       pattern: ^[A-Z][A-Za-z0-9]*$
                     status:
-                      description: True, False, or Unknown while it is not known.
+                      description: 'Status of the condition: True, False or Unknown.'
                       type: string
                       maxLength: 32
                       enum: ['True', 'False', Unknown]
                     observedGeneration:
-                      description: Generation of the spec that was checked.
+                      description: The metadata.generation of the resource for which the condition was evaluated.
                       type: integer
                       format: int64
                       minimum: 0
                       maximum: 9007199254740991
                     lastTransitionTime:
-                      description: When the status last changed.
+                      description: Time at which the condition last changed its status.
                       type: string
                       maxLength: 40
                       format: date-time
                     reason:
-                      description: A stable word for programs.
+                      description: Stable, machine-readable reason for the status, in CamelCase.
                       type: string
                       maxLength: 64
                       pattern: ^[A-Z][A-Za-z0-9]*$
                     message:
-                      description: What it means and what to do, for people.
+                      description: Human-readable explanation of the status, with the steps to take if there is a problem.
                       type: string
                       maxLength: 4096
               activeKeyId:
-                description: Id of the key that signs now.
+                description: Id of the active key, which is the one that currently signs.
                 type: string
                 maxLength: 32
                 pattern: ^[0-9a-f]{32}$
               activeGeneration:
-                description: Generation of the key that signs now.
+                description: Generation of the active key.
                 type: integer
                 format: int32
                 minimum: 1
                 maximum: 1000000
               publicKey:
-                description: Public key of the key that signs now, 64 hex digits.
+                description: Public key of the active key, as 64 hex digits.
                 type: string
                 maxLength: 128
               keys:
-                description: All keys of this name.
+                description: Generations of this key, oldest first. Only the latest 64 are listed.
                 type: array
                 maxItems: 64
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [keyId]
                 items:
-                  description: One key.
+                  description: The state of one generation of this key.
                   type: object
                   required: [keyId]
                   properties:
@@ -373,48 +379,49 @@ spec:
                       maxLength: 32
                       pattern: ^[0-9a-f]{32}$
                     generation:
-                      description: Its number; each rotation brings the next.
+                      description: Generation of the key. Each rotation creates a higher one.
                       type: integer
                       format: int32
                       minimum: 1
                       maximum: 1000000
                     publicKey:
-                      description: Its public key, 64 hex digits.
+                      description: Public key, as 64 hex digits.
                       type: string
                       maxLength: 128
                     state:
-                      description: Pending (no node trusts it yet), Trusted, Active (it signs), Retiring (another one signs,
-                        and it still counts), Retired (it does not count any more) or Revoked.
+                      description: 'Lifecycle state of the key: Pending (not trusted by any node yet), Trusted (trusted, but
+                        not signing yet), Active (signing), Retiring (replaced, but still trusted), Retired (no longer trusted)
+                        or Revoked.'
                       type: string
                       maxLength: 32
                       enum: [Pending, Trusted, Active, Retiring, Retired, Revoked]
                     notBefore:
-                      description: From when on it signs.
+                      description: Time at which the key started signing.
                       type: string
                       maxLength: 40
                       format: date-time
                     notAfter:
-                      description: Until when it is trusted.
+                      description: Time until which the key is trusted. Set once its successor has started signing.
                       type: string
                       maxLength: 40
                       format: date-time
                     revokedAt:
-                      description: When it was revoked.
+                      description: Time at which the key was revoked.
                       type: string
                       maxLength: 40
                       format: date-time
                     reason:
-                      description: Why it was revoked.
+                      description: Reason that was given for the revocation.
                       type: string
                       maxLength: 256
                     acknowledgedBy:
-                      description: How many nodes confirmed its state.
+                      description: Number of nodes that have confirmed the key's current state.
                       type: integer
                       format: int32
                       minimum: 0
                       maximum: 1000000
                     pendingNodes:
-                      description: Nodes that have not confirmed its state.
+                      description: Nodes that have not confirmed the key's current state yet.
                       type: array
                       maxItems: 256
                       x-kubernetes-list-type: set
@@ -422,18 +429,19 @@ spec:
                         type: string
                         maxLength: 63
               nextRotationTime:
-                description: Time of the next regular rotation.
+                description: Time of the next scheduled rotation.
                 type: string
                 maxLength: 40
                 format: date-time
               progressDeadline:
-                description: When the pending rotation or revocation counts as stalled, and Degraded becomes True.
+                description: Time at which the pending rotation or revocation is considered stalled, and the Degraded condition
+                  becomes True.
                 type: string
                 maxLength: 40
                 format: date-time
               unknownKeyIds:
-                description: Entries of spec.revoked that match no key of the world. They have revoked nothing, and may be
-                  removed.
+                description: Ids in spec.revoked that match no key of the world. These entries have revoked nothing, and may
+                  be removed.
                 type: array
                 maxItems: 256
                 x-kubernetes-list-type: set
@@ -442,13 +450,13 @@ spec:
                   maxLength: 32
                   pattern: ^[0-9a-f]{32}$
               failures:
-                description: Unused. Failed tries of the step at hand.
+                description: Unused. Number of failed attempts at the current step.
                 type: integer
                 format: int32
                 minimum: 0
                 maximum: 1000000
               nextAttemptTime:
-                description: Unused. When the step at hand is tried again.
+                description: Unused. Time at which the current step is retried.
                 type: string
                 maxLength: 40
                 format: date-time

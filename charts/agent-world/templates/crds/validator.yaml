@@ -77,7 +77,8 @@ spec:
       priority: 1
     schema:
       openAPIV3Schema:
-        description: 'A Validator is one voting member of a World: its pod, its volume, its identity and its weight.'
+        description: Validator is a member node of a World that normally executes blocks and votes on them. It defines the
+          node's pod, volume, network identity and voting weight.
         type: object
         required: [spec]
         properties:
@@ -90,16 +91,16 @@ spec:
           metadata:
             type: object
           spec:
-            description: What the validator should be.
+            description: Desired state of the Validator.
             type: object
             required: [world]
             properties:
               resources:
-                description: Requests and limits of a validator's container.
+                description: Resource requests and limits of the validator's container.
                 type: object
                 properties:
                   requests:
-                    description: 'What is reserved, such as cpu: 250m and memory: 1Gi.'
+                    description: 'Compute resources that are reserved for the container, such as cpu: 250m and memory: 1Gi.'
                     type: object
                     maxProperties: 16
                     additionalProperties:
@@ -112,7 +113,7 @@ spec:
                       - rule: type(self) == int || (isQuantity(self) && !self.startsWith('-'))
                         message: 'is not a quantity: use a number with an optional unit, such as 500m for CPU or 1Gi for memory'
                   limits:
-                    description: 'What may be used at most, such as cpu: 2 and memory: 1Gi.'
+                    description: 'Maximum compute resources that the container may use, such as cpu: 2 and memory: 1Gi.'
                     type: object
                     maxProperties: 16
                     additionalProperties:
@@ -132,18 +133,18 @@ spec:
                     cpu: '2'
                     memory: 1Gi
               env:
-                description: More environment variables of the node, such as HTTPS_PROXY.
+                description: Additional environment variables for the node's container, such as HTTPS_PROXY.
                 type: array
                 maxItems: 32
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [name]
                 items:
-                  description: An environment variable.
+                  description: An environment variable of the container.
                   type: object
                   required: [name]
                   properties:
                     name:
-                      description: Name of the variable.
+                      description: Name of the environment variable.
                       type: string
                       maxLength: 128
                       minLength: 1
@@ -151,94 +152,96 @@ spec:
                       - rule: self.matches(r'^[A-Za-z_][A-Za-z0-9_]*$')
                         message: 'is not a variable name: use letters, digits and ''_'', and do not begin with a digit'
                     value:
-                      description: Its value.
+                      description: Value of the environment variable.
                       type: string
                       maxLength: 4096
               nodeSelector:
-                description: Labels that a cluster node must have to run the pod.
+                description: Labels that a Kubernetes node must have for the pod to be scheduled on it.
                 type: object
                 maxProperties: 32
                 additionalProperties:
                   type: string
                   maxLength: 63
               tolerations:
-                description: Taints of cluster nodes that the pod tolerates.
+                description: Tolerations that allow the pod to run on tainted Kubernetes nodes.
                 type: array
                 maxItems: 32
                 x-kubernetes-list-type: atomic
                 items:
-                  description: A taint that is tolerated.
+                  description: A toleration, which allows the pod to run on Kubernetes nodes that have a matching taint.
                   type: object
                   properties:
                     key:
-                      description: Key of the taint; every key when empty, with operator Exists.
+                      description: Taint key to match. An empty key with the operator Exists matches all taints.
                       type: string
                       maxLength: 316
                     operator:
-                      description: Equal compares the value, Exists does not. Equal when absent.
+                      description: Equal matches taints with the given value, and Exists matches any value. Defaults to Equal.
                       type: string
                       maxLength: 32
                       enum: [Equal, Exists]
                     value:
-                      description: Value of the taint.
+                      description: Taint value to match with the operator Equal.
                       type: string
                       maxLength: 63
                     effect:
-                      description: Effect of the taint; every effect when absent.
+                      description: Taint effect to match. If omitted, all effects match.
                       type: string
                       maxLength: 32
                       enum: [NoSchedule, PreferNoSchedule, NoExecute]
                     tolerationSeconds:
-                      description: How long the pod stays on a node with a NoExecute taint; for ever when absent.
+                      description: Number of seconds for which the pod stays on a node after a matching NoExecute taint is
+                        added. If omitted, the pod stays indefinitely.
                       type: integer
                       format: int64
                       minimum: 0
                       maximum: 9007199254740991
               affinity:
-                description: Where the pod must or should be placed.
+                description: Node affinity, pod affinity and pod anti-affinity rules for scheduling the pod.
                 type: object
                 properties:
                   nodeAffinity:
-                    description: Cluster nodes by their labels.
+                    description: Rules that select Kubernetes nodes by their labels or fields.
                     type: object
                     properties:
                       requiredDuringSchedulingIgnoredDuringExecution:
-                        description: Must hold when the pod is placed.
+                        description: Requirements that a node must meet for the pod to be scheduled on it.
                         type: object
                         required: [nodeSelectorTerms]
                         properties:
                           nodeSelectorTerms:
-                            description: At least one of these must hold.
+                            description: Node selector terms. A node must match at least one of them.
                             type: array
                             maxItems: 16
                             x-kubernetes-list-type: atomic
                             minItems: 1
                             items:
-                              description: Conditions that must all hold.
+                              description: A set of requirements, all of which a Kubernetes node must meet.
                               type: object
                               properties:
                                 matchExpressions:
-                                  description: Conditions on labels of the node.
+                                  description: Requirements on the labels of the node.
                                   type: array
                                   maxItems: 16
                                   x-kubernetes-list-type: atomic
                                   items:
-                                    description: One condition on a label or a field of a node.
+                                    description: A requirement on one label or field of a Kubernetes node.
                                     type: object
                                     required: [key, operator]
                                     properties:
                                       key:
-                                        description: The label or the field.
+                                        description: Label key or field path that the requirement applies to.
                                         type: string
                                         maxLength: 316
                                         minLength: 1
                                       operator:
-                                        description: How it is compared.
+                                        description: Relationship between the label or field and the values.
                                         type: string
                                         maxLength: 32
                                         enum: [In, NotIn, Exists, DoesNotExist, Gt, Lt]
                                       values:
-                                        description: Values to compare with; one for Gt and Lt, none for Exists and DoesNotExist.
+                                        description: Values to compare with. Gt and Lt take exactly one, and Exists and DoesNotExist
+                                          take none.
                                         type: array
                                         maxItems: 32
                                         x-kubernetes-list-type: atomic
@@ -246,27 +249,28 @@ spec:
                                           type: string
                                           maxLength: 63
                                 matchFields:
-                                  description: Conditions on fields of the node, such as metadata.name.
+                                  description: Requirements on the fields of the node, such as metadata.name.
                                   type: array
                                   maxItems: 16
                                   x-kubernetes-list-type: atomic
                                   items:
-                                    description: One condition on a label or a field of a node.
+                                    description: A requirement on one label or field of a Kubernetes node.
                                     type: object
                                     required: [key, operator]
                                     properties:
                                       key:
-                                        description: The label or the field.
+                                        description: Label key or field path that the requirement applies to.
                                         type: string
                                         maxLength: 316
                                         minLength: 1
                                       operator:
-                                        description: How it is compared.
+                                        description: Relationship between the label or field and the values.
                                         type: string
                                         maxLength: 32
                                         enum: [In, NotIn, Exists, DoesNotExist, Gt, Lt]
                                       values:
-                                        description: Values to compare with; one for Gt and Lt, none for Exists and DoesNotExist.
+                                        description: Values to compare with. Gt and Lt take exactly one, and Exists and DoesNotExist
+                                          take none.
                                         type: array
                                         maxItems: 32
                                         x-kubernetes-list-type: atomic
@@ -274,47 +278,48 @@ spec:
                                           type: string
                                           maxLength: 63
                       preferredDuringSchedulingIgnoredDuringExecution:
-                        description: Should hold when the pod is placed.
+                        description: Preferences that the scheduler tries to satisfy when it chooses a node.
                         type: array
                         maxItems: 16
                         x-kubernetes-list-type: atomic
                         items:
-                          description: A wish and its weight.
+                          description: A weighted preference for the Kubernetes nodes that match a term.
                           type: object
                           required: [weight, preference]
                           properties:
                             weight:
-                              description: How much the wish counts, 1 to 100.
+                              description: Weight of this preference, from 1 to 100.
                               type: integer
                               format: int32
                               minimum: 1
                               maximum: 100
                             preference:
-                              description: Conditions that should all hold.
+                              description: Requirements that a preferred node meets.
                               type: object
                               properties:
                                 matchExpressions:
-                                  description: Conditions on labels of the node.
+                                  description: Requirements on the labels of the node.
                                   type: array
                                   maxItems: 16
                                   x-kubernetes-list-type: atomic
                                   items:
-                                    description: One condition on a label or a field of a node.
+                                    description: A requirement on one label or field of a Kubernetes node.
                                     type: object
                                     required: [key, operator]
                                     properties:
                                       key:
-                                        description: The label or the field.
+                                        description: Label key or field path that the requirement applies to.
                                         type: string
                                         maxLength: 316
                                         minLength: 1
                                       operator:
-                                        description: How it is compared.
+                                        description: Relationship between the label or field and the values.
                                         type: string
                                         maxLength: 32
                                         enum: [In, NotIn, Exists, DoesNotExist, Gt, Lt]
                                       values:
-                                        description: Values to compare with; one for Gt and Lt, none for Exists and DoesNotExist.
+                                        description: Values to compare with. Gt and Lt take exactly one, and Exists and DoesNotExist
+                                          take none.
                                         type: array
                                         maxItems: 32
                                         x-kubernetes-list-type: atomic
@@ -322,27 +327,28 @@ spec:
                                           type: string
                                           maxLength: 63
                                 matchFields:
-                                  description: Conditions on fields of the node, such as metadata.name.
+                                  description: Requirements on the fields of the node, such as metadata.name.
                                   type: array
                                   maxItems: 16
                                   x-kubernetes-list-type: atomic
                                   items:
-                                    description: One condition on a label or a field of a node.
+                                    description: A requirement on one label or field of a Kubernetes node.
                                     type: object
                                     required: [key, operator]
                                     properties:
                                       key:
-                                        description: The label or the field.
+                                        description: Label key or field path that the requirement applies to.
                                         type: string
                                         maxLength: 316
                                         minLength: 1
                                       operator:
-                                        description: How it is compared.
+                                        description: Relationship between the label or field and the values.
                                         type: string
                                         maxLength: 32
                                         enum: [In, NotIn, Exists, DoesNotExist, Gt, Lt]
                                       values:
-                                        description: Values to compare with; one for Gt and Lt, none for Exists and DoesNotExist.
+                                        description: Values to compare with. Gt and Lt take exactly one, and Exists and DoesNotExist
+                                          take none.
                                         type: array
                                         maxItems: 32
                                         x-kubernetes-list-type: atomic
@@ -350,58 +356,60 @@ spec:
                                           type: string
                                           maxLength: 63
                   podAffinity:
-                    description: Near pods that match.
+                    description: Rules that place the pod in the same topology domain as other pods.
                     type: object
                     properties:
                       requiredDuringSchedulingIgnoredDuringExecution:
-                        description: Must hold when the pod is placed.
+                        description: Terms that must all be satisfied for the pod to be scheduled.
                         type: array
                         maxItems: 8
                         x-kubernetes-list-type: atomic
                         items:
-                          description: Pods that are meant, and what counts as one place.
+                          description: A set of pods, and the topology domain that this pod should share with them (affinity)
+                            or avoid (anti-affinity).
                           type: object
                           required: [topologyKey]
                           properties:
                             topologyKey:
-                              description: Label of nodes that says what counts as one place, such as kubernetes.io/hostname
-                                or topology.kubernetes.io/zone.
+                              description: Node label that defines the topology domain, such as kubernetes.io/hostname or
+                                topology.kubernetes.io/zone.
                               type: string
                               maxLength: 316
                               minLength: 1
                             labelSelector:
-                              description: The pods that are meant; none when absent.
+                              description: Selects the pods that the term refers to. If omitted, no pods match.
                               type: object
                               properties:
                                 matchLabels:
-                                  description: Labels that must all have these values.
+                                  description: Labels that an object must have, with exactly these values.
                                   type: object
                                   maxProperties: 32
                                   additionalProperties:
                                     type: string
                                     maxLength: 63
                                 matchExpressions:
-                                  description: Conditions on labels that must all hold.
+                                  description: Label requirements, all of which must be met.
                                   type: array
                                   maxItems: 16
                                   x-kubernetes-list-type: atomic
                                   items:
-                                    description: One condition on a label.
+                                    description: A requirement on the value or the presence of one label.
                                     type: object
                                     required: [key, operator]
                                     properties:
                                       key:
-                                        description: The label.
+                                        description: Label key that the requirement applies to.
                                         type: string
                                         maxLength: 316
                                         minLength: 1
                                       operator:
-                                        description: How the label is compared.
+                                        description: Relationship between the label and the values.
                                         type: string
                                         maxLength: 32
                                         enum: [In, NotIn, Exists, DoesNotExist]
                                       values:
-                                        description: Values for In and NotIn; empty for the others.
+                                        description: Values to compare with. Required for In and NotIn, and must be empty
+                                          for Exists and DoesNotExist.
                                         type: array
                                         maxItems: 32
                                         x-kubernetes-list-type: atomic
@@ -409,7 +417,7 @@ spec:
                                           type: string
                                           maxLength: 63
                             matchLabelKeys:
-                              description: Labels of this pod whose values the other pods must have too.
+                              description: Label keys for which the selected pods must have the same values as this pod.
                               type: array
                               maxItems: 16
                               x-kubernetes-list-type: atomic
@@ -417,7 +425,7 @@ spec:
                                 type: string
                                 maxLength: 316
                             mismatchLabelKeys:
-                              description: Labels of this pod whose values the other pods must not have.
+                              description: Label keys for which the selected pods must have different values than this pod.
                               type: array
                               maxItems: 16
                               x-kubernetes-list-type: atomic
@@ -425,7 +433,8 @@ spec:
                                 type: string
                                 maxLength: 316
                             namespaces:
-                              description: Namespaces of the pods that are meant; that of this resource when absent.
+                              description: Namespaces in which pods are selected. Defaults to the namespace of this resource,
+                                unless namespaceSelector is set.
                               type: array
                               maxItems: 32
                               x-kubernetes-list-type: atomic
@@ -433,38 +442,39 @@ spec:
                                 type: string
                                 maxLength: 63
                             namespaceSelector:
-                              description: Namespaces of the pods that are meant, by label.
+                              description: Selects, by label, the namespaces in which pods are selected.
                               type: object
                               properties:
                                 matchLabels:
-                                  description: Labels that must all have these values.
+                                  description: Labels that an object must have, with exactly these values.
                                   type: object
                                   maxProperties: 32
                                   additionalProperties:
                                     type: string
                                     maxLength: 63
                                 matchExpressions:
-                                  description: Conditions on labels that must all hold.
+                                  description: Label requirements, all of which must be met.
                                   type: array
                                   maxItems: 16
                                   x-kubernetes-list-type: atomic
                                   items:
-                                    description: One condition on a label.
+                                    description: A requirement on the value or the presence of one label.
                                     type: object
                                     required: [key, operator]
                                     properties:
                                       key:
-                                        description: The label.
+                                        description: Label key that the requirement applies to.
                                         type: string
                                         maxLength: 316
                                         minLength: 1
                                       operator:
-                                        description: How the label is compared.
+                                        description: Relationship between the label and the values.
                                         type: string
                                         maxLength: 32
                                         enum: [In, NotIn, Exists, DoesNotExist]
                                       values:
-                                        description: Values for In and NotIn; empty for the others.
+                                        description: Values to compare with. Required for In and NotIn, and must be empty
+                                          for Exists and DoesNotExist.
                                         type: array
                                         maxItems: 32
                                         x-kubernetes-list-type: atomic
@@ -472,65 +482,66 @@ spec:
                                           type: string
                                           maxLength: 63
                       preferredDuringSchedulingIgnoredDuringExecution:
-                        description: Should hold when the pod is placed.
+                        description: Terms that the scheduler tries to satisfy when it chooses a node.
                         type: array
                         maxItems: 8
                         x-kubernetes-list-type: atomic
                         items:
-                          description: A wish and its weight.
+                          description: A weighted preference for a pod affinity or anti-affinity term.
                           type: object
                           required: [weight, podAffinityTerm]
                           properties:
                             weight:
-                              description: How much the wish counts, 1 to 100.
+                              description: Weight of this preference, from 1 to 100.
                               type: integer
                               format: int32
                               minimum: 1
                               maximum: 100
                             podAffinityTerm:
-                              description: Pods that are meant, and what counts as one place.
+                              description: The pods and the topology domain that this preference refers to.
                               type: object
                               required: [topologyKey]
                               properties:
                                 topologyKey:
-                                  description: Label of nodes that says what counts as one place, such as kubernetes.io/hostname
+                                  description: Node label that defines the topology domain, such as kubernetes.io/hostname
                                     or topology.kubernetes.io/zone.
                                   type: string
                                   maxLength: 316
                                   minLength: 1
                                 labelSelector:
-                                  description: The pods that are meant; none when absent.
+                                  description: Selects the pods that the term refers to. If omitted, no pods match.
                                   type: object
                                   properties:
                                     matchLabels:
-                                      description: Labels that must all have these values.
+                                      description: Labels that an object must have, with exactly these values.
                                       type: object
                                       maxProperties: 32
                                       additionalProperties:
                                         type: string
                                         maxLength: 63
                                     matchExpressions:
-                                      description: Conditions on labels that must all hold.
+                                      description: Label requirements, all of which must be met.
                                       type: array
                                       maxItems: 16
                                       x-kubernetes-list-type: atomic
                                       items:
-                                        description: One condition on a label.
+                                        description: A requirement on the value or the presence of one label.
                                         type: object
                                         required: [key, operator]
                                         properties:
                                           key:
-                                            description: The label.
+                                            description: Label key that the requirement applies to.
                                             type: string
                                             maxLength: 316
                                             minLength: 1
                                           operator:
-                                            description: How the label is compared.
+                                            description: Relationship between the label and the values.
                                             type: string
                                             maxLength: 32
                                             enum: [In, NotIn, Exists, DoesNotExist]
                                           values:
-                                            description: Values for In and NotIn; empty for the others.
+                                            description: Values to compare with. Required for In and NotIn, and must be empty
+                                              for Exists and DoesNotExist.
                                             type: array
                                             maxItems: 32
                                             x-kubernetes-list-type: atomic
@@ -538,7 +549,7 @@ spec:
                                               type: string
                                               maxLength: 63
                                 matchLabelKeys:
-                                  description: Labels of this pod whose values the other pods must have too.
+                                  description: Label keys for which the selected pods must have the same values as this pod.
                                   type: array
                                   maxItems: 16
                                   x-kubernetes-list-type: atomic
@@ -546,7 +557,8 @@ spec:
                                     type: string
                                     maxLength: 316
                                 mismatchLabelKeys:
-                                  description: Labels of this pod whose values the other pods must not have.
+                                  description: Label keys for which the selected pods must have different values than this
+                                    pod.
                                   type: array
                                   maxItems: 16
                                   x-kubernetes-list-type: atomic
@@ -554,7 +566,8 @@ spec:
                                     type: string
                                     maxLength: 316
                                 namespaces:
-                                  description: Namespaces of the pods that are meant; that of this resource when absent.
+                                  description: Namespaces in which pods are selected. Defaults to the namespace of this resource,
+                                    unless namespaceSelector is set.
                                   type: array
                                   maxItems: 32
                                   x-kubernetes-list-type: atomic
@@ -562,38 +575,39 @@ spec:
                                     type: string
                                     maxLength: 63
                                 namespaceSelector:
-                                  description: Namespaces of the pods that are meant, by label.
+                                  description: Selects, by label, the namespaces in which pods are selected.
                                   type: object
                                   properties:
                                     matchLabels:
-                                      description: Labels that must all have these values.
+                                      description: Labels that an object must have, with exactly these values.
                                       type: object
                                       maxProperties: 32
                                       additionalProperties:
                                         type: string
                                         maxLength: 63
                                     matchExpressions:
-                                      description: Conditions on labels that must all hold.
+                                      description: Label requirements, all of which must be met.
                                       type: array
                                       maxItems: 16
                                       x-kubernetes-list-type: atomic
                                       items:
-                                        description: One condition on a label.
+                                        description: A requirement on the value or the presence of one label.
                                         type: object
                                         required: [key, operator]
                                         properties:
                                           key:
-                                            description: The label.
+                                            description: Label key that the requirement applies to.
                                             type: string
                                             maxLength: 316
                                             minLength: 1
                                           operator:
-                                            description: How the label is compared.
+                                            description: Relationship between the label and the values.
                                             type: string
                                             maxLength: 32
                                             enum: [In, NotIn, Exists, DoesNotExist]
                                           values:
-                                            description: Values for In and NotIn; empty for the others.
+                                            description: Values to compare with. Required for In and NotIn, and must be empty
+                                              for Exists and DoesNotExist.
                                             type: array
                                             maxItems: 32
                                             x-kubernetes-list-type: atomic
@@ -601,58 +615,60 @@ spec:
                                               type: string
                                               maxLength: 63
                   podAntiAffinity:
-                    description: Away from pods that match.
+                    description: Rules that keep the pod out of the topology domains of other pods.
                     type: object
                     properties:
                       requiredDuringSchedulingIgnoredDuringExecution:
-                        description: Must hold when the pod is placed.
+                        description: Terms that must all be satisfied for the pod to be scheduled.
                         type: array
                         maxItems: 8
                         x-kubernetes-list-type: atomic
                         items:
-                          description: Pods that are meant, and what counts as one place.
+                          description: A set of pods, and the topology domain that this pod should share with them (affinity)
+                            or avoid (anti-affinity).
                           type: object
                           required: [topologyKey]
                           properties:
                             topologyKey:
-                              description: Label of nodes that says what counts as one place, such as kubernetes.io/hostname
-                                or topology.kubernetes.io/zone.
+                              description: Node label that defines the topology domain, such as kubernetes.io/hostname or
+                                topology.kubernetes.io/zone.
                               type: string
                               maxLength: 316
                               minLength: 1
                             labelSelector:
-                              description: The pods that are meant; none when absent.
+                              description: Selects the pods that the term refers to. If omitted, no pods match.
                               type: object
                               properties:
                                 matchLabels:
-                                  description: Labels that must all have these values.
+                                  description: Labels that an object must have, with exactly these values.
                                   type: object
                                   maxProperties: 32
                                   additionalProperties:
                                     type: string
                                     maxLength: 63
                                 matchExpressions:
-                                  description: Conditions on labels that must all hold.
+                                  description: Label requirements, all of which must be met.
                                   type: array
                                   maxItems: 16
                                   x-kubernetes-list-type: atomic
                                   items:
-                                    description: One condition on a label.
+                                    description: A requirement on the value or the presence of one label.
                                     type: object
                                     required: [key, operator]
                                     properties:
                                       key:
-                                        description: The label.
+                                        description: Label key that the requirement applies to.
                                         type: string
                                         maxLength: 316
                                         minLength: 1
                                       operator:
-                                        description: How the label is compared.
+                                        description: Relationship between the label and the values.
                                         type: string
                                         maxLength: 32
                                         enum: [In, NotIn, Exists, DoesNotExist]
                                       values:
-                                        description: Values for In and NotIn; empty for the others.
+                                        description: Values to compare with. Required for In and NotIn, and must be empty
+                                          for Exists and DoesNotExist.
                                         type: array
                                         maxItems: 32
                                         x-kubernetes-list-type: atomic
@@ -660,7 +676,7 @@ spec:
                                           type: string
                                           maxLength: 63
                             matchLabelKeys:
-                              description: Labels of this pod whose values the other pods must have too.
+                              description: Label keys for which the selected pods must have the same values as this pod.
                               type: array
                               maxItems: 16
                               x-kubernetes-list-type: atomic
@@ -668,7 +684,7 @@ spec:
                                 type: string
                                 maxLength: 316
                             mismatchLabelKeys:
-                              description: Labels of this pod whose values the other pods must not have.
+                              description: Label keys for which the selected pods must have different values than this pod.
                               type: array
                               maxItems: 16
                               x-kubernetes-list-type: atomic
@@ -676,7 +692,8 @@ spec:
                                 type: string
                                 maxLength: 316
                             namespaces:
-                              description: Namespaces of the pods that are meant; that of this resource when absent.
+                              description: Namespaces in which pods are selected. Defaults to the namespace of this resource,
+                                unless namespaceSelector is set.
                               type: array
                               maxItems: 32
                               x-kubernetes-list-type: atomic
@@ -684,38 +701,39 @@ spec:
                                 type: string
                                 maxLength: 63
                             namespaceSelector:
-                              description: Namespaces of the pods that are meant, by label.
+                              description: Selects, by label, the namespaces in which pods are selected.
                               type: object
                               properties:
                                 matchLabels:
-                                  description: Labels that must all have these values.
+                                  description: Labels that an object must have, with exactly these values.
                                   type: object
                                   maxProperties: 32
                                   additionalProperties:
                                     type: string
                                     maxLength: 63
                                 matchExpressions:
-                                  description: Conditions on labels that must all hold.
+                                  description: Label requirements, all of which must be met.
                                   type: array
                                   maxItems: 16
                                   x-kubernetes-list-type: atomic
                                   items:
-                                    description: One condition on a label.
+                                    description: A requirement on the value or the presence of one label.
                                     type: object
                                     required: [key, operator]
                                     properties:
                                       key:
-                                        description: The label.
+                                        description: Label key that the requirement applies to.
                                         type: string
                                         maxLength: 316
                                         minLength: 1
                                       operator:
-                                        description: How the label is compared.
+                                        description: Relationship between the label and the values.
                                         type: string
                                         maxLength: 32
                                         enum: [In, NotIn, Exists, DoesNotExist]
                                       values:
-                                        description: Values for In and NotIn; empty for the others.
+                                        description: Values to compare with. Required for In and NotIn, and must be empty
+                                          for Exists and DoesNotExist.
                                         type: array
                                         maxItems: 32
                                         x-kubernetes-list-type: atomic
@@ -723,65 +741,66 @@ spec:
                                           type: string
                                           maxLength: 63
                       preferredDuringSchedulingIgnoredDuringExecution:
-                        description: Should hold when the pod is placed.
+                        description: Terms that the scheduler tries to satisfy when it chooses a node.
                         type: array
                         maxItems: 8
                         x-kubernetes-list-type: atomic
                         items:
-                          description: A wish and its weight.
+                          description: A weighted preference for a pod affinity or anti-affinity term.
                           type: object
                           required: [weight, podAffinityTerm]
                           properties:
                             weight:
-                              description: How much the wish counts, 1 to 100.
+                              description: Weight of this preference, from 1 to 100.
                               type: integer
                               format: int32
                               minimum: 1
                               maximum: 100
                             podAffinityTerm:
-                              description: Pods that are meant, and what counts as one place.
+                              description: The pods and the topology domain that this preference refers to.
                               type: object
                               required: [topologyKey]
                               properties:
                                 topologyKey:
-                                  description: Label of nodes that says what counts as one place, such as kubernetes.io/hostname
+                                  description: Node label that defines the topology domain, such as kubernetes.io/hostname
                                     or topology.kubernetes.io/zone.
                                   type: string
                                   maxLength: 316
                                   minLength: 1
                                 labelSelector:
-                                  description: The pods that are meant; none when absent.
+                                  description: Selects the pods that the term refers to. If omitted, no pods match.
                                   type: object
                                   properties:
                                     matchLabels:
-                                      description: Labels that must all have these values.
+                                      description: Labels that an object must have, with exactly these values.
                                       type: object
                                       maxProperties: 32
                                       additionalProperties:
                                         type: string
                                         maxLength: 63
                                     matchExpressions:
-                                      description: Conditions on labels that must all hold.
+                                      description: Label requirements, all of which must be met.
                                       type: array
                                       maxItems: 16
                                       x-kubernetes-list-type: atomic
                                       items:
-                                        description: One condition on a label.
+                                        description: A requirement on the value or the presence of one label.
                                         type: object
                                         required: [key, operator]
                                         properties:
                                           key:
-                                            description: The label.
+                                            description: Label key that the requirement applies to.
                                             type: string
                                             maxLength: 316
                                             minLength: 1
                                           operator:
-                                            description: How the label is compared.
+                                            description: Relationship between the label and the values.
                                             type: string
                                             maxLength: 32
                                             enum: [In, NotIn, Exists, DoesNotExist]
                                           values:
-                                            description: Values for In and NotIn; empty for the others.
+                                            description: Values to compare with. Required for In and NotIn, and must be empty
+                                              for Exists and DoesNotExist.
                                             type: array
                                             maxItems: 32
                                             x-kubernetes-list-type: atomic
@@ -789,7 +808,7 @@ spec:
                                               type: string
                                               maxLength: 63
                                 matchLabelKeys:
-                                  description: Labels of this pod whose values the other pods must have too.
+                                  description: Label keys for which the selected pods must have the same values as this pod.
                                   type: array
                                   maxItems: 16
                                   x-kubernetes-list-type: atomic
@@ -797,7 +816,8 @@ spec:
                                     type: string
                                     maxLength: 316
                                 mismatchLabelKeys:
-                                  description: Labels of this pod whose values the other pods must not have.
+                                  description: Label keys for which the selected pods must have different values than this
+                                    pod.
                                   type: array
                                   maxItems: 16
                                   x-kubernetes-list-type: atomic
@@ -805,7 +825,8 @@ spec:
                                     type: string
                                     maxLength: 316
                                 namespaces:
-                                  description: Namespaces of the pods that are meant; that of this resource when absent.
+                                  description: Namespaces in which pods are selected. Defaults to the namespace of this resource,
+                                    unless namespaceSelector is set.
                                   type: array
                                   maxItems: 32
                                   x-kubernetes-list-type: atomic
@@ -813,38 +834,39 @@ spec:
                                     type: string
                                     maxLength: 63
                                 namespaceSelector:
-                                  description: Namespaces of the pods that are meant, by label.
+                                  description: Selects, by label, the namespaces in which pods are selected.
                                   type: object
                                   properties:
                                     matchLabels:
-                                      description: Labels that must all have these values.
+                                      description: Labels that an object must have, with exactly these values.
                                       type: object
                                       maxProperties: 32
                                       additionalProperties:
                                         type: string
                                         maxLength: 63
                                     matchExpressions:
-                                      description: Conditions on labels that must all hold.
+                                      description: Label requirements, all of which must be met.
                                       type: array
                                       maxItems: 16
                                       x-kubernetes-list-type: atomic
                                       items:
-                                        description: One condition on a label.
+                                        description: A requirement on the value or the presence of one label.
                                         type: object
                                         required: [key, operator]
                                         properties:
                                           key:
-                                            description: The label.
+                                            description: Label key that the requirement applies to.
                                             type: string
                                             maxLength: 316
                                             minLength: 1
                                           operator:
-                                            description: How the label is compared.
+                                            description: Relationship between the label and the values.
                                             type: string
                                             maxLength: 32
                                             enum: [In, NotIn, Exists, DoesNotExist]
                                           values:
-                                            description: Values for In and NotIn; empty for the others.
+                                            description: Values to compare with. Required for In and NotIn, and must be empty
+                                              for Exists and DoesNotExist.
                                             type: array
                                             maxItems: 32
                                             x-kubernetes-list-type: atomic
@@ -852,72 +874,76 @@ spec:
                                               type: string
                                               maxLength: 63
               topologySpreadConstraints:
-                description: How pods are spread over zones or nodes; spread over nodes where possible when absent.
+                description: Constraints on how the pods are spread across zones or Kubernetes nodes. By default, the scheduler
+                  spreads them across nodes where possible.
                 type: array
                 maxItems: 8
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [topologyKey, whenUnsatisfiable]
                 items:
-                  description: One rule of spreading.
+                  description: A constraint on how matching pods are spread across topology domains, such as nodes or zones.
                   type: object
                   required: [topologyKey, whenUnsatisfiable]
                   properties:
                     topologyKey:
-                      description: Label of nodes that says what counts as one place.
+                      description: Node label that defines the topology domain, such as topology.kubernetes.io/zone.
                       type: string
                       maxLength: 316
                       minLength: 1
                     whenUnsatisfiable:
-                      description: What happens when the rule cannot hold.
+                      description: 'Action to take if the constraint cannot be satisfied: leave the pod pending (DoNotSchedule),
+                        or schedule it with the least skew (ScheduleAnyway).'
                       type: string
                       maxLength: 32
                       enum: [DoNotSchedule, ScheduleAnyway]
                     maxSkew:
-                      description: By how many pods two places may differ.
+                      description: Maximum difference in the number of matching pods between two domains.
                       type: integer
                       format: int32
                       minimum: 1
                       maximum: 100
                       default: 1
                     minDomains:
-                      description: At least how many places must exist; only with DoNotSchedule.
+                      description: Minimum number of eligible domains. Allowed only with DoNotSchedule.
                       type: integer
                       format: int32
                       minimum: 1
                       maximum: 1000
                     labelSelector:
-                      description: The pods that are counted; the validators of the world when absent.
+                      description: Selects the pods that are counted in each domain. The operator adds no selector, so if
+                        this is omitted, no pods are counted and the constraint has no effect.
                       type: object
                       properties:
                         matchLabels:
-                          description: Labels that must all have these values.
+                          description: Labels that an object must have, with exactly these values.
                           type: object
                           maxProperties: 32
                           additionalProperties:
                             type: string
                             maxLength: 63
                         matchExpressions:
-                          description: Conditions on labels that must all hold.
+                          description: Label requirements, all of which must be met.
                           type: array
                           maxItems: 16
                           x-kubernetes-list-type: atomic
                           items:
-                            description: One condition on a label.
+                            description: A requirement on the value or the presence of one label.
                             type: object
                             required: [key, operator]
                             properties:
                               key:
-                                description: The label.
+                                description: Label key that the requirement applies to.
                                 type: string
                                 maxLength: 316
                                 minLength: 1
                               operator:
-                                description: How the label is compared.
+                                description: Relationship between the label and the values.
                                 type: string
                                 maxLength: 32
                                 enum: [In, NotIn, Exists, DoesNotExist]
                               values:
-                                description: Values for In and NotIn; empty for the others.
+                                description: Values to compare with. Required for In and NotIn, and must be empty for Exists
+                                  and DoesNotExist.
                                 type: array
                                 maxItems: 32
                                 x-kubernetes-list-type: atomic
@@ -925,7 +951,7 @@ spec:
                                   type: string
                                   maxLength: 63
                     matchLabelKeys:
-                      description: Labels of this pod whose values the counted pods must have too.
+                      description: Label keys for which the counted pods must have the same values as this pod.
                       type: array
                       maxItems: 16
                       x-kubernetes-list-type: atomic
@@ -933,21 +959,23 @@ spec:
                         type: string
                         maxLength: 316
                     nodeAffinityPolicy:
-                      description: Whether nodes that the affinity excludes are counted. Honor when absent.
+                      description: Whether nodes that the pod's node affinity or node selector excludes are left out of the
+                        calculation (Honor) or included (Ignore). Defaults to Honor.
                       type: string
                       maxLength: 32
                       enum: [Honor, Ignore]
                     nodeTaintsPolicy:
-                      description: Whether tainted nodes are counted. Ignore when absent.
+                      description: Whether nodes with taints that the pod does not tolerate are left out of the calculation
+                        (Honor) or included (Ignore). Defaults to Ignore.
                       type: string
                       maxLength: 32
                       enum: [Honor, Ignore]
               priorityClassName:
-                description: Priority class of the pod.
+                description: Name of the PriorityClass of the pod.
                 type: string
                 maxLength: 253
               podLabels:
-                description: More labels for the pod.
+                description: Additional labels for the pod. The prefixes agentworld.dev/ and app.kubernetes.io/ are reserved.
                 type: object
                 maxProperties: 32
                 x-kubernetes-validations:
@@ -957,7 +985,7 @@ spec:
                   type: string
                   maxLength: 63
               podAnnotations:
-                description: More annotations for the pod.
+                description: Additional annotations for the pod. The prefix agentworld.dev/ is reserved.
                 type: object
                 maxProperties: 32
                 x-kubernetes-validations:
@@ -967,12 +995,13 @@ spec:
                   type: string
                   maxLength: 4096
               storage:
-                description: The volume of a validator.
+                description: Persistent volume that holds the validator's data.
                 type: object
                 properties:
                   size:
-                    description: Size of the volume. It may grow where the storage class can, and never shrinks; what was
-                      refused can be taken back.
+                    description: Size of the volume. It can be increased if the storage class allows volume expansion. It
+                      cannot be decreased, except while the resource is Degraded, so that you can revert an increase that
+                      the cluster rejected.
                     type: string
                     maxLength: 24
                     x-kubernetes-validations:
@@ -980,21 +1009,21 @@ spec:
                       message: 'is not a size: use a number with a unit, such as 10Gi or 500M'
                     default: 10Gi
                   maxSize:
-                    description: Size up to which the operator enlarges the volume by itself, by half each time that it is
-                      four fifths full. The storage class has to allow expansion. Never when absent.
+                    description: Size up to which the operator expands the volume automatically, by 50% each time it is 80%
+                      full. The storage class must allow volume expansion. If omitted, the volume is not expanded automatically.
                     type: string
                     maxLength: 24
                     x-kubernetes-validations:
                     - rule: self.matches(r'^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')
                       message: 'is not a size: use a number with a unit, such as 10Gi or 500M'
                   storageClassName:
-                    description: Storage class of the volume; the default class of the cluster when absent. Fixed once the
-                      volume is there.
+                    description: Name of the StorageClass of the volume. Defaults to the cluster's default class. It cannot
+                      be changed, except while the resource is Degraded, and a change never affects an existing volume.
                     type: string
                     maxLength: 253
                     minLength: 1
                   labels:
-                    description: More labels for the volume, for backup, cost and the like.
+                    description: Additional labels for the PersistentVolumeClaim, for example for backup or cost tools.
                     type: object
                     maxProperties: 32
                     x-kubernetes-validations:
@@ -1004,7 +1033,7 @@ spec:
                       type: string
                       maxLength: 63
                   annotations:
-                    description: More annotations for the volume.
+                    description: Additional annotations for the PersistentVolumeClaim.
                     type: object
                     maxProperties: 32
                     x-kubernetes-validations:
@@ -1021,7 +1050,7 @@ spec:
                   fieldPath: .maxSize
                 default: {}
               world:
-                description: Name of the World in this namespace. Immutable.
+                description: Name of the World that this Validator belongs to, in the same namespace. Immutable.
                 type: string
                 maxLength: 63
                 x-kubernetes-validations:
@@ -1031,7 +1060,8 @@ spec:
                 - rule: self == oldSelf
                   message: 'a Validator cannot move to another World: make a new one there'
               validatorId:
-                description: Id among the members and in every vote; the name of this resource when absent. Immutable.
+                description: Id of the validator in the membership directory and in its votes. Defaults to the name of this
+                  resource. Immutable.
                 type: string
                 maxLength: 63
                 x-kubernetes-validations:
@@ -1039,17 +1069,18 @@ spec:
                   message: 'is not an id: use 1 to 63 lower-case letters, digits or ''-'', and begin and end with a letter
                     or digit'
               weight:
-                description: Weight of its vote.
+                description: Voting weight of the validator.
                 type: integer
                 format: int32
                 minimum: 1
                 maximum: 1000000
                 default: 1
               roles:
-                description: What the node does. With validator it executes blocks and votes. With executor it executes them,
-                  and without validator it does not vote. With storage it keeps all blocks, without it only those behind its
-                  oldest retained snapshot. With storage alone it executes nothing. With gateway it takes actions without
-                  a vote too. All others have no effect. Every validator may be the writer.
+                description: Roles of the node, which must include validator, executor or storage. With validator, the node
+                  executes blocks, votes, and may become the sequencer; this role cannot be added or removed later. With executor,
+                  it executes blocks even if it does not vote. With storage, it keeps all blocks instead of only those since
+                  its oldest retained snapshot; a node that has only this role executes nothing. With gateway, it accepts
+                  actions even if it does not vote. The other roles have no effect.
                 type: array
                 maxItems: 8
                 x-kubernetes-list-type: set
@@ -1065,11 +1096,11 @@ spec:
                   message: 'the role validator can neither be given nor taken: make another Validator instead'
                 default: [validator, storage]
               identity:
-                description: Identity of the node on the network; one is made when absent.
+                description: Network identity of the node. If omitted, an identity is generated.
                 type: object
                 properties:
                   secretRef:
-                    description: Secret with your own Ed25519 key of the network identity (PKCS#8 PEM).
+                    description: Secret that holds your own Ed25519 private key for the network identity, in PKCS#8 PEM format.
                     type: object
                     required: [name]
                     properties:
@@ -1079,7 +1110,7 @@ spec:
                         maxLength: 253
                         minLength: 1
                       key:
-                        description: Key of the PEM in the Secret.
+                        description: Key of the entry in the Secret that holds the PEM-encoded private key.
                         type: string
                         maxLength: 253
                         x-kubernetes-validations:
@@ -1087,87 +1118,89 @@ spec:
                           message: 'is not the name of an entry: use a-z A-Z 0-9 - . _'
                         default: identity.pem
               suspend:
-                description: Stop the pod and keep the data; it stays a member.
+                description: Stop the validator's pod and keep its data. The validator remains a member of the world.
                 type: boolean
                 default: false
               drain:
-                description: 'Leave the world: the others go on without it, then the pod stops.'
+                description: Remove the validator from the world. It first leaves the membership directory, and then its pod
+                  is stopped.
                 type: boolean
                 default: false
           status:
-            description: What the validator is; derived, and made again when lost.
+            description: Most recently observed state of the Validator. The operator derives it, and rebuilds it if it is
+              lost.
             type: object
             properties:
               observedGeneration:
-                description: Generation of the spec that this status speaks of.
+                description: The metadata.generation of the resource that this status describes.
                 type: integer
                 format: int64
                 minimum: 0
                 maximum: 9007199254740991
               conditions:
-                description: 'What is true of this resource right now: Ready, InSync, Member, KeyReady and Degraded.'
+                description: 'Current conditions of the Validator: Ready, InSync, Member, KeyReady and Degraded.'
                 type: array
                 maxItems: 16
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [type]
                 items:
-                  description: One statement about this resource.
+                  description: One aspect of the current state of this resource.
                   type: object
                   required: [type, status, lastTransitionTime, reason, message]
                   properties:
                     type:
-                      description: What the statement is about.
+                      description: Type of the condition, such as Ready.
                       type: string
                       maxLength: 64
                       pattern: ^[A-Z][A-Za-z0-9]*$
                     status:
-                      description: True, False, or Unknown while it is not known.
+                      description: 'Status of the condition: True, False or Unknown.'
                       type: string
                       maxLength: 32
                       enum: ['True', 'False', Unknown]
                     observedGeneration:
-                      description: Generation of the spec that was checked.
+                      description: The metadata.generation of the resource for which the condition was evaluated.
                       type: integer
                       format: int64
                       minimum: 0
                       maximum: 9007199254740991
                     lastTransitionTime:
-                      description: When the status last changed.
+                      description: Time at which the condition last changed its status.
                       type: string
                       maxLength: 40
                       format: date-time
                     reason:
-                      description: A stable word for programs.
+                      description: Stable, machine-readable reason for the status, in CamelCase.
                       type: string
                       maxLength: 64
                       pattern: ^[A-Z][A-Za-z0-9]*$
                     message:
-                      description: What it means and what to do, for people.
+                      description: Human-readable explanation of the status, with the steps to take if there is a problem.
                       type: string
                       maxLength: 4096
               phase:
-                description: Where it is in its life.
+                description: Current phase in the validator's lifecycle.
                 type: string
                 maxLength: 32
                 enum: [Pending, Starting, Syncing, Voting, Serving, Lagging, Draining, Suspended, Failed]
               peerId:
-                description: Network identity (libp2p peer id).
+                description: Network identity of the node, as a libp2p peer id.
                 type: string
                 maxLength: 128
               publicKey:
-                description: Public key with which it signs, 64 hex digits.
+                description: Public key of the validator's active signing key, as 64 hex digits.
                 type: string
                 maxLength: 128
               pod:
-                description: Name of its pod.
+                description: Name of the validator's pod.
                 type: string
                 maxLength: 253
               lease:
-                description: Not used.
+                description: Not used. The operator does not set this field.
                 type: string
                 maxLength: 253
               head:
-                description: The newest block that it has.
+                description: Latest block that the validator has committed.
                 type: object
                 properties:
                   height:
@@ -1177,90 +1210,91 @@ spec:
                     minimum: 0
                     maximum: 9007199254740991
                   blockHash:
-                    description: Hash (BLAKE3) of the block.
+                    description: BLAKE3 hash of the block.
                     type: string
                     maxLength: 64
                     pattern: ^[0-9a-f]{64}$
               lag:
-                description: Blocks that it is behind the world.
+                description: Number of blocks by which the validator is behind the world's latest block.
                 type: integer
                 format: int64
                 minimum: 0
                 maximum: 9007199254740991
               directoryEpoch:
-                description: Number of the list of members (directory) that it applies.
+                description: Epoch of the membership directory that is active on the validator.
                 type: integer
                 format: int64
                 minimum: 0
                 maximum: 9007199254740991
               revokedSetHash:
-                description: Checksum of the revoked keys that it knows.
+                description: Checksum of the set of revoked keys that the validator knows.
                 type: string
                 maxLength: 64
                 pattern: ^[0-9a-f]{64}$
               lastSeenTime:
-                description: When it was last heard of.
+                description: Time at which the validator last responded to the operator. It is updated only when another part
+                  of the status changes.
                 type: string
                 maxLength: 40
                 format: date-time
               evidence:
-                description: Proofs that it signed twice, the first 16 that were found, each with both signed messages. A
-                  node shows those that it holds at /v1/evidence.
+                description: The first 16 proofs that this validator signed conflicting messages, each with both messages.
+                  A node serves the proofs that it holds at /v1/evidence.
                 type: array
                 maxItems: 16
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [hash]
                 items:
-                  description: One proof.
+                  description: 'Proof of equivocation: two conflicting votes or proposals that this validator signed.'
                   type: object
                   required: [hash]
                   properties:
                     hash:
-                      description: Hash (BLAKE3) of the proof.
+                      description: BLAKE3 hash of the proof.
                       type: string
                       maxLength: 64
                       pattern: ^[0-9a-f]{64}$
                     height:
-                      description: Height of the two votes or proposals.
+                      description: Block height of the two conflicting messages.
                       type: integer
                       format: int64
                       minimum: 0
                       maximum: 9007199254740991
                     term:
-                      description: Term of the writer, as in sequencer.term.
+                      description: Sequencer term of the two messages. See status.sequencer.term of the World.
                       type: integer
                       format: int64
                       minimum: 0
                       maximum: 9007199254740991
                     attempt:
-                      description: Which attempt in this term to decide the block.
+                      description: Consensus attempt within that term.
                       type: integer
                       format: int64
                       minimum: 0
                       maximum: 9007199254740991
                     phase:
-                      description: 'What was signed twice: a proposal of a block, or a vote of the first phase (prevote) or
-                        the second (precommit).'
+                      description: 'Kind of message that was signed twice: a block proposal, a first-phase vote (prevote)
+                        or a second-phase vote (precommit).'
                       type: string
                       maxLength: 32
                     firstBlockHash:
-                      description: Block of one of them; absent for none.
+                      description: Hash of the block in the first message. Not set if that message is a vote for no block.
                       type: string
                       maxLength: 64
                       pattern: ^[0-9a-f]{64}$
                     secondBlockHash:
-                      description: Block of the other; absent for none.
+                      description: Hash of the block in the second message. Not set if that message is a vote for no block.
                       type: string
                       maxLength: 64
                       pattern: ^[0-9a-f]{64}$
                     observedTime:
-                      description: When it was found.
+                      description: Time at which the operator first saw the proof.
                       type: string
                       maxLength: 40
                       format: date-time
                     proof:
-                      description: Both signed messages, as agentworld evidence check reads them. They are the base64 of the
-                        encoded Equivocation of the wire, at most 944 characters.
+                      description: 'Both signed messages, in the form that `agentworld evidence check` reads: the Equivocation
+                        wire message in base64, at most 944 characters long.'
                       type: string
                       maxLength: 1024
                       pattern: ^[A-Za-z0-9+/]+={0,2}$

@@ -95,8 +95,8 @@ spec:
       priority: 1
     schema:
       openAPIV3Schema:
-        description: 'A World is a deterministic, replayable world for agents: its validators, its writer, its gateway and
-          its membership.'
+        description: World is a deterministic, replayable simulation for agents. It defines the validators that run the simulation,
+          the gateways through which agents reach it, and the keys that govern its membership.
         type: object
         required: [spec]
         properties:
@@ -109,11 +109,11 @@ spec:
           metadata:
             type: object
           spec:
-            description: What the world should be.
+            description: Desired state of the World.
             type: object
             properties:
               worldId:
-                description: Id of the world on the network and in every signature; the name of this resource when absent.
+                description: Id of the world on the network and in every signature. Defaults to the name of this resource.
                   Immutable.
                 type: string
                 maxLength: 63
@@ -122,43 +122,46 @@ spec:
                   message: 'is not an id: use 1 to 63 lower-case letters, digits or ''-'', and begin and end with a letter
                     or digit'
               image:
-                description: Image of the node pods; each part that is absent is the one the operator was installed with.
+                description: Container image of the node pods. If omitted, the node image that the operator was installed
+                  with is used.
                 type: object
                 properties:
                   repository:
-                    description: Repository, with registry when it is not the default one.
+                    description: Image repository, including the registry unless it is the default registry. Defaults to the
+                      repository of the node image that the operator was installed with.
                     type: string
                     maxLength: 255
                     x-kubernetes-validations:
                     - rule: self.matches(r'^[a-zA-Z0-9][a-zA-Z0-9._:/-]*$')
                       message: 'is not an image repository: use letters, digits and . _ : / -, such as registry.example.com/node'
                   tag:
-                    description: Tag; not used when a digest is given.
+                    description: Image tag. Ignored if digest is set. If repository is set without a tag or a digest, the
+                      tag is latest.
                     type: string
                     maxLength: 128
                     x-kubernetes-validations:
                     - rule: self.matches(r'^[A-Za-z0-9_][A-Za-z0-9._-]*$')
                       message: 'is not an image tag: use letters, digits and . _ -, and do not begin with . or -'
                   digest:
-                    description: Digest; it wins over the tag.
+                    description: 'Image digest, in the form sha256: followed by 64 hex digits. Takes precedence over tag.'
                     type: string
                     maxLength: 71
                     x-kubernetes-validations:
                     - rule: self.matches(r'^sha256:[0-9a-f]{64}$')
                       message: 'is not a digest: use sha256: followed by 64 lower-case hex digits'
                   pullPolicy:
-                    description: When the image is pulled.
+                    description: Image pull policy of the node containers.
                     type: string
                     maxLength: 32
                     enum: [Always, IfNotPresent, Never]
                   pullSecrets:
-                    description: Secrets with credentials for the registry.
+                    description: Secrets that hold the credentials for pulling the image.
                     type: array
                     maxItems: 16
                     x-kubernetes-list-type: map
                     x-kubernetes-list-map-keys: [name]
                     items:
-                      description: A Secret of this namespace.
+                      description: A reference to an image pull Secret in the namespace of this resource.
                       type: object
                       required: [name]
                       properties:
@@ -168,26 +171,27 @@ spec:
                           maxLength: 253
                           minLength: 1
               genesis:
-                description: 'How the world begins; empty and without modules when absent. Immutable once the world is initialized:
-                  from then on it has its genesis, a document on which every block hangs.'
+                description: Initial modules, state and protocol settings. They are recorded in the genesis, the signed first
+                  document from which all blocks descend, so they are immutable once the world is initialized. By default,
+                  the world starts empty and without modules.
                 type: object
                 properties:
                   modules:
-                    description: Modules, which are programs with rules of the world, that are active from the first block.
-                      Their code and manifests become part of the genesis, 896 KiB together; larger ones are brought in later,
-                      by agentworld module publish. The ConfigMaps are not needed any more once the world is initialized.
+                    description: Modules that are active from the first block. A module is a WebAssembly program that implements
+                      rules of the world. The code and manifests are embedded in the genesis and may total 896 KiB; add larger
+                      modules later with `agentworld module publish`. The ConfigMaps can be deleted once the world is initialized.
                     type: array
                     maxItems: 64
                     x-kubernetes-list-type: map
                     x-kubernetes-list-map-keys: [moduleId]
                     items:
-                      description: 'One module. Its manifest lies beside its code: for the key counter.wasm under counter.json,
-                        or else manifest.json.'
+                      description: 'A module that is active from the first block. Its manifest must be stored next to its
+                        code: for the key counter.wasm, under counter.json or, failing that, under manifest.json.'
                       type: object
                       required: [moduleId, version, artifact]
                       properties:
                         moduleId:
-                          description: Id of the module, as in its manifest.
+                          description: Id of the module. Must match the module's manifest.
                           type: string
                           maxLength: 63
                           x-kubernetes-validations:
@@ -195,18 +199,19 @@ spec:
                             message: 'is not an id: use 1 to 63 lower-case letters, digits or ''-'', and begin and end with
                               a letter or digit'
                         version:
-                          description: Version of the module, as in its manifest, such as 1.0.0.
+                          description: Version of the module, such as 1.0.0. Must match the module's manifest.
                           type: string
                           maxLength: 32
                           x-kubernetes-validations:
                           - rule: self.matches(r'^[0-9A-Za-z][0-9A-Za-z.+-]*$')
                             message: 'is not a version: use letters, digits and . + -, such as 1.0.0'
                         artifact:
-                          description: Where its WebAssembly code comes from.
+                          description: Location of the module's WebAssembly code.
                           type: object
                           properties:
                             configMapKeyRef:
-                              description: A key of a ConfigMap in the namespace of this resource.
+                              description: ConfigMap key that holds the file, in the namespace of this resource. Set either
+                                this field or blob.
                               type: object
                               required: [name, key]
                               properties:
@@ -216,15 +221,16 @@ spec:
                                   maxLength: 253
                                   minLength: 1
                                 key:
-                                  description: Key in binaryData, as kubectl create configmap --from-file puts it.
+                                  description: Key of the file in the ConfigMap's binaryData, as written by `kubectl create
+                                    configmap --from-file`.
                                   type: string
                                   maxLength: 253
                                   x-kubernetes-validations:
                                   - rule: self.matches(r'^[-._a-zA-Z0-9]+$')
                                     message: 'is not the name of an entry: use a-z A-Z 0-9 - . _'
                             blob:
-                              description: 'Content id (BLAKE3, 64 hex digits), which is looked for in the ConfigMaps of this
-                                namespace with the label agentworld.dev/artifact: "true".'
+                              description: 'Content id of the file: its BLAKE3 hash, as 64 hex digits. The file is searched
+                                for in the ConfigMaps of this namespace that have the label agentworld.dev/artifact: "true".'
                               type: string
                               maxLength: 64
                               x-kubernetes-validations:
@@ -234,9 +240,9 @@ spec:
                           - rule: has(self.configMapKeyRef) != has(self.blob)
                             message: 'name exactly one source: configMapKeyRef or blob'
                   beat:
-                    description: Time from one beat of the world to the next, on which modules act when nobody else does;
-                      0s for none. Beats make blocks only while an active module subscribes to step.beat. Fixed by the genesis,
-                      1s in a new world. A duration such as 500ms, 15s, 1m30s or 24h.
+                    description: Interval between beats, the periodic timer events that let modules act without an action
+                      from an agent. 0s disables beats. Beats produce blocks only while an active module subscribes to step.beat.
+                      Fixed by the genesis, 1s in a new world. A duration such as 500ms, 15s, 1m30s or 24h.
                     type: string
                     minLength: 2
                     maxLength: 32
@@ -247,12 +253,13 @@ spec:
                     - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
                       message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                   state:
-                    description: 'State to begin with: what another world had at a height, in the file that agentworld fork
-                      makes. The worldId must be another one. Agents keep their keys.'
+                    description: 'Initial state of a fork: the file that `agentworld fork` creates from another world''s state
+                      at some height. The fork must have a different worldId. Agents keep their keys.'
                     type: object
                     properties:
                       configMapKeyRef:
-                        description: A key of a ConfigMap in the namespace of this resource.
+                        description: ConfigMap key that holds the file, in the namespace of this resource. Set either this
+                          field or blob.
                         type: object
                         required: [name, key]
                         properties:
@@ -262,15 +269,16 @@ spec:
                             maxLength: 253
                             minLength: 1
                           key:
-                            description: Key in binaryData, as kubectl create configmap --from-file puts it.
+                            description: Key of the file in the ConfigMap's binaryData, as written by `kubectl create configmap
+                              --from-file`.
                             type: string
                             maxLength: 253
                             x-kubernetes-validations:
                             - rule: self.matches(r'^[-._a-zA-Z0-9]+$')
                               message: 'is not the name of an entry: use a-z A-Z 0-9 - . _'
                       blob:
-                        description: 'Content id (BLAKE3, 64 hex digits), which is looked for in the ConfigMaps of this namespace
-                          with the label agentworld.dev/artifact: "true".'
+                        description: 'Content id of the file: its BLAKE3 hash, as 64 hex digits. The file is searched for
+                          in the ConfigMaps of this namespace that have the label agentworld.dev/artifact: "true".'
                         type: string
                         maxLength: 64
                         x-kubernetes-validations:
@@ -280,23 +288,24 @@ spec:
                     - rule: has(self.configMapKeyRef) != has(self.blob)
                       message: 'name exactly one source: configMapKeyRef or blob'
                   rules:
-                    description: 'Protocol version, which defines the result of every action. Default: the newest, but 3 on
-                      Kubernetes if image differs from the operator''s and maxStateBytes is absent. Nodes that do not support
-                      it exit with newer_format. Fixed by the genesis, 4 in a new world.'
+                    description: Protocol version, which defines the result of every action. Defaults to the newest version,
+                      except that it defaults to 3 on Kubernetes if the image differs from the operator's and maxStateBytes
+                      is omitted. Nodes that do not support the version exit with the error newer_format. Fixed by the genesis,
+                      4 in a new world.
                     type: integer
                     format: int32
                     minimum: 1
                     maximum: 4
                   maxStateBytes:
-                    description: Initial maximum size of the world's state; 134217728 (128 MiB) when absent. Nodes need about
-                      four times as much memory. Change it in a running world with agentworld proposal state-limit. Needs
-                      rules 4. Fixed by the genesis.
+                    description: Initial size limit of the world's state, in bytes. Defaults to 134217728 (128 MiB). Nodes
+                      need about four times as much memory. Use `agentworld proposal state-limit` to change the limit of a
+                      running world. Requires protocol version 4 or later. Fixed by the genesis.
                     type: integer
                     format: int64
                     minimum: 65536
                     maximum: 1099511627776
                   parameters:
-                    description: Unused. Parameters of the kernel and the modules, by name; integers or text.
+                    description: Unused. Named parameters for the kernel and the modules, as integers or strings.
                     type: object
                     maxProperties: 64
                     additionalProperties:
@@ -312,22 +321,22 @@ spec:
                   message: maxStateBytes needs rules 4 or later
                 default: {}
               join:
-                description: Be one party of a world that several run together, and make no genesis. The name of this resource
-                  is that of the party, and worldId that of the world. Members, threshold and fault model are then up to all
-                  parties.
+                description: Join a shared world, which several parties run together, instead of creating a genesis. The name
+                  of this resource is the name of the party, and worldId is the id of the shared world. The parties jointly
+                  decide on the members, the governance threshold and the fault model.
                 type: object
                 properties:
                   genesisHash:
-                    description: Hash of the genesis of that world; no other is taken. While it is absent the party makes
-                      its keys, shows its card and waits.
+                    description: Genesis hash of the shared world. No other genesis is accepted. While this is omitted, the
+                      party creates its keys, publishes its card in status.card, and waits.
                     type: string
                     maxLength: 64
                     x-kubernetes-validations:
                     - rule: self.matches(r'^[0-9a-f]{64}$')
                       message: 'is not a content id: use 64 lower-case hex digits'
                   peers:
-                    description: Addresses (host:port) of nodes of that world, to begin with. Its members are found without
-                      them from then on.
+                    description: Bootstrap addresses (host:port) of nodes of the shared world. After the first contact, members
+                      are found without them.
                     type: array
                     maxItems: 64
                     x-kubernetes-list-type: set
@@ -338,8 +347,9 @@ spec:
                       - rule: self.matches(r'^([A-Za-z0-9]([-.A-Za-z0-9]*[A-Za-z0-9])?|\[[0-9a-fA-F:.]+\]):([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])$')
                         message: 'is not an address: use host:port or [ipv6]:port'
                   addresses:
-                    description: 'Where the other parties reach the validators of this one (host:port): the first is that
-                      of <world>-0, and so on. A validator without one has to reach a quorum of the others.'
+                    description: Addresses (host:port) at which the other parties reach this party's validators. The first
+                      belongs to <world>-0, the second to <world>-1, and so on. A validator without an address must be able
+                      to connect to a quorum of the others.
                     type: array
                     maxItems: 100
                     x-kubernetes-list-type: set
@@ -350,18 +360,19 @@ spec:
                       - rule: self.matches(r'^([A-Za-z0-9]([-.A-Za-z0-9]*[A-Za-z0-9])?|\[[0-9a-fA-F:.]+\]):([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])$')
                         message: 'is not an address: use host:port or [ipv6]:port'
                   service:
-                    description: On Kubernetes, the Service of each validator, to which its address is to lead. A validator
-                      without an address gets that of its load balancer.
+                    description: Service that is created for each validator on Kubernetes. The validator's entry in addresses
+                      must route to this Service. A validator without an entry uses the address of its load balancer.
                     type: object
                     properties:
                       type:
-                        description: Type of the Services. With NodePort the port of an address is the node port.
+                        description: Type of the Services. With NodePort, the port of each entry in addresses is used as the
+                          node port.
                         type: string
                         maxLength: 32
                         enum: [ClusterIP, NodePort, LoadBalancer]
                         default: LoadBalancer
                       annotations:
-                        description: Annotations of the Services.
+                        description: Annotations to add to the Services.
                         type: object
                         maxProperties: 32
                         additionalProperties:
@@ -369,27 +380,28 @@ spec:
                           maxLength: 4096
                     default: {}
               validators:
-                description: The validators that the operator makes.
+                description: Validators that the operator creates for the world.
                 type: object
                 properties:
                   replicas:
-                    description: How many Validators named <world>-<n> the operator keeps; 0 for only those made by hand.
-                      kubectl scale changes this.
+                    description: Number of Validators, named <world>-<n>, that the operator maintains. Set it to 0 to use
+                      only manually created Validators. `kubectl scale` changes this field.
                     type: integer
                     format: int32
                     minimum: 0
                     maximum: 100
                     default: 1
                   template:
-                    description: Template of their pods and volumes.
+                    description: Template for the pods and volumes of these Validators.
                     type: object
                     properties:
                       resources:
-                        description: Requests and limits of a validator's container.
+                        description: Resource requests and limits of the validator's container.
                         type: object
                         properties:
                           requests:
-                            description: 'What is reserved, such as cpu: 250m and memory: 1Gi.'
+                            description: 'Compute resources that are reserved for the container, such as cpu: 250m and memory:
+                              1Gi.'
                             type: object
                             maxProperties: 16
                             additionalProperties:
@@ -403,7 +415,8 @@ spec:
                                 message: 'is not a quantity: use a number with an optional unit, such as 500m for CPU or 1Gi
                                   for memory'
                           limits:
-                            description: 'What may be used at most, such as cpu: 2 and memory: 1Gi.'
+                            description: 'Maximum compute resources that the container may use, such as cpu: 2 and memory:
+                              1Gi.'
                             type: object
                             maxProperties: 16
                             additionalProperties:
@@ -424,18 +437,18 @@ spec:
                             cpu: '2'
                             memory: 1Gi
                       env:
-                        description: More environment variables of the node, such as HTTPS_PROXY.
+                        description: Additional environment variables for the node's container, such as HTTPS_PROXY.
                         type: array
                         maxItems: 32
                         x-kubernetes-list-type: map
                         x-kubernetes-list-map-keys: [name]
                         items:
-                          description: An environment variable.
+                          description: An environment variable of the container.
                           type: object
                           required: [name]
                           properties:
                             name:
-                              description: Name of the variable.
+                              description: Name of the environment variable.
                               type: string
                               maxLength: 128
                               minLength: 1
@@ -443,95 +456,98 @@ spec:
                               - rule: self.matches(r'^[A-Za-z_][A-Za-z0-9_]*$')
                                 message: 'is not a variable name: use letters, digits and ''_'', and do not begin with a digit'
                             value:
-                              description: Its value.
+                              description: Value of the environment variable.
                               type: string
                               maxLength: 4096
                       nodeSelector:
-                        description: Labels that a cluster node must have to run the pod.
+                        description: Labels that a Kubernetes node must have for the pod to be scheduled on it.
                         type: object
                         maxProperties: 32
                         additionalProperties:
                           type: string
                           maxLength: 63
                       tolerations:
-                        description: Taints of cluster nodes that the pod tolerates.
+                        description: Tolerations that allow the pod to run on tainted Kubernetes nodes.
                         type: array
                         maxItems: 32
                         x-kubernetes-list-type: atomic
                         items:
-                          description: A taint that is tolerated.
+                          description: A toleration, which allows the pod to run on Kubernetes nodes that have a matching
+                            taint.
                           type: object
                           properties:
                             key:
-                              description: Key of the taint; every key when empty, with operator Exists.
+                              description: Taint key to match. An empty key with the operator Exists matches all taints.
                               type: string
                               maxLength: 316
                             operator:
-                              description: Equal compares the value, Exists does not. Equal when absent.
+                              description: Equal matches taints with the given value, and Exists matches any value. Defaults
+                                to Equal.
                               type: string
                               maxLength: 32
                               enum: [Equal, Exists]
                             value:
-                              description: Value of the taint.
+                              description: Taint value to match with the operator Equal.
                               type: string
                               maxLength: 63
                             effect:
-                              description: Effect of the taint; every effect when absent.
+                              description: Taint effect to match. If omitted, all effects match.
                               type: string
                               maxLength: 32
                               enum: [NoSchedule, PreferNoSchedule, NoExecute]
                             tolerationSeconds:
-                              description: How long the pod stays on a node with a NoExecute taint; for ever when absent.
+                              description: Number of seconds for which the pod stays on a node after a matching NoExecute
+                                taint is added. If omitted, the pod stays indefinitely.
                               type: integer
                               format: int64
                               minimum: 0
                               maximum: 9007199254740991
                       affinity:
-                        description: Where the pod must or should be placed.
+                        description: Node affinity, pod affinity and pod anti-affinity rules for scheduling the pod.
                         type: object
                         properties:
                           nodeAffinity:
-                            description: Cluster nodes by their labels.
+                            description: Rules that select Kubernetes nodes by their labels or fields.
                             type: object
                             properties:
                               requiredDuringSchedulingIgnoredDuringExecution:
-                                description: Must hold when the pod is placed.
+                                description: Requirements that a node must meet for the pod to be scheduled on it.
                                 type: object
                                 required: [nodeSelectorTerms]
                                 properties:
                                   nodeSelectorTerms:
-                                    description: At least one of these must hold.
+                                    description: Node selector terms. A node must match at least one of them.
                                     type: array
                                     maxItems: 16
                                     x-kubernetes-list-type: atomic
                                     minItems: 1
                                     items:
-                                      description: Conditions that must all hold.
+                                      description: A set of requirements, all of which a Kubernetes node must meet.
                                       type: object
                                       properties:
                                         matchExpressions:
-                                          description: Conditions on labels of the node.
+                                          description: Requirements on the labels of the node.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
                                           items:
-                                            description: One condition on a label or a field of a node.
+                                            description: A requirement on one label or field of a Kubernetes node.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: The label or the field.
+                                                description: Label key or field path that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: How it is compared.
+                                                description: Relationship between the label or field and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist, Gt, Lt]
                                               values:
-                                                description: Values to compare with; one for Gt and Lt, none for Exists and
-                                                  DoesNotExist.
+                                                description: Values to compare with. Gt and Lt take exactly one, and Exists
+                                                  and DoesNotExist take none.
                                                 type: array
                                                 maxItems: 32
                                                 x-kubernetes-list-type: atomic
@@ -539,28 +555,28 @@ spec:
                                                   type: string
                                                   maxLength: 63
                                         matchFields:
-                                          description: Conditions on fields of the node, such as metadata.name.
+                                          description: Requirements on the fields of the node, such as metadata.name.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
                                           items:
-                                            description: One condition on a label or a field of a node.
+                                            description: A requirement on one label or field of a Kubernetes node.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: The label or the field.
+                                                description: Label key or field path that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: How it is compared.
+                                                description: Relationship between the label or field and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist, Gt, Lt]
                                               values:
-                                                description: Values to compare with; one for Gt and Lt, none for Exists and
-                                                  DoesNotExist.
+                                                description: Values to compare with. Gt and Lt take exactly one, and Exists
+                                                  and DoesNotExist take none.
                                                 type: array
                                                 maxItems: 32
                                                 x-kubernetes-list-type: atomic
@@ -568,48 +584,48 @@ spec:
                                                   type: string
                                                   maxLength: 63
                               preferredDuringSchedulingIgnoredDuringExecution:
-                                description: Should hold when the pod is placed.
+                                description: Preferences that the scheduler tries to satisfy when it chooses a node.
                                 type: array
                                 maxItems: 16
                                 x-kubernetes-list-type: atomic
                                 items:
-                                  description: A wish and its weight.
+                                  description: A weighted preference for the Kubernetes nodes that match a term.
                                   type: object
                                   required: [weight, preference]
                                   properties:
                                     weight:
-                                      description: How much the wish counts, 1 to 100.
+                                      description: Weight of this preference, from 1 to 100.
                                       type: integer
                                       format: int32
                                       minimum: 1
                                       maximum: 100
                                     preference:
-                                      description: Conditions that should all hold.
+                                      description: Requirements that a preferred node meets.
                                       type: object
                                       properties:
                                         matchExpressions:
-                                          description: Conditions on labels of the node.
+                                          description: Requirements on the labels of the node.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
                                           items:
-                                            description: One condition on a label or a field of a node.
+                                            description: A requirement on one label or field of a Kubernetes node.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: The label or the field.
+                                                description: Label key or field path that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: How it is compared.
+                                                description: Relationship between the label or field and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist, Gt, Lt]
                                               values:
-                                                description: Values to compare with; one for Gt and Lt, none for Exists and
-                                                  DoesNotExist.
+                                                description: Values to compare with. Gt and Lt take exactly one, and Exists
+                                                  and DoesNotExist take none.
                                                 type: array
                                                 maxItems: 32
                                                 x-kubernetes-list-type: atomic
@@ -617,28 +633,28 @@ spec:
                                                   type: string
                                                   maxLength: 63
                                         matchFields:
-                                          description: Conditions on fields of the node, such as metadata.name.
+                                          description: Requirements on the fields of the node, such as metadata.name.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
                                           items:
-                                            description: One condition on a label or a field of a node.
+                                            description: A requirement on one label or field of a Kubernetes node.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: The label or the field.
+                                                description: Label key or field path that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: How it is compared.
+                                                description: Relationship between the label or field and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist, Gt, Lt]
                                               values:
-                                                description: Values to compare with; one for Gt and Lt, none for Exists and
-                                                  DoesNotExist.
+                                                description: Values to compare with. Gt and Lt take exactly one, and Exists
+                                                  and DoesNotExist take none.
                                                 type: array
                                                 maxItems: 32
                                                 x-kubernetes-list-type: atomic
@@ -646,58 +662,60 @@ spec:
                                                   type: string
                                                   maxLength: 63
                           podAffinity:
-                            description: Near pods that match.
+                            description: Rules that place the pod in the same topology domain as other pods.
                             type: object
                             properties:
                               requiredDuringSchedulingIgnoredDuringExecution:
-                                description: Must hold when the pod is placed.
+                                description: Terms that must all be satisfied for the pod to be scheduled.
                                 type: array
                                 maxItems: 8
                                 x-kubernetes-list-type: atomic
                                 items:
-                                  description: Pods that are meant, and what counts as one place.
+                                  description: A set of pods, and the topology domain that this pod should share with them
+                                    (affinity) or avoid (anti-affinity).
                                   type: object
                                   required: [topologyKey]
                                   properties:
                                     topologyKey:
-                                      description: Label of nodes that says what counts as one place, such as kubernetes.io/hostname
+                                      description: Node label that defines the topology domain, such as kubernetes.io/hostname
                                         or topology.kubernetes.io/zone.
                                       type: string
                                       maxLength: 316
                                       minLength: 1
                                     labelSelector:
-                                      description: The pods that are meant; none when absent.
+                                      description: Selects the pods that the term refers to. If omitted, no pods match.
                                       type: object
                                       properties:
                                         matchLabels:
-                                          description: Labels that must all have these values.
+                                          description: Labels that an object must have, with exactly these values.
                                           type: object
                                           maxProperties: 32
                                           additionalProperties:
                                             type: string
                                             maxLength: 63
                                         matchExpressions:
-                                          description: Conditions on labels that must all hold.
+                                          description: Label requirements, all of which must be met.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
                                           items:
-                                            description: One condition on a label.
+                                            description: A requirement on the value or the presence of one label.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: The label.
+                                                description: Label key that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: How the label is compared.
+                                                description: Relationship between the label and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist]
                                               values:
-                                                description: Values for In and NotIn; empty for the others.
+                                                description: Values to compare with. Required for In and NotIn, and must be
+                                                  empty for Exists and DoesNotExist.
                                                 type: array
                                                 maxItems: 32
                                                 x-kubernetes-list-type: atomic
@@ -705,7 +723,8 @@ spec:
                                                   type: string
                                                   maxLength: 63
                                     matchLabelKeys:
-                                      description: Labels of this pod whose values the other pods must have too.
+                                      description: Label keys for which the selected pods must have the same values as this
+                                        pod.
                                       type: array
                                       maxItems: 16
                                       x-kubernetes-list-type: atomic
@@ -713,7 +732,8 @@ spec:
                                         type: string
                                         maxLength: 316
                                     mismatchLabelKeys:
-                                      description: Labels of this pod whose values the other pods must not have.
+                                      description: Label keys for which the selected pods must have different values than
+                                        this pod.
                                       type: array
                                       maxItems: 16
                                       x-kubernetes-list-type: atomic
@@ -721,7 +741,8 @@ spec:
                                         type: string
                                         maxLength: 316
                                     namespaces:
-                                      description: Namespaces of the pods that are meant; that of this resource when absent.
+                                      description: Namespaces in which pods are selected. Defaults to the namespace of this
+                                        resource, unless namespaceSelector is set.
                                       type: array
                                       maxItems: 32
                                       x-kubernetes-list-type: atomic
@@ -729,38 +750,39 @@ spec:
                                         type: string
                                         maxLength: 63
                                     namespaceSelector:
-                                      description: Namespaces of the pods that are meant, by label.
+                                      description: Selects, by label, the namespaces in which pods are selected.
                                       type: object
                                       properties:
                                         matchLabels:
-                                          description: Labels that must all have these values.
+                                          description: Labels that an object must have, with exactly these values.
                                           type: object
                                           maxProperties: 32
                                           additionalProperties:
                                             type: string
                                             maxLength: 63
                                         matchExpressions:
-                                          description: Conditions on labels that must all hold.
+                                          description: Label requirements, all of which must be met.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
                                           items:
-                                            description: One condition on a label.
+                                            description: A requirement on the value or the presence of one label.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: The label.
+                                                description: Label key that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: How the label is compared.
+                                                description: Relationship between the label and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist]
                                               values:
-                                                description: Values for In and NotIn; empty for the others.
+                                                description: Values to compare with. Required for In and NotIn, and must be
+                                                  empty for Exists and DoesNotExist.
                                                 type: array
                                                 maxItems: 32
                                                 x-kubernetes-list-type: atomic
@@ -768,65 +790,66 @@ spec:
                                                   type: string
                                                   maxLength: 63
                               preferredDuringSchedulingIgnoredDuringExecution:
-                                description: Should hold when the pod is placed.
+                                description: Terms that the scheduler tries to satisfy when it chooses a node.
                                 type: array
                                 maxItems: 8
                                 x-kubernetes-list-type: atomic
                                 items:
-                                  description: A wish and its weight.
+                                  description: A weighted preference for a pod affinity or anti-affinity term.
                                   type: object
                                   required: [weight, podAffinityTerm]
                                   properties:
                                     weight:
-                                      description: How much the wish counts, 1 to 100.
+                                      description: Weight of this preference, from 1 to 100.
                                       type: integer
                                       format: int32
                                       minimum: 1
                                       maximum: 100
                                     podAffinityTerm:
-                                      description: Pods that are meant, and what counts as one place.
+                                      description: The pods and the topology domain that this preference refers to.
                                       type: object
                                       required: [topologyKey]
                                       properties:
                                         topologyKey:
-                                          description: Label of nodes that says what counts as one place, such as kubernetes.io/hostname
+                                          description: Node label that defines the topology domain, such as kubernetes.io/hostname
                                             or topology.kubernetes.io/zone.
                                           type: string
                                           maxLength: 316
                                           minLength: 1
                                         labelSelector:
-                                          description: The pods that are meant; none when absent.
+                                          description: Selects the pods that the term refers to. If omitted, no pods match.
                                           type: object
                                           properties:
                                             matchLabels:
-                                              description: Labels that must all have these values.
+                                              description: Labels that an object must have, with exactly these values.
                                               type: object
                                               maxProperties: 32
                                               additionalProperties:
                                                 type: string
                                                 maxLength: 63
                                             matchExpressions:
-                                              description: Conditions on labels that must all hold.
+                                              description: Label requirements, all of which must be met.
                                               type: array
                                               maxItems: 16
                                               x-kubernetes-list-type: atomic
                                               items:
-                                                description: One condition on a label.
+                                                description: A requirement on the value or the presence of one label.
                                                 type: object
                                                 required: [key, operator]
                                                 properties:
                                                   key:
-                                                    description: The label.
+                                                    description: Label key that the requirement applies to.
                                                     type: string
                                                     maxLength: 316
                                                     minLength: 1
                                                   operator:
-                                                    description: How the label is compared.
+                                                    description: Relationship between the label and the values.
                                                     type: string
                                                     maxLength: 32
                                                     enum: [In, NotIn, Exists, DoesNotExist]
                                                   values:
-                                                    description: Values for In and NotIn; empty for the others.
+                                                    description: Values to compare with. Required for In and NotIn, and must
+                                                      be empty for Exists and DoesNotExist.
                                                     type: array
                                                     maxItems: 32
                                                     x-kubernetes-list-type: atomic
@@ -834,7 +857,8 @@ spec:
                                                       type: string
                                                       maxLength: 63
                                         matchLabelKeys:
-                                          description: Labels of this pod whose values the other pods must have too.
+                                          description: Label keys for which the selected pods must have the same values as
+                                            this pod.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
@@ -842,7 +866,8 @@ spec:
                                             type: string
                                             maxLength: 316
                                         mismatchLabelKeys:
-                                          description: Labels of this pod whose values the other pods must not have.
+                                          description: Label keys for which the selected pods must have different values than
+                                            this pod.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
@@ -850,7 +875,8 @@ spec:
                                             type: string
                                             maxLength: 316
                                         namespaces:
-                                          description: Namespaces of the pods that are meant; that of this resource when absent.
+                                          description: Namespaces in which pods are selected. Defaults to the namespace of
+                                            this resource, unless namespaceSelector is set.
                                           type: array
                                           maxItems: 32
                                           x-kubernetes-list-type: atomic
@@ -858,38 +884,39 @@ spec:
                                             type: string
                                             maxLength: 63
                                         namespaceSelector:
-                                          description: Namespaces of the pods that are meant, by label.
+                                          description: Selects, by label, the namespaces in which pods are selected.
                                           type: object
                                           properties:
                                             matchLabels:
-                                              description: Labels that must all have these values.
+                                              description: Labels that an object must have, with exactly these values.
                                               type: object
                                               maxProperties: 32
                                               additionalProperties:
                                                 type: string
                                                 maxLength: 63
                                             matchExpressions:
-                                              description: Conditions on labels that must all hold.
+                                              description: Label requirements, all of which must be met.
                                               type: array
                                               maxItems: 16
                                               x-kubernetes-list-type: atomic
                                               items:
-                                                description: One condition on a label.
+                                                description: A requirement on the value or the presence of one label.
                                                 type: object
                                                 required: [key, operator]
                                                 properties:
                                                   key:
-                                                    description: The label.
+                                                    description: Label key that the requirement applies to.
                                                     type: string
                                                     maxLength: 316
                                                     minLength: 1
                                                   operator:
-                                                    description: How the label is compared.
+                                                    description: Relationship between the label and the values.
                                                     type: string
                                                     maxLength: 32
                                                     enum: [In, NotIn, Exists, DoesNotExist]
                                                   values:
-                                                    description: Values for In and NotIn; empty for the others.
+                                                    description: Values to compare with. Required for In and NotIn, and must
+                                                      be empty for Exists and DoesNotExist.
                                                     type: array
                                                     maxItems: 32
                                                     x-kubernetes-list-type: atomic
@@ -897,58 +924,60 @@ spec:
                                                       type: string
                                                       maxLength: 63
                           podAntiAffinity:
-                            description: Away from pods that match.
+                            description: Rules that keep the pod out of the topology domains of other pods.
                             type: object
                             properties:
                               requiredDuringSchedulingIgnoredDuringExecution:
-                                description: Must hold when the pod is placed.
+                                description: Terms that must all be satisfied for the pod to be scheduled.
                                 type: array
                                 maxItems: 8
                                 x-kubernetes-list-type: atomic
                                 items:
-                                  description: Pods that are meant, and what counts as one place.
+                                  description: A set of pods, and the topology domain that this pod should share with them
+                                    (affinity) or avoid (anti-affinity).
                                   type: object
                                   required: [topologyKey]
                                   properties:
                                     topologyKey:
-                                      description: Label of nodes that says what counts as one place, such as kubernetes.io/hostname
+                                      description: Node label that defines the topology domain, such as kubernetes.io/hostname
                                         or topology.kubernetes.io/zone.
                                       type: string
                                       maxLength: 316
                                       minLength: 1
                                     labelSelector:
-                                      description: The pods that are meant; none when absent.
+                                      description: Selects the pods that the term refers to. If omitted, no pods match.
                                       type: object
                                       properties:
                                         matchLabels:
-                                          description: Labels that must all have these values.
+                                          description: Labels that an object must have, with exactly these values.
                                           type: object
                                           maxProperties: 32
                                           additionalProperties:
                                             type: string
                                             maxLength: 63
                                         matchExpressions:
-                                          description: Conditions on labels that must all hold.
+                                          description: Label requirements, all of which must be met.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
                                           items:
-                                            description: One condition on a label.
+                                            description: A requirement on the value or the presence of one label.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: The label.
+                                                description: Label key that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: How the label is compared.
+                                                description: Relationship between the label and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist]
                                               values:
-                                                description: Values for In and NotIn; empty for the others.
+                                                description: Values to compare with. Required for In and NotIn, and must be
+                                                  empty for Exists and DoesNotExist.
                                                 type: array
                                                 maxItems: 32
                                                 x-kubernetes-list-type: atomic
@@ -956,7 +985,8 @@ spec:
                                                   type: string
                                                   maxLength: 63
                                     matchLabelKeys:
-                                      description: Labels of this pod whose values the other pods must have too.
+                                      description: Label keys for which the selected pods must have the same values as this
+                                        pod.
                                       type: array
                                       maxItems: 16
                                       x-kubernetes-list-type: atomic
@@ -964,7 +994,8 @@ spec:
                                         type: string
                                         maxLength: 316
                                     mismatchLabelKeys:
-                                      description: Labels of this pod whose values the other pods must not have.
+                                      description: Label keys for which the selected pods must have different values than
+                                        this pod.
                                       type: array
                                       maxItems: 16
                                       x-kubernetes-list-type: atomic
@@ -972,7 +1003,8 @@ spec:
                                         type: string
                                         maxLength: 316
                                     namespaces:
-                                      description: Namespaces of the pods that are meant; that of this resource when absent.
+                                      description: Namespaces in which pods are selected. Defaults to the namespace of this
+                                        resource, unless namespaceSelector is set.
                                       type: array
                                       maxItems: 32
                                       x-kubernetes-list-type: atomic
@@ -980,38 +1012,39 @@ spec:
                                         type: string
                                         maxLength: 63
                                     namespaceSelector:
-                                      description: Namespaces of the pods that are meant, by label.
+                                      description: Selects, by label, the namespaces in which pods are selected.
                                       type: object
                                       properties:
                                         matchLabels:
-                                          description: Labels that must all have these values.
+                                          description: Labels that an object must have, with exactly these values.
                                           type: object
                                           maxProperties: 32
                                           additionalProperties:
                                             type: string
                                             maxLength: 63
                                         matchExpressions:
-                                          description: Conditions on labels that must all hold.
+                                          description: Label requirements, all of which must be met.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
                                           items:
-                                            description: One condition on a label.
+                                            description: A requirement on the value or the presence of one label.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: The label.
+                                                description: Label key that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: How the label is compared.
+                                                description: Relationship between the label and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist]
                                               values:
-                                                description: Values for In and NotIn; empty for the others.
+                                                description: Values to compare with. Required for In and NotIn, and must be
+                                                  empty for Exists and DoesNotExist.
                                                 type: array
                                                 maxItems: 32
                                                 x-kubernetes-list-type: atomic
@@ -1019,65 +1052,66 @@ spec:
                                                   type: string
                                                   maxLength: 63
                               preferredDuringSchedulingIgnoredDuringExecution:
-                                description: Should hold when the pod is placed.
+                                description: Terms that the scheduler tries to satisfy when it chooses a node.
                                 type: array
                                 maxItems: 8
                                 x-kubernetes-list-type: atomic
                                 items:
-                                  description: A wish and its weight.
+                                  description: A weighted preference for a pod affinity or anti-affinity term.
                                   type: object
                                   required: [weight, podAffinityTerm]
                                   properties:
                                     weight:
-                                      description: How much the wish counts, 1 to 100.
+                                      description: Weight of this preference, from 1 to 100.
                                       type: integer
                                       format: int32
                                       minimum: 1
                                       maximum: 100
                                     podAffinityTerm:
-                                      description: Pods that are meant, and what counts as one place.
+                                      description: The pods and the topology domain that this preference refers to.
                                       type: object
                                       required: [topologyKey]
                                       properties:
                                         topologyKey:
-                                          description: Label of nodes that says what counts as one place, such as kubernetes.io/hostname
+                                          description: Node label that defines the topology domain, such as kubernetes.io/hostname
                                             or topology.kubernetes.io/zone.
                                           type: string
                                           maxLength: 316
                                           minLength: 1
                                         labelSelector:
-                                          description: The pods that are meant; none when absent.
+                                          description: Selects the pods that the term refers to. If omitted, no pods match.
                                           type: object
                                           properties:
                                             matchLabels:
-                                              description: Labels that must all have these values.
+                                              description: Labels that an object must have, with exactly these values.
                                               type: object
                                               maxProperties: 32
                                               additionalProperties:
                                                 type: string
                                                 maxLength: 63
                                             matchExpressions:
-                                              description: Conditions on labels that must all hold.
+                                              description: Label requirements, all of which must be met.
                                               type: array
                                               maxItems: 16
                                               x-kubernetes-list-type: atomic
                                               items:
-                                                description: One condition on a label.
+                                                description: A requirement on the value or the presence of one label.
                                                 type: object
                                                 required: [key, operator]
                                                 properties:
                                                   key:
-                                                    description: The label.
+                                                    description: Label key that the requirement applies to.
                                                     type: string
                                                     maxLength: 316
                                                     minLength: 1
                                                   operator:
-                                                    description: How the label is compared.
+                                                    description: Relationship between the label and the values.
                                                     type: string
                                                     maxLength: 32
                                                     enum: [In, NotIn, Exists, DoesNotExist]
                                                   values:
-                                                    description: Values for In and NotIn; empty for the others.
+                                                    description: Values to compare with. Required for In and NotIn, and must
+                                                      be empty for Exists and DoesNotExist.
                                                     type: array
                                                     maxItems: 32
                                                     x-kubernetes-list-type: atomic
@@ -1085,7 +1119,8 @@ spec:
                                                       type: string
                                                       maxLength: 63
                                         matchLabelKeys:
-                                          description: Labels of this pod whose values the other pods must have too.
+                                          description: Label keys for which the selected pods must have the same values as
+                                            this pod.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
@@ -1093,7 +1128,8 @@ spec:
                                             type: string
                                             maxLength: 316
                                         mismatchLabelKeys:
-                                          description: Labels of this pod whose values the other pods must not have.
+                                          description: Label keys for which the selected pods must have different values than
+                                            this pod.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
@@ -1101,7 +1137,8 @@ spec:
                                             type: string
                                             maxLength: 316
                                         namespaces:
-                                          description: Namespaces of the pods that are meant; that of this resource when absent.
+                                          description: Namespaces in which pods are selected. Defaults to the namespace of
+                                            this resource, unless namespaceSelector is set.
                                           type: array
                                           maxItems: 32
                                           x-kubernetes-list-type: atomic
@@ -1109,38 +1146,39 @@ spec:
                                             type: string
                                             maxLength: 63
                                         namespaceSelector:
-                                          description: Namespaces of the pods that are meant, by label.
+                                          description: Selects, by label, the namespaces in which pods are selected.
                                           type: object
                                           properties:
                                             matchLabels:
-                                              description: Labels that must all have these values.
+                                              description: Labels that an object must have, with exactly these values.
                                               type: object
                                               maxProperties: 32
                                               additionalProperties:
                                                 type: string
                                                 maxLength: 63
                                             matchExpressions:
-                                              description: Conditions on labels that must all hold.
+                                              description: Label requirements, all of which must be met.
                                               type: array
                                               maxItems: 16
                                               x-kubernetes-list-type: atomic
                                               items:
-                                                description: One condition on a label.
+                                                description: A requirement on the value or the presence of one label.
                                                 type: object
                                                 required: [key, operator]
                                                 properties:
                                                   key:
-                                                    description: The label.
+                                                    description: Label key that the requirement applies to.
                                                     type: string
                                                     maxLength: 316
                                                     minLength: 1
                                                   operator:
-                                                    description: How the label is compared.
+                                                    description: Relationship between the label and the values.
                                                     type: string
                                                     maxLength: 32
                                                     enum: [In, NotIn, Exists, DoesNotExist]
                                                   values:
-                                                    description: Values for In and NotIn; empty for the others.
+                                                    description: Values to compare with. Required for In and NotIn, and must
+                                                      be empty for Exists and DoesNotExist.
                                                     type: array
                                                     maxItems: 32
                                                     x-kubernetes-list-type: atomic
@@ -1148,72 +1186,77 @@ spec:
                                                       type: string
                                                       maxLength: 63
                       topologySpreadConstraints:
-                        description: How pods are spread over zones or nodes; spread over nodes where possible when absent.
+                        description: Constraints on how the pods are spread across zones or Kubernetes nodes. By default,
+                          the scheduler spreads them across nodes where possible.
                         type: array
                         maxItems: 8
                         x-kubernetes-list-type: map
                         x-kubernetes-list-map-keys: [topologyKey, whenUnsatisfiable]
                         items:
-                          description: One rule of spreading.
+                          description: A constraint on how matching pods are spread across topology domains, such as nodes
+                            or zones.
                           type: object
                           required: [topologyKey, whenUnsatisfiable]
                           properties:
                             topologyKey:
-                              description: Label of nodes that says what counts as one place.
+                              description: Node label that defines the topology domain, such as topology.kubernetes.io/zone.
                               type: string
                               maxLength: 316
                               minLength: 1
                             whenUnsatisfiable:
-                              description: What happens when the rule cannot hold.
+                              description: 'Action to take if the constraint cannot be satisfied: leave the pod pending (DoNotSchedule),
+                                or schedule it with the least skew (ScheduleAnyway).'
                               type: string
                               maxLength: 32
                               enum: [DoNotSchedule, ScheduleAnyway]
                             maxSkew:
-                              description: By how many pods two places may differ.
+                              description: Maximum difference in the number of matching pods between two domains.
                               type: integer
                               format: int32
                               minimum: 1
                               maximum: 100
                               default: 1
                             minDomains:
-                              description: At least how many places must exist; only with DoNotSchedule.
+                              description: Minimum number of eligible domains. Allowed only with DoNotSchedule.
                               type: integer
                               format: int32
                               minimum: 1
                               maximum: 1000
                             labelSelector:
-                              description: The pods that are counted; the validators of the world when absent.
+                              description: Selects the pods that are counted in each domain. The operator adds no selector,
+                                so if this is omitted, no pods are counted and the constraint has no effect.
                               type: object
                               properties:
                                 matchLabels:
-                                  description: Labels that must all have these values.
+                                  description: Labels that an object must have, with exactly these values.
                                   type: object
                                   maxProperties: 32
                                   additionalProperties:
                                     type: string
                                     maxLength: 63
                                 matchExpressions:
-                                  description: Conditions on labels that must all hold.
+                                  description: Label requirements, all of which must be met.
                                   type: array
                                   maxItems: 16
                                   x-kubernetes-list-type: atomic
                                   items:
-                                    description: One condition on a label.
+                                    description: A requirement on the value or the presence of one label.
                                     type: object
                                     required: [key, operator]
                                     properties:
                                       key:
-                                        description: The label.
+                                        description: Label key that the requirement applies to.
                                         type: string
                                         maxLength: 316
                                         minLength: 1
                                       operator:
-                                        description: How the label is compared.
+                                        description: Relationship between the label and the values.
                                         type: string
                                         maxLength: 32
                                         enum: [In, NotIn, Exists, DoesNotExist]
                                       values:
-                                        description: Values for In and NotIn; empty for the others.
+                                        description: Values to compare with. Required for In and NotIn, and must be empty
+                                          for Exists and DoesNotExist.
                                         type: array
                                         maxItems: 32
                                         x-kubernetes-list-type: atomic
@@ -1221,7 +1264,7 @@ spec:
                                           type: string
                                           maxLength: 63
                             matchLabelKeys:
-                              description: Labels of this pod whose values the counted pods must have too.
+                              description: Label keys for which the counted pods must have the same values as this pod.
                               type: array
                               maxItems: 16
                               x-kubernetes-list-type: atomic
@@ -1229,21 +1272,24 @@ spec:
                                 type: string
                                 maxLength: 316
                             nodeAffinityPolicy:
-                              description: Whether nodes that the affinity excludes are counted. Honor when absent.
+                              description: Whether nodes that the pod's node affinity or node selector excludes are left out
+                                of the calculation (Honor) or included (Ignore). Defaults to Honor.
                               type: string
                               maxLength: 32
                               enum: [Honor, Ignore]
                             nodeTaintsPolicy:
-                              description: Whether tainted nodes are counted. Ignore when absent.
+                              description: Whether nodes with taints that the pod does not tolerate are left out of the calculation
+                                (Honor) or included (Ignore). Defaults to Ignore.
                               type: string
                               maxLength: 32
                               enum: [Honor, Ignore]
                       priorityClassName:
-                        description: Priority class of the pod.
+                        description: Name of the PriorityClass of the pod.
                         type: string
                         maxLength: 253
                       podLabels:
-                        description: More labels for the pod.
+                        description: Additional labels for the pod. The prefixes agentworld.dev/ and app.kubernetes.io/ are
+                          reserved.
                         type: object
                         maxProperties: 32
                         x-kubernetes-validations:
@@ -1254,7 +1300,7 @@ spec:
                           type: string
                           maxLength: 63
                       podAnnotations:
-                        description: More annotations for the pod.
+                        description: Additional annotations for the pod. The prefix agentworld.dev/ is reserved.
                         type: object
                         maxProperties: 32
                         x-kubernetes-validations:
@@ -1264,12 +1310,13 @@ spec:
                           type: string
                           maxLength: 4096
                       storage:
-                        description: The volume of a validator.
+                        description: Persistent volume that holds the validator's data.
                         type: object
                         properties:
                           size:
-                            description: Size of the volume. It may grow where the storage class can, and never shrinks; what
-                              was refused can be taken back.
+                            description: Size of the volume. It can be increased if the storage class allows volume expansion.
+                              It cannot be decreased, except while the resource is Degraded, so that you can revert an increase
+                              that the cluster rejected.
                             type: string
                             maxLength: 24
                             x-kubernetes-validations:
@@ -1277,21 +1324,23 @@ spec:
                               message: 'is not a size: use a number with a unit, such as 10Gi or 500M'
                             default: 10Gi
                           maxSize:
-                            description: Size up to which the operator enlarges the volume by itself, by half each time that
-                              it is four fifths full. The storage class has to allow expansion. Never when absent.
+                            description: Size up to which the operator expands the volume automatically, by 50% each time
+                              it is 80% full. The storage class must allow volume expansion. If omitted, the volume is not
+                              expanded automatically.
                             type: string
                             maxLength: 24
                             x-kubernetes-validations:
                             - rule: self.matches(r'^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')
                               message: 'is not a size: use a number with a unit, such as 10Gi or 500M'
                           storageClassName:
-                            description: Storage class of the volume; the default class of the cluster when absent. Fixed
-                              once the volume is there.
+                            description: Name of the StorageClass of the volume. Defaults to the cluster's default class.
+                              It cannot be changed, except while the resource is Degraded, and a change never affects an existing
+                              volume.
                             type: string
                             maxLength: 253
                             minLength: 1
                           labels:
-                            description: More labels for the volume, for backup, cost and the like.
+                            description: Additional labels for the PersistentVolumeClaim, for example for backup or cost tools.
                             type: object
                             maxProperties: 32
                             x-kubernetes-validations:
@@ -1302,7 +1351,7 @@ spec:
                               type: string
                               maxLength: 63
                           annotations:
-                            description: More annotations for the volume.
+                            description: Additional annotations for the PersistentVolumeClaim.
                             type: object
                             maxProperties: 32
                             x-kubernetes-validations:
@@ -1321,19 +1370,21 @@ spec:
                     default: {}
                 default: {}
               consensus:
-                description: How blocks are agreed on.
+                description: Fault model of the consensus, and the size and rate of blocks.
                 type: object
                 properties:
                   faultModel:
-                    description: Byzantine needs more than two thirds of the votes and tolerates lies; Crash needs more than
-                      half and tolerates only crashes.
+                    description: Fault model of the consensus. Byzantine requires more than two thirds of the voting weight
+                      for a quorum, and tolerates malicious validators. Crash requires more than half, and tolerates only
+                      validators that stop.
                     type: string
                     maxLength: 32
                     enum: [Byzantine, Crash]
                     default: Byzantine
                   blockInterval:
-                    description: Shortest time between two blocks, and the longest that an action waits for one to be proposed.
-                      Fixed by the genesis, 100ms in a new world. A duration such as 500ms, 15s, 1m30s or 24h.
+                    description: Minimum time between two blocks. It is also the longest time that an action waits for the
+                      next block to be proposed. Fixed by the genesis, 100ms in a new world. A duration such as 500ms, 15s,
+                      1m30s or 24h.
                     type: string
                     minLength: 2
                     maxLength: 32
@@ -1344,48 +1395,48 @@ spec:
                     - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
                       message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                   maxActions:
-                    description: Most actions in a block. Fixed by the genesis, 4096 in a new world.
+                    description: Maximum number of actions in a block. Fixed by the genesis, 4096 in a new world.
                     type: integer
                     format: int32
                     minimum: 1
                     maximum: 4096
                   maxPayloadBytes:
-                    description: Most bytes of actions in a block; more than 960 KiB has no effect. Fixed by the genesis,
-                      4194304 in a new world.
+                    description: Maximum total size of the actions in a block, in bytes. Values above 960 KiB have the same
+                      effect as 960 KiB. Fixed by the genesis, 4194304 in a new world.
                     type: integer
                     format: int32
                     minimum: 1024
                     maximum: 16777216
                 default: {}
               mempool:
-                description: Actions that wait for a block.
+                description: Limits of the mempool, in which each node keeps the actions that are waiting for a block.
                 type: object
                 properties:
                   maxActions:
-                    description: Most actions that wait; more are refused as busy. The last 1/16 is reserved for senders with
-                      few waiting actions, and governance keys have a little room beyond the limit.
+                    description: Maximum number of pending actions on a node. Further actions are rejected as busy. The last
+                      1/16 is reserved for senders with few pending actions, and governance keys may exceed the limit slightly.
                     type: integer
                     format: int32
                     minimum: 1
                     maximum: 1000000
                     default: 10000
                   maxPerActor:
-                    description: Most waiting actions that a node takes from one actor.
+                    description: Maximum number of pending actions from one actor on a node. Must not exceed maxActions.
                     type: integer
                     format: int32
                     minimum: 1
                     maximum: 4096
                     default: 256
                   maxPerSource:
-                    description: Most actions of one client address or peer that wait; 0 for no limit, half of maxActions
-                      when absent. The last 1/16 is reserved for senders with few waiting actions.
+                    description: Maximum number of pending actions from one client address or peer. Defaults to half of maxActions,
+                      and 0 disables the limit. The last 1/16 is reserved for senders with few pending actions.
                     type: integer
                     format: int32
                     minimum: 0
                     maximum: 1000000
                   expiry:
-                    description: How long an action waits at a node before the node forgets it; 0s for ever. A duration such
-                      as 500ms, 15s, 1m30s or 24h.
+                    description: Time after which a node discards an action that is still pending. 0s disables the expiry.
+                      A duration such as 500ms, 15s, 1m30s or 24h.
                     type: string
                     minLength: 2
                     maxLength: 32
@@ -1397,7 +1448,7 @@ spec:
                       message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                     default: 10m
                   verificationWorkers:
-                    description: Threads of a node that check signatures; one for each core, up to eight, when absent.
+                    description: Number of threads that verify signatures on each node. Defaults to one per core, up to eight.
                     type: integer
                     format: int32
                     minimum: 1
@@ -1410,13 +1461,14 @@ spec:
                   maxPerActor: 256
                   expiry: 10m
               sequencer:
-                description: How soon another validator orders the actions when the one that does (the writer) is lost. leaseDuration
-                  > renewDeadline > retryPeriod x 1.2.
+                description: Lease timings of the sequencer, the validator that orders actions (also called the writer). They
+                  determine how quickly another validator takes over when it fails, and must satisfy leaseDuration > renewDeadline
+                  > retryPeriod x 1.2.
                 type: object
                 properties:
                   leaseDuration:
-                    description: How long the writer may be silent before another validator takes its place. A duration such
-                      as 500ms, 15s, 1m30s or 24h.
+                    description: Time for which the sequencer may fail to renew its lease before another validator takes over.
+                      A duration such as 500ms, 15s, 1m30s or 24h.
                     type: string
                     minLength: 2
                     maxLength: 32
@@ -1428,8 +1480,8 @@ spec:
                       message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                     default: 15s
                   renewDeadline:
-                    description: How long the writer tries to show that it is there before it stops writing. A duration such
-                      as 500ms, 15s, 1m30s or 24h.
+                    description: Time for which the sequencer keeps trying to renew its lease before it stops ordering actions.
+                      A duration such as 500ms, 15s, 1m30s or 24h.
                     type: string
                     minLength: 2
                     maxLength: 32
@@ -1441,7 +1493,8 @@ spec:
                       message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                     default: 10s
                   retryPeriod:
-                    description: Pause between two tries. A duration such as 500ms, 15s, 1m30s or 24h.
+                    description: Delay between two attempts to acquire or renew the lease. A duration such as 500ms, 15s,
+                      1m30s or 24h.
                     type: string
                     minLength: 2
                     maxLength: 32
@@ -1468,47 +1521,48 @@ spec:
                   renewDeadline: 10s
                   retryPeriod: 2s
               storage:
-                description: How nodes store the world.
+                description: Snapshots, retention and size limit of the nodes' data, and the bucket that backs up the ledger.
                 type: object
                 properties:
                   snapshotChunkBytes:
-                    description: Unused. Target size of a chunk of a snapshot.
+                    description: Unused. Target size of a snapshot chunk, in bytes.
                     type: integer
                     format: int32
                     minimum: 4096
                     maximum: 4194304
                     default: 262144
                   journalEventsPerSegment:
-                    description: Events in one part of the journal, the record of all events. Fixed by the genesis, 4096 in
-                      a new world.
+                    description: Number of events in one segment of the journal, which is the record of all events. Fixed
+                      by the genesis, 4096 in a new world.
                     type: integer
                     format: int32
                     minimum: 1
                     maximum: 65536
                   snapshotInterval:
-                    description: Blocks between two snapshots, which are copies of the whole state. Fixed by the genesis,
-                      256 in a new world.
+                    description: Number of blocks between two snapshots. A snapshot is a copy of the whole state. Fixed by
+                      the genesis, 256 in a new world.
                     type: integer
                     format: int32
                     minimum: 1
                     maximum: 1000000
                   retainSnapshots:
-                    description: Snapshots that are kept.
+                    description: Number of snapshots that each node retains.
                     type: integer
                     format: int32
                     minimum: 1
                     maximum: 1000
                     default: 10
                   maxBlobBytes:
-                    description: Size of the file with all that a node keeps of the world, at which it takes no new actions;
-                      no limit when absent.
+                    description: Size limit of a node's database file, in bytes. A node that reaches it stops accepting new
+                      actions. If omitted, there is no limit.
                     type: integer
                     format: int64
                     minimum: 1048576
                     maximum: 9007199254740991
                   objectStore:
-                    description: An S3-compatible bucket, one more holder of all blocks with all that belongs to them. Nodes
-                      with the role storage fill it. They never remove anything from it, and no lifecycle rule may do so.
+                    description: S3-compatible bucket that holds an additional copy of all blocks and the data that they refer
+                      to. Nodes with the role storage upload to it. They never delete objects, and the bucket must have no
+                      lifecycle rule that does.
                     type: object
                     required: [bucket]
                     properties:
@@ -1521,27 +1575,31 @@ spec:
                         - rule: self.matches(r'^[a-z0-9][a-z0-9.-]*[a-z0-9]$')
                           message: 'is not the name of a bucket: use 3 to 63 of a-z 0-9 - .'
                       endpoint:
-                        description: URL of the object store; that of the region at AWS when absent.
+                        description: URL of the object store, without a path or credentials. Defaults to the AWS S3 endpoint
+                          of the region.
                         type: string
                         maxLength: 2048
                         x-kubernetes-validations:
                         - rule: self.matches(r'^(?i:https?)://[^/@\s]+/?$')
                           message: must be an http or https URL of a host, without credentials
                       region:
-                        description: Region of the bucket; the one in the endpoint when absent.
+                        description: Region of the bucket. Defaults to the region in the endpoint's host name, or otherwise
+                          to us-east-1.
                         type: string
                         maxLength: 63
                       prefix:
-                        description: Folder in the bucket; in it, each World has one that is named after its worldId.
+                        description: Key prefix within the bucket. Each World stores its objects below this prefix, in a directory
+                          named after its worldId.
                         type: string
                         maxLength: 512
                       pathStyle:
-                        description: Put the bucket into the path, and not into the host name.
+                        description: Use path-style addressing, which puts the bucket name into the URL's path instead of
+                          its host name.
                         type: boolean
                         default: true
                       secretRef:
-                        description: Secret with the keys accessKeyId and secretAccessKey. Without it nothing is stored, as
-                          nodes never use the identity of their machine.
+                        description: Secret with the credentials for the bucket, under the keys accessKeyId and secretAccessKey.
+                          Nothing is stored without it, because nodes never use the cloud identity of their machine.
                         type: object
                         required: [name]
                         properties:
@@ -1551,10 +1609,10 @@ spec:
                             maxLength: 253
                             minLength: 1
                   pruneToBucket:
-                    description: Let nodes with the role storage delete blocks older than their retained snapshots, after
-                      reading them back from objectStore. Volumes then stop growing, and old blocks are served from the bucket,
-                      which holds their only copy. Receipts of pruned actions can no longer be looked up by id. Switching
-                      it off downloads all blocks again.
+                    description: Let nodes with the role storage delete the blocks that are older than their retained snapshots,
+                      after reading them back from objectStore. Volumes then stop growing, and old blocks are served from
+                      the bucket, which holds their only copy. Receipts of pruned actions can no longer be looked up by id.
+                      If you disable this again, the nodes download all blocks. Requires objectStore with a secretRef.
                     type: boolean
                 x-kubernetes-validations:
                 - rule: '!has(self.pruneToBucket) || !self.pruneToBucket || (has(self.objectStore) && has(self.objectStore.secretRef))'
@@ -1562,13 +1620,14 @@ spec:
                   fieldPath: .pruneToBucket
                 default: {}
               backup:
-                description: For whom the keys of the world are kept in the bucket of spec.storage.objectStore.
+                description: Encrypted backup of the world's keys, which is stored in the bucket of spec.storage.objectStore.
                 type: object
                 properties:
                   recipients:
-                    description: Public keys of age (age1…). The private keys of the world, its network identities and its
-                      manifests are kept in the bucket too, encrypted for them. Whoever has one of their private halves governs
-                      the world. Without any, keep the keys yourself.
+                    description: Public age keys (age1…) for which the key backup is encrypted. The backup is stored in the
+                      bucket, and contains the world's private keys, network identities and manifests. Anyone who has the
+                      private key of a recipient can therefore govern the world. If the list is empty, no key backup is written
+                      and you must back up the keys yourself.
                     type: array
                     maxItems: 16
                     x-kubernetes-list-type: set
@@ -1579,15 +1638,15 @@ spec:
                       - rule: self.matches(r'^age1[0-9a-z]{58}$')
                         message: 'is not an age recipient: use the public key that age-keygen prints, which begins with age1'
               restore:
-                description: 'Begin with the copy of a lost world in a bucket. It counts until the world is initialized and
-                  is ignored after that, so it may stay: applied to a new cluster, the same manifest brings the world back.
-                  While the bucket has nothing of it, the World waits. The old world must not run any more. On one machine
-                  use agentworld restore.'
+                description: 'Restore a lost world from its backup in a bucket. The original world must no longer be running.
+                  The World waits while the bucket holds no backup of it. This field is ignored once the world is initialized,
+                  so it can stay in the manifest: applying the same manifest to a new cluster then restores the world. Outside
+                  Kubernetes, use `agentworld restore` instead.'
                 type: object
                 properties:
                   from:
-                    description: Bucket that has the world. Without it, that of spec.storage.objectStore, where the world
-                      then goes on.
+                    description: Bucket that holds the backup. Defaults to spec.storage.objectStore, in which case the restored
+                      world continues to write to the same bucket.
                     type: object
                     required: [bucket]
                     properties:
@@ -1600,27 +1659,31 @@ spec:
                         - rule: self.matches(r'^[a-z0-9][a-z0-9.-]*[a-z0-9]$')
                           message: 'is not the name of a bucket: use 3 to 63 of a-z 0-9 - .'
                       endpoint:
-                        description: URL of the object store; that of the region at AWS when absent.
+                        description: URL of the object store, without a path or credentials. Defaults to the AWS S3 endpoint
+                          of the region.
                         type: string
                         maxLength: 2048
                         x-kubernetes-validations:
                         - rule: self.matches(r'^(?i:https?)://[^/@\s]+/?$')
                           message: must be an http or https URL of a host, without credentials
                       region:
-                        description: Region of the bucket; the one in the endpoint when absent.
+                        description: Region of the bucket. Defaults to the region in the endpoint's host name, or otherwise
+                          to us-east-1.
                         type: string
                         maxLength: 63
                       prefix:
-                        description: Folder in the bucket; in it, each World has one that is named after its worldId.
+                        description: Key prefix within the bucket. Each World stores its objects below this prefix, in a directory
+                          named after its worldId.
                         type: string
                         maxLength: 512
                       pathStyle:
-                        description: Put the bucket into the path, and not into the host name.
+                        description: Use path-style addressing, which puts the bucket name into the URL's path instead of
+                          its host name.
                         type: boolean
                         default: true
                       secretRef:
-                        description: Secret with the keys accessKeyId and secretAccessKey. Without it nothing is stored, as
-                          nodes never use the identity of their machine.
+                        description: Secret with the credentials for the bucket, under the keys accessKeyId and secretAccessKey.
+                          Nothing is stored without it, because nodes never use the cloud identity of their machine.
                         type: object
                         required: [name]
                         properties:
@@ -1630,8 +1693,8 @@ spec:
                             maxLength: 253
                             minLength: 1
                   identityRef:
-                    description: Secret with the identity of age that opens the keys of the world. It may be deleted once
-                      the world is initialized. Not needed where MembershipKeys name the keys in secretRef.
+                    description: Secret with the age identity (private key) that decrypts the world's key backup. It can be
+                      deleted once the world is initialized. Not required if MembershipKeys supply the keys through secretRef.
                     type: object
                     required: [name]
                     properties:
@@ -1641,8 +1704,8 @@ spec:
                         maxLength: 253
                         minLength: 1
                       key:
-                        description: Entry of the Secret, a file that age-keygen wrote, as kubectl create secret generic --from-file
-                          puts it.
+                        description: Key of the entry in the Secret that holds the file written by age-keygen. `kubectl create
+                          secret generic --from-file` uses the file's name as the key.
                         type: string
                         maxLength: 253
                         x-kubernetes-validations:
@@ -1650,39 +1713,40 @@ spec:
                           message: 'is not the name of an entry: use a-z A-Z 0-9 - . _'
                         default: key.txt
                   height:
-                    description: Go back to this block; the newest when absent. Later ones are left out for good, so the world
-                      then needs another prefix in spec.storage.objectStore than in from.
+                    description: Height of the last block to restore. Defaults to the latest block. Later blocks are left
+                      out permanently, so spec.storage.objectStore must then use a different prefix than from.
                     type: integer
                     format: int64
                     minimum: 1
                     maximum: 9007199254740991
                   genesisHash:
-                    description: 'Hash of the genesis, which only the wanted world has: whoever writes to the bucket could
-                      put another one there. Where this is absent, an event says which one was taken, and of several none
-                      is.'
+                    description: Expected genesis hash of the world. Set it, because anyone with write access to the bucket
+                      could put another world there. If omitted, an Event reports the hash of the restored world, and nothing
+                      is restored if the bucket holds several.
                     type: string
                     maxLength: 64
                     x-kubernetes-validations:
                     - rule: self.matches(r'^[0-9a-f]{64}$')
                       message: 'is not a content id: use 64 lower-case hex digits'
                   newKeys:
-                    description: Where too few validators have their keys for a quorum, give all of them new ones. The World
-                      then waits until the holders of the governance keys have signed the list of members that names them.
+                    description: Give all validators new keys if too few of their keys can be restored for a quorum. The World
+                      then waits until the holders of the governance keys have signed the membership directory with the new
+                      keys.
                     type: boolean
                     default: false
               gateway:
-                description: The HTTP gateway for agents and tools.
+                description: Gateways, the non-voting nodes that serve the HTTP API to agents and tools.
                 type: object
                 properties:
                   replicas:
-                    description: How many pods run.
+                    description: Number of pods to run.
                     type: integer
                     format: int32
                     minimum: 0
                     maximum: 100
                     default: 1
                   service:
-                    description: The Service in front of them.
+                    description: Service that exposes these pods.
                     type: object
                     properties:
                       type:
@@ -1692,14 +1756,14 @@ spec:
                         enum: [ClusterIP, NodePort, LoadBalancer]
                         default: ClusterIP
                       port:
-                        description: Port of the Service for HTTP.
+                        description: HTTP port of the Service.
                         type: integer
                         format: int32
                         minimum: 1
                         maximum: 65535
                         default: 8080
                       annotations:
-                        description: Annotations of the Service.
+                        description: Annotations to add to the Service.
                         type: object
                         maxProperties: 32
                         additionalProperties:
@@ -1707,15 +1771,16 @@ spec:
                           maxLength: 4096
                     default: {}
                   template:
-                    description: Template of their pods.
+                    description: Template for these pods.
                     type: object
                     properties:
                       resources:
-                        description: Requests and limits of a container.
+                        description: Resource requests and limits of the node's container.
                         type: object
                         properties:
                           requests:
-                            description: 'What is reserved, such as cpu: 250m and memory: 1Gi.'
+                            description: 'Compute resources that are reserved for the container, such as cpu: 250m and memory:
+                              1Gi.'
                             type: object
                             maxProperties: 16
                             additionalProperties:
@@ -1729,7 +1794,8 @@ spec:
                                 message: 'is not a quantity: use a number with an optional unit, such as 500m for CPU or 1Gi
                                   for memory'
                           limits:
-                            description: 'What may be used at most, such as cpu: 2 and memory: 1Gi.'
+                            description: 'Maximum compute resources that the container may use, such as cpu: 2 and memory:
+                              1Gi.'
                             type: object
                             maxProperties: 16
                             additionalProperties:
@@ -1750,18 +1816,18 @@ spec:
                             cpu: '1'
                             memory: 1Gi
                       env:
-                        description: More environment variables of the node, such as HTTPS_PROXY.
+                        description: Additional environment variables for the node's container, such as HTTPS_PROXY.
                         type: array
                         maxItems: 32
                         x-kubernetes-list-type: map
                         x-kubernetes-list-map-keys: [name]
                         items:
-                          description: An environment variable.
+                          description: An environment variable of the container.
                           type: object
                           required: [name]
                           properties:
                             name:
-                              description: Name of the variable.
+                              description: Name of the environment variable.
                               type: string
                               maxLength: 128
                               minLength: 1
@@ -1769,95 +1835,98 @@ spec:
                               - rule: self.matches(r'^[A-Za-z_][A-Za-z0-9_]*$')
                                 message: 'is not a variable name: use letters, digits and ''_'', and do not begin with a digit'
                             value:
-                              description: Its value.
+                              description: Value of the environment variable.
                               type: string
                               maxLength: 4096
                       nodeSelector:
-                        description: Labels that a cluster node must have to run the pod.
+                        description: Labels that a Kubernetes node must have for the pod to be scheduled on it.
                         type: object
                         maxProperties: 32
                         additionalProperties:
                           type: string
                           maxLength: 63
                       tolerations:
-                        description: Taints of cluster nodes that the pod tolerates.
+                        description: Tolerations that allow the pod to run on tainted Kubernetes nodes.
                         type: array
                         maxItems: 32
                         x-kubernetes-list-type: atomic
                         items:
-                          description: A taint that is tolerated.
+                          description: A toleration, which allows the pod to run on Kubernetes nodes that have a matching
+                            taint.
                           type: object
                           properties:
                             key:
-                              description: Key of the taint; every key when empty, with operator Exists.
+                              description: Taint key to match. An empty key with the operator Exists matches all taints.
                               type: string
                               maxLength: 316
                             operator:
-                              description: Equal compares the value, Exists does not. Equal when absent.
+                              description: Equal matches taints with the given value, and Exists matches any value. Defaults
+                                to Equal.
                               type: string
                               maxLength: 32
                               enum: [Equal, Exists]
                             value:
-                              description: Value of the taint.
+                              description: Taint value to match with the operator Equal.
                               type: string
                               maxLength: 63
                             effect:
-                              description: Effect of the taint; every effect when absent.
+                              description: Taint effect to match. If omitted, all effects match.
                               type: string
                               maxLength: 32
                               enum: [NoSchedule, PreferNoSchedule, NoExecute]
                             tolerationSeconds:
-                              description: How long the pod stays on a node with a NoExecute taint; for ever when absent.
+                              description: Number of seconds for which the pod stays on a node after a matching NoExecute
+                                taint is added. If omitted, the pod stays indefinitely.
                               type: integer
                               format: int64
                               minimum: 0
                               maximum: 9007199254740991
                       affinity:
-                        description: Where the pod must or should be placed.
+                        description: Node affinity, pod affinity and pod anti-affinity rules for scheduling the pod.
                         type: object
                         properties:
                           nodeAffinity:
-                            description: Cluster nodes by their labels.
+                            description: Rules that select Kubernetes nodes by their labels or fields.
                             type: object
                             properties:
                               requiredDuringSchedulingIgnoredDuringExecution:
-                                description: Must hold when the pod is placed.
+                                description: Requirements that a node must meet for the pod to be scheduled on it.
                                 type: object
                                 required: [nodeSelectorTerms]
                                 properties:
                                   nodeSelectorTerms:
-                                    description: At least one of these must hold.
+                                    description: Node selector terms. A node must match at least one of them.
                                     type: array
                                     maxItems: 16
                                     x-kubernetes-list-type: atomic
                                     minItems: 1
                                     items:
-                                      description: Conditions that must all hold.
+                                      description: A set of requirements, all of which a Kubernetes node must meet.
                                       type: object
                                       properties:
                                         matchExpressions:
-                                          description: Conditions on labels of the node.
+                                          description: Requirements on the labels of the node.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
                                           items:
-                                            description: One condition on a label or a field of a node.
+                                            description: A requirement on one label or field of a Kubernetes node.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: The label or the field.
+                                                description: Label key or field path that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: How it is compared.
+                                                description: Relationship between the label or field and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist, Gt, Lt]
                                               values:
-                                                description: Values to compare with; one for Gt and Lt, none for Exists and
-                                                  DoesNotExist.
+                                                description: Values to compare with. Gt and Lt take exactly one, and Exists
+                                                  and DoesNotExist take none.
                                                 type: array
                                                 maxItems: 32
                                                 x-kubernetes-list-type: atomic
@@ -1865,28 +1934,28 @@ spec:
                                                   type: string
                                                   maxLength: 63
                                         matchFields:
-                                          description: Conditions on fields of the node, such as metadata.name.
+                                          description: Requirements on the fields of the node, such as metadata.name.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
                                           items:
-                                            description: One condition on a label or a field of a node.
+                                            description: A requirement on one label or field of a Kubernetes node.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: The label or the field.
+                                                description: Label key or field path that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: How it is compared.
+                                                description: Relationship between the label or field and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist, Gt, Lt]
                                               values:
-                                                description: Values to compare with; one for Gt and Lt, none for Exists and
-                                                  DoesNotExist.
+                                                description: Values to compare with. Gt and Lt take exactly one, and Exists
+                                                  and DoesNotExist take none.
                                                 type: array
                                                 maxItems: 32
                                                 x-kubernetes-list-type: atomic
@@ -1894,48 +1963,48 @@ spec:
                                                   type: string
                                                   maxLength: 63
                               preferredDuringSchedulingIgnoredDuringExecution:
-                                description: Should hold when the pod is placed.
+                                description: Preferences that the scheduler tries to satisfy when it chooses a node.
                                 type: array
                                 maxItems: 16
                                 x-kubernetes-list-type: atomic
                                 items:
-                                  description: A wish and its weight.
+                                  description: A weighted preference for the Kubernetes nodes that match a term.
                                   type: object
                                   required: [weight, preference]
                                   properties:
                                     weight:
-                                      description: How much the wish counts, 1 to 100.
+                                      description: Weight of this preference, from 1 to 100.
                                       type: integer
                                       format: int32
                                       minimum: 1
                                       maximum: 100
                                     preference:
-                                      description: Conditions that should all hold.
+                                      description: Requirements that a preferred node meets.
                                       type: object
                                       properties:
                                         matchExpressions:
-                                          description: Conditions on labels of the node.
+                                          description: Requirements on the labels of the node.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
                                           items:
-                                            description: One condition on a label or a field of a node.
+                                            description: A requirement on one label or field of a Kubernetes node.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: The label or the field.
+                                                description: Label key or field path that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: How it is compared.
+                                                description: Relationship between the label or field and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist, Gt, Lt]
                                               values:
-                                                description: Values to compare with; one for Gt and Lt, none for Exists and
-                                                  DoesNotExist.
+                                                description: Values to compare with. Gt and Lt take exactly one, and Exists
+                                                  and DoesNotExist take none.
                                                 type: array
                                                 maxItems: 32
                                                 x-kubernetes-list-type: atomic
@@ -1943,28 +2012,28 @@ spec:
                                                   type: string
                                                   maxLength: 63
                                         matchFields:
-                                          description: Conditions on fields of the node, such as metadata.name.
+                                          description: Requirements on the fields of the node, such as metadata.name.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
                                           items:
-                                            description: One condition on a label or a field of a node.
+                                            description: A requirement on one label or field of a Kubernetes node.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: The label or the field.
+                                                description: Label key or field path that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: How it is compared.
+                                                description: Relationship between the label or field and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist, Gt, Lt]
                                               values:
-                                                description: Values to compare with; one for Gt and Lt, none for Exists and
-                                                  DoesNotExist.
+                                                description: Values to compare with. Gt and Lt take exactly one, and Exists
+                                                  and DoesNotExist take none.
                                                 type: array
                                                 maxItems: 32
                                                 x-kubernetes-list-type: atomic
@@ -1972,58 +2041,60 @@ spec:
                                                   type: string
                                                   maxLength: 63
                           podAffinity:
-                            description: Near pods that match.
+                            description: Rules that place the pod in the same topology domain as other pods.
                             type: object
                             properties:
                               requiredDuringSchedulingIgnoredDuringExecution:
-                                description: Must hold when the pod is placed.
+                                description: Terms that must all be satisfied for the pod to be scheduled.
                                 type: array
                                 maxItems: 8
                                 x-kubernetes-list-type: atomic
                                 items:
-                                  description: Pods that are meant, and what counts as one place.
+                                  description: A set of pods, and the topology domain that this pod should share with them
+                                    (affinity) or avoid (anti-affinity).
                                   type: object
                                   required: [topologyKey]
                                   properties:
                                     topologyKey:
-                                      description: Label of nodes that says what counts as one place, such as kubernetes.io/hostname
+                                      description: Node label that defines the topology domain, such as kubernetes.io/hostname
                                         or topology.kubernetes.io/zone.
                                       type: string
                                       maxLength: 316
                                       minLength: 1
                                     labelSelector:
-                                      description: The pods that are meant; none when absent.
+                                      description: Selects the pods that the term refers to. If omitted, no pods match.
                                       type: object
                                       properties:
                                         matchLabels:
-                                          description: Labels that must all have these values.
+                                          description: Labels that an object must have, with exactly these values.
                                           type: object
                                           maxProperties: 32
                                           additionalProperties:
                                             type: string
                                             maxLength: 63
                                         matchExpressions:
-                                          description: Conditions on labels that must all hold.
+                                          description: Label requirements, all of which must be met.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
                                           items:
-                                            description: One condition on a label.
+                                            description: A requirement on the value or the presence of one label.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: The label.
+                                                description: Label key that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: How the label is compared.
+                                                description: Relationship between the label and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist]
                                               values:
-                                                description: Values for In and NotIn; empty for the others.
+                                                description: Values to compare with. Required for In and NotIn, and must be
+                                                  empty for Exists and DoesNotExist.
                                                 type: array
                                                 maxItems: 32
                                                 x-kubernetes-list-type: atomic
@@ -2031,7 +2102,8 @@ spec:
                                                   type: string
                                                   maxLength: 63
                                     matchLabelKeys:
-                                      description: Labels of this pod whose values the other pods must have too.
+                                      description: Label keys for which the selected pods must have the same values as this
+                                        pod.
                                       type: array
                                       maxItems: 16
                                       x-kubernetes-list-type: atomic
@@ -2039,7 +2111,8 @@ spec:
                                         type: string
                                         maxLength: 316
                                     mismatchLabelKeys:
-                                      description: Labels of this pod whose values the other pods must not have.
+                                      description: Label keys for which the selected pods must have different values than
+                                        this pod.
                                       type: array
                                       maxItems: 16
                                       x-kubernetes-list-type: atomic
@@ -2047,7 +2120,8 @@ spec:
                                         type: string
                                         maxLength: 316
                                     namespaces:
-                                      description: Namespaces of the pods that are meant; that of this resource when absent.
+                                      description: Namespaces in which pods are selected. Defaults to the namespace of this
+                                        resource, unless namespaceSelector is set.
                                       type: array
                                       maxItems: 32
                                       x-kubernetes-list-type: atomic
@@ -2055,38 +2129,39 @@ spec:
                                         type: string
                                         maxLength: 63
                                     namespaceSelector:
-                                      description: Namespaces of the pods that are meant, by label.
+                                      description: Selects, by label, the namespaces in which pods are selected.
                                       type: object
                                       properties:
                                         matchLabels:
-                                          description: Labels that must all have these values.
+                                          description: Labels that an object must have, with exactly these values.
                                           type: object
                                           maxProperties: 32
                                           additionalProperties:
                                             type: string
                                             maxLength: 63
                                         matchExpressions:
-                                          description: Conditions on labels that must all hold.
+                                          description: Label requirements, all of which must be met.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
                                           items:
-                                            description: One condition on a label.
+                                            description: A requirement on the value or the presence of one label.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: The label.
+                                                description: Label key that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: How the label is compared.
+                                                description: Relationship between the label and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist]
                                               values:
-                                                description: Values for In and NotIn; empty for the others.
+                                                description: Values to compare with. Required for In and NotIn, and must be
+                                                  empty for Exists and DoesNotExist.
                                                 type: array
                                                 maxItems: 32
                                                 x-kubernetes-list-type: atomic
@@ -2094,65 +2169,66 @@ spec:
                                                   type: string
                                                   maxLength: 63
                               preferredDuringSchedulingIgnoredDuringExecution:
-                                description: Should hold when the pod is placed.
+                                description: Terms that the scheduler tries to satisfy when it chooses a node.
                                 type: array
                                 maxItems: 8
                                 x-kubernetes-list-type: atomic
                                 items:
-                                  description: A wish and its weight.
+                                  description: A weighted preference for a pod affinity or anti-affinity term.
                                   type: object
                                   required: [weight, podAffinityTerm]
                                   properties:
                                     weight:
-                                      description: How much the wish counts, 1 to 100.
+                                      description: Weight of this preference, from 1 to 100.
                                       type: integer
                                       format: int32
                                       minimum: 1
                                       maximum: 100
                                     podAffinityTerm:
-                                      description: Pods that are meant, and what counts as one place.
+                                      description: The pods and the topology domain that this preference refers to.
                                       type: object
                                       required: [topologyKey]
                                       properties:
                                         topologyKey:
-                                          description: Label of nodes that says what counts as one place, such as kubernetes.io/hostname
+                                          description: Node label that defines the topology domain, such as kubernetes.io/hostname
                                             or topology.kubernetes.io/zone.
                                           type: string
                                           maxLength: 316
                                           minLength: 1
                                         labelSelector:
-                                          description: The pods that are meant; none when absent.
+                                          description: Selects the pods that the term refers to. If omitted, no pods match.
                                           type: object
                                           properties:
                                             matchLabels:
-                                              description: Labels that must all have these values.
+                                              description: Labels that an object must have, with exactly these values.
                                               type: object
                                               maxProperties: 32
                                               additionalProperties:
                                                 type: string
                                                 maxLength: 63
                                             matchExpressions:
-                                              description: Conditions on labels that must all hold.
+                                              description: Label requirements, all of which must be met.
                                               type: array
                                               maxItems: 16
                                               x-kubernetes-list-type: atomic
                                               items:
-                                                description: One condition on a label.
+                                                description: A requirement on the value or the presence of one label.
                                                 type: object
                                                 required: [key, operator]
                                                 properties:
                                                   key:
-                                                    description: The label.
+                                                    description: Label key that the requirement applies to.
                                                     type: string
                                                     maxLength: 316
                                                     minLength: 1
                                                   operator:
-                                                    description: How the label is compared.
+                                                    description: Relationship between the label and the values.
                                                     type: string
                                                     maxLength: 32
                                                     enum: [In, NotIn, Exists, DoesNotExist]
                                                   values:
-                                                    description: Values for In and NotIn; empty for the others.
+                                                    description: Values to compare with. Required for In and NotIn, and must
+                                                      be empty for Exists and DoesNotExist.
                                                     type: array
                                                     maxItems: 32
                                                     x-kubernetes-list-type: atomic
@@ -2160,7 +2236,8 @@ spec:
                                                       type: string
                                                       maxLength: 63
                                         matchLabelKeys:
-                                          description: Labels of this pod whose values the other pods must have too.
+                                          description: Label keys for which the selected pods must have the same values as
+                                            this pod.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
@@ -2168,7 +2245,8 @@ spec:
                                             type: string
                                             maxLength: 316
                                         mismatchLabelKeys:
-                                          description: Labels of this pod whose values the other pods must not have.
+                                          description: Label keys for which the selected pods must have different values than
+                                            this pod.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
@@ -2176,7 +2254,8 @@ spec:
                                             type: string
                                             maxLength: 316
                                         namespaces:
-                                          description: Namespaces of the pods that are meant; that of this resource when absent.
+                                          description: Namespaces in which pods are selected. Defaults to the namespace of
+                                            this resource, unless namespaceSelector is set.
                                           type: array
                                           maxItems: 32
                                           x-kubernetes-list-type: atomic
@@ -2184,38 +2263,39 @@ spec:
                                             type: string
                                             maxLength: 63
                                         namespaceSelector:
-                                          description: Namespaces of the pods that are meant, by label.
+                                          description: Selects, by label, the namespaces in which pods are selected.
                                           type: object
                                           properties:
                                             matchLabels:
-                                              description: Labels that must all have these values.
+                                              description: Labels that an object must have, with exactly these values.
                                               type: object
                                               maxProperties: 32
                                               additionalProperties:
                                                 type: string
                                                 maxLength: 63
                                             matchExpressions:
-                                              description: Conditions on labels that must all hold.
+                                              description: Label requirements, all of which must be met.
                                               type: array
                                               maxItems: 16
                                               x-kubernetes-list-type: atomic
                                               items:
-                                                description: One condition on a label.
+                                                description: A requirement on the value or the presence of one label.
                                                 type: object
                                                 required: [key, operator]
                                                 properties:
                                                   key:
-                                                    description: The label.
+                                                    description: Label key that the requirement applies to.
                                                     type: string
                                                     maxLength: 316
                                                     minLength: 1
                                                   operator:
-                                                    description: How the label is compared.
+                                                    description: Relationship between the label and the values.
                                                     type: string
                                                     maxLength: 32
                                                     enum: [In, NotIn, Exists, DoesNotExist]
                                                   values:
-                                                    description: Values for In and NotIn; empty for the others.
+                                                    description: Values to compare with. Required for In and NotIn, and must
+                                                      be empty for Exists and DoesNotExist.
                                                     type: array
                                                     maxItems: 32
                                                     x-kubernetes-list-type: atomic
@@ -2223,58 +2303,60 @@ spec:
                                                       type: string
                                                       maxLength: 63
                           podAntiAffinity:
-                            description: Away from pods that match.
+                            description: Rules that keep the pod out of the topology domains of other pods.
                             type: object
                             properties:
                               requiredDuringSchedulingIgnoredDuringExecution:
-                                description: Must hold when the pod is placed.
+                                description: Terms that must all be satisfied for the pod to be scheduled.
                                 type: array
                                 maxItems: 8
                                 x-kubernetes-list-type: atomic
                                 items:
-                                  description: Pods that are meant, and what counts as one place.
+                                  description: A set of pods, and the topology domain that this pod should share with them
+                                    (affinity) or avoid (anti-affinity).
                                   type: object
                                   required: [topologyKey]
                                   properties:
                                     topologyKey:
-                                      description: Label of nodes that says what counts as one place, such as kubernetes.io/hostname
+                                      description: Node label that defines the topology domain, such as kubernetes.io/hostname
                                         or topology.kubernetes.io/zone.
                                       type: string
                                       maxLength: 316
                                       minLength: 1
                                     labelSelector:
-                                      description: The pods that are meant; none when absent.
+                                      description: Selects the pods that the term refers to. If omitted, no pods match.
                                       type: object
                                       properties:
                                         matchLabels:
-                                          description: Labels that must all have these values.
+                                          description: Labels that an object must have, with exactly these values.
                                           type: object
                                           maxProperties: 32
                                           additionalProperties:
                                             type: string
                                             maxLength: 63
                                         matchExpressions:
-                                          description: Conditions on labels that must all hold.
+                                          description: Label requirements, all of which must be met.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
                                           items:
-                                            description: One condition on a label.
+                                            description: A requirement on the value or the presence of one label.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: The label.
+                                                description: Label key that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: How the label is compared.
+                                                description: Relationship between the label and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist]
                                               values:
-                                                description: Values for In and NotIn; empty for the others.
+                                                description: Values to compare with. Required for In and NotIn, and must be
+                                                  empty for Exists and DoesNotExist.
                                                 type: array
                                                 maxItems: 32
                                                 x-kubernetes-list-type: atomic
@@ -2282,7 +2364,8 @@ spec:
                                                   type: string
                                                   maxLength: 63
                                     matchLabelKeys:
-                                      description: Labels of this pod whose values the other pods must have too.
+                                      description: Label keys for which the selected pods must have the same values as this
+                                        pod.
                                       type: array
                                       maxItems: 16
                                       x-kubernetes-list-type: atomic
@@ -2290,7 +2373,8 @@ spec:
                                         type: string
                                         maxLength: 316
                                     mismatchLabelKeys:
-                                      description: Labels of this pod whose values the other pods must not have.
+                                      description: Label keys for which the selected pods must have different values than
+                                        this pod.
                                       type: array
                                       maxItems: 16
                                       x-kubernetes-list-type: atomic
@@ -2298,7 +2382,8 @@ spec:
                                         type: string
                                         maxLength: 316
                                     namespaces:
-                                      description: Namespaces of the pods that are meant; that of this resource when absent.
+                                      description: Namespaces in which pods are selected. Defaults to the namespace of this
+                                        resource, unless namespaceSelector is set.
                                       type: array
                                       maxItems: 32
                                       x-kubernetes-list-type: atomic
@@ -2306,38 +2391,39 @@ spec:
                                         type: string
                                         maxLength: 63
                                     namespaceSelector:
-                                      description: Namespaces of the pods that are meant, by label.
+                                      description: Selects, by label, the namespaces in which pods are selected.
                                       type: object
                                       properties:
                                         matchLabels:
-                                          description: Labels that must all have these values.
+                                          description: Labels that an object must have, with exactly these values.
                                           type: object
                                           maxProperties: 32
                                           additionalProperties:
                                             type: string
                                             maxLength: 63
                                         matchExpressions:
-                                          description: Conditions on labels that must all hold.
+                                          description: Label requirements, all of which must be met.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
                                           items:
-                                            description: One condition on a label.
+                                            description: A requirement on the value or the presence of one label.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: The label.
+                                                description: Label key that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: How the label is compared.
+                                                description: Relationship between the label and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist]
                                               values:
-                                                description: Values for In and NotIn; empty for the others.
+                                                description: Values to compare with. Required for In and NotIn, and must be
+                                                  empty for Exists and DoesNotExist.
                                                 type: array
                                                 maxItems: 32
                                                 x-kubernetes-list-type: atomic
@@ -2345,65 +2431,66 @@ spec:
                                                   type: string
                                                   maxLength: 63
                               preferredDuringSchedulingIgnoredDuringExecution:
-                                description: Should hold when the pod is placed.
+                                description: Terms that the scheduler tries to satisfy when it chooses a node.
                                 type: array
                                 maxItems: 8
                                 x-kubernetes-list-type: atomic
                                 items:
-                                  description: A wish and its weight.
+                                  description: A weighted preference for a pod affinity or anti-affinity term.
                                   type: object
                                   required: [weight, podAffinityTerm]
                                   properties:
                                     weight:
-                                      description: How much the wish counts, 1 to 100.
+                                      description: Weight of this preference, from 1 to 100.
                                       type: integer
                                       format: int32
                                       minimum: 1
                                       maximum: 100
                                     podAffinityTerm:
-                                      description: Pods that are meant, and what counts as one place.
+                                      description: The pods and the topology domain that this preference refers to.
                                       type: object
                                       required: [topologyKey]
                                       properties:
                                         topologyKey:
-                                          description: Label of nodes that says what counts as one place, such as kubernetes.io/hostname
+                                          description: Node label that defines the topology domain, such as kubernetes.io/hostname
                                             or topology.kubernetes.io/zone.
                                           type: string
                                           maxLength: 316
                                           minLength: 1
                                         labelSelector:
-                                          description: The pods that are meant; none when absent.
+                                          description: Selects the pods that the term refers to. If omitted, no pods match.
                                           type: object
                                           properties:
                                             matchLabels:
-                                              description: Labels that must all have these values.
+                                              description: Labels that an object must have, with exactly these values.
                                               type: object
                                               maxProperties: 32
                                               additionalProperties:
                                                 type: string
                                                 maxLength: 63
                                             matchExpressions:
-                                              description: Conditions on labels that must all hold.
+                                              description: Label requirements, all of which must be met.
                                               type: array
                                               maxItems: 16
                                               x-kubernetes-list-type: atomic
                                               items:
-                                                description: One condition on a label.
+                                                description: A requirement on the value or the presence of one label.
                                                 type: object
                                                 required: [key, operator]
                                                 properties:
                                                   key:
-                                                    description: The label.
+                                                    description: Label key that the requirement applies to.
                                                     type: string
                                                     maxLength: 316
                                                     minLength: 1
                                                   operator:
-                                                    description: How the label is compared.
+                                                    description: Relationship between the label and the values.
                                                     type: string
                                                     maxLength: 32
                                                     enum: [In, NotIn, Exists, DoesNotExist]
                                                   values:
-                                                    description: Values for In and NotIn; empty for the others.
+                                                    description: Values to compare with. Required for In and NotIn, and must
+                                                      be empty for Exists and DoesNotExist.
                                                     type: array
                                                     maxItems: 32
                                                     x-kubernetes-list-type: atomic
@@ -2411,7 +2498,8 @@ spec:
                                                       type: string
                                                       maxLength: 63
                                         matchLabelKeys:
-                                          description: Labels of this pod whose values the other pods must have too.
+                                          description: Label keys for which the selected pods must have the same values as
+                                            this pod.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
@@ -2419,7 +2507,8 @@ spec:
                                             type: string
                                             maxLength: 316
                                         mismatchLabelKeys:
-                                          description: Labels of this pod whose values the other pods must not have.
+                                          description: Label keys for which the selected pods must have different values than
+                                            this pod.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
@@ -2427,7 +2516,8 @@ spec:
                                             type: string
                                             maxLength: 316
                                         namespaces:
-                                          description: Namespaces of the pods that are meant; that of this resource when absent.
+                                          description: Namespaces in which pods are selected. Defaults to the namespace of
+                                            this resource, unless namespaceSelector is set.
                                           type: array
                                           maxItems: 32
                                           x-kubernetes-list-type: atomic
@@ -2435,38 +2525,39 @@ spec:
                                             type: string
                                             maxLength: 63
                                         namespaceSelector:
-                                          description: Namespaces of the pods that are meant, by label.
+                                          description: Selects, by label, the namespaces in which pods are selected.
                                           type: object
                                           properties:
                                             matchLabels:
-                                              description: Labels that must all have these values.
+                                              description: Labels that an object must have, with exactly these values.
                                               type: object
                                               maxProperties: 32
                                               additionalProperties:
                                                 type: string
                                                 maxLength: 63
                                             matchExpressions:
-                                              description: Conditions on labels that must all hold.
+                                              description: Label requirements, all of which must be met.
                                               type: array
                                               maxItems: 16
                                               x-kubernetes-list-type: atomic
                                               items:
-                                                description: One condition on a label.
+                                                description: A requirement on the value or the presence of one label.
                                                 type: object
                                                 required: [key, operator]
                                                 properties:
                                                   key:
-                                                    description: The label.
+                                                    description: Label key that the requirement applies to.
                                                     type: string
                                                     maxLength: 316
                                                     minLength: 1
                                                   operator:
-                                                    description: How the label is compared.
+                                                    description: Relationship between the label and the values.
                                                     type: string
                                                     maxLength: 32
                                                     enum: [In, NotIn, Exists, DoesNotExist]
                                                   values:
-                                                    description: Values for In and NotIn; empty for the others.
+                                                    description: Values to compare with. Required for In and NotIn, and must
+                                                      be empty for Exists and DoesNotExist.
                                                     type: array
                                                     maxItems: 32
                                                     x-kubernetes-list-type: atomic
@@ -2474,72 +2565,77 @@ spec:
                                                       type: string
                                                       maxLength: 63
                       topologySpreadConstraints:
-                        description: How pods are spread over zones or nodes; spread over nodes where possible when absent.
+                        description: Constraints on how the pods are spread across zones or Kubernetes nodes. By default,
+                          the scheduler spreads them across nodes where possible.
                         type: array
                         maxItems: 8
                         x-kubernetes-list-type: map
                         x-kubernetes-list-map-keys: [topologyKey, whenUnsatisfiable]
                         items:
-                          description: One rule of spreading.
+                          description: A constraint on how matching pods are spread across topology domains, such as nodes
+                            or zones.
                           type: object
                           required: [topologyKey, whenUnsatisfiable]
                           properties:
                             topologyKey:
-                              description: Label of nodes that says what counts as one place.
+                              description: Node label that defines the topology domain, such as topology.kubernetes.io/zone.
                               type: string
                               maxLength: 316
                               minLength: 1
                             whenUnsatisfiable:
-                              description: What happens when the rule cannot hold.
+                              description: 'Action to take if the constraint cannot be satisfied: leave the pod pending (DoNotSchedule),
+                                or schedule it with the least skew (ScheduleAnyway).'
                               type: string
                               maxLength: 32
                               enum: [DoNotSchedule, ScheduleAnyway]
                             maxSkew:
-                              description: By how many pods two places may differ.
+                              description: Maximum difference in the number of matching pods between two domains.
                               type: integer
                               format: int32
                               minimum: 1
                               maximum: 100
                               default: 1
                             minDomains:
-                              description: At least how many places must exist; only with DoNotSchedule.
+                              description: Minimum number of eligible domains. Allowed only with DoNotSchedule.
                               type: integer
                               format: int32
                               minimum: 1
                               maximum: 1000
                             labelSelector:
-                              description: The pods that are counted; the validators of the world when absent.
+                              description: Selects the pods that are counted in each domain. The operator adds no selector,
+                                so if this is omitted, no pods are counted and the constraint has no effect.
                               type: object
                               properties:
                                 matchLabels:
-                                  description: Labels that must all have these values.
+                                  description: Labels that an object must have, with exactly these values.
                                   type: object
                                   maxProperties: 32
                                   additionalProperties:
                                     type: string
                                     maxLength: 63
                                 matchExpressions:
-                                  description: Conditions on labels that must all hold.
+                                  description: Label requirements, all of which must be met.
                                   type: array
                                   maxItems: 16
                                   x-kubernetes-list-type: atomic
                                   items:
-                                    description: One condition on a label.
+                                    description: A requirement on the value or the presence of one label.
                                     type: object
                                     required: [key, operator]
                                     properties:
                                       key:
-                                        description: The label.
+                                        description: Label key that the requirement applies to.
                                         type: string
                                         maxLength: 316
                                         minLength: 1
                                       operator:
-                                        description: How the label is compared.
+                                        description: Relationship between the label and the values.
                                         type: string
                                         maxLength: 32
                                         enum: [In, NotIn, Exists, DoesNotExist]
                                       values:
-                                        description: Values for In and NotIn; empty for the others.
+                                        description: Values to compare with. Required for In and NotIn, and must be empty
+                                          for Exists and DoesNotExist.
                                         type: array
                                         maxItems: 32
                                         x-kubernetes-list-type: atomic
@@ -2547,7 +2643,7 @@ spec:
                                           type: string
                                           maxLength: 63
                             matchLabelKeys:
-                              description: Labels of this pod whose values the counted pods must have too.
+                              description: Label keys for which the counted pods must have the same values as this pod.
                               type: array
                               maxItems: 16
                               x-kubernetes-list-type: atomic
@@ -2555,21 +2651,24 @@ spec:
                                 type: string
                                 maxLength: 316
                             nodeAffinityPolicy:
-                              description: Whether nodes that the affinity excludes are counted. Honor when absent.
+                              description: Whether nodes that the pod's node affinity or node selector excludes are left out
+                                of the calculation (Honor) or included (Ignore). Defaults to Honor.
                               type: string
                               maxLength: 32
                               enum: [Honor, Ignore]
                             nodeTaintsPolicy:
-                              description: Whether tainted nodes are counted. Ignore when absent.
+                              description: Whether nodes with taints that the pod does not tolerate are left out of the calculation
+                                (Honor) or included (Ignore). Defaults to Ignore.
                               type: string
                               maxLength: 32
                               enum: [Honor, Ignore]
                       priorityClassName:
-                        description: Priority class of the pod.
+                        description: Name of the PriorityClass of the pod.
                         type: string
                         maxLength: 253
                       podLabels:
-                        description: More labels for the pod.
+                        description: Additional labels for the pod. The prefixes agentworld.dev/ and app.kubernetes.io/ are
+                          reserved.
                         type: object
                         maxProperties: 32
                         x-kubernetes-validations:
@@ -2580,7 +2679,7 @@ spec:
                           type: string
                           maxLength: 63
                       podAnnotations:
-                        description: More annotations for the pod.
+                        description: Additional annotations for the pod. The prefix agentworld.dev/ is reserved.
                         type: object
                         maxProperties: 32
                         x-kubernetes-validations:
@@ -2590,37 +2689,39 @@ spec:
                           type: string
                           maxLength: 4096
                   rateLimit:
-                    description: How many actions a client address may submit to a node. Each action of a request counts;
-                      reading, and what governance has signed, does not. No limit when absent.
+                    description: Limit on the rate at which one client address may submit actions to one node. Each action
+                      in a request counts, but reads and actions signed by governance keys do not. If omitted, there is no
+                      limit.
                     type: object
                     required: [requestsPerSecond]
                     properties:
                       requestsPerSecond:
-                        description: Actions a second that a client may submit for long.
+                        description: Sustained number of actions per second that a client may submit.
                         type: integer
                         format: int32
                         minimum: 1
                         maximum: 1000000
                       burst:
-                        description: Actions that a client may submit at once; those of a request beyond them are refused,
-                          to be sent again. As requestsPerSecond when absent.
+                        description: Number of actions that a client may submit in a burst. Further actions in a request are
+                          rejected, and the client must resend them. Defaults to requestsPerSecond.
                         type: integer
                         format: int32
                         minimum: 1
                         maximum: 1000000
                   actionsPerAgent:
-                    description: Actions a second that a node takes from one agent, from whatever address; as many at once.
-                      Only what the agent has signed counts. No limit when absent.
+                    description: Number of actions per second that a node accepts from one agent, across all addresses. It
+                      is also the burst size. Only actions with a valid signature of the agent count. If omitted, there is
+                      no limit.
                     type: integer
                     format: int32
                     minimum: 1
                     maximum: 1000000
                   page:
-                    description: Show the world in browsers, at the root of each gateway. True when absent.
+                    description: Serve the web UI at the root path of each gateway. Defaults to true.
                     type: boolean
                   hosts:
-                    description: Names, beside localhost, under which browsers on one machine reach the gateway, such as aurora.test.
-                      On Kubernetes it answers to every name.
+                    description: Host names, in addition to localhost, under which browsers may reach the gateway when the
+                      world runs on one machine, such as aurora.test. On Kubernetes, the gateway accepts every host name.
                     type: array
                     maxItems: 16
                     x-kubernetes-list-type: set
@@ -2632,19 +2733,19 @@ spec:
                         message: 'is not the name of a host: use a-z 0-9 - . without a port'
                 default: {}
               observers:
-                description: Nodes that follow and verify the world without a vote.
+                description: Observers, the non-voting nodes that follow and verify the world and do not accept actions.
                 type: object
                 properties:
                   replicas:
-                    description: How many pods run.
+                    description: Number of pods to run.
                     type: integer
                     format: int32
                     minimum: 0
                     maximum: 100
                     default: 0
                   service:
-                    description: The Service in front of them. With type NodePort or LoadBalancer it opens the peer port too,
-                      so that observers outside of the cluster can follow the world.
+                    description: Service that exposes these pods. With the type NodePort or LoadBalancer, it also exposes
+                      the peer port, so that observers outside the cluster can follow the world.
                     type: object
                     properties:
                       type:
@@ -2654,21 +2755,21 @@ spec:
                         enum: [ClusterIP, NodePort, LoadBalancer]
                         default: ClusterIP
                       port:
-                        description: Port of the Service for HTTP.
+                        description: HTTP port of the Service.
                         type: integer
                         format: int32
                         minimum: 1
                         maximum: 65535
                         default: 8080
                       annotations:
-                        description: Annotations of the Service.
+                        description: Annotations to add to the Service.
                         type: object
                         maxProperties: 32
                         additionalProperties:
                           type: string
                           maxLength: 4096
                       peerPort:
-                        description: Port of the Service for other nodes.
+                        description: Port of the Service for peer-to-peer connections from other nodes. Must differ from port.
                         type: integer
                         format: int32
                         minimum: 1
@@ -2680,15 +2781,16 @@ spec:
                       fieldPath: .peerPort
                     default: {}
                   template:
-                    description: Template of their pods.
+                    description: Template for these pods.
                     type: object
                     properties:
                       resources:
-                        description: Requests and limits of a container.
+                        description: Resource requests and limits of the node's container.
                         type: object
                         properties:
                           requests:
-                            description: 'What is reserved, such as cpu: 250m and memory: 1Gi.'
+                            description: 'Compute resources that are reserved for the container, such as cpu: 250m and memory:
+                              1Gi.'
                             type: object
                             maxProperties: 16
                             additionalProperties:
@@ -2702,7 +2804,8 @@ spec:
                                 message: 'is not a quantity: use a number with an optional unit, such as 500m for CPU or 1Gi
                                   for memory'
                           limits:
-                            description: 'What may be used at most, such as cpu: 2 and memory: 1Gi.'
+                            description: 'Maximum compute resources that the container may use, such as cpu: 2 and memory:
+                              1Gi.'
                             type: object
                             maxProperties: 16
                             additionalProperties:
@@ -2723,18 +2826,18 @@ spec:
                             cpu: '1'
                             memory: 1Gi
                       env:
-                        description: More environment variables of the node, such as HTTPS_PROXY.
+                        description: Additional environment variables for the node's container, such as HTTPS_PROXY.
                         type: array
                         maxItems: 32
                         x-kubernetes-list-type: map
                         x-kubernetes-list-map-keys: [name]
                         items:
-                          description: An environment variable.
+                          description: An environment variable of the container.
                           type: object
                           required: [name]
                           properties:
                             name:
-                              description: Name of the variable.
+                              description: Name of the environment variable.
                               type: string
                               maxLength: 128
                               minLength: 1
@@ -2742,95 +2845,98 @@ spec:
                               - rule: self.matches(r'^[A-Za-z_][A-Za-z0-9_]*$')
                                 message: 'is not a variable name: use letters, digits and ''_'', and do not begin with a digit'
                             value:
-                              description: Its value.
+                              description: Value of the environment variable.
                               type: string
                               maxLength: 4096
                       nodeSelector:
-                        description: Labels that a cluster node must have to run the pod.
+                        description: Labels that a Kubernetes node must have for the pod to be scheduled on it.
                         type: object
                         maxProperties: 32
                         additionalProperties:
                           type: string
                           maxLength: 63
                       tolerations:
-                        description: Taints of cluster nodes that the pod tolerates.
+                        description: Tolerations that allow the pod to run on tainted Kubernetes nodes.
                         type: array
                         maxItems: 32
                         x-kubernetes-list-type: atomic
                         items:
-                          description: A taint that is tolerated.
+                          description: A toleration, which allows the pod to run on Kubernetes nodes that have a matching
+                            taint.
                           type: object
                           properties:
                             key:
-                              description: Key of the taint; every key when empty, with operator Exists.
+                              description: Taint key to match. An empty key with the operator Exists matches all taints.
                               type: string
                               maxLength: 316
                             operator:
-                              description: Equal compares the value, Exists does not. Equal when absent.
+                              description: Equal matches taints with the given value, and Exists matches any value. Defaults
+                                to Equal.
                               type: string
                               maxLength: 32
                               enum: [Equal, Exists]
                             value:
-                              description: Value of the taint.
+                              description: Taint value to match with the operator Equal.
                               type: string
                               maxLength: 63
                             effect:
-                              description: Effect of the taint; every effect when absent.
+                              description: Taint effect to match. If omitted, all effects match.
                               type: string
                               maxLength: 32
                               enum: [NoSchedule, PreferNoSchedule, NoExecute]
                             tolerationSeconds:
-                              description: How long the pod stays on a node with a NoExecute taint; for ever when absent.
+                              description: Number of seconds for which the pod stays on a node after a matching NoExecute
+                                taint is added. If omitted, the pod stays indefinitely.
                               type: integer
                               format: int64
                               minimum: 0
                               maximum: 9007199254740991
                       affinity:
-                        description: Where the pod must or should be placed.
+                        description: Node affinity, pod affinity and pod anti-affinity rules for scheduling the pod.
                         type: object
                         properties:
                           nodeAffinity:
-                            description: Cluster nodes by their labels.
+                            description: Rules that select Kubernetes nodes by their labels or fields.
                             type: object
                             properties:
                               requiredDuringSchedulingIgnoredDuringExecution:
-                                description: Must hold when the pod is placed.
+                                description: Requirements that a node must meet for the pod to be scheduled on it.
                                 type: object
                                 required: [nodeSelectorTerms]
                                 properties:
                                   nodeSelectorTerms:
-                                    description: At least one of these must hold.
+                                    description: Node selector terms. A node must match at least one of them.
                                     type: array
                                     maxItems: 16
                                     x-kubernetes-list-type: atomic
                                     minItems: 1
                                     items:
-                                      description: Conditions that must all hold.
+                                      description: A set of requirements, all of which a Kubernetes node must meet.
                                       type: object
                                       properties:
                                         matchExpressions:
-                                          description: Conditions on labels of the node.
+                                          description: Requirements on the labels of the node.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
                                           items:
-                                            description: One condition on a label or a field of a node.
+                                            description: A requirement on one label or field of a Kubernetes node.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: The label or the field.
+                                                description: Label key or field path that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: How it is compared.
+                                                description: Relationship between the label or field and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist, Gt, Lt]
                                               values:
-                                                description: Values to compare with; one for Gt and Lt, none for Exists and
-                                                  DoesNotExist.
+                                                description: Values to compare with. Gt and Lt take exactly one, and Exists
+                                                  and DoesNotExist take none.
                                                 type: array
                                                 maxItems: 32
                                                 x-kubernetes-list-type: atomic
@@ -2838,28 +2944,28 @@ spec:
                                                   type: string
                                                   maxLength: 63
                                         matchFields:
-                                          description: Conditions on fields of the node, such as metadata.name.
+                                          description: Requirements on the fields of the node, such as metadata.name.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
                                           items:
-                                            description: One condition on a label or a field of a node.
+                                            description: A requirement on one label or field of a Kubernetes node.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: The label or the field.
+                                                description: Label key or field path that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: How it is compared.
+                                                description: Relationship between the label or field and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist, Gt, Lt]
                                               values:
-                                                description: Values to compare with; one for Gt and Lt, none for Exists and
-                                                  DoesNotExist.
+                                                description: Values to compare with. Gt and Lt take exactly one, and Exists
+                                                  and DoesNotExist take none.
                                                 type: array
                                                 maxItems: 32
                                                 x-kubernetes-list-type: atomic
@@ -2867,48 +2973,48 @@ spec:
                                                   type: string
                                                   maxLength: 63
                               preferredDuringSchedulingIgnoredDuringExecution:
-                                description: Should hold when the pod is placed.
+                                description: Preferences that the scheduler tries to satisfy when it chooses a node.
                                 type: array
                                 maxItems: 16
                                 x-kubernetes-list-type: atomic
                                 items:
-                                  description: A wish and its weight.
+                                  description: A weighted preference for the Kubernetes nodes that match a term.
                                   type: object
                                   required: [weight, preference]
                                   properties:
                                     weight:
-                                      description: How much the wish counts, 1 to 100.
+                                      description: Weight of this preference, from 1 to 100.
                                       type: integer
                                       format: int32
                                       minimum: 1
                                       maximum: 100
                                     preference:
-                                      description: Conditions that should all hold.
+                                      description: Requirements that a preferred node meets.
                                       type: object
                                       properties:
                                         matchExpressions:
-                                          description: Conditions on labels of the node.
+                                          description: Requirements on the labels of the node.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
                                           items:
-                                            description: One condition on a label or a field of a node.
+                                            description: A requirement on one label or field of a Kubernetes node.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: The label or the field.
+                                                description: Label key or field path that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: How it is compared.
+                                                description: Relationship between the label or field and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist, Gt, Lt]
                                               values:
-                                                description: Values to compare with; one for Gt and Lt, none for Exists and
-                                                  DoesNotExist.
+                                                description: Values to compare with. Gt and Lt take exactly one, and Exists
+                                                  and DoesNotExist take none.
                                                 type: array
                                                 maxItems: 32
                                                 x-kubernetes-list-type: atomic
@@ -2916,28 +3022,28 @@ spec:
                                                   type: string
                                                   maxLength: 63
                                         matchFields:
-                                          description: Conditions on fields of the node, such as metadata.name.
+                                          description: Requirements on the fields of the node, such as metadata.name.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
                                           items:
-                                            description: One condition on a label or a field of a node.
+                                            description: A requirement on one label or field of a Kubernetes node.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: The label or the field.
+                                                description: Label key or field path that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: How it is compared.
+                                                description: Relationship between the label or field and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist, Gt, Lt]
                                               values:
-                                                description: Values to compare with; one for Gt and Lt, none for Exists and
-                                                  DoesNotExist.
+                                                description: Values to compare with. Gt and Lt take exactly one, and Exists
+                                                  and DoesNotExist take none.
                                                 type: array
                                                 maxItems: 32
                                                 x-kubernetes-list-type: atomic
@@ -2945,58 +3051,60 @@ spec:
                                                   type: string
                                                   maxLength: 63
                           podAffinity:
-                            description: Near pods that match.
+                            description: Rules that place the pod in the same topology domain as other pods.
                             type: object
                             properties:
                               requiredDuringSchedulingIgnoredDuringExecution:
-                                description: Must hold when the pod is placed.
+                                description: Terms that must all be satisfied for the pod to be scheduled.
                                 type: array
                                 maxItems: 8
                                 x-kubernetes-list-type: atomic
                                 items:
-                                  description: Pods that are meant, and what counts as one place.
+                                  description: A set of pods, and the topology domain that this pod should share with them
+                                    (affinity) or avoid (anti-affinity).
                                   type: object
                                   required: [topologyKey]
                                   properties:
                                     topologyKey:
-                                      description: Label of nodes that says what counts as one place, such as kubernetes.io/hostname
+                                      description: Node label that defines the topology domain, such as kubernetes.io/hostname
                                         or topology.kubernetes.io/zone.
                                       type: string
                                       maxLength: 316
                                       minLength: 1
                                     labelSelector:
-                                      description: The pods that are meant; none when absent.
+                                      description: Selects the pods that the term refers to. If omitted, no pods match.
                                       type: object
                                       properties:
                                         matchLabels:
-                                          description: Labels that must all have these values.
+                                          description: Labels that an object must have, with exactly these values.
                                           type: object
                                           maxProperties: 32
                                           additionalProperties:
                                             type: string
                                             maxLength: 63
                                         matchExpressions:
-                                          description: Conditions on labels that must all hold.
+                                          description: Label requirements, all of which must be met.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
                                           items:
-                                            description: One condition on a label.
+                                            description: A requirement on the value or the presence of one label.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: The label.
+                                                description: Label key that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: How the label is compared.
+                                                description: Relationship between the label and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist]
                                               values:
-                                                description: Values for In and NotIn; empty for the others.
+                                                description: Values to compare with. Required for In and NotIn, and must be
+                                                  empty for Exists and DoesNotExist.
                                                 type: array
                                                 maxItems: 32
                                                 x-kubernetes-list-type: atomic
@@ -3004,7 +3112,8 @@ spec:
                                                   type: string
                                                   maxLength: 63
                                     matchLabelKeys:
-                                      description: Labels of this pod whose values the other pods must have too.
+                                      description: Label keys for which the selected pods must have the same values as this
+                                        pod.
                                       type: array
                                       maxItems: 16
                                       x-kubernetes-list-type: atomic
@@ -3012,7 +3121,8 @@ spec:
                                         type: string
                                         maxLength: 316
                                     mismatchLabelKeys:
-                                      description: Labels of this pod whose values the other pods must not have.
+                                      description: Label keys for which the selected pods must have different values than
+                                        this pod.
                                       type: array
                                       maxItems: 16
                                       x-kubernetes-list-type: atomic
@@ -3020,7 +3130,8 @@ spec:
                                         type: string
                                         maxLength: 316
                                     namespaces:
-                                      description: Namespaces of the pods that are meant; that of this resource when absent.
+                                      description: Namespaces in which pods are selected. Defaults to the namespace of this
+                                        resource, unless namespaceSelector is set.
                                       type: array
                                       maxItems: 32
                                       x-kubernetes-list-type: atomic
@@ -3028,38 +3139,39 @@ spec:
                                         type: string
                                         maxLength: 63
                                     namespaceSelector:
-                                      description: Namespaces of the pods that are meant, by label.
+                                      description: Selects, by label, the namespaces in which pods are selected.
                                       type: object
                                       properties:
                                         matchLabels:
-                                          description: Labels that must all have these values.
+                                          description: Labels that an object must have, with exactly these values.
                                           type: object
                                           maxProperties: 32
                                           additionalProperties:
                                             type: string
                                             maxLength: 63
                                         matchExpressions:
-                                          description: Conditions on labels that must all hold.
+                                          description: Label requirements, all of which must be met.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
                                           items:
-                                            description: One condition on a label.
+                                            description: A requirement on the value or the presence of one label.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: The label.
+                                                description: Label key that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: How the label is compared.
+                                                description: Relationship between the label and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist]
                                               values:
-                                                description: Values for In and NotIn; empty for the others.
+                                                description: Values to compare with. Required for In and NotIn, and must be
+                                                  empty for Exists and DoesNotExist.
                                                 type: array
                                                 maxItems: 32
                                                 x-kubernetes-list-type: atomic
@@ -3067,65 +3179,66 @@ spec:
                                                   type: string
                                                   maxLength: 63
                               preferredDuringSchedulingIgnoredDuringExecution:
-                                description: Should hold when the pod is placed.
+                                description: Terms that the scheduler tries to satisfy when it chooses a node.
                                 type: array
                                 maxItems: 8
                                 x-kubernetes-list-type: atomic
                                 items:
-                                  description: A wish and its weight.
+                                  description: A weighted preference for a pod affinity or anti-affinity term.
                                   type: object
                                   required: [weight, podAffinityTerm]
                                   properties:
                                     weight:
-                                      description: How much the wish counts, 1 to 100.
+                                      description: Weight of this preference, from 1 to 100.
                                       type: integer
                                       format: int32
                                       minimum: 1
                                       maximum: 100
                                     podAffinityTerm:
-                                      description: Pods that are meant, and what counts as one place.
+                                      description: The pods and the topology domain that this preference refers to.
                                       type: object
                                       required: [topologyKey]
                                       properties:
                                         topologyKey:
-                                          description: Label of nodes that says what counts as one place, such as kubernetes.io/hostname
+                                          description: Node label that defines the topology domain, such as kubernetes.io/hostname
                                             or topology.kubernetes.io/zone.
                                           type: string
                                           maxLength: 316
                                           minLength: 1
                                         labelSelector:
-                                          description: The pods that are meant; none when absent.
+                                          description: Selects the pods that the term refers to. If omitted, no pods match.
                                           type: object
                                           properties:
                                             matchLabels:
-                                              description: Labels that must all have these values.
+                                              description: Labels that an object must have, with exactly these values.
                                               type: object
                                               maxProperties: 32
                                               additionalProperties:
                                                 type: string
                                                 maxLength: 63
                                             matchExpressions:
-                                              description: Conditions on labels that must all hold.
+                                              description: Label requirements, all of which must be met.
                                               type: array
                                               maxItems: 16
                                               x-kubernetes-list-type: atomic
                                               items:
-                                                description: One condition on a label.
+                                                description: A requirement on the value or the presence of one label.
                                                 type: object
                                                 required: [key, operator]
                                                 properties:
                                                   key:
-                                                    description: The label.
+                                                    description: Label key that the requirement applies to.
                                                     type: string
                                                     maxLength: 316
                                                     minLength: 1
                                                   operator:
-                                                    description: How the label is compared.
+                                                    description: Relationship between the label and the values.
                                                     type: string
                                                     maxLength: 32
                                                     enum: [In, NotIn, Exists, DoesNotExist]
                                                   values:
-                                                    description: Values for In and NotIn; empty for the others.
+                                                    description: Values to compare with. Required for In and NotIn, and must
+                                                      be empty for Exists and DoesNotExist.
                                                     type: array
                                                     maxItems: 32
                                                     x-kubernetes-list-type: atomic
@@ -3133,7 +3246,8 @@ spec:
                                                       type: string
                                                       maxLength: 63
                                         matchLabelKeys:
-                                          description: Labels of this pod whose values the other pods must have too.
+                                          description: Label keys for which the selected pods must have the same values as
+                                            this pod.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
@@ -3141,7 +3255,8 @@ spec:
                                             type: string
                                             maxLength: 316
                                         mismatchLabelKeys:
-                                          description: Labels of this pod whose values the other pods must not have.
+                                          description: Label keys for which the selected pods must have different values than
+                                            this pod.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
@@ -3149,7 +3264,8 @@ spec:
                                             type: string
                                             maxLength: 316
                                         namespaces:
-                                          description: Namespaces of the pods that are meant; that of this resource when absent.
+                                          description: Namespaces in which pods are selected. Defaults to the namespace of
+                                            this resource, unless namespaceSelector is set.
                                           type: array
                                           maxItems: 32
                                           x-kubernetes-list-type: atomic
@@ -3157,38 +3273,39 @@ spec:
                                             type: string
                                             maxLength: 63
                                         namespaceSelector:
-                                          description: Namespaces of the pods that are meant, by label.
+                                          description: Selects, by label, the namespaces in which pods are selected.
                                           type: object
                                           properties:
                                             matchLabels:
-                                              description: Labels that must all have these values.
+                                              description: Labels that an object must have, with exactly these values.
                                               type: object
                                               maxProperties: 32
                                               additionalProperties:
                                                 type: string
                                                 maxLength: 63
                                             matchExpressions:
-                                              description: Conditions on labels that must all hold.
+                                              description: Label requirements, all of which must be met.
                                               type: array
                                               maxItems: 16
                                               x-kubernetes-list-type: atomic
                                               items:
-                                                description: One condition on a label.
+                                                description: A requirement on the value or the presence of one label.
                                                 type: object
                                                 required: [key, operator]
                                                 properties:
                                                   key:
-                                                    description: The label.
+                                                    description: Label key that the requirement applies to.
                                                     type: string
                                                     maxLength: 316
                                                     minLength: 1
                                                   operator:
-                                                    description: How the label is compared.
+                                                    description: Relationship between the label and the values.
                                                     type: string
                                                     maxLength: 32
                                                     enum: [In, NotIn, Exists, DoesNotExist]
                                                   values:
-                                                    description: Values for In and NotIn; empty for the others.
+                                                    description: Values to compare with. Required for In and NotIn, and must
+                                                      be empty for Exists and DoesNotExist.
                                                     type: array
                                                     maxItems: 32
                                                     x-kubernetes-list-type: atomic
@@ -3196,58 +3313,60 @@ spec:
                                                       type: string
                                                       maxLength: 63
                           podAntiAffinity:
-                            description: Away from pods that match.
+                            description: Rules that keep the pod out of the topology domains of other pods.
                             type: object
                             properties:
                               requiredDuringSchedulingIgnoredDuringExecution:
-                                description: Must hold when the pod is placed.
+                                description: Terms that must all be satisfied for the pod to be scheduled.
                                 type: array
                                 maxItems: 8
                                 x-kubernetes-list-type: atomic
                                 items:
-                                  description: Pods that are meant, and what counts as one place.
+                                  description: A set of pods, and the topology domain that this pod should share with them
+                                    (affinity) or avoid (anti-affinity).
                                   type: object
                                   required: [topologyKey]
                                   properties:
                                     topologyKey:
-                                      description: Label of nodes that says what counts as one place, such as kubernetes.io/hostname
+                                      description: Node label that defines the topology domain, such as kubernetes.io/hostname
                                         or topology.kubernetes.io/zone.
                                       type: string
                                       maxLength: 316
                                       minLength: 1
                                     labelSelector:
-                                      description: The pods that are meant; none when absent.
+                                      description: Selects the pods that the term refers to. If omitted, no pods match.
                                       type: object
                                       properties:
                                         matchLabels:
-                                          description: Labels that must all have these values.
+                                          description: Labels that an object must have, with exactly these values.
                                           type: object
                                           maxProperties: 32
                                           additionalProperties:
                                             type: string
                                             maxLength: 63
                                         matchExpressions:
-                                          description: Conditions on labels that must all hold.
+                                          description: Label requirements, all of which must be met.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
                                           items:
-                                            description: One condition on a label.
+                                            description: A requirement on the value or the presence of one label.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: The label.
+                                                description: Label key that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: How the label is compared.
+                                                description: Relationship between the label and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist]
                                               values:
-                                                description: Values for In and NotIn; empty for the others.
+                                                description: Values to compare with. Required for In and NotIn, and must be
+                                                  empty for Exists and DoesNotExist.
                                                 type: array
                                                 maxItems: 32
                                                 x-kubernetes-list-type: atomic
@@ -3255,7 +3374,8 @@ spec:
                                                   type: string
                                                   maxLength: 63
                                     matchLabelKeys:
-                                      description: Labels of this pod whose values the other pods must have too.
+                                      description: Label keys for which the selected pods must have the same values as this
+                                        pod.
                                       type: array
                                       maxItems: 16
                                       x-kubernetes-list-type: atomic
@@ -3263,7 +3383,8 @@ spec:
                                         type: string
                                         maxLength: 316
                                     mismatchLabelKeys:
-                                      description: Labels of this pod whose values the other pods must not have.
+                                      description: Label keys for which the selected pods must have different values than
+                                        this pod.
                                       type: array
                                       maxItems: 16
                                       x-kubernetes-list-type: atomic
@@ -3271,7 +3392,8 @@ spec:
                                         type: string
                                         maxLength: 316
                                     namespaces:
-                                      description: Namespaces of the pods that are meant; that of this resource when absent.
+                                      description: Namespaces in which pods are selected. Defaults to the namespace of this
+                                        resource, unless namespaceSelector is set.
                                       type: array
                                       maxItems: 32
                                       x-kubernetes-list-type: atomic
@@ -3279,38 +3401,39 @@ spec:
                                         type: string
                                         maxLength: 63
                                     namespaceSelector:
-                                      description: Namespaces of the pods that are meant, by label.
+                                      description: Selects, by label, the namespaces in which pods are selected.
                                       type: object
                                       properties:
                                         matchLabels:
-                                          description: Labels that must all have these values.
+                                          description: Labels that an object must have, with exactly these values.
                                           type: object
                                           maxProperties: 32
                                           additionalProperties:
                                             type: string
                                             maxLength: 63
                                         matchExpressions:
-                                          description: Conditions on labels that must all hold.
+                                          description: Label requirements, all of which must be met.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
                                           items:
-                                            description: One condition on a label.
+                                            description: A requirement on the value or the presence of one label.
                                             type: object
                                             required: [key, operator]
                                             properties:
                                               key:
-                                                description: The label.
+                                                description: Label key that the requirement applies to.
                                                 type: string
                                                 maxLength: 316
                                                 minLength: 1
                                               operator:
-                                                description: How the label is compared.
+                                                description: Relationship between the label and the values.
                                                 type: string
                                                 maxLength: 32
                                                 enum: [In, NotIn, Exists, DoesNotExist]
                                               values:
-                                                description: Values for In and NotIn; empty for the others.
+                                                description: Values to compare with. Required for In and NotIn, and must be
+                                                  empty for Exists and DoesNotExist.
                                                 type: array
                                                 maxItems: 32
                                                 x-kubernetes-list-type: atomic
@@ -3318,65 +3441,66 @@ spec:
                                                   type: string
                                                   maxLength: 63
                               preferredDuringSchedulingIgnoredDuringExecution:
-                                description: Should hold when the pod is placed.
+                                description: Terms that the scheduler tries to satisfy when it chooses a node.
                                 type: array
                                 maxItems: 8
                                 x-kubernetes-list-type: atomic
                                 items:
-                                  description: A wish and its weight.
+                                  description: A weighted preference for a pod affinity or anti-affinity term.
                                   type: object
                                   required: [weight, podAffinityTerm]
                                   properties:
                                     weight:
-                                      description: How much the wish counts, 1 to 100.
+                                      description: Weight of this preference, from 1 to 100.
                                       type: integer
                                       format: int32
                                       minimum: 1
                                       maximum: 100
                                     podAffinityTerm:
-                                      description: Pods that are meant, and what counts as one place.
+                                      description: The pods and the topology domain that this preference refers to.
                                       type: object
                                       required: [topologyKey]
                                       properties:
                                         topologyKey:
-                                          description: Label of nodes that says what counts as one place, such as kubernetes.io/hostname
+                                          description: Node label that defines the topology domain, such as kubernetes.io/hostname
                                             or topology.kubernetes.io/zone.
                                           type: string
                                           maxLength: 316
                                           minLength: 1
                                         labelSelector:
-                                          description: The pods that are meant; none when absent.
+                                          description: Selects the pods that the term refers to. If omitted, no pods match.
                                           type: object
                                           properties:
                                             matchLabels:
-                                              description: Labels that must all have these values.
+                                              description: Labels that an object must have, with exactly these values.
                                               type: object
                                               maxProperties: 32
                                               additionalProperties:
                                                 type: string
                                                 maxLength: 63
                                             matchExpressions:
-                                              description: Conditions on labels that must all hold.
+                                              description: Label requirements, all of which must be met.
                                               type: array
                                               maxItems: 16
                                               x-kubernetes-list-type: atomic
                                               items:
-                                                description: One condition on a label.
+                                                description: A requirement on the value or the presence of one label.
                                                 type: object
                                                 required: [key, operator]
                                                 properties:
                                                   key:
-                                                    description: The label.
+                                                    description: Label key that the requirement applies to.
                                                     type: string
                                                     maxLength: 316
                                                     minLength: 1
                                                   operator:
-                                                    description: How the label is compared.
+                                                    description: Relationship between the label and the values.
                                                     type: string
                                                     maxLength: 32
                                                     enum: [In, NotIn, Exists, DoesNotExist]
                                                   values:
-                                                    description: Values for In and NotIn; empty for the others.
+                                                    description: Values to compare with. Required for In and NotIn, and must
+                                                      be empty for Exists and DoesNotExist.
                                                     type: array
                                                     maxItems: 32
                                                     x-kubernetes-list-type: atomic
@@ -3384,7 +3508,8 @@ spec:
                                                       type: string
                                                       maxLength: 63
                                         matchLabelKeys:
-                                          description: Labels of this pod whose values the other pods must have too.
+                                          description: Label keys for which the selected pods must have the same values as
+                                            this pod.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
@@ -3392,7 +3517,8 @@ spec:
                                             type: string
                                             maxLength: 316
                                         mismatchLabelKeys:
-                                          description: Labels of this pod whose values the other pods must not have.
+                                          description: Label keys for which the selected pods must have different values than
+                                            this pod.
                                           type: array
                                           maxItems: 16
                                           x-kubernetes-list-type: atomic
@@ -3400,7 +3526,8 @@ spec:
                                             type: string
                                             maxLength: 316
                                         namespaces:
-                                          description: Namespaces of the pods that are meant; that of this resource when absent.
+                                          description: Namespaces in which pods are selected. Defaults to the namespace of
+                                            this resource, unless namespaceSelector is set.
                                           type: array
                                           maxItems: 32
                                           x-kubernetes-list-type: atomic
@@ -3408,38 +3535,39 @@ spec:
                                             type: string
                                             maxLength: 63
                                         namespaceSelector:
-                                          description: Namespaces of the pods that are meant, by label.
+                                          description: Selects, by label, the namespaces in which pods are selected.
                                           type: object
                                           properties:
                                             matchLabels:
-                                              description: Labels that must all have these values.
+                                              description: Labels that an object must have, with exactly these values.
                                               type: object
                                               maxProperties: 32
                                               additionalProperties:
                                                 type: string
                                                 maxLength: 63
                                             matchExpressions:
-                                              description: Conditions on labels that must all hold.
+                                              description: Label requirements, all of which must be met.
                                               type: array
                                               maxItems: 16
                                               x-kubernetes-list-type: atomic
                                               items:
-                                                description: One condition on a label.
+                                                description: A requirement on the value or the presence of one label.
                                                 type: object
                                                 required: [key, operator]
                                                 properties:
                                                   key:
-                                                    description: The label.
+                                                    description: Label key that the requirement applies to.
                                                     type: string
                                                     maxLength: 316
                                                     minLength: 1
                                                   operator:
-                                                    description: How the label is compared.
+                                                    description: Relationship between the label and the values.
                                                     type: string
                                                     maxLength: 32
                                                     enum: [In, NotIn, Exists, DoesNotExist]
                                                   values:
-                                                    description: Values for In and NotIn; empty for the others.
+                                                    description: Values to compare with. Required for In and NotIn, and must
+                                                      be empty for Exists and DoesNotExist.
                                                     type: array
                                                     maxItems: 32
                                                     x-kubernetes-list-type: atomic
@@ -3447,72 +3575,77 @@ spec:
                                                       type: string
                                                       maxLength: 63
                       topologySpreadConstraints:
-                        description: How pods are spread over zones or nodes; spread over nodes where possible when absent.
+                        description: Constraints on how the pods are spread across zones or Kubernetes nodes. By default,
+                          the scheduler spreads them across nodes where possible.
                         type: array
                         maxItems: 8
                         x-kubernetes-list-type: map
                         x-kubernetes-list-map-keys: [topologyKey, whenUnsatisfiable]
                         items:
-                          description: One rule of spreading.
+                          description: A constraint on how matching pods are spread across topology domains, such as nodes
+                            or zones.
                           type: object
                           required: [topologyKey, whenUnsatisfiable]
                           properties:
                             topologyKey:
-                              description: Label of nodes that says what counts as one place.
+                              description: Node label that defines the topology domain, such as topology.kubernetes.io/zone.
                               type: string
                               maxLength: 316
                               minLength: 1
                             whenUnsatisfiable:
-                              description: What happens when the rule cannot hold.
+                              description: 'Action to take if the constraint cannot be satisfied: leave the pod pending (DoNotSchedule),
+                                or schedule it with the least skew (ScheduleAnyway).'
                               type: string
                               maxLength: 32
                               enum: [DoNotSchedule, ScheduleAnyway]
                             maxSkew:
-                              description: By how many pods two places may differ.
+                              description: Maximum difference in the number of matching pods between two domains.
                               type: integer
                               format: int32
                               minimum: 1
                               maximum: 100
                               default: 1
                             minDomains:
-                              description: At least how many places must exist; only with DoNotSchedule.
+                              description: Minimum number of eligible domains. Allowed only with DoNotSchedule.
                               type: integer
                               format: int32
                               minimum: 1
                               maximum: 1000
                             labelSelector:
-                              description: The pods that are counted; the validators of the world when absent.
+                              description: Selects the pods that are counted in each domain. The operator adds no selector,
+                                so if this is omitted, no pods are counted and the constraint has no effect.
                               type: object
                               properties:
                                 matchLabels:
-                                  description: Labels that must all have these values.
+                                  description: Labels that an object must have, with exactly these values.
                                   type: object
                                   maxProperties: 32
                                   additionalProperties:
                                     type: string
                                     maxLength: 63
                                 matchExpressions:
-                                  description: Conditions on labels that must all hold.
+                                  description: Label requirements, all of which must be met.
                                   type: array
                                   maxItems: 16
                                   x-kubernetes-list-type: atomic
                                   items:
-                                    description: One condition on a label.
+                                    description: A requirement on the value or the presence of one label.
                                     type: object
                                     required: [key, operator]
                                     properties:
                                       key:
-                                        description: The label.
+                                        description: Label key that the requirement applies to.
                                         type: string
                                         maxLength: 316
                                         minLength: 1
                                       operator:
-                                        description: How the label is compared.
+                                        description: Relationship between the label and the values.
                                         type: string
                                         maxLength: 32
                                         enum: [In, NotIn, Exists, DoesNotExist]
                                       values:
-                                        description: Values for In and NotIn; empty for the others.
+                                        description: Values to compare with. Required for In and NotIn, and must be empty
+                                          for Exists and DoesNotExist.
                                         type: array
                                         maxItems: 32
                                         x-kubernetes-list-type: atomic
@@ -3520,7 +3653,7 @@ spec:
                                           type: string
                                           maxLength: 63
                             matchLabelKeys:
-                              description: Labels of this pod whose values the counted pods must have too.
+                              description: Label keys for which the counted pods must have the same values as this pod.
                               type: array
                               maxItems: 16
                               x-kubernetes-list-type: atomic
@@ -3528,21 +3661,24 @@ spec:
                                 type: string
                                 maxLength: 316
                             nodeAffinityPolicy:
-                              description: Whether nodes that the affinity excludes are counted. Honor when absent.
+                              description: Whether nodes that the pod's node affinity or node selector excludes are left out
+                                of the calculation (Honor) or included (Ignore). Defaults to Honor.
                               type: string
                               maxLength: 32
                               enum: [Honor, Ignore]
                             nodeTaintsPolicy:
-                              description: Whether tainted nodes are counted. Ignore when absent.
+                              description: Whether nodes with taints that the pod does not tolerate are left out of the calculation
+                                (Honor) or included (Ignore). Defaults to Ignore.
                               type: string
                               maxLength: 32
                               enum: [Honor, Ignore]
                       priorityClassName:
-                        description: Priority class of the pod.
+                        description: Name of the PriorityClass of the pod.
                         type: string
                         maxLength: 253
                       podLabels:
-                        description: More labels for the pod.
+                        description: Additional labels for the pod. The prefixes agentworld.dev/ and app.kubernetes.io/ are
+                          reserved.
                         type: object
                         maxProperties: 32
                         x-kubernetes-validations:
@@ -3553,7 +3689,7 @@ spec:
                           type: string
                           maxLength: 63
                       podAnnotations:
-                        description: More annotations for the pod.
+                        description: Additional annotations for the pod. The prefix agentworld.dev/ is reserved.
                         type: object
                         maxProperties: 32
                         x-kubernetes-validations:
@@ -3564,11 +3700,12 @@ spec:
                           maxLength: 4096
                 default: {}
               network:
-                description: How nodes find and reach each other.
+                description: Peer-to-peer network between the nodes.
                 type: object
                 properties:
                   port:
-                    description: Port on which nodes listen for each other.
+                    description: Port on which nodes listen for connections from their peers. Must not be 8080, which is the
+                      HTTP port.
                     type: integer
                     format: int32
                     minimum: 1024
@@ -3578,7 +3715,8 @@ spec:
                       message: '8080 is the port of the node''s HTTP server: use another, such as 4001'
                     default: 4001
                   republishInterval:
-                    description: How often a node announces again what it has. A duration such as 500ms, 15s, 1m30s or 24h.
+                    description: Interval at which a node announces again to its peers which blocks, snapshot and membership
+                      directories it can serve. A duration such as 500ms, 15s, 1m30s or 24h.
                     type: string
                     minLength: 2
                     maxLength: 32
@@ -3590,32 +3728,32 @@ spec:
                       message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                     default: 5m
                   networkPolicy:
-                    description: Make NetworkPolicies that let in only what a node needs.
+                    description: Create NetworkPolicies that admit only the traffic that the nodes need.
                     type: boolean
                     default: true
                   libp2p:
-                    description: 'Enable libp2p in addition to TLS streams, for nodes of 0.1.0 with data format 1 and for
-                      libp2p clients. A change needs no restart. Default: enabled if the genesis has protocol version 2 or
-                      lower.'
+                    description: Enable libp2p in addition to TLS streams, for nodes of release 0.1.0 with data format 1 and
+                      for libp2p clients. A change takes effect without a restart. By default, libp2p is enabled if the genesis
+                      has protocol version 2 or lower.
                     type: boolean
                 default: {}
               logging:
-                description: What nodes write into their logs.
+                description: Logging settings of the nodes.
                 type: object
                 properties:
                   level:
-                    description: The least serious messages that are written. Nodes take a change up while they run.
+                    description: Minimum severity of the messages that nodes log. A change takes effect without a restart.
                     type: string
                     maxLength: 32
                     enum: [debug, info, warning, error]
                     default: info
               revocation:
-                description: Alerts and where they go, and how validators compare which keys are revoked.
+                description: Comparison of the validators' lists of revoked keys, and the delivery of all alerts.
                 type: object
                 properties:
                   checkpointInterval:
-                    description: How often a node tells the others a checksum of the revoked keys that it knows. A duration
-                      such as 500ms, 15s, 1m30s or 24h.
+                    description: Interval at which each node sends its peers a checkpoint, which is a checksum of the revoked
+                      keys that it knows. A duration such as 500ms, 15s, 1m30s or 24h.
                     type: string
                     minLength: 2
                     maxLength: 32
@@ -3627,7 +3765,8 @@ spec:
                       message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                     default: 30s
                   reconcileInterval:
-                    description: How often nodes compare which keys are revoked. A duration such as 500ms, 15s, 1m30s or 24h.
+                    description: Interval at which the nodes' lists of revoked keys are compared. A duration such as 500ms,
+                      15s, 1m30s or 24h.
                     type: string
                     minLength: 2
                     maxLength: 32
@@ -3639,31 +3778,33 @@ spec:
                       message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                     default: 60s
                   autoRevokeMissingKeys:
-                    description: Unused. A node always takes over a revocation that proves itself.
+                    description: Unused. A node always adopts a revocation that is validly signed, regardless of this setting.
                     type: boolean
                     default: true
                   alerts:
-                    description: When a difference becomes an alert, and how often it is repeated.
+                    description: Thresholds at which differences between the nodes raise an alert, and how often alerts are
+                      repeated.
                     type: object
                     properties:
                       warnDiverged:
-                        description: A warning is raised when this many validators disagree about revoked keys.
+                        description: Number of validators that must disagree about the revoked keys before a warning is raised.
                         type: integer
                         format: int32
                         minimum: 1
                         maximum: 256
                         default: 1
                       criticalRejected:
-                        description: A critical alert is raised when somebody else speaks in the names of this many validators.
+                        description: Number of validators whose revocation checkpoints must fail signature verification, which
+                          suggests impersonation, before a critical alert is raised.
                         type: integer
                         format: int32
                         minimum: 1
                         maximum: 4096
                         default: 1
                       suppressWindow:
-                        description: How long an alert of one node and code is not repeated at first. While it lasts, each
-                          silence is twice as long as the last, up to 4h; 0s repeats always. A duration such as 500ms, 15s,
-                          1m30s or 24h.
+                        description: Initial time during which an alert with the same node and code is not repeated. While
+                          the problem persists, the interval doubles with each repetition, up to 4h. 0s disables the suppression.
+                          A duration such as 500ms, 15s, 1m30s or 24h.
                         type: string
                         minLength: 2
                         maxLength: 32
@@ -3676,27 +3817,29 @@ spec:
                         default: 60s
                     default: {}
                   delivery:
-                    description: How alerts reach their receivers (sinks). One that its sink does not take is kept as a dead
-                      letter.
+                    description: Delivery of alerts to their receivers (sinks). An alert that cannot be delivered is kept
+                      as a dead letter.
                     type: object
                     properties:
                       maxPending:
-                        description: Most alerts that wait for one sink; more become dead letters.
+                        description: Maximum number of alerts that are queued for one sink. Alerts that do not fit become
+                          dead letters.
                         type: integer
                         format: int32
                         minimum: 1
                         maximum: 65536
                         default: 256
                       maxAttempts:
-                        description: Tries before an alert becomes a dead letter.
+                        description: Number of delivery attempts after which an alert becomes a dead letter.
                         type: integer
                         format: int32
                         minimum: 1
                         maximum: 100
                         default: 5
                       backoff:
-                        description: Longest pause after the first failure; it doubles with each further one. The real one
-                          is random. A duration such as 500ms, 15s, 1m30s or 24h.
+                        description: Upper bound of the delay after the first failed attempt. The bound doubles with each
+                          further failure, and the actual delay is chosen at random below it. A duration such as 500ms, 15s,
+                          1m30s or 24h.
                         type: string
                         minLength: 2
                         maxLength: 32
@@ -3708,7 +3851,8 @@ spec:
                           message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                         default: 5s
                       maxBackoff:
-                        description: Longest pause between two tries. A duration such as 500ms, 15s, 1m30s or 24h.
+                        description: Maximum delay between two delivery attempts. Must not be shorter than backoff. A duration
+                          such as 500ms, 15s, 1m30s or 24h.
                         type: string
                         minLength: 2
                         maxLength: 32
@@ -3720,8 +3864,8 @@ spec:
                           message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                         default: 5m
                       timeout:
-                        description: How long a sink may take to answer; 10s when absent. A duration such as 500ms, 15s, 1m30s
-                          or 24h.
+                        description: Timeout for a sink to respond to one attempt. Defaults to 10s. A duration such as 500ms,
+                          15s, 1m30s or 24h.
                         type: string
                         minLength: 2
                         maxLength: 32
@@ -3732,35 +3876,40 @@ spec:
                         - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
                           message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                       sinks:
-                        description: Where alerts go; the log of each node when empty.
+                        description: Destinations to which alerts are delivered. If the list is empty, each node writes its
+                          alerts to its log.
                         type: array
                         maxItems: 16
                         x-kubernetes-list-type: atomic
                         items:
-                          description: 'One place where alerts go: exactly one of log, event, webhook and alertmanager.'
+                          description: A destination for alerts. Exactly one of log, event, webhook and alertmanager must
+                            be set.
                           type: object
                           properties:
                             log:
-                              description: The log of the node.
+                              description: Write alerts to the node's log. Takes no settings.
                               type: object
                             event:
-                              description: A Kubernetes Event of the World; on one machine the log of the node.
+                              description: Record alerts as Kubernetes Events of the World. Outside Kubernetes, they are written
+                                to the node's log. Takes no settings.
                               type: object
                             webhook:
-                              description: A web server that takes a JSON document for each alert. The key signs each request
-                                (HMAC-SHA256) and is never sent.
+                              description: Send each alert to a web server as a JSON document. The key in secretRef signs
+                                each request with HMAC-SHA256, and is never sent itself.
                               type: object
                               required: [url]
                               properties:
                                 url:
-                                  description: Where to send, http or https, without credentials.
+                                  description: HTTP or HTTPS URL to which alerts are sent. It must not contain credentials;
+                                    use secretRef for those.
                                   type: string
                                   maxLength: 2048
                                   x-kubernetes-validations:
                                   - rule: self.matches(r'^(?i:https?)://[^/@\s]+(/\S*)?$')
                                     message: must be an http or https URL without credentials; put those in secretRef
                                 secretRef:
-                                  description: Secret with the key; none when absent.
+                                  description: Secret entry that holds the key for authenticating requests. If omitted, requests
+                                    are not authenticated.
                                   type: object
                                   required: [name]
                                   properties:
@@ -3770,7 +3919,7 @@ spec:
                                       maxLength: 253
                                       minLength: 1
                                     key:
-                                      description: Entry of the Secret that holds it.
+                                      description: Key of the entry in the Secret that holds the value.
                                       type: string
                                       maxLength: 253
                                       x-kubernetes-validations:
@@ -3778,20 +3927,22 @@ spec:
                                         message: 'is not the name of an entry: use a-z A-Z 0-9 - . _'
                                       default: token
                             alertmanager:
-                              description: A Prometheus Alertmanager (API v2), by its address without /api/v2/alerts. The
-                                key is sent as bearer token.
+                              description: Send alerts to a Prometheus Alertmanager through its API v2. Give the base URL,
+                                without /api/v2/alerts. The key in secretRef is sent as a bearer token.
                               type: object
                               required: [url]
                               properties:
                                 url:
-                                  description: Where to send, http or https, without credentials.
+                                  description: HTTP or HTTPS URL to which alerts are sent. It must not contain credentials;
+                                    use secretRef for those.
                                   type: string
                                   maxLength: 2048
                                   x-kubernetes-validations:
                                   - rule: self.matches(r'^(?i:https?)://[^/@\s]+(/\S*)?$')
                                     message: must be an http or https URL without credentials; put those in secretRef
                                 secretRef:
-                                  description: Secret with the key; none when absent.
+                                  description: Secret entry that holds the key for authenticating requests. If omitted, requests
+                                    are not authenticated.
                                   type: object
                                   required: [name]
                                   properties:
@@ -3801,7 +3952,7 @@ spec:
                                       maxLength: 253
                                       minLength: 1
                                     key:
-                                      description: Entry of the Secret that holds it.
+                                      description: Key of the entry in the Secret that holds the value.
                                       type: string
                                       maxLength: 253
                                       x-kubernetes-validations:
@@ -3824,12 +3975,12 @@ spec:
                       maxBackoff: 5m
                 default: {}
               replay:
-                description: How alerts that no receiver took (dead letters) are sent again.
+                description: Replay of dead letters, which are alerts that could not be delivered.
                 type: object
                 properties:
                   interval:
-                    description: How often each node's dead letters are looked at. A duration such as 500ms, 15s, 1m30s or
-                      24h.
+                    description: Interval between two replay runs for the dead letters of a node. A duration such as 500ms,
+                      15s, 1m30s or 24h.
                     type: string
                     minLength: 2
                     maxLength: 32
@@ -3841,36 +3992,37 @@ spec:
                       message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                     default: 60s
                   maxPerRun:
-                    description: Most dead letters of a node in one run.
+                    description: Maximum number of dead letters of one node that are replayed in one run.
                     type: integer
                     format: int32
                     minimum: 1
                     maximum: 65536
                     default: 64
                   maxRetryLimitExceededStreak:
-                    description: After how many letters that ran out of tries one that was crowded out gets its turn.
+                    description: Number of consecutive dead letters that exhausted their delivery attempts after which a run
+                      takes one that was evicted from a full queue. This keeps either kind from starving the other.
                     type: integer
                     format: int32
                     minimum: 1
                     maximum: 1000
                     default: 3
                   suspend:
-                    description: Stop replaying.
+                    description: Suspend the scheduled replay of dead letters.
                     type: boolean
                     default: false
                   adaptive:
-                    description: Let each node choose maxPerRun and the streak by its backlog and results, beginning with
-                      these.
+                    description: Let each node tune maxPerRun and maxRetryLimitExceededStreak according to its backlog and
+                      delivery results. The configured values are the starting point.
                     type: boolean
                     default: false
                 default: {}
               governance:
-                description: The keys that decide who is a member, and which keys are revoked.
+                description: Governance keys, which authorize membership changes and key revocations.
                 type: object
                 properties:
                   keys:
-                    description: Names of MembershipKeys with purpose Governance; the operator makes <world>-governance when
-                      empty.
+                    description: Names of the MembershipKeys that govern the world. They must have the purpose Governance.
+                      If the list is empty, the operator creates the key <world>-governance.
                     type: array
                     maxItems: 16
                     x-kubernetes-list-type: set
@@ -3882,15 +4034,15 @@ spec:
                         message: 'is not an id: use 1 to 63 lower-case letters, digits or ''-'', and begin and end with a
                           letter or digit'
                   threshold:
-                    description: How many of them must sign.
+                    description: Number of governance keys that must sign a change. Must not exceed the number of keys.
                     type: integer
                     format: int32
                     minimum: 1
                     maximum: 16
                     default: 1
                   rules:
-                    description: 'Protocol version to upgrade a running world to; this cannot be undone. The upgrade waits
-                      until all validators support the version. Absent: the world keeps its version.'
+                    description: Protocol version to upgrade a running world to. The upgrade waits until all validators support
+                      the version, and cannot be undone. If omitted, the world keeps its version.
                     type: integer
                     format: int32
                     minimum: 3
@@ -3901,34 +4053,36 @@ spec:
                 default:
                   threshold: 1
               updateStrategy:
-                description: How a change reaches the pods that run.
+                description: How and when running pods are replaced to apply a change.
                 type: object
                 properties:
                   type:
-                    description: RollingUpdate replaces validators one at a time, each once the one before votes again, and
-                      the writer last. OnDelete leaves each until you delete its pod.
+                    description: Update strategy for validators. RollingUpdate replaces them one at a time, waits for each
+                      to vote again, and replaces the sequencer last. OnDelete replaces a validator only when you delete its
+                      pod.
                     type: string
                     maxLength: 32
                     enum: [RollingUpdate, OnDelete]
                     default: RollingUpdate
                   pause:
-                    description: Replace no pod for now, gateways and observers included.
+                    description: Pause all pod replacements, including those of gateways and observers.
                     type: boolean
                     default: false
                   window:
-                    description: Replace pods only in these hours; at any time when absent.
+                    description: Daily window in which pods may be replaced. If omitted, they may be replaced at any time.
                     type: object
                     required: [start, end]
                     properties:
                       start:
-                        description: When it opens, in UTC, such as 01:30.
+                        description: Time of day at which the window opens, as HH:MM in UTC, such as 01:30.
                         type: string
                         maxLength: 5
                         x-kubernetes-validations:
                         - rule: self.matches(r'^([01][0-9]|2[0-3]):[0-5][0-9]$')
                           message: 'is not a time of day: write hours and minutes in UTC, such as 01:30'
                       end:
-                        description: When it closes, in UTC, such as 05:00.
+                        description: Time of day at which the window closes, as HH:MM in UTC, such as 05:00. If it is earlier
+                          than start, the window spans midnight.
                         type: string
                         maxLength: 5
                         x-kubernetes-validations:
@@ -3938,109 +4092,110 @@ spec:
                     - rule: self.start != self.end
                       message: 'start and end are the same: the window would never be open'
               paused:
-                description: The operator changes nothing; what runs goes on.
+                description: Pause reconciliation. The operator changes nothing, and running pods keep running.
                 type: boolean
                 default: false
               hibernated:
-                description: Stop all pods and keep the data.
+                description: Stop all pods of the world and keep their data.
                 type: boolean
                 default: false
               deletionPolicy:
-                description: What happens when the World is deleted to what cannot be made again. Retain keeps the volumes,
-                  the keys and the genesis, and a World of the same name can go on with them; Delete deletes them for ever.
+                description: Policy for the volumes, the keys and the genesis, which cannot be recreated, when the World is
+                  deleted. Retain keeps them, so that a new World with the same name can resume from them. Delete deletes
+                  them permanently.
                 type: string
                 maxLength: 32
                 enum: [Retain, Delete]
                 default: Retain
           status:
-            description: What the world is; derived, and made again when lost.
+            description: Most recently observed state of the World. The operator derives it, and rebuilds it if it is lost.
             type: object
             properties:
               observedGeneration:
-                description: Generation of the spec that this status speaks of.
+                description: The metadata.generation of the resource that this status describes.
                 type: integer
                 format: int64
                 minimum: 0
                 maximum: 9007199254740991
               conditions:
-                description: 'What is true of this resource right now: Ready, Initialized, Progressing, Degraded, QuorumAvailable,
+                description: 'Current conditions of the World: Ready, Initialized, Progressing, Degraded, QuorumAvailable,
                   Moving, DirectoryConverged, RevocationsConverged, AlertsDelivered, Paused, FaultTolerant and FieldsEffective.'
                 type: array
                 maxItems: 16
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [type]
                 items:
-                  description: One statement about this resource.
+                  description: One aspect of the current state of this resource.
                   type: object
                   required: [type, status, lastTransitionTime, reason, message]
                   properties:
                     type:
-                      description: What the statement is about.
+                      description: Type of the condition, such as Ready.
                       type: string
                       maxLength: 64
                       pattern: ^[A-Z][A-Za-z0-9]*$
                     status:
-                      description: True, False, or Unknown while it is not known.
+                      description: 'Status of the condition: True, False or Unknown.'
                       type: string
                       maxLength: 32
                       enum: ['True', 'False', Unknown]
                     observedGeneration:
-                      description: Generation of the spec that was checked.
+                      description: The metadata.generation of the resource for which the condition was evaluated.
                       type: integer
                       format: int64
                       minimum: 0
                       maximum: 9007199254740991
                     lastTransitionTime:
-                      description: When the status last changed.
+                      description: Time at which the condition last changed its status.
                       type: string
                       maxLength: 40
                       format: date-time
                     reason:
-                      description: A stable word for programs.
+                      description: Stable, machine-readable reason for the status, in CamelCase.
                       type: string
                       maxLength: 64
                       pattern: ^[A-Z][A-Za-z0-9]*$
                     message:
-                      description: What it means and what to do, for people.
+                      description: Human-readable explanation of the status, with the steps to take if there is a problem.
                       type: string
                       maxLength: 4096
               waits:
-                description: The deadline of each wait that should end by itself.
+                description: Operations in progress that are expected to finish without intervention, each with its deadline.
                 type: array
                 maxItems: 16
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [id]
                 items:
-                  description: Something that the World waits for, and that should end by itself.
+                  description: An operation that the World is waiting for, and that is expected to finish without intervention.
                   type: object
                   required: [id, condition, deadline]
                   properties:
                     id:
-                      description: Identifies the wait. It changes when the wait makes progress.
+                      description: Identifier of the wait. It changes when the operation makes progress.
                       type: string
                       maxLength: 63
                       minLength: 1
                     condition:
-                      description: Type of the condition that waits.
+                      description: Type of the condition that reports the wait.
                       type: string
                       maxLength: 64
                       pattern: ^[A-Z][A-Za-z0-9]*$
                     deadline:
-                      description: When Degraded reports the wait, with the reason ProgressDeadlineExceeded.
+                      description: Time after which the Degraded condition reports the wait, with the reason ProgressDeadlineExceeded.
                       type: string
                       maxLength: 40
                       format: date-time
               phase:
-                description: One word that sums up the conditions, for people.
+                description: One-word summary of the conditions, for display.
                 type: string
                 maxLength: 32
               genesisHash:
-                description: Hash (BLAKE3) of the genesis, with which the world begins; set once.
+                description: BLAKE3 hash of the genesis, the signed first document that identifies the world. It is set once.
                 type: string
                 maxLength: 64
                 pattern: ^[0-9a-f]{64}$
               head:
-                description: The newest committed block.
+                description: Latest committed block.
                 type: object
                 properties:
                   height:
@@ -4050,116 +4205,117 @@ spec:
                     minimum: 0
                     maximum: 9007199254740991
                   blockHash:
-                    description: Hash (BLAKE3) of the block.
+                    description: BLAKE3 hash of the block.
                     type: string
                     maxLength: 64
                     pattern: ^[0-9a-f]{64}$
                   stateRoot:
-                    description: Hash of the whole state of the world after the block.
+                    description: Root hash of the world's state after the block.
                     type: string
                     maxLength: 64
                     pattern: ^[0-9a-f]{64}$
                   time:
-                    description: Time that the block states.
+                    description: Timestamp of the block.
                     type: string
                     maxLength: 40
                     format: date-time
                   term:
-                    description: Term of the writer, as in sequencer.term, in which it was proposed.
+                    description: Sequencer term in which the block was proposed. See status.sequencer.term.
                     type: integer
                     format: int64
                     minimum: 0
                     maximum: 9007199254740991
                   signers:
-                    description: How many validators have signed that it is committed.
+                    description: Number of validators that signed the block's commit certificate.
                     type: integer
                     format: int32
                     minimum: 0
                     maximum: 1000000
               sequencer:
-                description: The validator that orders the actions (the writer), as its Lease says.
+                description: Current sequencer, which is the validator that orders actions (also called the writer), according
+                  to its Lease. Not set in a shared world.
                 type: object
                 properties:
                   holder:
-                    description: Name of the writer; empty while there is none.
+                    description: Name of the validator that holds the Lease. Empty while there is no sequencer.
                     type: string
                     maxLength: 253
                   term:
-                    description: 'Number of its term, which only grows: so nodes refuse a former writer.'
+                    description: Term of the sequencer. It only increases, which lets nodes reject a previous sequencer.
                     type: integer
                     format: int64
                     minimum: 0
                     maximum: 9007199254740991
                   lease:
-                    description: Name of the Lease.
+                    description: Name of the Lease object.
                     type: string
                     maxLength: 253
               validators:
-                description: The validators.
+                description: Number, readiness and fault tolerance of the validators.
                 type: object
                 properties:
                   desired:
-                    description: How many there should be, those made by hand included.
+                    description: Number of voting validators that the world should have, including manually created ones.
                     type: integer
                     format: int32
                     minimum: 0
                     maximum: 1000000
                   ready:
-                    description: How many are ready.
+                    description: Number of these validators that are ready.
                     type: integer
                     format: int32
                     minimum: 0
                     maximum: 1000000
                   inSync:
-                    description: How many have the newest block.
+                    description: Number of these validators that are in sync with the latest block.
                     type: integer
                     format: int32
                     minimum: 0
                     maximum: 1000000
                   quorum:
-                    description: Weight that has to agree.
+                    description: Total voting weight that is required to commit a block.
                     type: integer
                     format: int64
                     minimum: 0
                     maximum: 9007199254740991
                   tolerates:
-                    description: How many may fail while blocks go on.
+                    description: Number of validators that can fail without stopping block production.
                     type: integer
                     format: int32
                     minimum: 0
                     maximum: 1000000
                   summary:
-                    description: Ready and desired in one word, such as 3/4.
+                    description: Ready and desired validators in short form, such as 3/4.
                     type: string
                     maxLength: 16
                   votes:
-                    description: In a shared world, the weight that can vote and that of all parties, such as 3/4. There quorum
-                      and tolerates are of the whole world too, and the other fields of this party.
+                    description: Available and total voting weight of all parties, such as 3/4. Set only in a shared world,
+                      where quorum and tolerates also cover all parties, and the other fields cover only this party.
                     type: string
                     maxLength: 48
               card:
-                description: 'With spec.join, who this party is: public keys and addresses, signed. It is no secret; send
-                  it to the others.'
+                description: Signed card of this party, with its public keys and addresses. It contains no secrets; send it
+                  to the other parties. Set only with spec.join.
                 type: string
                 maxLength: 131072
               parties:
-                description: With spec.join, the parties of the world.
+                description: Parties of the shared world. Set only with spec.join.
                 type: array
                 maxItems: 256
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [name]
                 items:
-                  description: One party, as the nodes of this one see it.
+                  description: One party of a shared world, as observed by the nodes of this party.
                   type: object
                   required: [name]
                   properties:
                     name:
-                      description: Its name.
+                      description: Name of the party.
                       type: string
                       maxLength: 63
                       minLength: 1
                     members:
-                      description: Ids of its validators.
+                      description: Ids of the party's validators.
                       type: array
                       maxItems: 256
                       x-kubernetes-list-type: set
@@ -4167,86 +4323,86 @@ spec:
                         type: string
                         maxLength: 63
                     weight:
-                      description: Weight of their votes.
+                      description: Total voting weight of the party's validators.
                       type: integer
                       format: int64
                       minimum: 0
                       maximum: 9007199254740991
                     present:
-                      description: Weight of those that can vote now.
+                      description: Voting weight of the party's validators that can currently vote.
                       type: integer
                       format: int64
                       minimum: 0
                       maximum: 9007199254740991
                     height:
-                      description: Newest block that one of them is known to have.
+                      description: Highest block that any of the party's validators is known to have.
                       type: integer
                       format: int64
                       minimum: 0
                       maximum: 9007199254740991
               selector:
-                description: Selector of the validators' pods, for the scale subresource.
+                description: Label selector of the validator pods, for the scale subresource.
                 type: string
                 maxLength: 1024
               directory:
-                description: The signed list of members and their keys (directory) that is in force.
+                description: Active membership directory, which is the signed list of validators and their keys.
                 type: object
                 properties:
                   epoch:
-                    description: Its number (epoch); each change of members or keys brings the next.
+                    description: Epoch of the directory. Each change of members or keys increases it by one.
                     type: integer
                     format: int64
                     minimum: 0
                     maximum: 9007199254740991
                   hash:
-                    description: Its hash (BLAKE3).
+                    description: BLAKE3 hash of the directory.
                     type: string
                     maxLength: 64
                     pattern: ^[0-9a-f]{64}$
                   appliedBy:
-                    description: How many nodes apply it.
+                    description: Number of nodes that have activated this directory.
                     type: integer
                     format: int32
                     minimum: 0
                     maximum: 1000000
               revocations:
-                description: The last 1,024 revoked keys, and who has not confirmed them.
+                description: The 1,024 most recently revoked keys, each with the nodes that have not confirmed the revocation.
                 type: array
                 maxItems: 1024
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [keyId]
                 items:
-                  description: One revoked key.
+                  description: A revoked key, and how far its revocation has spread to the nodes.
                   type: object
                   required: [keyId]
                   properties:
                     keyId:
-                      description: Id of the key.
+                      description: Id of the revoked key.
                       type: string
                       maxLength: 32
                       pattern: ^[0-9a-f]{32}$
                     reason:
-                      description: Why it was revoked.
+                      description: Reason that was given for the revocation.
                       type: string
                       maxLength: 256
                     revokedAt:
-                      description: When it was revoked.
+                      description: Time at which the key was revoked.
                       type: string
                       maxLength: 40
                       format: date-time
                     statement:
-                      description: Hash (BLAKE3) of the signed statement.
+                      description: BLAKE3 hash of the signed revocation statement.
                       type: string
                       maxLength: 64
                       pattern: ^[0-9a-f]{64}$
                     appliedBy:
-                      description: How many nodes refuse the key.
+                      description: Number of nodes that have confirmed that they reject the key.
                       type: integer
                       format: int32
                       minimum: 0
                       maximum: 1000000
                     pendingNodes:
-                      description: Nodes that have not confirmed.
+                      description: Nodes that have not confirmed the revocation yet.
                       type: array
                       maxItems: 256
                       x-kubernetes-list-type: set
@@ -4254,70 +4410,73 @@ spec:
                         type: string
                         maxLength: 63
               revokedKeys:
-                description: How many keys are revoked.
+                description: Total number of revoked keys.
                 type: integer
                 format: int32
                 minimum: 0
                 maximum: 1000000
               reconcile:
-                description: The last comparison of the revoked keys of all validators. Its times move only when the status
-                  changes otherwise; agentworld revocations status shows them as they are.
+                description: Result of the latest comparison of the validators' lists of revoked keys. Its times are updated
+                  only when another part of the status changes; `agentworld revocations status` shows the current ones.
                 type: object
                 properties:
                   lastCheckpointTime:
-                    description: When nodes last told each other checksums of the revoked keys they know.
+                    description: Time of the latest checkpoint, in which a node sends its peers a checksum of the revoked
+                      keys that it knows.
                     type: string
                     maxLength: 40
                     format: date-time
                   lastReconcileTime:
-                    description: When revocations were last compared.
+                    description: Time of the latest comparison.
                     type: string
                     maxLength: 40
                     format: date-time
                   nextReconcileTime:
-                    description: When they are compared next.
+                    description: Time at which the next comparison is due.
                     type: string
                     maxLength: 40
                     format: date-time
                   drained:
-                    description: Validators whose checksum was compared.
+                    description: Number of validators whose checksums were compared, including the validator that ran the
+                      comparison.
                     type: integer
                     format: int64
                     minimum: 0
                     maximum: 9007199254740991
                   inSync:
-                    description: Validators that agreed, the one that compared included.
+                    description: Number of validators that agreed, including the validator that ran the comparison.
                     type: integer
                     format: int64
                     minimum: 0
                     maximum: 9007199254740991
                   diverged:
-                    description: Validators that did not agree.
+                    description: Number of validators that knew a different set of revoked keys.
                     type: integer
                     format: int64
                     minimum: 0
                     maximum: 9007199254740991
                   merged:
-                    description: Revocations that were taken over.
+                    description: Number of revocations that the comparing validator adopted from the others.
                     type: integer
                     format: int64
                     minimum: 0
                     maximum: 9007199254740991
                   rejected:
-                    description: Validators in whose name somebody else sent a checksum.
+                    description: Number of validators for which a checkpoint failed signature verification, which suggests
+                      impersonation.
                     type: integer
                     format: int64
                     minimum: 0
                     maximum: 9007199254740991
               replay:
-                description: Alerts and dead letters of each validator that ever had an alert. Each is counted once for each
-                  sink.
+                description: Alert and dead letter counters for each validator that has ever raised an alert. An alert is
+                  counted once per sink.
                 type: array
                 maxItems: 256
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [targetNode]
                 items:
-                  description: One validator, and the schedule by which its dead letters are replayed.
+                  description: The alert counters of one validator, and the replay schedule of its dead letters.
                   type: object
                   required: [targetNode]
                   properties:
@@ -4327,245 +4486,250 @@ spec:
                       maxLength: 63
                       minLength: 1
                     lastReplayTime:
-                      description: When its dead letters were last replayed.
+                      description: Time at which the validator's dead letters were last replayed.
                       type: string
                       maxLength: 40
                       format: date-time
                     nextReplayTime:
-                      description: When they are replayed next; absent while there are none, or before the first time.
+                      description: Time at which the next replay is due. Not set before the first replay, while there are
+                        no dead letters, or while replay is suspended.
                       type: string
                       maxLength: 40
                       format: date-time
                     preferCapacityEvicted:
-                      description: Whether the next run begins with a letter that was crowded out.
+                      description: Whether the next replay starts with a dead letter that was evicted from a full queue.
                       type: boolean
                     deadLetters:
-                      description: Dead letters that are left.
+                      description: Number of dead letters that the validator currently holds.
                       type: integer
                       format: int64
                       minimum: 0
                       maximum: 9007199254740991
                     pending:
-                      description: Alerts that wait for delivery.
+                      description: Number of alerts that are queued for delivery.
                       type: integer
                       format: int64
                       minimum: 0
                       maximum: 9007199254740991
                     delivered:
-                      description: Alerts that arrived.
+                      description: Number of alerts that were delivered.
                       type: integer
                       format: int64
                       minimum: 0
                       maximum: 9007199254740991
                     dropped:
-                      description: Alerts that were given up.
+                      description: Number of dead letters that were deleted without being delivered.
                       type: integer
                       format: int64
                       minimum: 0
                       maximum: 9007199254740991
                     suppressed:
-                      description: Findings that were counted in the next alert about the same, instead of raising one.
+                      description: Number of repeated findings that were counted in a later alert instead of raising their
+                        own.
                       type: integer
                       format: int64
                       minimum: 0
                       maximum: 9007199254740991
                     replayedTotal:
-                      description: Dead letters that were ever replayed.
+                      description: Total number of dead letters that have been replayed.
                       type: integer
                       format: int64
                       minimum: 0
                       maximum: 9007199254740991
                     holder:
-                      description: Who replays and holds the Lease for it, the operator or else the node itself.
+                      description: 'Holder of the Lease that coordinates the replay: the operator, or otherwise the node itself.'
                       type: string
                       maxLength: 253
                     decision:
-                      description: With spec.replay.adaptive, what was changed last, and why.
+                      description: Latest adjustment of the replay settings, and the reason for it. Set only with spec.replay.adaptive.
                       type: string
                       maxLength: 1024
               deadLetters:
-                description: Alerts of all nodes that no receiver took (dead letters).
+                description: Number of dead letters on all validators. A dead letter is an alert that could not be delivered.
                 type: integer
                 format: int64
                 minimum: 0
                 maximum: 9007199254740991
               alerts:
-                description: The alerts of all validators.
+                description: Summary of the alerts of all validators.
                 type: object
                 properties:
                   lastEmitted:
-                    description: When an alert was last raised, for each node and code.
+                    description: Time at which an alert was last raised, for each combination of node and code.
                     type: array
                     maxItems: 512
                     x-kubernetes-list-type: map
                     x-kubernetes-list-map-keys: [node, code]
                     items:
-                      description: One node and code.
+                      description: The latest alert with one combination of node and code.
                       type: object
                       required: [node, code, time]
                       properties:
                         node:
-                          description: The node.
+                          description: Id of the node that the alert is about.
                           type: string
                           maxLength: 63
                           minLength: 1
                         code:
-                          description: What the alert is about.
+                          description: Code that identifies the kind of alert.
                           type: string
                           maxLength: 64
                           minLength: 1
                         time:
-                          description: When it was last raised.
+                          description: Time at which the alert was last raised.
                           type: string
                           maxLength: 40
                           format: date-time
                   suppressed:
-                    description: Findings that were counted in the next alert about the same, instead of raising one.
+                    description: Number of repeated findings that were counted in a later alert instead of raising their own.
                     type: integer
                     format: int64
                     minimum: 0
                     maximum: 9007199254740991
                   counters:
-                    description: 'What became of all alerts, each counted once for each sink: accepted = delivered + pending
-                      + dead + dropped.'
+                    description: Number of alerts in each delivery state. An alert is counted once per sink, and accepted
+                      = delivered + pending + dead + dropped.
                     type: object
                     properties:
                       accepted:
-                        description: Alerts that were taken in.
+                        description: Number of alerts that were accepted for delivery.
                         type: integer
                         format: int64
                         minimum: 0
                         maximum: 9007199254740991
                       delivered:
-                        description: Alerts that arrived.
+                        description: Number of alerts that were delivered.
                         type: integer
                         format: int64
                         minimum: 0
                         maximum: 9007199254740991
                       pending:
-                        description: Alerts that wait.
+                        description: Number of alerts that are queued for delivery.
                         type: integer
                         format: int64
                         minimum: 0
                         maximum: 9007199254740991
                       dead:
-                        description: Alerts that are dead letters.
+                        description: Number of alerts that are currently dead letters.
                         type: integer
                         format: int64
                         minimum: 0
                         maximum: 9007199254740991
                       dropped:
-                        description: Alerts that were given up.
+                        description: Number of dead letters that were deleted without being delivered.
                         type: integer
                         format: int64
                         minimum: 0
                         maximum: 9007199254740991
               evidence:
-                description: Proofs that validators signed twice, the first 16 that were found, each with both signed messages.
-                  A node shows those that it holds at /v1/evidence.
+                description: The first 16 proofs that validators signed conflicting messages, each with both messages. A node
+                  serves the proofs that it holds at /v1/evidence.
                 type: array
                 maxItems: 16
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [hash]
                 items:
-                  description: One proof.
+                  description: 'Proof of equivocation: two conflicting votes or proposals that one validator signed.'
                   type: object
                   required: [hash, validator]
                   properties:
                     hash:
-                      description: Hash (BLAKE3) of the proof.
+                      description: BLAKE3 hash of the proof.
                       type: string
                       maxLength: 64
                       pattern: ^[0-9a-f]{64}$
                     height:
-                      description: Height of the two votes or proposals.
+                      description: Block height of the two conflicting messages.
                       type: integer
                       format: int64
                       minimum: 0
                       maximum: 9007199254740991
                     term:
-                      description: Term of the writer, as in sequencer.term.
+                      description: Sequencer term of the two messages. See status.sequencer.term of the World.
                       type: integer
                       format: int64
                       minimum: 0
                       maximum: 9007199254740991
                     attempt:
-                      description: Which attempt in this term to decide the block.
+                      description: Consensus attempt within that term.
                       type: integer
                       format: int64
                       minimum: 0
                       maximum: 9007199254740991
                     phase:
-                      description: 'What was signed twice: a proposal of a block, or a vote of the first phase (prevote) or
-                        the second (precommit).'
+                      description: 'Kind of message that was signed twice: a block proposal, a first-phase vote (prevote)
+                        or a second-phase vote (precommit).'
                       type: string
                       maxLength: 32
                     firstBlockHash:
-                      description: Block of one of them; absent for none.
+                      description: Hash of the block in the first message. Not set if that message is a vote for no block.
                       type: string
                       maxLength: 64
                       pattern: ^[0-9a-f]{64}$
                     secondBlockHash:
-                      description: Block of the other; absent for none.
+                      description: Hash of the block in the second message. Not set if that message is a vote for no block.
                       type: string
                       maxLength: 64
                       pattern: ^[0-9a-f]{64}$
                     observedTime:
-                      description: When it was found.
+                      description: Time at which the operator first saw the proof.
                       type: string
                       maxLength: 40
                       format: date-time
                     proof:
-                      description: Both signed messages, as agentworld evidence check reads them. They are the base64 of the
-                        encoded Equivocation of the wire, at most 944 characters.
+                      description: 'Both signed messages, in the form that `agentworld evidence check` reads: the Equivocation
+                        wire message in base64, at most 944 characters long.'
                       type: string
                       maxLength: 1024
                       pattern: ^[A-Za-z0-9+/]+={0,2}$
                     validator:
-                      description: Id of the validator that signed both.
+                      description: Id of the validator that signed both messages.
                       type: string
                       maxLength: 63
                       minLength: 1
               observers:
-                description: The observers; absent without any.
+                description: Readiness and address of the observers. Not set if the world has no observers.
                 type: object
                 properties:
                   ready:
-                    description: How many are ready.
+                    description: Number of observer pods that are ready.
                     type: integer
                     format: int32
                     minimum: 0
                     maximum: 1000000
                   address:
-                    description: Host and port for agentworld observe --peer; absent while the peer port is not open to the
-                      outside of the cluster.
+                    description: Host and port to pass to `agentworld observe --peer`. Not set unless the peer port is exposed
+                      outside the cluster.
                     type: string
                     maxLength: 512
               storage:
-                description: How many validators hold the whole world, that is all blocks with all that belongs to them.
+                description: Replication of the ledger across the validators and the bucket. A complete copy has all blocks
+                  and all data that they refer to.
                 type: object
                 properties:
                   holders:
-                    description: Validators that hold it, as they found when they last read their disks, and the bucket.
+                    description: 'Number of complete copies of the ledger: validators that had all of it when they last checked
+                      their disks, plus the bucket.'
                     type: integer
                     format: int32
                     minimum: 0
                     maximum: 1000000
                   wanted:
-                    description: How many should, 3 or all if there are fewer. Give more validators the role storage where
-                      it is not reached.
+                    description: 'Target number of complete copies: 3, or the number of validators if that is lower. If holders
+                      stays below it, give more validators the role storage.'
                     type: integer
                     format: int32
                     minimum: 0
                     maximum: 1000000
                   missing:
-                    description: Blocks, and parts of them, that validators lack and fetch from others.
+                    description: Number of blocks and parts of blocks that validators are missing and are fetching from their
+                      peers.
                     type: integer
                     format: int64
                     minimum: 0
                     maximum: 9007199254740991
                   pendingNodes:
-                    description: Validators with the role storage that do not hold it yet, or do not answer.
+                    description: Validators with the role storage that do not have a complete copy yet, or do not respond.
                     type: array
                     maxItems: 256
                     x-kubernetes-list-type: set
@@ -4573,31 +4737,33 @@ spec:
                       type: string
                       maxLength: 63
                   bucketComplete:
-                    description: Whether the bucket of spec.storage.objectStore holds it too. It is one of the holders if
-                      it has the keys as well.
+                    description: Whether the bucket in spec.storage.objectStore holds the complete ledger. The bucket counts
+                      toward holders only if it also has a key backup, or if you supplied all keys yourself.
                     type: boolean
                   bucketHeight:
-                    description: 'Last block up to which the bucket has all: these come back if everything else is lost.'
+                    description: Height up to which the bucket holds every block. These blocks can be restored if all nodes
+                      are lost.
                     type: integer
                     format: int64
                     minimum: 0
                     maximum: 9007199254740991
                   bucketProblem:
-                    description: Why nodes cannot use the bucket, new blocks do not get there, or no world could begin from
-                      it, and what to do.
+                    description: Description of a problem with the bucket, and how to fix it. Set if nodes cannot use the
+                      bucket, if new blocks do not reach it, or if the world could not be restored from it.
                     type: string
                     maxLength: 1024
                   bucketTime:
-                    description: When the bucket last held all blocks. A world that makes none says so once an hour.
+                    description: Time at which the bucket was last known to hold all blocks. In a world that produces no blocks,
+                      it is updated once an hour.
                     type: string
                     maxLength: 40
                     format: date-time
               endpoints:
-                description: Where the world is reached.
+                description: Addresses at which clients reach the world.
                 type: object
                 properties:
                   gateway:
-                    description: URL of the gateway inside the cluster.
+                    description: URL of the gateway Service inside the cluster.
                     type: string
                     maxLength: 2048
         x-kubernetes-validations:
