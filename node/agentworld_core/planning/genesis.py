@@ -1,4 +1,4 @@
-"""Genesis document of a planned world, with the modules that its manifest names."""
+"""Build, sign and verify the genesis, the signed first document of a world."""
 
 from __future__ import annotations
 
@@ -45,11 +45,11 @@ def build_genesis(
     created_at_ms: int,
     modules: Sequence[GenesisModule] = (),
 ) -> Genesis:
-    """Returns the unsigned genesis of a world.
+    """Build the unsigned genesis of a world that is not shared.
 
-    ``peer_ids`` are by name of the Validator resource, ``keys`` by name of the MembershipKey, and ``modules`` are what
-    ``resolve_modules`` returns. Raises InvalidField when the plan has problems, or an identity, a key or a module is
-    missing, or for a state that this world cannot begin with.
+    ``peer_ids`` is keyed by Validator name and ``keys`` by MembershipKey name. ``modules`` holds the entries that
+    ``resolve_modules`` returned. Raises InvalidField if the topology has problems or is that of a party, if an
+    identity, a key or a module is missing, or if the initial state is not valid for this world.
     """
     if topology.problems:
         raise topology.problems[0]
@@ -82,6 +82,7 @@ def build_genesis(
         signatures=(),
         modules=tuple(modules),
     )
+    # Called for its validation: it raises if a fork's initial state does not fit this genesis.
     inherited_state(genesis)
     return genesis
 
@@ -89,9 +90,11 @@ def build_genesis(
 def shared_genesis(
     world: World, cards: Sequence[Card], *, threshold: int | None, created_at_ms: int, modules: Sequence[GenesisModule]
 ) -> Genesis:
-    """Returns the unsigned genesis of the parties of these cards; a manifest says all but who they are.
+    """Build the unsigned genesis of a shared world from the cards of its founding parties.
 
-    Raises InvalidField where one party could decide alone.
+    The cards supply the validators and the governance keys, and ``world`` supplies all other settings. ``threshold``
+    defaults to a majority of the parties. Raises InvalidField if two cards have the same name, or if one party could
+    decide alone.
     """
     names = [card.party for card in cards]
     for name in names:
@@ -110,18 +113,23 @@ def shared_genesis(
     genesis = Genesis(
         world_id=directory.world_id,
         created_at_ms=created_at_ms,
-        # The members propose in turn: leases of several homes would outbid each other for ever.
+        # Validators propose in turn instead of electing a sequencer. Each party would have its own lease, and the
+        # holders would supersede each other's terms forever.
         parameters=dataclasses.replace(world_parameters(world), leaseless=True),
         directory=directory,
         signatures=(),
         modules=tuple(modules),
     )
+    # Called for its validation: it raises if a fork's initial state does not fit this genesis.
     inherited_state(genesis)
     return genesis
 
 
 def check_founded_together(genesis: Genesis) -> None:
-    """Raises InvalidField unless a genesis, signed or not, is of several parties of which none has more power."""
+    """Raise InvalidField unless the genesis is that of a shared world in which no party can decide alone.
+
+    Signatures are not verified, so the genesis may still be unsigned.
+    """
     if not is_shared(genesis.directory) or not genesis.parameters.leaseless:
         says = "belongs to one home, whose keys can sign another history under the same genesis hash"
         remedy = "follow it with `agentworld observe`, or found a world together: `agentworld found`"
@@ -130,7 +138,11 @@ def check_founded_together(genesis: Genesis) -> None:
 
 
 def check_shared(genesis: Genesis, *, world_id: str, pinned: str) -> None:
-    """Raises a typed error unless this is the genesis that a party was given, valid, and of a shared world."""
+    """Verify the genesis that a party is about to join.
+
+    It must have the ``pinned`` hash and the given ``world_id``, be valid, and belong to a shared world in which no
+    party can decide alone. Raises HashMismatch, WrongWorld or another AgentWorldError otherwise.
+    """
     if genesis_hash(genesis) != pinned:
         says = f"the genesis that is there is another one, {genesis_hash(genesis)}"
         raise HashMismatch(says, field="spec.join.genesisHash", value=pinned, remedy="ask for the invitation again")
@@ -142,12 +154,15 @@ def check_shared(genesis: Genesis, *, world_id: str, pinned: str) -> None:
 
 
 def member_of(node: NodePlan, peer_id: str, keys: tuple[KeyEntry, ...]) -> Member:
-    """Returns the entry of a validator in a directory."""
+    """Build the membership directory entry of a planned validator."""
     return Member(member_id=node.node_id, peer_id=peer_id, keys=keys, weight=node.weight, roles=node.roles)
 
 
 def sign_genesis(genesis: Genesis, signers: Iterable[Signer]) -> Genesis:
-    """Returns the genesis and its directory signed by every signer; raises InvalidField when they are too few."""
+    """Return the genesis with the signatures of all ``signers`` added to it and to its membership directory.
+
+    Raises InvalidField if the signers hold fewer governance keys than the threshold requires.
+    """
     signers = list(signers)
     trusted = [entry.key_id for entry in genesis.directory.governance]
     count = len([signer for signer in signers if signer.key_id in trusted])
@@ -167,14 +182,10 @@ def sign_genesis(genesis: Genesis, signers: Iterable[Signer]) -> Genesis:
     return genesis
 
 
-# Genesis modules: resolves those that a manifest names, and reports every error.
-#
-# Both homes gather *sources* and ask here: a source is a ConfigMap, or on one machine also a folder that stands for
-# one. The manifest of a module is beside its code: for the key ``counter.wasm`` under ``counter.json``, or else
-# ``manifest.json``.
+# Resolve the modules and the initial state that ``spec.genesis`` refers to.
 
 ARTIFACT_LABEL = "agentworld.dev/artifact"
-"""Set to ``true`` on ConfigMaps in which a ``blob`` is looked for."""
+"""The label that is set to ``true`` on the ConfigMaps that are searched for ``blob`` artifacts."""
 
 MANIFEST_KEY = "manifest.json"
 MAX_MANIFEST_TEXT = 64 * 1024
@@ -184,7 +195,10 @@ _STATE = "spec.genesis.state"
 
 @dataclass(frozen=True)
 class Source:
-    """Something that holds files by name: ``says`` names it for people, such as ``ConfigMap counter``."""
+    """A set of named files in which artifacts are looked up: a ConfigMap, or a local directory that stands in for one.
+
+    ``description`` identifies the source in error messages, such as ``ConfigMap counter``.
+    """
 
     says: str
     files: Mapping[str, bytes]
@@ -192,25 +206,29 @@ class Source:
 
 @dataclass(frozen=True)
 class Resolved:
-    """The modules of a genesis in order of their ids, and its state; or, when there are ``problems``, not all of it."""
+    """The result of ``resolve_modules``.
+
+    ``modules`` holds the genesis entries: the modules sorted by id, followed by the chunks of a fork's initial state.
+    It is incomplete if there are ``problems``.
+    """
 
     modules: tuple[GenesisModule, ...] = ()
     problems: tuple[InvalidField, ...] = ()
 
 
 def named_config_maps(genesis: GenesisSpec) -> tuple[str, ...]:
-    """Returns the names of the ConfigMaps that a genesis needs, each once."""
+    """Return the names of the ConfigMaps that the genesis spec refers to, without duplicates."""
     references = [artifact.config_map_key_ref for artifact in artifacts_of(genesis)]
     return tuple(dict.fromkeys(reference.name for reference in references if reference))
 
 
 def names_blobs(genesis: GenesisSpec) -> bool:
-    """True when a module or the state is named by its content id alone."""
+    """Return whether the genesis spec refers to a module or to the initial state by content id only."""
     return any(artifact.blob for artifact in artifacts_of(genesis))
 
 
 def artifacts_of(genesis: GenesisSpec) -> list[ArtifactSpec]:
-    """Returns where the modules come from, and the state unless what is said of it is wrong."""
+    """Return the artifact references of the modules and of the initial state. An invalid state reference is skipped."""
     found = [item.artifact for item in genesis.modules]
     with contextlib.suppress(InvalidManifest):
         found += [read_spec(ArtifactSpec, genesis.state)] if genesis.state else []
@@ -224,9 +242,11 @@ def resolve_modules(
     others: Iterable[Source] = (),
     sandbox: Sandbox | None = None,
 ) -> Resolved:
-    """Returns the modules and the state that the spec names, from the ConfigMaps by name and, for blobs, from all.
+    """Load and validate the modules and the initial state that the genesis spec refers to.
 
-    Every module is checked as a world would check it; ``sandbox`` checks the code itself as well.
+    ConfigMap references are looked up in ``config_maps`` by name. Content ids are searched for in ``config_maps`` and
+    in ``other_sources``. Each module gets the checks that a running world would apply, and its code is validated too if
+    a ``sandbox`` is given. Errors are collected in the result instead of being raised.
     """
     sources = [*config_maps.values(), *others]
     found: list[tuple[str, GenesisModule]] = []
@@ -256,7 +276,10 @@ def resolve_modules(
 def _state(
     genesis: GenesisSpec, config_maps: Mapping[str, Source], sources: Sequence[Source]
 ) -> tuple[bytes, Tree | None]:
-    """Returns the state that the spec names as a genesis carries it, and what a world takes over of it."""
+    """Return a fork's encoded initial state and the state tree that it inherits, or ``(b"", None)`` without a state.
+
+    Raises InvalidField if the file is missing or invalid.
+    """
     if not genesis.state:
         return b"", None
     source, key = _place(read_spec(ArtifactSpec, genesis.state), _STATE, config_maps, sources)
@@ -273,6 +296,10 @@ def _state(
 def _resolve(
     spec: ModuleSpec, field: str, config_maps: Mapping[str, Source], sources: Sequence[Source]
 ) -> GenesisModule:
+    """Load the code and the manifest of one module, and raise InvalidField unless they match each other and ``spec``.
+
+    ``field`` is the path of ``spec`` in the World, for error messages.
+    """
     source, key = _place(spec.artifact, f"{field}.artifact", config_maps, sources)
     name = _manifest_key(source, key, f"{field}.artifact")
     code, place = source.files[key], f"{field}.artifact: {source.says}, {name}"
@@ -306,7 +333,7 @@ def _resolve(
 def _place(
     artifact: ArtifactSpec, field: str, config_maps: Mapping[str, Source], sources: Sequence[Source]
 ) -> tuple[Source, str]:
-    """Returns where the code is: the source and the key in it."""
+    """Return the source that holds an artifact and the artifact's key in it, or raise InvalidField if there is none."""
     reference = artifact.config_map_key_ref
     if reference is None:
         return _blob(artifact.blob, f"{field}.blob", sources)
@@ -333,6 +360,7 @@ def _place(
 
 
 def _blob(blob: str, field: str, sources: Sequence[Source]) -> tuple[Source, str]:
+    """Return the source and the key of the first file with the content id ``blob``, or raise InvalidField."""
     for source in sources:
         for key, data in source.files.items():
             if content_id(data) == blob:
@@ -347,6 +375,10 @@ def _blob(blob: str, field: str, sources: Sequence[Source]) -> tuple[Source, str
 
 
 def _manifest_key(source: Source, key: str, field: str) -> str:
+    """Return the key of the manifest for the code under ``key``: ``<name>.json``, or else ``manifest.json``.
+
+    Raises InvalidField if the source has neither.
+    """
     own = f"{key.removesuffix('.wasm')}.json"
     for name in (own, MANIFEST_KEY):
         if name in source.files and name != key:

@@ -1,7 +1,7 @@
-"""Rules for edits of a manifest: fields that the genesis fixes, and fields without an effect yet.
+"""Detect edits to immutable fields, and fields whose values have no effect.
 
-On Kubernetes the API server refuses such an edit by the rules that stand with the fields; one machine
-asks here.
+On Kubernetes, the API server rejects forbidden edits through the transition rules of the CRDs. The local supervisor has
+no API server, and calls ``check_change`` to enforce the same rules.
 """
 
 from __future__ import annotations
@@ -16,17 +16,17 @@ from agentworld_core.messages import GenesisModule, Parameters, manifest_of, spl
 from agentworld_core.planning.topology import EFFECTIVE_ROLES, GENESIS_FIELDS
 
 _UP_TO_ALL = ("spec.consensus.faultModel", "spec.governance.threshold", "spec.governance.rules")
-"""What no party of a shared world says for itself."""
+"""The fields that the parties of a shared world decide jointly. They have no effect in the manifest of one party."""
 
 
 def check_change(
     old: Resource, new: Resource, *, settled: bool = True, unknown_key_ids: Collection[str] = ()
 ) -> list[InvalidField]:
-    """Returns everything that forbids writing ``new`` over ``old``; an empty list allows it.
+    """Return the errors that forbid replacing the resource ``old`` with ``new``. An empty list allows the edit.
 
-    ``settled`` says that what the object stands for exists: the genesis of a World, the key of a MembershipKey's
-    generation. Before that a few more things may be corrected. ``unknown_key_ids`` are the entries of
-    ``spec.revoked`` that match no key. Raises ValueError when the two are not one object.
+    ``settled`` is true once the resource has taken effect: a World has its genesis, or a MembershipKey has the key of
+    its generation. Until then, a few more fields may be corrected. ``unknown_key_ids`` are the entries of
+    ``spec.revoked`` that match no key. Raises ValueError if the two resources differ in kind or name.
     """
     if type(old) is not type(new) or old.name != new.name:
         raise ValueError("the old and the new manifest are of different objects")
@@ -60,11 +60,15 @@ def check_change(
 
 
 def _pinned(world: World) -> str | None:
+    """Return ``spec.join.genesisHash``, which may be empty, or None if the World does not join a shared world."""
     return None if world.spec.join is None else world.spec.join.genesis_hash
 
 
 def without_effect(world: World, parameters: Parameters) -> list[str]:
-    """Returns the paths of fields that are set to something else than the genesis document has fixed for ever."""
+    """Return the paths of the World's fields that are set to a different value than the genesis ``parameters`` have.
+
+    The genesis cannot change, so these values have no effect.
+    """
     given = changed_fields(world.spec)
     return [
         path for path in given if path in GENESIS_FIELDS and given[path] != getattr(parameters, GENESIS_FIELDS[path])
@@ -72,20 +76,20 @@ def without_effect(world: World, parameters: Parameters) -> list[str]:
 
 
 def fixed_modules(wanted: GenesisSpec, genesis: Sequence[GenesisModule]) -> bool:
-    """True when the spec names other modules than those that the genesis document has."""
+    """Return whether the spec lists different module ids or versions than the existing genesis contains."""
     documents = [manifest_of(module, "modules") for module in split_modules(genesis)[0]]
     has = [(document["module_id"], document["version"]) for document in documents]
     return sorted(has, key=str) != sorted([(item.module_id, item.version) for item in wanted.modules], key=str)
 
 
 def not_effective(resource: Resource) -> list[str]:
-    """Returns the paths of fields that are set to something other than their default and have no effect."""
+    """Return the paths of the resource's fields that are set to a non-default value but have no effect."""
     if isinstance(resource, Validator):
         return ["spec.roles"] if any(role not in EFFECTIVE_ROLES for role in resource.spec.roles) else []
     if not isinstance(resource, World):
         return []
     given = changed_fields(resource.spec)
-    # Keys are kept beside the blocks, and without a bucket nowhere.
+    # The key backup is stored in the bucket, so recipients have no effect without one.
     lonely = ["spec.backup"] if resource.spec.backup.recipients and resource.spec.storage.object_store is None else []
     lonely += [path for path in _UP_TO_ALL if path in given and resource.spec.join is not None]
     return lonely + [

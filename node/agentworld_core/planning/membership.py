@@ -1,9 +1,12 @@
-"""Membership plan: keys to make and to switch to, revocations, and the next directory epoch.
+"""Plan the next membership step of a world: key rotations, revocations and the next directory epoch.
 
-Joins the plans of members (``changes``) and of keys (``rotation``) for a whole world, level-based: it is given what is
-wished for and what is seen, and never counts on having run before.
+The membership directory is the signed list of validators and their keys. Each change to it is published as a new epoch,
+and only one epoch can be pending at a time. This module combines the member changes with the rotation steps of all
+keys, and selects the change that is published next. Planning is level-triggered: it depends only on the desired and the
+observed state, and never on an earlier run.
 
-A home plans only for validators that it runs. All other members stay as the directory has them.
+A control plane (the operator or the local supervisor) plans only for the validators that it runs. All other members
+stay as the directory lists them.
 """
 
 from __future__ import annotations
@@ -54,23 +57,27 @@ from agentworld_core.planning.genesis import member_of
 from agentworld_core.planning.topology import NodePlan, Topology
 
 FORCE_REMOVE = "agentworld.dev/force-remove"
-"""Set to ``true`` on Validators that leave, or on the World: they may leave although the quorum suffers."""
+"""The annotation that lets validators leave even if that endangers the quorum.
+
+It must be ``true`` on every leaving Validator, or on the World.
+"""
 
 TOO_MANY_LEAVING = "TooManyLeaving"
-"""Reason of a refusal that can be forced: those who stay are too few to lack one of those who leave on the way."""
+"""The reason for refusing a removal when the quorum cannot spare a leaving member. ``FORCE_REMOVE`` overrides it."""
 
 OLDER_NODES = "OlderNodes"
-"""Reason why a protocol upgrade waits: some validators have not reported that they support the version."""
+"""The reason why a protocol upgrade waits: some validators have not reported that they support the version."""
 
 MAX_REASON = 256
 
 
 @dataclass(frozen=True, kw_only=True)
 class MembershipInputs:
-    """Everything that decides about membership.
+    """The desired and the observed state from which ``plan_membership`` derives the next steps.
 
-    ``reports`` and ``peer_ids`` are by node id, ``rings`` by name of the MembershipKey. ``current`` is in force,
-    ``pending`` is signed and on its way. ``replace_first`` are key ids whose revocation waits for their replacement.
+    ``current`` is the active membership directory, and ``pending`` is a signed one that is not active yet. ``reports``
+    and ``peer_ids`` are keyed by node id, and ``rings`` by MembershipKey name. ``revoked`` holds all known revocations.
+    ``replace_first`` holds the ids of the keys whose revocation waits until they have been replaced.
     """
 
     topology: Topology
@@ -82,17 +89,23 @@ class MembershipInputs:
     revoked: Sequence[RevokedKey] = ()
     replace_first: Sequence[str] = ()
     lost: Collection[str] = ()
-    """The MembershipKeys of which nodes trust keys alone that the home does not have."""
+    """The names of the MembershipKeys for which the control plane has lost every private key that the nodes trust."""
     elsewhere: Collection[str] = ()
-    """The members that others run; ``reports`` has those of them that nodes here see in step."""
+    """The ids of the members that another control plane runs. ``reports`` has those that local nodes see in sync."""
     now_ms: int
 
 
 @dataclass(frozen=True, kw_only=True)
 class UpkeepPlan:
-    """What to do now: (key, generation) to make, (key, key id) to switch to, the epoch to publish; and where all is.
+    """The steps that the control plane should take now, and the progress of rotations and member changes.
 
-    ``ended`` are the (key, key id) that nothing trusts or signs with any more: their private halves are destroyed.
+    - ``keys_to_create``: (MembershipKey name, generation) pairs for which a key must be generated.
+    - ``keys_to_activate``: (MembershipKey name, key id) pairs of the keys that should start signing.
+    - ``keys_to_destroy``: (MembershipKey name, key id) pairs of the keys that are neither trusted nor in use anymore,
+      so that their private keys can be deleted.
+    - ``publish``: the changes for the next directory epoch, or None if there is nothing to publish.
+    - ``rotations``: the rotation state of each MembershipKey, by name.
+    - ``members``: the next step of adding, removing or updating members.
     """
 
     make: tuple[tuple[str, int], ...]
@@ -104,16 +117,18 @@ class UpkeepPlan:
 
 
 def plan_membership(facts: MembershipInputs) -> UpkeepPlan:
-    """Returns the next steps of all keys and of the membership as a whole; one directory is in flight at a time."""
+    """Plan the next step of every key rotation and member change, and select at most one directory change to
+    publish.
+    """
     rotations = {key.name: _rotation(facts, key) for key in keys_in_use(facts.topology) if key.name in facts.rings}
     members = _members(facts, rotations)
     lost = {*facts.replace_first, *(entry.key_id for entry in facts.revoked)}
     urgent = [name for name in rotations if facts.rings[name].active_key_id in lost]
-    # First what replaces a revoked key, then who belongs to the world, then ordinary rotations.
+    # Priority: first the replacement of revoked keys, then member changes, then ordinary rotations.
     first = [rotations[name].step for name in urgent]
     later = [rotation.step for name, rotation in rotations.items() if name not in urgent]
     if is_shared(facts.current):
-        # Members wait for the people of other parties, perhaps for days, and hold up no rotation.
+        # A member change needs the approval of other parties, which may take days, so it must not block rotations.
         publish, members = _as_party(facts, _first_change([*first, *later]), members)
     else:
         publish, members = _as_owner(facts, _first_change([*first, members, *later]), members)
@@ -129,13 +144,19 @@ def plan_membership(facts: MembershipInputs) -> UpkeepPlan:
 
 
 def _first_change(steps: Iterable[Step]) -> DirectoryChanges | None:
+    """Return the first of the steps that is a directory change, or None if there is no such step."""
     return next((step for step in steps if isinstance(step, DirectoryChanges)), None)
 
 
 def _as_owner(
     facts: MembershipInputs, publish: DirectoryChanges | None, members: Step
 ) -> tuple[DirectoryChanges | None, Step]:
-    """Returns the epoch to publish and where the members are, for a home whose manifests say who governs, and how."""
+    """Return the directory change to publish and the step to report for members, in a world that is not shared.
+
+    The World's manifest determines the governance keys, the threshold, the fault model and the protocol version here.
+    ``publish`` is the change that a rotation or a member change needs. If there is none, changed settings are
+    published, or else revocations that no directory lists yet.
+    """
     stalled, unknown = _stalled_model(facts), _unknown_rules(facts)
     if publish is not None:
         keys, threshold = _governance(facts, publish.governance)
@@ -149,7 +170,11 @@ def _as_owner(
 def _as_party(
     facts: MembershipInputs, rotation: DirectoryChanges | None, members: Step
 ) -> tuple[DirectoryChanges | None, Step]:
-    """Returns the same for one party of a shared world, which proposes nothing but what concerns itself."""
+    """Return the directory change to propose and the step to report for members, for one party of a shared world.
+
+    A party proposes only changes that concern itself, and none before it has been admitted. A key ``rotation`` goes
+    first, then revocations that no directory lists yet, then the change of ``members``.
+    """
     current, party = facts.current, facts.topology.party
     if not _is_admitted(facts):
         return None, Wait("NotAdmitted", (party,))
@@ -159,7 +184,7 @@ def _as_party(
         except InvalidField as error:
             members = RefusedChange("OneParty", error.message, (party,), "may not have these validators")
     if rotation is not None and rotation.governance is not None:
-        # The members of a party name its governance key.
+        # Each member is labeled with the id of its party's governance key, so the labels must follow a rotation.
         new = next(key.key_id for key in rotation.governance if key not in current.governance)
         renamed = [
             with_party_labels(item, governance=new, address=address_of(item)) if party_of(item) == party else item
@@ -171,16 +196,17 @@ def _as_party(
 
 
 def _is_admitted(facts: MembershipInputs) -> bool:
-    """True when the directory in force has this party with a governance key of this home."""
+    """Return whether the active directory lists this party with a governance key that this control plane holds."""
     key_id = governance_keys(facts.current).get(facts.topology.party, "")
     return any(facts.rings[name].by_id(key_id) for name in facts.topology.governance_keys if name in facts.rings)
 
 
 def members_elsewhere(topology: Topology, first: Directory, current: Directory, held: Collection[str]) -> list[str]:
-    """Returns the ids of the members that this home does not run; it has ``held`` these key ids and peer ids.
+    """Return the ids of the members of the ``current`` directory that this control plane does not run.
 
-    A home runs the members of its party. In a world that is not shared these are those of the first directory, those
-    that are named after the World, and those of which it has had a key or the identity.
+    In a shared world, a control plane runs the members of its party. In any other world, it runs the members of the
+    ``genesis_directory``, the members named ``<world>-<n>``, and the members whose key or network identity it has ever
+    held. ``held_ids`` contains those key ids and peer ids.
     """
 
     def is_own(member: Member) -> bool:
@@ -193,20 +219,23 @@ def members_elsewhere(topology: Topology, first: Directory, current: Directory, 
 
 
 def keys_in_use(topology: Topology) -> list[MembershipKey]:
-    """Returns the MembershipKeys that sign for the world: its governance keys, and one key for each validator."""
+    """Return the MembershipKeys that sign for the world: its governance keys, and the key of each validator."""
     used = [*topology.governance_keys, *(node.key for node in topology.nodes if node.kind == "validator")]
     return [key for key in topology.keys if key.name in used]
 
 
 def node_of_key(topology: Topology, key_name: str) -> NodePlan | None:
-    """Returns the validator that signs with a MembershipKey, None for one of governance."""
+    """Return the validator that signs with the named MembershipKey, or None if there is none, as for a governance
+    key.
+    """
     return next((node for node in topology.nodes if node.kind == "validator" and node.key == key_name), None)
 
 
 def build_next(current: Directory, changes: DirectoryChanges, *, now_ms: int) -> Directory:
-    """Returns the unsigned next epoch.
+    """Build the unsigned directory of the next epoch by applying ``changes`` to ``current``.
 
-    Revocations that would leave a member without any key are left out, and those for which there is no room.
+    A revocation is left out if it would leave a member or governance without any key, or if the directory's list of
+    revoked keys is full. When space is short, currently trusted keys are listed first.
     """
     members = current.members if changes.members is None else tuple(changes.members)
     governance = current.governance if changes.governance is None else tuple(changes.governance)
@@ -228,7 +257,10 @@ def build_next(current: Directory, changes: DirectoryChanges, *, now_ms: int) ->
 
 
 def may_follow(current: Directory, candidate: Directory, revoked: Collection[str]) -> bool:
-    """True when a directory that was signed earlier may still follow ``current`` and trusts no revoked key."""
+    """Return whether an already signed ``candidate`` is still the direct successor of the ``current`` directory.
+
+    It also must not trust any of the ``revoked`` key ids.
+    """
     return (
         candidate.world_id == current.world_id
         and candidate.epoch == current.epoch + 1
@@ -238,6 +270,7 @@ def may_follow(current: Directory, candidate: Directory, revoked: Collection[str
 
 
 def _members(facts: MembershipInputs, rotations: Mapping[str, Rotation]) -> Step:
+    """Derive the desired members from the topology, and return the next step toward them. Remote members are kept."""
     wanted = [
         WantedMember(member=member, synced=member.member_id in facts.reports)
         for member in facts.current.members
@@ -252,11 +285,11 @@ def _members(facts: MembershipInputs, rotations: Mapping[str, Rotation]) -> Step
             member = member_of(node, peer_id, known.keys if known else (signing,))
             member = with_party_labels(member, governance=governance, address=node.address) if governance else member
             report = facts.reports.get(node.node_id)
-            # A node joins with the key that it goes on signing with.
+            # A new member must join with the key that it will keep signing with, so a key change has to finish first.
             ready = known is not None or not isinstance(rotations[node.key].step, MakeKey | SwitchSigning)
             wanted.append(WantedMember(member=member, synced=ready and report is not None and report.in_sync))
         elif known is not None:
-            # A member whose identity or key cannot be read just now is not thereby asked to leave.
+            # Keep a member whose identity or key is temporarily unreadable. Omitting it would remove it from the world.
             wanted.append(WantedMember(member=known, synced=False))
     return plan_members(
         wanted,
@@ -269,18 +302,20 @@ def _members(facts: MembershipInputs, rotations: Mapping[str, Rotation]) -> Step
 
 
 def is_forced(topology: Topology) -> bool:
-    """True when a person has asked for members to leave although the quorum suffers."""
+    """Return whether the ``FORCE_REMOVE`` annotation is set on the World, or on every Validator that is leaving."""
     leaving = [topology.validator(node.name).metadata for node in topology.nodes if node.leaving]
     everyone = bool(leaving) and all(metadata.annotations.get(FORCE_REMOVE) == "true" for metadata in leaving)
     return everyone or topology.world.metadata.annotations.get(FORCE_REMOVE) == "true"
 
 
 def _rotation(facts: MembershipInputs, key: MembershipKey) -> Rotation:
+    """Plan the next rotation step of one MembershipKey."""
     ring = facts.rings[key.name]
     node = node_of_key(facts.topology, key.name)
     member_id = None if key.spec.purpose == "Governance" else node.node_id if node is not None else ""
     if member_id is None and is_shared(facts.current) and not _is_admitted(facts):
-        member_id = f"party {facts.topology.party}"  # its key waits like that of a validator that has yet to join
+        # No member has this id, so the governance key waits like the key of a validator that has not joined yet.
+        member_id = f"party {facts.topology.party}"
     given = RotationInputs(
         ring=ring,
         member_id=member_id,
@@ -298,13 +333,20 @@ def _rotation(facts: MembershipInputs, key: MembershipKey) -> Rotation:
 
 
 def _ended(facts: MembershipInputs, name: str, rotation: Rotation) -> list[str]:
+    """Return the ids of the retired or revoked keys of one MembershipKey whose private keys can be deleted.
+
+    A key is kept while it signs, or while the active or the pending directory trusts it.
+    """
     directories = [facts.current] if facts.pending is None else [facts.current, facts.pending]
     trusted = set().union(*map(trusted_key_ids, directories))
     return [key_id for key_id in rotation.ended if key_id not in trusted and key_id != facts.rings[name].active_key_id]
 
 
 def _stalled_model(facts: MembershipInputs) -> RefusedChange | None:
-    """Returns why the fault model of the World does not come into force now, None when it may."""
+    """Return a refusal if the members in sync would have no quorum under the World's new fault model.
+
+    Returns None if the fault model is unchanged, can be activated, or is forced.
+    """
     wanted = facts.topology.world.spec.consensus.fault_model
     if wanted == facts.current.fault_model or is_forced(facts.topology):
         return None
@@ -314,7 +356,10 @@ def _stalled_model(facts: MembershipInputs) -> RefusedChange | None:
 
 
 def _unknown_rules(facts: MembershipInputs) -> RefusedChange | None:
-    """Returns why the world does not go on by newer rules now, None when it may: others would be left behind."""
+    """Return a refusal if the requested protocol upgrade would leave members behind, and None otherwise.
+
+    Every member must have reported that it supports the new version.
+    """
     wanted = facts.topology.world.spec.governance.rules or 0
     names = [member.member_id for member in facts.current.members]
     older = [name for name in names if name not in facts.reports or facts.reports[name].rules < wanted]
@@ -328,8 +373,10 @@ def _unknown_rules(facts: MembershipInputs) -> RefusedChange | None:
 
 
 def _rules(facts: MembershipInputs, *, stalled: bool, unknown: bool) -> DirectoryChanges | None:
-    """Returns the epoch that takes over a changed fault model, unless stalled, threshold, or governance keys, and newer
-    rules of actions, unless nodes do not know them.
+    """Return the directory change that applies the World's governance, fault model and protocol version.
+
+    ``keep_fault_model`` and ``keep_protocol_version`` leave the respective setting as it is. Returns None if nothing
+    would change.
     """
     current = facts.current
     rules = current.rules if unknown else max(current.rules, facts.topology.world.spec.governance.rules or 0)
@@ -349,10 +396,11 @@ def _rules(facts: MembershipInputs, *, stalled: bool, unknown: bool) -> Director
 
 
 def _governance(facts: MembershipInputs, trusted: Iterable[KeyEntry] | None) -> tuple[tuple[KeyEntry, ...], int]:
-    """Returns the governance keys and the threshold of an epoch that is to trust these keys, None for the present ones.
+    """Return the governance keys and the threshold for the next epoch.
 
-    Each MembershipKey has one key there, its newest. Those that the World names no more go as soon as the others reach
-    its threshold, so that nobody governs beside the person who comes instead.
+    ``trusted`` holds the candidate keys, and None stands for the current ones. Of each MembershipKey, only the newest
+    usable generation is kept. Keys that the World no longer lists are dropped as soon as the listed keys can meet its
+    threshold, so that a replaced key holder does not govern alongside the successor.
     """
     names, spec = facts.topology.governance_keys, facts.topology.world.spec.governance
     rings = [facts.rings[name] for name in names if name in facts.rings]
@@ -363,13 +411,17 @@ def _governance(facts: MembershipInputs, trusted: Iterable[KeyEntry] | None) -> 
     followed = [key_id for key_ids in own for key_id in key_ids[:-1]]
     kept = tuple(key for key in trusted if key.key_id not in followed)
     if len(rings) < len(names) or len([key_ids for key_ids in own if key_ids]) < spec.threshold:
-        # Keys that are still to be trusted come first; the rotation brings them in.
+        # Not enough of the listed keys are trusted yet. Their rotations add them, and until then the old keys and the
+        # old threshold must stay.
         return kept, facts.current.governance_threshold
     return tuple(key for key in kept if any(ring.by_id(key.key_id) for ring in rings)), spec.threshold
 
 
 def _unlisted_revocations(facts: MembershipInputs) -> DirectoryChanges | None:
-    """Returns the epoch that lists revocations which no epoch lists yet, where nothing else carries them."""
+    """Return a directory change that only adds the revocations that the current directory does not list.
+
+    Returns None if there are none, or if none of them can be listed yet.
+    """
     listed = {entry.key_id for entry in facts.current.revoked}
     missing = tuple(entry for entry in facts.revoked if entry.key_id not in listed)
     changes = DirectoryChanges(revoked=missing, reason="list revoked keys")
@@ -379,20 +431,20 @@ def _unlisted_revocations(facts: MembershipInputs) -> DirectoryChanges | None:
 
 
 def _is_bare_without(member: Member, key_id: str, gone: Collection[str]) -> bool:
-    """True when this key is one of the member's, and all of the member's keys go."""
+    """Return whether ``key_id`` belongs to the member, and all keys of the member are among ``revoked_ids``."""
     return any(key.key_id == key_id for key in member.keys) and all(key.key_id in gone for key in member.keys)
 
 
-# The newest key generation that should exist.
+# Key generations.
 
 
 def wanted_generation(
     spec: MembershipKeySpec, ring: KeyRing, *, now_ms: int, replace_first: Collection[str] = ()
 ) -> int:
-    """Returns the generation that a MembershipKey should be at; times are wall milliseconds.
+    """Return the key generation that a MembershipKey should have now. ``now_ms`` is Unix time.
 
-    A person asks for the next one by raising ``spec.generation``, the clock when the newest has signed for
-    ``spec.rotation.interval``, and a revocation that must wait for a replacement (``replace_first``) asks too.
+    A new generation is needed if the user has increased ``spec.generation``, if a scheduled rotation is due, or if the
+    newest key is in ``replace_first`` because its revocation waits for a replacement.
     """
     newest = ring.newest
     if newest is None:
@@ -405,9 +457,10 @@ def wanted_generation(
 
 
 def next_rotation_ms(spec: MembershipKeySpec, ring: KeyRing, *, now_ms: int) -> int | None:
-    """Returns when the clock asks for the next generation, None when it does not, or a rotation is under way.
+    """Return the Unix time in milliseconds at which the key's next scheduled rotation is due.
 
-    One that was due while its window was closed, or nobody was there to begin it, waits until the window opens.
+    Returns None if no rotation is scheduled, or if one is in progress. A rotation that becomes due outside its window,
+    or that was missed because no control plane was running, is postponed until the window opens.
     """
     newest, rotation, progress = ring.newest, spec.rotation, ring.progress
     if not rotation.interval_ms or rotation.suspend or newest is None:
@@ -421,15 +474,18 @@ def next_rotation_ms(spec: MembershipKeySpec, ring: KeyRing, *, now_ms: int) -> 
     return due_ms if opens_ms == now_ms else opens_ms
 
 
-# Revocation requests: carried out now, deferred, or refused.
+# Revocation requests.
 
 FORCE_REVOKE = "agentworld.dev/force-revoke"
-"""Set to ``true`` on a MembershipKey: its entries of ``revoked`` are carried out although the world may stop."""
+"""The annotation that, set to ``true`` on a MembershipKey, executes its revocations even if the world may halt."""
 
 
 @dataclass(frozen=True)
 class RevocationRequest:
-    """One entry of ``spec.revoked`` to carry out: of which MembershipKey, and whether a person forces it."""
+    """One pending entry of ``spec.revoked``.
+
+    ``key`` names its MembershipKey, and ``forced`` reflects ``FORCE_REVOKE``.
+    """
 
     key: str
     entry: RevokedSpec
@@ -438,10 +494,13 @@ class RevocationRequest:
 
 @dataclass(frozen=True, kw_only=True)
 class RevocationPlan:
-    """Statements to sign now, key ids whose replacement must come first, and refusals with the way out by key id.
+    """The decision for each pending revocation request.
 
-    ``unknown`` are ids that no key of the world has. Nothing trusts them, so there is nothing to sign; if a key comes
-    that has one, it is revoked.
+    - ``sign``: the requests for which a revocation statement should be signed now.
+    - ``replace_first``: the ids of the keys that must be replaced before they are revoked.
+    - ``refused``: the reason and the remedy for each refused request, by key id.
+    - ``unknown``: the ids that match no key of the world. No node trusts them, so there is nothing to sign. If such a
+      key appears later, it is revoked then.
     """
 
     sign: tuple[RevocationRequest, ...] = ()
@@ -451,7 +510,10 @@ class RevocationPlan:
 
 
 SIGNED_AT_ONCE = 64
-"""So many revocations are signed in a pass, and given to a node: each costs every node a write, and it has to vote."""
+"""The maximum number of revocations that one reconcile signs, and that are sent to a node together.
+
+Each revocation costs every node a disk write, and the nodes must keep voting in the meantime.
+"""
 
 
 def plan_revocations(
@@ -462,12 +524,14 @@ def plan_revocations(
     made: Collection[str] = (),
     present: Collection[str] = (),
 ) -> RevocationPlan:
-    """Returns what to do about every entry of ``spec.revoked`` that no statement covers yet.
+    """Decide for each pending entry of ``spec.revoked`` whether to sign it now, defer it or refuse it.
 
-    ``known`` are the key ids that are revoked already, ``made`` those of all MembershipKeys, and ``present`` the
-    members that can vote now. A key that would take the last usable governance key, or the quorum, with it is not
-    revoked at once: the first is refused unless forced, the second waits until the key has been replaced, because a
-    world without a quorum could not even put the replacement in force.
+    ``already_revoked`` holds the ids of the keys that have a revocation statement, ``own_key_ids`` the key ids of all
+    MembershipKeys, and ``present`` the ids of the members that can vote now.
+
+    Unless it is forced, a revocation that would leave too few usable governance keys is refused. One that would cost
+    the quorum is deferred until the key has been replaced, because a world without a quorum could not activate the
+    replacement.
     """
     listed = {item.key_id for item in directory.revoked}
     revoked = {*known, *listed}
@@ -480,7 +544,7 @@ def plan_revocations(
         for entry in key.spec.revoked
         if entry.key_id not in revoked
     ]
-    # What the nodes trust is the most urgent.
+    # Keys that the nodes currently trust are the most urgent.
     asked.sort(key=lambda request: request.entry.key_id not in trusted)
     sign: list[RevocationRequest] = []
     replace_first: list[str] = []
@@ -496,7 +560,7 @@ def plan_revocations(
         elif problem:
             refused[key_id] = problem
         elif key_id in governing and key_id in made and is_shared(directory):
-            replace_first.append(key_id)  # a party names its next key with this one
+            replace_first.append(key_id)  # A party needs its current governance key to sign for the next one.
         elif not request.forced and key_id in trusted and _breaks_quorum(directory, revoked, key_id, present):
             replace_first.append(key_id)
         else:
@@ -512,6 +576,7 @@ _REPLACE_IT = "raise spec.generation of the MembershipKey instead: when its over
 
 
 def _takes_governance(directory: Directory, key_id: str, revoked: Collection[str]) -> str:
+    """Return why revoking ``key_id`` would leave too few governance keys, or an empty string if it would not."""
     try:
         check_governance_remains(directory, key_id, revoked_key_ids=revoked)
     except StateMismatch as error:
@@ -520,34 +585,30 @@ def _takes_governance(directory: Directory, key_id: str, revoked: Collection[str
 
 
 def _breaks_quorum(directory: Directory, revoked: Collection[str], key_id: str, present: Collection[str]) -> bool:
-    """True when those who can vote now could not decide the replacement of this key without it.
+    """Return whether revoking the key now would leave the ``present`` members without a quorum to replace it.
 
-    False as well when all members together could not decide with it: then waiting would not help.
+    Returns False if the members have no quorum even with this key, because waiting would not help then. In a shared
+    world, every revocation of a member's last key is assumed to endanger the quorum.
     """
     before, after = _able(directory, revoked), _able(directory, {*revoked, key_id})
     if after == before or why_it_stalls(directory, present=before) is not None:
         return False
     if is_shared(directory):
-        return True  # other parties may be revoking theirs at this moment, and none of them could take that back
+        return True  # Other parties may be revoking their keys at the same time, and a revocation cannot be undone.
     return why_it_stalls(directory, present=[name for name in after if name in present]) is not None
 
 
 def _able(directory: Directory, revoked: Collection[str]) -> list[str]:
-    """Returns the members that have a key which counts."""
+    """Return the ids of the members that have at least one key that is not revoked."""
     return [member.member_id for member in directory.members if any(key.key_id not in revoked for key in member.keys)]
 
 
-# Next directory change, one member at a time.
-#
-# A validator joins only after it has caught up, so that the larger quorum can be reached. It leaves the directory
-# before its node goes. Each epoch removes no more weight than a quorum can lack, so several leave one after the other.
-# What is left over is refused unless forced. So is removing a member, or giving one another weight, when those who are
-# there could not decide then: no later change could be decided either.
+# Member changes.
 
 
 @dataclass(frozen=True)
 class WantedMember:
-    """A node that should be a member, and whether it has caught up with the chain."""
+    """A desired member of the directory. ``synced`` is true if its node has caught up with the chain."""
 
     member: Member
     synced: bool
@@ -562,10 +623,11 @@ def plan_members(
     force: bool = False,
     present: Collection[str] = (),
 ) -> Step:
-    """Returns the next step towards the wanted members.
+    """Return the next step toward the ``wanted`` members: a directory change, a wait, a refusal, or ``Done``.
 
-    ``current`` is in force, ``pending`` submitted or committed but not in force yet. The keys of those who are members
-    already are left to the rotation. ``revoked`` are all revocations known, ``present`` the nodes that have caught up.
+    ``current`` is the active directory, and ``pending`` is one that is submitted or committed but not active yet.
+    ``revoked`` holds all known revocations, and ``present`` the ids of the nodes that are in sync. ``force`` skips the
+    quorum safety checks. The keys of existing members are not changed here, since key rotation does that.
     """
     by_id = {item.member.member_id: item.member for item in wanted}
     unwanted = tuple(member.member_id for member in current.members if member.member_id not in by_id)
@@ -604,7 +666,9 @@ def plan_members(
 
 
 def why_it_stalls(changed: Directory, *, present: Collection[str]) -> str | None:
-    """Returns why the members that are present could decide nothing under a directory; None when they could."""
+    """Return a message that explains why the ``present`` members have no quorum in a directory, or None if they
+    have.
+    """
     if is_quorum(changed, present):
         return None
     away = [member.member_id for member in changed.members if member.member_id not in present]
@@ -615,11 +679,16 @@ def why_it_stalls(changed: Directory, *, present: Collection[str]) -> str | None
 
 
 def _updated(member: Member, wanted: Member) -> Member:
+    """Return ``member`` with the peer id, weight and roles of ``wanted``. Its keys are kept."""
     return dataclasses.replace(member, peer_id=wanted.peer_id, weight=wanted.weight, roles=wanted.roles)
 
 
 def _next_to_leave(current: Directory, unwanted: Collection[str], present: Collection[str] = ()) -> tuple[str, ...]:
-    """Returns those who may leave with the next epoch, as a quorum can lack them all; who is away leaves first."""
+    """Return the ids of the ``unwanted`` members that can leave together in the next epoch.
+
+    Their total weight does not exceed the weight that the quorum can spare. Members that are not ``present`` are chosen
+    first.
+    """
     spare = total_weight(current) - quorum_weight(current)
     weights = {member.member_id: member.weight for member in current.members if member.member_id in unwanted}
     chosen = []
@@ -631,7 +700,9 @@ def _next_to_leave(current: Directory, unwanted: Collection[str], present: Colle
 
 
 def why_too_many(current: Directory, leaving: Collection[str]) -> str | None:
-    """Returns why members may not leave a directory, not even one after the other; None when they may."""
+    """Return a message that explains why the members cannot all leave, even over several epochs, or None if they
+    can.
+    """
     while leaving:
         gone = _next_to_leave(current, leaving)
         if not gone:
@@ -644,5 +715,6 @@ def why_too_many(current: Directory, leaving: Collection[str]) -> str | None:
 
 
 def _has_other_weight(member: Member, changed: Directory) -> bool:
+    """Return whether the ``changed`` directory lists the member with a different weight."""
     found = find_member(changed, member.member_id)
     return found is not None and found.weight != member.weight

@@ -1,6 +1,7 @@
-"""Configuration file of a node.
+"""The two configuration files of a node: ``NodeConfig`` is read at startup, and ``NodeSettings`` is reloaded.
 
-The operator writes it into a ConfigMap, ``agentworld up`` into the node's folder; both from the same topology plan.
+Both are derived from the world's topology. The operator writes them into ConfigMaps, and the local supervisor
+(``agentworld up``) writes them to disk.
 """
 
 from __future__ import annotations
@@ -47,26 +48,30 @@ _port = integer(0, 65_535)
 _T = TypeVar("_T")
 _texts = unique_strings(text(), 256)
 PEERS_FILE = "peers.json"
-"""Name of the file with the validators and their addresses."""
+"""The name of the file that lists the validators and their addresses."""
 SETTINGS_FILE = "settings.json"
-"""Name of the file with the settings that nodes follow; it lies beside the ``peers_file``."""
+"""The name of the file that holds the ``NodeSettings``. It is in the same directory as the peers file."""
 
 
 def host_port(host: str, port: int) -> str:
-    """Returns an address with its port, as URLs and lists of peers have it."""
+    """Format an address as ``host:port``, with an IPv6 host in brackets."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 @dataclass(frozen=True, kw_only=True)
 class LeaseConfig:
-    """How the writer is chosen: by a Kubernetes Lease, by a file on one machine, or by rotation (``none``)."""
+    """The storage and the timings of a lease, such as the one that elects the sequencer.
+
+    ``kind`` selects a Kubernetes Lease (``namespace`` and ``name``), a file on one machine (``path``), or ``none``,
+    with which validators propose in turn.
+    """
 
     kind: Annotated[str, choice("none", "file", "kubernetes")] = "none"
     path: Annotated[str, text()] = ""
     namespace: Annotated[str, text()] = ""
     name: Annotated[str, text()] = ""
     heartbeat_name: Annotated[str, text()] = ""
-    """What the cluster calls the node, where that is not its id; older nodes also renew a Lease of this name."""
+    """The node's name in the cluster, which may differ from its id. Older nodes also renew a Lease of this name."""
     duration_ms: Annotated[int, _count] = 15_000
     renew_deadline_ms: Annotated[int, _count] = 10_000
     retry_period_ms: Annotated[int, _count] = 2_000
@@ -76,11 +81,12 @@ class LeaseConfig:
             raise InvalidField("is required for a file lease", field="path")
         if self.kind == "kubernetes" and not (self.namespace and self.name):
             raise InvalidField("namespace and name are required for a Kubernetes lease")
-        _ = self.timings  # checked also where no lease is kept: a wrong number must not wait for a change of kind
+        # Validate the timings even without a lease, so that a later change of ``kind`` cannot reveal an invalid value.
+        _ = self.timings
 
     @property
     def timings(self) -> LeaseTimings:
-        """The timings of the lease; raises InvalidField when they contradict each other."""
+        """The lease timings as one value. Raises InvalidField if they contradict each other."""
         return LeaseTimings(
             duration_ms=self.duration_ms,
             renew_deadline_ms=self.renew_deadline_ms,
@@ -90,7 +96,11 @@ class LeaseConfig:
 
 @dataclass(frozen=True, kw_only=True)
 class SealedKeys:
-    """The keys of a world, encrypted for ``spec.backup.recipients``: ``data`` in base64, ``name`` when and of what."""
+    """A world's key backup, encrypted for ``spec.backup.recipients``.
+
+    ``data`` is the ciphertext in base64. ``name`` consists of the creation time and a digest of the content. Both are
+    empty if there is no backup.
+    """
 
     name: Annotated[str, text()] = ""
     data: Annotated[str, text(2**19)] = ""
@@ -98,39 +108,47 @@ class SealedKeys:
 
 @dataclass(frozen=True, kw_only=True)
 class Renewal:
-    """The signed directory, in base64, by which other validators go on with the world after the block of a height."""
+    """The rekeying of a world that was restored without its validators' keys.
+
+    ``directory`` is the signed membership directory with the new keys, in base64. It applies to the blocks after
+    ``height``.
+    """
 
     height: Annotated[int, _count] = 0
     directory: Annotated[str, text(2**20)] = ""
 
     @staticmethod
     def of(height: int, directory: Directory) -> Renewal:
-        """Returns the setting for a directory."""
+        """Create the setting that activates ``directory`` after the block at ``height``."""
         return Renewal(height=height, directory=base64.b64encode(encode(directory)).decode())
 
     def decoded(self) -> Directory | None:
-        """Returns the directory, None where there is none."""
+        """Return the decoded membership directory, or None if no rekeying is set."""
         return decode(Directory, base64.b64decode(self.directory)) if self.directory else None
 
 
 @dataclass(frozen=True, kw_only=True)
 class NodeSettings:
-    """What a node follows while it runs; both homes write it into a file that it reads again.
+    """The settings that the control plane writes to ``settings.json``, and that a running node reloads.
 
-    The first fields are sections of the World, spelt and carried as they are, so a new field in one of them reaches
-    the node by itself. What ``NodeConfig`` says too is taken from there. A node ignores fields that it does not know;
-    only older ones refuse the file for one in ``revocation`` or ``replay``.
+    The fields from ``mempool`` to ``replay`` are sections of the World's spec, copied under the same names, so a field
+    that is added to one of these sections reaches the nodes automatically. For a value that ``NodeConfig`` also has,
+    the node uses the one in ``NodeConfig``. Nodes ignore unknown fields, except that older releases reject the file if
+    ``revocation`` or ``replay`` contains one.
 
-    ``reconcile_lease`` is the name or the path of the lease under which one node compares the revocations of all.
-    Without it, each compares for itself. ``replay_lease`` begins the name of the lease of whoever replays the dead
-    letters of a node; the node's own name follows. A node takes these two up when it starts. ``secrets_folder`` holds
-    the secrets of the sinks of alerts and of the object store, each in a file ``<secret>_<key>``. ``suspended`` are
-    nodes whose silence is wanted. ``reached`` is a height that the world is known to have had, 0 before its first
-    block: a validator that starts below it waits for a node that has the blocks, instead of making others.
-    ``sealed`` is what nodes put into the bucket beside the blocks. ``renewal`` is for a world that was restored without
-    the keys of its validators.
-    ``restored`` names the bucket from which the world came back, where that is not its own, and the last block that
-    counts there.
+    - ``reconcile_lease``: the name or path of the lease whose holder compares the revoked keys of all validators. If it
+      is empty, each validator compares for itself. It is read only at startup.
+    - ``replay_lease``: the prefix of the leases whose holders replay dead letters. A node appends its own name. It is
+      read only at startup.
+    - ``secrets_folder``: the directory with the credentials for the alert sinks and the object store, each in a file
+      named ``<secret>_<key>``.
+    - ``suspended``: the ids of the validators that are stopped on purpose, and are not expected to respond.
+    - ``reached``: a height that the world is known to have reached, or 0 before its first block. A validator that
+      starts below it waits for a peer that has the blocks, instead of committing different ones.
+    - ``sealed``: the encrypted key backup that nodes upload to the bucket.
+    - ``renewal``: the new validator keys of a world that was restored without the old ones.
+    - ``restored``: the bucket from which the world was restored, if that is not its own bucket, and the last valid
+      height in it.
     """
 
     mempool: MempoolSpec = dataclasses.field(default_factory=MempoolSpec)
@@ -151,7 +169,7 @@ class NodeSettings:
     restored: RestoreSpec | None = None
 
     def to_dict(self) -> dict[str, Any]:
-        """Returns plain data for JSON, with what is not as by default; ``from_dict`` reads it back."""
+        """Serialize the settings to JSON-compatible data for ``from_dict``, omitting default values."""
         written = as_manifest(self)
         return written | {
             name: written[section][name] for name, section in _OUTSIDE.items() if name in written.get(section, {})
@@ -159,28 +177,33 @@ class NodeSettings:
 
     @staticmethod
     def from_dict(data: Mapping[str, Any]) -> NodeSettings:
-        """Returns the settings, without those that only a later release knows; InvalidField names one that is wrong."""
+        """Parse the settings, ignoring the fields that only a later release knows.
+
+        Raises InvalidField for the first invalid field.
+        """
         outside = {section: {name: data[name]} for name, section in _OUTSIDE.items() if name in data}
         return _read(NodeSettings, prune_to_schema(NodeSettings, {**outside, **data}), spelling=camel_case)
 
 
 _OUTSIDE = {"republishInterval": "network", "objectStore": "storage"}
-"""Fields that stand a second time outside of their section, where nodes and operators look that know no section."""
+"""The fields that are also written at the top level, each with its section. Older releases read them only there."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class NodeConfig:
-    """Settings of one node; paths are absolute, ports 0 mean "any free port", times are milliseconds.
+    """The configuration that a node reads at startup.
 
-    The host 0.0.0.0 stands for all addresses of the machine, those of IPv6 too, and so does ``::``.
+    The fields are frozen at those of the first release, because a World may run an older image, which rejects unknown
+    fields. Add new settings to ``NodeSettings`` instead.
 
-    A World may name an older image, which refuses fields that it does not know. So there are none but those of the
-    first release; ``NodeSettings`` can have more.
+    Paths are absolute, and times are in milliseconds. Port 0 selects any free port. The hosts ``0.0.0.0`` and ``::``
+    both stand for all IPv4 and IPv6 addresses of the machine. Some fields have special values:
 
-    ``max_blob_bytes`` 0 means no limit, as does ``mempool_max_per_source`` 0, which is half of ``mempool_max_actions``
-    where a document does not say it. With ``mempool_expiry_ms`` 0 nothing expires. ``verification_workers`` 0 means one
-    for each core, up to eight. ``rate_limit_per_second`` is that of the actions of each client address, 0 for no limit;
-    ``rate_limit_burst`` 0 means as many at once as in a second.
+    - ``max_blob_bytes``, ``mempool_max_per_source`` and ``mempool_expiry_ms``: 0 means no limit. If the file omits
+      ``mempool_max_per_source``, it is half of ``mempool_max_actions``.
+    - ``verification_workers``: 0 means one thread per core, up to eight.
+    - ``rate_limit_per_second``: the number of actions per client address, where 0 means no limit.
+    - ``rate_limit_burst``: 0 means the same as ``rate_limit_per_second``.
     """
 
     world_id: Annotated[str, identifier]
@@ -214,28 +237,28 @@ class NodeConfig:
 
     @property
     def only_observes(self) -> bool:
-        """True for a node without a role in which it would pass actions on."""
+        """Whether the node is neither a validator nor a gateway, and therefore does not accept or forward actions."""
         return not {"validator", "gateway"}.intersection(self.roles)
 
     @property
     def only_stores(self) -> bool:
-        """True for a node that executes nothing, and takes from others what belongs to a block."""
+        """Whether the node stores blocks without executing them, and therefore fetches their results from peers."""
         return "storage" in self.roles and not {"validator", "gateway", "executor"}.intersection(self.roles)
 
     @property
     def rate_limit(self) -> RateLimit | None:
-        """How many actions a client may submit; None for no limit."""
+        """The limit on the actions that one client address may submit, or None if there is no limit."""
         rate = self.rate_limit_per_second
         return RateLimit(per_second=rate, burst=self.rate_limit_burst or rate) if rate else None
 
     def to_dict(self) -> dict[str, Any]:
-        """Returns plain data for JSON; ``from_dict`` reads it back."""
+        """Serialize the configuration to JSON-compatible data for ``from_dict``."""
         plain = {**vars(self), "lease": {**vars(self.lease)}}
         return {key: list(value) if isinstance(value, tuple) else value for key, value in plain.items()}
 
     @staticmethod
     def from_dict(data: Mapping[str, Any]) -> NodeConfig:
-        """Returns the config, or raises InvalidField that names the field that is unknown, missing or wrong."""
+        """Parse a configuration, or raise InvalidField for the first field that is unknown, missing or invalid."""
         config = _read(NodeConfig, data, spelling=str)
         if "mempool_max_per_source" not in data:
             config = dataclasses.replace(config, mempool_max_per_source=half_of(config.mempool_max_actions))
@@ -250,6 +273,7 @@ class NodeConfig:
 
 
 def _read(kind: type[_T], data: Mapping[str, Any], *, spelling: Callable[[str], str]) -> _T:
+    """Parse ``data`` into the dataclass ``kind``. If it is invalid, raise only the first violation."""
     try:
         return read_spec(kind, data, spelling)
     except InvalidManifest as error:
@@ -257,5 +281,5 @@ def _read(kind: type[_T], data: Mapping[str, Any], *, spelling: Callable[[str], 
 
 
 def half_of(max_actions: int) -> int:
-    """Returns how many actions one source may have waiting by default; at least one."""
+    """Return the default limit of pending actions from one source: half of ``max_actions``, but at least one."""
     return max(1, max_actions // 2)

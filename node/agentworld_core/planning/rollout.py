@@ -1,6 +1,7 @@
-"""Roll of a change: which validator is replaced next, or what that waits for.
+"""Plan rolling updates: select the next validator to replace, or explain why the rollout must wait.
 
-One at a time, so that a change that no node bears costs one validator and never the quorum.
+Validators are replaced one at a time, and each must be healthy again before the next is replaced. A change that breaks
+nodes therefore stops the rollout after one validator, instead of taking down the quorum.
 """
 
 from __future__ import annotations
@@ -14,29 +15,36 @@ from agentworld_core.membership.parties import members_by_party, party_of_id
 from agentworld_core.messages import Directory
 
 RESTARTED_AT = "agentworld.dev/restarted-at"
-"""The annotation by which a person asks that all nodes start again; any other value asks once more."""
+"""The annotation that requests a rolling restart of all nodes. Each new value requests another restart."""
 
 TURNS = 3
-"""How many Worlds are rolled at a time for something that none of them asked for."""
+"""The maximum number of Worlds that roll out a new default image at the same time."""
 
 _TURN_MS = 600_000
-"""After this time without a word a turn is over: the World is gone, or somebody else looks after it."""
+"""A turn that has not been renewed for this long expires. Its World was deleted, or another operator manages it."""
 
 _STUCK_MS = 600_000
 """A rollout that has replaced no pod for this long is stuck."""
 
+# The parties of a shared world replace validators in turns of this length, which follow from the wall clock.
 PARTY_TURN_MS = 120_000
 _TO_BEGIN_MS = 30_000
-"""Each party of a shared world has a turn by the clock, and begins only early in it. Clocks differ by 60 s at most, so
-the next party has 30 s to see that a validator is away."""
+"""A party starts a replacement only within this time from the start of its turn.
+
+Clocks differ by at most 60 s, so the next party has at least 30 s to notice that a validator is down.
+"""
 
 
 @dataclass(frozen=True, kw_only=True)
 class RollNode:
-    """A validator that should run.
+    """The state of one validator that should be running, as input for planning a rollout.
 
-    ``lacks`` says what it lacks to do its part, by its own account; with ``votes`` it can vote all the same. ``keep``
-    says why its pod has to stay, and ``strangers`` are those with which it has no connection.
+    - ``outdated``: its pod must be replaced.
+    - ``is_sequencer``: it is the leader that currently orders actions.
+    - ``problem``: why the validator is not fully healthy, according to its own status. Empty if it is healthy.
+    - ``votes``: it can vote now, which is possible even with a ``problem``.
+    - ``keep_reason``: why its pod must not be deleted. Empty if it may be deleted.
+    - ``unconnected_peers``: the names of the validators to which it has no connection.
     """
 
     name: str
@@ -50,9 +58,10 @@ class RollNode:
 
 @dataclass(frozen=True, kw_only=True)
 class RollStep:
-    """The validator to replace now, or in words what the roll waits for.
+    """The next step of a rollout: either the name of the validator to ``replace``, or a ``wait_reason`` for the user.
 
-    ``held`` says that nothing moves for now, and ``until_ms`` when to look again, where nothing else tells.
+    ``held`` is true if the rollout is on hold, as opposed to in progress and waiting for a node. ``until_ms`` is the
+    time at which to check again if no event triggers a check sooner.
     """
 
     replace: str = ""
@@ -62,7 +71,10 @@ class RollStep:
 
 
 def hold_of(strategy: UpdateStrategySpec, *, now_ms: int) -> RollStep | None:
-    """Returns what keeps every pod as it is for now, None when nothing does."""
+    """Return a held step if the rollout is paused or its maintenance window is closed, and None otherwise.
+
+    Such a hold applies to all pods, including gateways and observers.
+    """
     if strategy.pause:
         return RollStep(held=True, waits="spec.updateStrategy.pause is set; they are replaced once it is false")
     window = strategy.window
@@ -74,7 +86,10 @@ def hold_of(strategy: UpdateStrategySpec, *, now_ms: int) -> RollStep | None:
 
 
 def validators_wait(strategy: UpdateStrategySpec, *, now_ms: int) -> RollStep | None:
-    """Returns what keeps the validators as they are, if not all pods; None when nothing does."""
+    """Return a held step if the update strategy forbids replacing validators now, and None otherwise.
+
+    In addition to a pause and a closed window, the strategy ``OnDelete`` holds validators.
+    """
     held = hold_of(strategy, now_ms=now_ms)
     if held is None and strategy.type == "OnDelete":
         says = "spec.updateStrategy.type is OnDelete; each is replaced when you delete its pod"
@@ -85,21 +100,22 @@ def validators_wait(strategy: UpdateStrategySpec, *, now_ms: int) -> RollStep | 
 def next_step(
     nodes: Sequence[RollNode], strategy: UpdateStrategySpec, *, now_ms: int, followers: str = ""
 ) -> RollStep | None:
-    """Returns the next step of a roll, None when no validator is outdated.
+    """Return the next step of a rollout, or None if no validator is outdated.
 
-    ``followers`` says which nodes without a vote are being replaced. They go first: a change that they cannot bear
-    costs no vote.
+    ``followers`` is a message that names the gateways or observers that are being replaced, or empty if there are none.
+    Healthy validators wait for them, so that a broken change fails on nodes that have no vote.
     """
     outdated = [node for node in nodes if node.outdated]
     if not outdated:
         return None
     if held := validators_wait(strategy, now_ms=now_ms):
         return held
-    # The one before has to be back; where it never comes back, the next would not either.
+    # Every updated validator must be healthy first. If one does not recover, the next one would not recover either.
     for node in nodes:
         if node.lacks and not node.outdated:
             return RollStep(waits=f"{node.name} {node.lacks}")
-    # Who does not vote has nothing to lose. The writer comes last, so that the lease moves once.
+    # Unhealthy and non-voting validators go first, because restarting them costs the least. The sequencer goes last, so
+    # that the lease moves only once.
     first, *others = sorted(outdated, key=lambda node: (bool(node.keep), not node.lacks, node.votes, node.writes))
     if first.keep:
         return RollStep(waits=f"{first.name} {first.keep}")
@@ -111,15 +127,17 @@ def next_step(
 
 
 def wait_for_others(directory: Directory, member_id: str, *, present: Collection[str], now_ms: int) -> RollStep | None:
-    """Returns what a validator of a shared world waits for before it is replaced, None when it may go now.
+    """Return a waiting step if a validator of a shared world must not be replaced now, and None if it may be.
 
-    ``present`` are the members that can vote. One that cannot has nothing to lose.
+    The validator waits while the quorum depends on it because other members are down, and until its party's turn
+    starts. ``present`` holds the ids of the members that can vote. A validator that cannot vote never waits.
     """
     order, members = list(members_by_party(directory)), [member.member_id for member in directory.members]
     if not order or member_id not in present or member_id not in members:
         return None
     away = [name for name in members if name not in present]
-    # Where all are needed, as among three parties, the world pauses for each; then at least not for long.
+    # If no member is down, proceed even if the quorum needs all of them, as with three parties. Waiting would not help,
+    # and the world only pauses briefly for each replacement.
     if away and not is_quorum(directory, [name for name in present if name != member_id]):
         return RollStep(waits=f"the quorum needs {member_id} while others are away: {', '.join(away)}")
     round_ms = PARTY_TURN_MS * len(order)
@@ -131,9 +149,11 @@ def wait_for_others(directory: Directory, member_id: str, *, present: Collection
 
 
 def _who_has_not_met(nodes: Sequence[RollNode], first: RollNode) -> str:
-    """Returns who would hear of each other only through the one that is to go; the world would stand still then.
+    """Return a message that names validators that are not connected directly, or an empty string if there are none.
 
-    Names may lead to the pods of before for half a minute, so two that have just begun do not find each other at once.
+    Connections of ``candidate`` itself are ignored. Two unconnected validators might reach each other only through the
+    candidate, so replacing it could halt the world. This happens after restarts, because DNS names may resolve to the
+    old pods for half a minute.
     """
     for node in nodes:
         apart = [name for name in node.strangers if first.name not in (node.name, name)]
@@ -144,7 +164,11 @@ def _who_has_not_met(nodes: Sequence[RollNode], first: RollNode) -> str:
 
 @dataclass(kw_only=True)
 class _Turn:
-    """The turn of one World. ``outdated`` has not changed since ``progress_ms``."""
+    """The rollout state of a World that has a turn.
+
+    ``seen_ms`` is when the turn was last renewed. The list of ``outdated`` pods has not changed since ``progress_ms``.
+    ``image_failed_ms`` is when a pod with the new image was last seen failing.
+    """
 
     seen_ms: int
     progress_ms: int
@@ -155,16 +179,18 @@ class _Turn:
         return now_ms - self.progress_ms >= _STUCK_MS
 
     def is_released(self, now_ms: int) -> bool:
-        # A failure is remembered for a while, because a pod that is being tried again shows none for a moment.
+        """Return whether the turn no longer counts toward the limit, because it is stuck without an image failure."""
+        # A failure is remembered for a while, because a pod that is being restarted briefly shows no error.
         image_fails = self.image_failed_ms is not None and now_ms - self.image_failed_ms < _STUCK_MS
         return self.is_stuck(now_ms) and not image_fails
 
 
 class Turns:
-    """Limits how many Worlds, named ``namespace/name``, roll to a new default image at the same time.
+    """Limits how many Worlds roll out a new default image at the same time. Worlds are named ``namespace/name``.
 
-    A stuck rollout counts towards the limit only if pods with the new image fail in it. That keeps a broken image from
-    reaching every World, while a quota or a missing machine holds up no other World. The turns are kept in memory only.
+    A World must hold a turn to replace pods. A stuck rollout counts toward the limit only if its pods fail with the new
+    image. That keeps a broken image from reaching every World, while a quota or a missing machine in one World does not
+    block the others. Turns are kept in memory only.
     """
 
     def __init__(self) -> None:
@@ -172,15 +198,15 @@ class Turns:
 
     @property
     def taken(self) -> list[str]:
-        """The Worlds whose turn it is."""
+        """The sorted names of the Worlds that hold a turn."""
         return sorted(self._taken)
 
     def has(self, world: str) -> bool:
-        """True while it is the turn of a World."""
+        """Return whether the World holds a turn."""
         return world in self._taken
 
     def take(self, world: str, *, now_ms: int) -> bool:
-        """Gives a World its turn, or goes on with it; False while it is that of others."""
+        """Acquire or renew a turn for the World, and return whether it holds one. Expired turns are dropped first."""
         self._taken = {name: turn for name, turn in self._taken.items() if now_ms - turn.seen_ms < _TURN_MS}
         if world not in self._taken and len(self.ahead_of(world, now_ms=now_ms)) >= TURNS:
             return False
@@ -188,9 +214,9 @@ class Turns:
         return True
 
     def ahead_of(self, world: str, *, now_ms: int) -> list[str]:
-        """Return the rollouts that count towards the limit for a World that asks for a turn.
+        """Return the Worlds whose rollouts count toward the limit when ``world`` requests a turn.
 
-        The stuck rollouts of another namespace count as one. They may share a cause there, such as a missing pull
+        All stuck rollouts in another namespace count as one. They may have a common cause there, such as a missing pull
         secret, and one tenant must not block the others.
         """
         counted, stuck_namespaces = [], set()
@@ -206,11 +232,11 @@ class Turns:
         return counted
 
     def is_stuck(self, world: str, *, now_ms: int) -> bool:
-        """Return whether a World has a turn and has replaced no pod for a long time."""
+        """Return whether the World holds a turn and has not replaced a pod for ten minutes."""
         return world in self._taken and self._taken[world].is_stuck(now_ms)
 
     def observe(self, world: str, *, outdated: tuple[str, ...], image_fails: bool, now_ms: int) -> None:
-        """Record the state of a World's rollout, if it has a turn."""
+        """Record which pods of a World are outdated, and whether the new image fails. Does nothing without a turn."""
         turn = self._taken.get(world)
         if turn is None:
             return
@@ -221,11 +247,11 @@ class Turns:
             turn.image_failed_ms = turn.seen_ms = now_ms
 
     def resume(self, world: str, *, now_ms: int) -> bool:
-        """Return whether a World may replace a validator now. If its turn was released, it needs a new one."""
+        """Return whether the World may replace a validator now. If its turn was released, it must acquire a new one."""
         if world in self._taken and self._taken[world].is_released(now_ms):
             self.end(world)
         return self.take(world, now_ms=now_ms)
 
     def end(self, world: str) -> None:
-        """Ends the turn of a World, if it has one."""
+        """Give up the World's turn, if it holds one."""
         self._taken.pop(world, None)

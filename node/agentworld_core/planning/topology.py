@@ -1,7 +1,10 @@
-"""Topology of a world: its nodes, their roles, the signing keys, and how many failures the quorum survives.
+"""Derive a world's topology from its manifests: the nodes, their roles and keys, and the fault tolerance.
 
-One pure plan for both homes. It takes the manifests of a world as they are and says what is missing or contradictory as
-``problems`` (the world cannot start) and ``warnings`` (it can, but a person should know).
+The operator and the local supervisor share this pure function of the manifests. Missing or contradictory settings do
+not raise. They are returned as ``problems``, which prevent the world from starting, or as ``warnings``, which do not.
+
+Some resources are implied by the World and need no manifest: a Validator for each of ``spec.validators.replicas``, a
+MembershipKey for each Validator that has none, and a governance key if the World lists none.
 """
 
 from __future__ import annotations
@@ -25,18 +28,18 @@ from agentworld_core.planning.node_config import ROLES, LeaseConfig, NodeConfig,
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 
 IMPLIED_LABEL = "agentworld.dev/implied"
-"""Set to ``true`` on Validators and MembershipKeys that follow from the World and are not a person's own."""
+"""The label that is ``true`` on the Validators and MembershipKeys that are derived from a World, not user-created."""
 
 WORLD_LABEL = "agentworld.dev/world"
 VALIDATOR_LABEL = "agentworld.dev/validator"
 TRANSFER_TO = "agentworld.dev/transfer-to"
-"""Annotation of a World: the Validator that is to be the writer."""
+"""The annotation of a World that names the Validator to which the sequencer role should be transferred."""
 
 FOLLOWERS = {"gateway": ("gateway",), "observer": ("observer",)}
-"""The kinds of nodes without a vote, each with its roles."""
+"""The kinds of follower nodes, which have no Validator resource and do not vote, each with its roles."""
 
 EFFECTIVE_ROLES = ("validator", "executor", "storage", "gateway")
-"""The roles that change what a Validator does."""
+"""The roles that affect the behavior of a Validator. The other roles are accepted but have no effect."""
 
 NEW_WORLD = Parameters(
     block_interval_ms=100,
@@ -48,15 +51,20 @@ NEW_WORLD = Parameters(
     rules=MAX_PROTOCOL_VERSION,
     beat_ms=1_000,
 )
-"""What the genesis of a new world fixes where its manifest says nothing; docs/performance.md has the measurements."""
+"""The default genesis parameters of a new world. docs/performance.md has the measurements behind them."""
 
 GENESIS_FIELDS = {path: parameter.name for path, parameter in marked_fields(WorldSpec, GenesisParameter)}
-"""Fields of a World that its genesis fixes for ever, each with the name of its parameter there."""
+"""Maps the path of each World field that the genesis fixes permanently to the name of its genesis parameter."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class NodePlan:
-    """One node that runs: its resource name, its id in the world, what it does and which key it signs with."""
+    """One planned node of a world.
+
+    ``name`` is its resource name, and ``node_id`` is its id within the world. ``kind`` is ``validator``, ``gateway`` or
+    ``observer``. For a validator, ``key`` names its MembershipKey, and ``leaving`` is true if it is being drained,
+    deleted or scaled away.
+    """
 
     name: str
     node_id: str
@@ -66,19 +74,22 @@ class NodePlan:
     key: str = ""
     leaving: bool = False
     address: str = ""
-    """Where the other parties of a shared world reach it."""
+    """The address at which the other parties of a shared world reach the node. Empty if none is configured."""
 
     @property
     def votes(self) -> bool:
-        """True when the directory is to hold the node; otherwise a Validator only executes or keeps blocks."""
+        """Whether the node is a voting member. A Validator without this role only executes or stores blocks."""
         return "validator" in self.roles
 
 
 @dataclass(frozen=True, kw_only=True)
 class Topology:
-    """The whole plan of a world; ``validators`` and ``keys`` hold the given and the implied resources, by name.
+    """The desired nodes, keys and parameters of a world, as derived from its manifests by ``plan_world``.
 
-    It ``tolerates`` the loss of so many members, whichever they are.
+    ``validators`` and ``keys`` hold both the user-created and the implied resources, sorted by name. ``implied`` holds
+    the implied resources that the control plane must create or keep up to date. ``tolerates`` is the number of members
+    that can fail, in the worst case, without loss of the quorum. ``problems`` prevent the world from starting, and
+    ``warnings`` do not.
     """
 
     world: World
@@ -92,40 +103,43 @@ class Topology:
     problems: tuple[InvalidField, ...]
     warnings: tuple[str, ...]
     overruled: tuple[str, ...] = ()
-    """Fields that people have set on the Validators of a World whose template decides about them."""
+    """The fields that a user has edited on implied Validators, and that the World's template overrides."""
 
     @property
     def party(self) -> str:
-        """The name under which this home is one party of a shared world; empty where the world is all its own."""
+        """The name of this World's party in a shared world, or an empty string if the world is not shared."""
         return "" if self.world.spec.join is None else self.world.name
 
     @property
     def staying(self) -> tuple[NodePlan, ...]:
-        """The validators that are not leaving, with those that do not vote."""
+        """The validator nodes that are not leaving, including those that do not vote."""
         return tuple(node for node in self.nodes if node.kind == "validator" and not node.leaving)
 
     @property
     def members(self) -> tuple[NodePlan, ...]:
-        """The validators that the directory should hold."""
+        """The voting validators that are not leaving, which the membership directory should list."""
         return tuple(node for node in self.staying if node.votes)
 
     @property
     def storing(self) -> tuple[str, ...]:
-        """The names of the nodes that should have all blocks."""
+        """The names of the validators that have the role ``storage`` and are not leaving.
+
+        They should hold all blocks.
+        """
         return tuple(node.name for node in self.staying if "storage" in node.roles)
 
     @property
     def has_own_keys(self) -> bool:
-        """True when people have brought every private key of the world, and so have it elsewhere too."""
+        """Whether the user supplied every signing key and member identity, and therefore has copies of them."""
         keys = all(key.spec.secret_ref or key.spec.public_key for key in self.keys)
         return keys and all(self.validator(node.name).spec.identity.secret_ref for node in self.members)
 
     def followers(self, kind: str) -> tuple[NodePlan, ...]:
-        """Returns the gateways or the observers."""
+        """Return the nodes of one follower kind: ``gateway`` or ``observer``."""
         return tuple(node for node in self.nodes if node.kind == kind)
 
     def validator(self, name: str) -> Validator:
-        """Returns a validator by resource name; raises KeyError when there is none."""
+        """Return the Validator with this resource name, or raise KeyError."""
         return {validator.name: validator for validator in self.validators}[name]
 
     def is_suspended(self, node: NodePlan) -> bool:
@@ -134,19 +148,19 @@ class Topology:
         return is_requested or self.world.spec.hibernated
 
     def key(self, name: str) -> MembershipKey:
-        """Returns a membership key by resource name; raises KeyError when there is none."""
+        """Return the MembershipKey with this resource name, or raise KeyError."""
         return {key.name: key for key in self.keys}[name]
 
 
 def plan_world(world: World, validators: Iterable[Validator], keys: Iterable[MembershipKey]) -> Topology:
-    """Returns the plan of a world from its own manifest and all Validators and MembershipKeys that may name it."""
+    """Derive the topology of a world. Validators and MembershipKeys that belong to other Worlds are ignored."""
     warnings: list[str] = []
     all_validators, implied_validators = _validators(world, validators)
     all_keys, implied_keys, key_of = _keys(world, all_validators, keys)
     nodes = [_validator_node(world, validator, key_of) for validator in all_validators]
     names = [validator.name for validator in all_validators]
     for kind, roles in FOLLOWERS.items():
-        # A Validator of an earlier release may have such a name.
+        # Skip the names that Validators use. An earlier release allowed a Validator to have a follower's name.
         free = (name for name in (f"{world.name}-{kind}-{n}" for n in itertools.count()) if name not in names)
         replicas = itertools.islice(free, follower_spec(world, kind).replicas)
         nodes += [NodePlan(name=name, node_id=name, kind=kind, roles=roles) for name in replicas]
@@ -182,24 +196,29 @@ def plan_world(world: World, validators: Iterable[Validator], keys: Iterable[Mem
 
 
 def follower_spec(world: World, kind: str) -> FollowerSpec:
-    """Returns what a World says about its gateways or its observers."""
+    """Return the World's ``spec.gateway`` if ``kind`` is ``gateway``, and its ``spec.observers`` otherwise."""
     return world.spec.gateway if kind == "gateway" else world.spec.observers
 
 
 def governance_key_names(world: World) -> tuple[str, ...]:
-    """Returns the names of the world's governance keys: those it names, or the one that is made for it."""
+    """Return the names of the world's governance keys: those in its spec, or else the implied
+    ``<world>-governance``.
+    """
     return world.spec.governance.keys or (f"{world.name}-governance",)
 
 
 def world_parameters(world: World) -> Parameters:
-    """Returns the rules that all nodes share, as a genesis document made from this manifest fixes them."""
+    """Return the parameters of a genesis created from this World: its own settings on top of the defaults."""
     given = changed_fields(world.spec)
     parameters = {name: given[path] for path, name in GENESIS_FIELDS.items() if path in given}
     return dataclasses.replace(NEW_WORLD, **parameters)
 
 
 def node_settings(topology: Topology, node: NodePlan) -> NodeConfig:
-    """Returns what a node's configuration says in every home; folders, ports, peers and the lease's place are added."""
+    """Build the part of a node's startup configuration that follows from the World's spec.
+
+    The caller adds the parts that depend on where the node runs: paths, ports, peers and the location of the lease.
+    """
     spec, rate = topology.world.spec, topology.world.spec.gateway.rate_limit
     return NodeConfig(
         world_id=spec.world_id,
@@ -219,14 +238,17 @@ def node_settings(topology: Topology, node: NodePlan) -> NodeConfig:
         verification_workers=spec.mempool.verification_workers,
         retain_snapshots=spec.storage.retain_snapshots,
         max_blob_bytes=spec.storage.max_blob_bytes,
-        # Also for validators: whether clients reach only the gateways is up to the network.
+        # Validators get the limit too, because only the network setup can keep clients from reaching them directly.
         rate_limit_per_second=rate.requests_per_second if rate else 0,
         rate_limit_burst=rate.burst or rate.requests_per_second if rate else 0,
     )
 
 
 def live_settings(topology: Topology) -> NodeSettings:
-    """Returns what the nodes of a world follow while they run, in every home; the names of leases are added."""
+    """Build the settings that a world's nodes reload while they run, as far as they follow from the manifests.
+
+    The caller adds the remaining settings, such as the names of leases.
+    """
     spec = topology.world.spec
     suspended = tuple(item.spec.validator_id for item in topology.validators if item.spec.suspend)
     sections = [name for name in vars(spec) if name in vars(NodeSettings())]
@@ -234,7 +256,11 @@ def live_settings(topology: Topology) -> NodeSettings:
 
 
 def peers_elsewhere(topology: Topology, directory: Directory | None) -> list[dict[str, object]]:
-    """Returns the rows of the list of peers for the nodes of other parties, by the newest directory that is known."""
+    """Return the entries of the peers file for the nodes of the other parties. Empty if the world is not shared.
+
+    They consist of the other parties' members in ``directory``, which should be the newest known one, and of the
+    bootstrap addresses in ``spec.join.peers`` that belong to no known member.
+    """
     join = topology.world.spec.join
     if join is None:
         return []
@@ -249,7 +275,7 @@ def peers_elsewhere(topology: Topology, directory: Directory | None) -> list[dic
 
 
 def is_surplus(world: World, validator: Validator) -> bool:
-    """True when a validator was made for a replica that the world no longer asks for."""
+    """Return whether a Validator was created for a replica that ``spec.validators.replicas`` no longer includes."""
     if validator.metadata.labels.get(IMPLIED_LABEL) != "true":
         return False
     number = validator.name.removeprefix(f"{world.name}-")
@@ -257,7 +283,10 @@ def is_surplus(world: World, validator: Validator) -> bool:
 
 
 def why_not_named(world: World, validator: Validator) -> InvalidField | None:
-    """Returns why a new Validator may not have its name, None when it may; one that exists goes on under its name."""
+    """Return an error if a Validator's name is reserved for the World's gateways, observers or files, and else None.
+
+    Apply this only to new Validators. An existing one keeps its name.
+    """
     followers = f"{world.name}-({'|'.join(FOLLOWERS)})(-[0-9]+)?"
     if not re.fullmatch(f"peers|settings|{followers}", validator.name):
         return None
@@ -270,6 +299,7 @@ def why_not_named(world: World, validator: Validator) -> InvalidField | None:
 
 
 def _validators(world: World, given: Iterable[Validator]) -> tuple[list[Validator], list[Validator]]:
+    """Return all Validators of the world sorted by name, and the subset that is implied by ``replicas``."""
     ours = {validator.name: validator for validator in given if validator.spec.world == world.name}
     implied = []
     for number in range(world.spec.validators.replicas):
@@ -277,7 +307,7 @@ def _validators(world: World, given: Iterable[Validator]) -> tuple[list[Validato
         if name not in ours or ours[name].metadata.labels.get(IMPLIED_LABEL) == "true":
             existing = ours.get(name)
             metadata = existing.metadata if existing else _implied_metadata(world, name)
-            # What a person says of one of several replicas counts; what the template says stays with the World.
+            # A user may edit the replica's own fields, such as ``suspend``. The World's template overrides the rest.
             own = existing.spec if existing else ValidatorSpec(world=world.name, validator_id=name)
             spec = dataclasses.replace(own, **vars(world.spec.validators.template))
             implied.append(Validator(metadata=metadata, spec=spec))
@@ -288,6 +318,11 @@ def _validators(world: World, given: Iterable[Validator]) -> tuple[list[Validato
 def _keys(
     world: World, validators: list[Validator], given: Iterable[MembershipKey]
 ) -> tuple[list[MembershipKey], list[MembershipKey], dict[str, str]]:
+    """Return the world's MembershipKeys, the implied ones that do not exist yet, and each Validator's key name.
+
+    A user-created key takes precedence over an implied one. The key name is empty if a Validator has no key, because
+    another MembershipKey has its name.
+    """
     own = {key.name: key for key in given if key.spec.world == world.name}
     keys, key_of = dict(own), {}
     if not world.spec.governance.keys:
@@ -305,6 +340,9 @@ def _keys(
 
 
 def _key_problems(world: World, validators: list[Validator], keys: list[MembershipKey]) -> Iterator[InvalidField]:
+    """Yield an error for each missing, duplicate or unsuitable governance key, and each Validator without a unique
+    key.
+    """
     purposes = {key.name: key.spec.purpose for key in keys}
     public_keys = {key.name: key.spec.public_key for key in keys if key.spec.public_key}
     owners: dict[str, str] = {}
@@ -351,9 +389,11 @@ def _key_problems(world: World, validators: list[Validator], keys: list[Membersh
 
 
 def _validator_node(world: World, validator: Validator, key_of: dict[str, str]) -> NodePlan:
+    """Build the node plan of a Validator. ``key_names`` maps each Validator's name to its MembershipKey's name."""
     votes = "validator" in validator.spec.roles
-    # Who votes executes in any case, and its image may be of the first release, whose nodes refuse the role executor.
-    # Those without effect stay too: without them every pod that has one would look outdated.
+    # Drop the role executor from a voting node. It executes blocks anyway, and its image may be from the first release,
+    # which rejects that role. Other node roles stay even if they have no effect, because dropping them would make every
+    # existing pod that has one look outdated.
     roles = [role for role in validator.spec.roles if role in ROLES and not (votes and role == "executor")]
     given = world.spec.join.addresses if world.spec.join else ()
     addresses = {f"{world.name}-{number}": address for number, address in enumerate(given)}
@@ -361,7 +401,7 @@ def _validator_node(world: World, validator: Validator, key_of: dict[str, str]) 
         name=validator.name,
         node_id=validator.spec.validator_id,
         kind="validator",
-        # Every validator may become the writer.
+        # Every voting validator may become the sequencer.
         roles=tuple(dict.fromkeys([*roles, "sequencer"] if votes else roles)),
         weight=validator.spec.weight,
         key=key_of[validator.name],
@@ -371,6 +411,7 @@ def _validator_node(world: World, validator: Validator, key_of: dict[str, str]) 
 
 
 def _party_problems(world: World, nodes: list[NodePlan], keys: list[MembershipKey]) -> Iterator[InvalidField]:
+    """Yield errors if a party of a shared world has validator ids of another party, or unsuitable governance keys."""
     if world.spec.join is None:
         return
     for node in nodes:
@@ -384,6 +425,7 @@ def _party_problems(world: World, nodes: list[NodePlan], keys: list[MembershipKe
 
 
 def _node_problems(world: World, nodes: list[NodePlan]) -> Iterator[InvalidField]:
+    """Yield errors for too few or too many voting validators, reserved node names and duplicate node ids."""
     count = len([node for node in nodes if node.votes and not node.leaving])
     if not count:
         yield InvalidField(
@@ -400,7 +442,7 @@ def _node_problems(world: World, nodes: list[NodePlan]) -> Iterator[InvalidField
             value=count,
             remedy=f"use at most {MAX_MEMBERS}",
         )
-    # Older nodes renew a Lease of their own name, which must be none of the world's.
+    # Older nodes renew a Lease that is named after the node. It must not collide with one of the world's Leases.
     taken = (f"{world.name}-sequencer", f"{world.name}-reconcile")
     for name in [node.name for node in nodes]:
         if name in taken or name.startswith(f"{world.name}-replay-"):
@@ -425,19 +467,23 @@ def _implied_metadata(world: World, name: str) -> Metadata:
 
 
 def _implied_key(world: World, name: str, *, validator: str) -> MembershipKey:
+    """Build the implied MembershipKey of a validator, or the implied governance key if ``validator`` is empty."""
     purpose = "Validator" if validator else "Governance"
     spec = MembershipKeySpec(world=world.name, purpose=purpose, validator=validator)
     return MembershipKey(metadata=_implied_metadata(world, name), spec=spec)
 
 
 def _order(name: str) -> tuple[str, int, str]:
-    """Sorts ``aurora-2`` before ``aurora-10``."""
+    """Return a sort key that compares numeric suffixes as numbers, so that ``aurora-2`` comes before ``aurora-10``."""
     stem, _, number = name.rpartition("-")
     return (stem, int(number), name) if number.isdigit() else (name, -1, name)
 
 
 def tolerated_faults(weights: Iterable[int], fault_model: str) -> int:
-    """Returns how many members with these weights may be lost, whichever they are: the heaviest go first."""
+    """Return how many members with these voting weights can fail without loss of the quorum.
+
+    This is the worst case, in which the heaviest members fail first.
+    """
     heaviest_first = sorted(weights, reverse=True)
     needed = quorum_of(sum(heaviest_first), fault_model)
     return sum(1 for lost in range(1, len(heaviest_first)) if sum(heaviest_first[lost:]) >= needed)
