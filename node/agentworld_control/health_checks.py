@@ -28,7 +28,11 @@ from agentworld_core.membership.drafts import Draft
 from agentworld_core.membership.parties import key_names, members_by_party, party_of, risk_warnings
 from agentworld_core.membership.rotation import RefusedChange, is_idle
 from agentworld_core.messages import Directory, Genesis, Revocation, split_modules
-from agentworld_core.planning.immutable_fields import fixed_modules, not_effective, without_effect
+from agentworld_core.planning.immutable_fields import (
+    fields_overridden_by_genesis,
+    ineffective_fields,
+    modules_differ_from_genesis,
+)
 from agentworld_core.planning.membership import FORCE_REMOVE, OLDER_NODES, TOO_MANY_LEAVING
 from agentworld_core.planning.topology import Topology
 from agentworld_core.world.modules.capacity import size_warning
@@ -65,16 +69,18 @@ def check_manifests(topology: Topology, genesis: Genesis | None) -> Iterator[Con
         yield true(reasons.PAUSED, reasons.PAUSED, "nothing is changed until spec.paused is false; the nodes run on")
     if topology.warnings:
         yield false(reasons.FAULT_TOLERANT, reasons.NO_FAULT_TOLERATED, _joined(topology.warnings))
-    fixed_by_genesis = without_effect(world, genesis.parameters) if genesis else []
+    fixed_by_genesis = fields_overridden_by_genesis(world, genesis.parameters) if genesis else []
     if genesis and not topology.party:
-        if fixed_modules(world.spec.genesis, genesis.modules):
+        if modules_differ_from_genesis(world.spec.genesis, genesis.modules):
             fixed_by_genesis.append("spec.genesis.modules")
         has_initial_state = bool(split_modules(genesis.modules)[1])
         if bool(world.spec.genesis.state) != has_initial_state:
             fixed_by_genesis.append("spec.genesis.state")
-    ineffective = not_effective(world)
-    ineffective += [f"Validator {item.name} {path}" for item in topology.validators for path in not_effective(item)]
-    overruled = listing(topology.overruled, limit=20)
+    ineffective = ineffective_fields(world)
+    ineffective += [
+        f"Validator {item.name} {path}" for item in topology.validators for path in ineffective_fields(item)
+    ]
+    overruled = listing(topology.overridden_fields, limit=20)
     messages = []
     if _STATE_LIMIT_FIELD in fixed_by_genesis:
         fixed_by_genesis.remove(_STATE_LIMIT_FIELD)
@@ -85,7 +91,7 @@ def check_manifests(topology: Topology, genesis: Genesis | None) -> Iterator[Con
         )
     if ineffective:
         messages.append(f"accepted, but without effect yet: {listing(ineffective, limit=20)}")
-    if topology.overruled:
+    if topology.overridden_fields:
         messages.append(f"spec.validators.template of the World says otherwise: {overruled}")
     if messages:
         yield false(

@@ -57,18 +57,18 @@ from agentworld_core.membership.rotation import NodeReport, RefusedChange, Rotat
 from agentworld_core.messages import Directory, Genesis, KeyEntry, Revocation, RevokedKey
 from agentworld_core.planning.membership import (
     FORCE_REVOKE,
-    SIGNED_AT_ONCE,
+    MAX_REVOCATIONS_PER_RECONCILE,
     MembershipInputs,
+    MembershipPlan,
     RevocationPlan,
-    UpkeepPlan,
-    build_next,
+    build_next_directory,
+    is_valid_successor,
     keys_in_use,
-    may_follow,
-    members_elsewhere,
     next_rotation_ms,
     node_of_key,
     plan_membership,
     plan_revocations,
+    remote_member_ids,
 )
 from agentworld_core.planning.topology import NodePlan, Topology
 from agentworld_core.signing import signed_bytes, valid_signatures
@@ -134,7 +134,7 @@ class MembershipResult:
     behind: bool = False
     """Whether all nodes are missing blocks that are known to exist, so that ``directory`` may be outdated."""
     pending: Directory | None = None
-    plan: UpkeepPlan | None = None
+    plan: MembershipPlan | None = None
     active: Mapping[str, str] = field(default_factory=dict)
     peer_ids: Mapping[str, str] = field(default_factory=dict)
     statements: Mapping[str, Revocation] = field(default_factory=dict)
@@ -281,7 +281,11 @@ class _MembershipReconciler:
             result,
             statements=statements,
             revocations=plan_revocations(
-                self._topology.keys, current, statements, made=self._key_ids(), present=self._present_members(current)
+                self._topology.keys,
+                current,
+                statements,
+                own_key_ids=self._key_ids(),
+                present=self._present_members(current),
             ),
             refused_directory=before.refused_directory if self._observation.now_ms < before.refused_until_ms else None,
             refused_until_ms=before.refused_until_ms,
@@ -292,7 +296,7 @@ class _MembershipReconciler:
             result = replace(result, unsigned=before.unsigned)
         # Step 3: plan. Drop the stored next directory if it is outdated, or trusts a key that has since been revoked.
         revoked = [item.key_id for item in _all_revoked_keys(current, result.statements)]
-        if signed.directory is not None and may_follow(current, signed.directory, revoked):
+        if signed.directory is not None and is_valid_successor(current, signed.directory, revoked):
             result = replace(result, pending=collector.signed_since(signed.directory, result.statements))
         if result.pending is None:
             result = replace(result, pending=next((item for item in complete if isinstance(item, Directory)), None))
@@ -349,7 +353,7 @@ class _MembershipReconciler:
                 log.warning("the directories of node %s: %s", name, error)
             else:
                 held = {*self._key_ids(), *self._observation.peer_ids.values(), *self._observation.kept_key_ids}
-                self._remote_members = members_elsewhere(self._topology, genesis.directory, current, held)
+                self._remote_members = remote_member_ids(self._topology, genesis.directory, current, held)
                 return current
         return None
 
@@ -582,7 +586,7 @@ class _MembershipReconciler:
         refusals = await self._publish_revocations(current, statements)
         max_unconfirmed = max((len(statements.keys() - report.revoked) for report in self._reports.values()), default=0)
         has_signed = len(statements) > len(result.statements)
-        has_more_to_send = max_unconfirmed > SIGNED_AT_ONCE and not refusals
+        has_more_to_send = max_unconfirmed > MAX_REVOCATIONS_PER_RECONCILE and not refusals
         return replace(
             result,
             statements=statements,
@@ -612,7 +616,9 @@ class _MembershipReconciler:
         missing = [
             (name, statement)
             for name, report in sorted(self._reports.items())
-            for statement in [item for key_id, item in ordered if key_id not in report.revoked][:SIGNED_AT_ONCE]
+            for statement in [item for key_id, item in ordered if key_id not in report.revoked][
+                :MAX_REVOCATIONS_PER_RECONCILE
+            ]
         ]
         refusals = await asyncio.gather(
             *(
@@ -655,13 +661,13 @@ class _MembershipReconciler:
     # Steps 4 to 6: keys, the next directory, and key directories.
 
     async def _apply_plan(
-        self, current: Directory, result: MembershipResult, plan: UpkeepPlan, collector: SignatureCollector
+        self, current: Directory, result: MembershipResult, plan: MembershipPlan, collector: SignatureCollector
     ) -> MembershipResult:
         """Create and switch keys, publish the next directory, and delete retired keys, as the plan requires.
 
         Return the updated result. A step that fails is retried in the next reconcile.
         """
-        active = {**result.active, **dict(plan.switch)}
+        active = {**result.active, **dict(plan.keys_to_activate)}
         due = []
         key_errors = list(result.wrong_keys)
         for name, rotation in plan.rotations.items():
@@ -671,18 +677,18 @@ class _MembershipReconciler:
             due.append(
                 next_rotation_ms(self._keys[name].spec, self._backend.ring(name), now_ms=self._observation.now_ms)
             )
-        for name, generation in plan.make:
+        for name, generation in plan.keys_to_create:
             log.info("make generation %d of key %s", generation, name)
             try:
                 await self._backend.make_key(self._keys[name], generation)
             except InvalidField as error:
                 key_errors.append((name, error))
-        for name, key_id in plan.switch:
+        for name, key_id in plan.keys_to_activate:
             log.info("key %s signs with %s from now on", name, key_id)
         result = replace(
             result,
             wrong_keys=tuple(key_errors),
-            moved=bool(result.moved or plan.make or plan.switch),
+            moved=bool(result.moved or plan.keys_to_create or plan.keys_to_activate),
             due_ms=tuple(until for until in due if until is not None),
         )
         result = await self._publish_directory(current, result, plan.publish, collector)
@@ -709,7 +715,7 @@ class _MembershipReconciler:
         if changes is not None and result.pending is None and not announced and result.refused_directory is None:
             try:
                 proposed = collector.directory(
-                    build_next(current, changes, now_ms=self._observation.now_ms), result.statements
+                    build_next_directory(current, changes, now_ms=self._observation.now_ms), result.statements
                 )
             except AgentWorldError as error:
                 log.warning("directory epoch %d of %s: %s", current.epoch + 1, current.world_id, error)

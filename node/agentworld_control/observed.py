@@ -167,7 +167,7 @@ class ObservedWorld(Observation):
     def storage(self) -> StorageSummary:
         """A summary of the nodes that store the world's complete history, and of the state of its bucket backup."""
         members = {node.name: self.statuses.get(node.name) for node in self.topology.staying}
-        return storage_of(members, self.topology.storing, has_own_keys=self.topology.has_own_keys)
+        return storage_of(members, self.topology.storage_node_names, has_own_keys=self.topology.has_own_keys)
 
     @property
     def validators(self) -> list[NodePlan]:

@@ -14,7 +14,7 @@ from agentworld_core.membership.directory import key_entry
 from agentworld_core.membership.parties import address_of, with_party_labels
 from agentworld_core.membership.party_cards import Card, Invitation
 from agentworld_core.messages import Directory
-from agentworld_core.planning.genesis import member_of
+from agentworld_core.planning.genesis import build_member
 from agentworld_core.planning.topology import Topology
 from agentworld_core.signing import Ed25519Signer
 
@@ -35,7 +35,7 @@ def build_card(home: HasSigners, topology: Topology, identities: Mapping[str, Ed
     keys = {name: key_entry(signer.public_key, generation) for name, (generation, signer) in newest.items()}
     members = [
         with_party_labels(
-            member_of(node, peer_id_of(identities[node.name].public_key), (keys[node.key],)),
+            build_member(node, peer_id_of(identities[node.name].public_key), (keys[node.key],)),
             governance=keys[names[0]].key_id,
             address=node.address,
         )

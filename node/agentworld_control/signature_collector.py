@@ -23,7 +23,7 @@ from agentworld_core.membership.directory import check_next_directory, check_pro
 from agentworld_core.membership.drafts import Draft, read_draft, same_document
 from agentworld_core.messages import Directory, Genesis, GenesisModule, KeyEntry, Revocation
 from agentworld_core.planning.genesis import build_genesis, sign_genesis
-from agentworld_core.planning.membership import may_follow
+from agentworld_core.planning.membership import is_valid_successor
 from agentworld_core.planning.topology import Topology
 from agentworld_core.signing import Ed25519Signer, add_signature
 
@@ -63,7 +63,7 @@ class SignatureCollector:
             if isinstance(document, Revocation):
                 applies = document.world_id == self._current.world_id and document.key_id not in revoked
             else:
-                applies = isinstance(document, Directory) and may_follow(self._current, document, revoked)
+                applies = isinstance(document, Directory) and is_valid_successor(self._current, document, revoked)
             if applies:
                 # The file is untrusted, so take the valid signers from the active directory instead.
                 draft = replace(stored, current=self._current, revoked=tuple(sorted(revoked)), names=names)

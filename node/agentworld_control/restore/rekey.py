@@ -27,7 +27,7 @@ from agentworld_core.membership.drafts import Draft
 from agentworld_core.membership.parties import governance_keys, members_by_party
 from agentworld_core.membership.rotation import KeyRing
 from agentworld_core.messages import Directory
-from agentworld_core.planning.genesis import member_of
+from agentworld_core.planning.genesis import build_member
 from agentworld_core.planning.topology import Topology
 from agentworld_core.signing import Ed25519Signer
 
@@ -98,7 +98,7 @@ def rekey_validators(
         entry = key_entry(signer.public_key, max(used, default=0) + 1)
         extended = previous_key.with_signer(entry, topology.key(node.key).spec.generation, signer)
         keys[node.key] = extended.signing_with([entry.key_id])
-        members.append(member_of(node, peer_id_of(identity.public_key), (entry,)))
+        members.append(build_member(node, peer_id_of(identity.public_key), (entry,)))
     changes = DirectoryChanges(members=members, reason="the validators have lost their keys")
     directory = dataclasses.replace(next_directory(last, changes, now_ms=now_ms), activation_delay=0)
     governance = [entry.key_id for entry in last.governance]

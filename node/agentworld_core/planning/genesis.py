@@ -61,21 +61,21 @@ def build_genesis(
     for name in (*topology.governance_keys, *(node.key for node in topology.members)):
         if name not in keys:
             raise InvalidField("has no key yet", field="keys", value=name)
-    members = [member_of(node, peer_ids[node.name], (keys[node.key],)) for node in topology.members]
-    world = topology.world.spec
-    named, state = split_modules(modules)
-    if len(named) != len(world.genesis.modules) or bool(state) != bool(world.genesis.state):
-        raise InvalidField("are not resolved", field="spec.genesis.modules", value=len(world.genesis.modules))
+    members = [build_member(node, peer_ids[node.name], (keys[node.key],)) for node in topology.members]
+    spec = topology.world.spec
+    module_entries, state = split_modules(modules)
+    if len(module_entries) != len(spec.genesis.modules) or bool(state) != bool(spec.genesis.state):
+        raise InvalidField("are not resolved", field="spec.genesis.modules", value=len(spec.genesis.modules))
     directory = first_directory(
-        world.world_id,
+        spec.world_id,
         members,
         [keys[name] for name in topology.governance_keys],
-        threshold=world.governance.threshold,
-        fault_model=world.consensus.fault_model,
+        threshold=spec.governance.threshold,
+        fault_model=spec.consensus.fault_model,
         issued_at_ms=created_at_ms,
     )
     genesis = Genesis(
-        world_id=world.world_id,
+        world_id=spec.world_id,
         created_at_ms=created_at_ms,
         parameters=topology.parameters,
         directory=directory,
@@ -87,7 +87,7 @@ def build_genesis(
     return genesis
 
 
-def shared_genesis(
+def build_shared_genesis(
     world: World, cards: Sequence[Card], *, threshold: int | None, created_at_ms: int, modules: Sequence[GenesisModule]
 ) -> Genesis:
     """Build the unsigned genesis of a shared world from the cards of its founding parties.
@@ -131,29 +131,29 @@ def check_founded_together(genesis: Genesis) -> None:
     Signatures are not verified, so the genesis may still be unsigned.
     """
     if not is_shared(genesis.directory) or not genesis.parameters.leaseless:
-        says = "belongs to one home, whose keys can sign another history under the same genesis hash"
+        message = "belongs to one home, whose keys can sign another history under the same genesis hash"
         remedy = "follow it with `agentworld observe`, or found a world together: `agentworld found`"
-        raise InvalidField(says, field="world", value=genesis.world_id, remedy=remedy)
+        raise InvalidField(message, field="world", value=genesis.world_id, remedy=remedy)
     check_party_limits(genesis.directory)
 
 
-def check_shared(genesis: Genesis, *, world_id: str, pinned: str) -> None:
+def check_shared_genesis(genesis: Genesis, *, world_id: str, pinned: str) -> None:
     """Verify the genesis that a party is about to join.
 
     It must have the ``pinned`` hash and the given ``world_id``, be valid, and belong to a shared world in which no
     party can decide alone. Raises HashMismatch, WrongWorld or another AgentWorldError otherwise.
     """
     if genesis_hash(genesis) != pinned:
-        says = f"the genesis that is there is another one, {genesis_hash(genesis)}"
-        raise HashMismatch(says, field="spec.join.genesisHash", value=pinned, remedy="ask for the invitation again")
+        message = f"the genesis that is there is another one, {genesis_hash(genesis)}"
+        raise HashMismatch(message, field="spec.join.genesisHash", value=pinned, remedy="ask for the invitation again")
     if genesis.world_id != world_id:
-        says = "is not the world of spec.join.genesisHash"
-        raise WrongWorld(says, field="spec.worldId", value=world_id, remedy=f"use {genesis.world_id}")
+        message = "is not the world of spec.join.genesisHash"
+        raise WrongWorld(message, field="spec.worldId", value=world_id, remedy=f"use {genesis.world_id}")
     check_genesis(genesis)
     check_founded_together(genesis)
 
 
-def member_of(node: NodePlan, peer_id: str, keys: tuple[KeyEntry, ...]) -> Member:
+def build_member(node: NodePlan, peer_id: str, keys: tuple[KeyEntry, ...]) -> Member:
     """Build the membership directory entry of a planned validator."""
     return Member(member_id=node.node_id, peer_id=peer_id, keys=keys, weight=node.weight, roles=node.roles)
 
@@ -164,8 +164,8 @@ def sign_genesis(genesis: Genesis, signers: Iterable[Signer]) -> Genesis:
     Raises InvalidField if the signers hold fewer governance keys than the threshold requires.
     """
     signers = list(signers)
-    trusted = [entry.key_id for entry in genesis.directory.governance]
-    count = len([signer for signer in signers if signer.key_id in trusted])
+    governance_key_ids = [entry.key_id for entry in genesis.directory.governance]
+    count = len([signer for signer in signers if signer.key_id in governance_key_ids])
     if count < genesis.directory.governance_threshold:
         raise InvalidField(
             "has fewer governance signers than its threshold",
@@ -188,13 +188,13 @@ ARTIFACT_LABEL = "agentworld.dev/artifact"
 """The label that is set to ``true`` on the ConfigMaps that are searched for ``blob`` artifacts."""
 
 MANIFEST_KEY = "manifest.json"
-MAX_MANIFEST_TEXT = 64 * 1024
-_FIELD = "spec.genesis.modules"
-_STATE = "spec.genesis.state"
+MAX_MANIFEST_BYTES = 64 * 1024
+_MODULES_FIELD = "spec.genesis.modules"
+_STATE_FIELD = "spec.genesis.state"
 
 
 @dataclass(frozen=True)
-class Source:
+class ArtifactSource:
     """A set of named files in which artifacts are looked up: a ConfigMap, or a local directory that stands in for one.
 
     ``description`` identifies the source in error messages, such as ``ConfigMap counter``.
@@ -205,7 +205,7 @@ class Source:
 
 
 @dataclass(frozen=True)
-class Resolved:
+class ResolvedModules:
     """The result of ``resolve_modules``.
 
     ``modules`` holds the genesis entries: the modules sorted by id, followed by the chunks of a fork's initial state.
@@ -216,65 +216,65 @@ class Resolved:
     problems: tuple[InvalidField, ...] = ()
 
 
-def named_config_maps(genesis: GenesisSpec) -> tuple[str, ...]:
+def referenced_config_maps(genesis: GenesisSpec) -> tuple[str, ...]:
     """Return the names of the ConfigMaps that the genesis spec refers to, without duplicates."""
     references = [artifact.config_map_key_ref for artifact in artifacts_of(genesis)]
     return tuple(dict.fromkeys(reference.name for reference in references if reference))
 
 
-def names_blobs(genesis: GenesisSpec) -> bool:
+def references_blobs(genesis: GenesisSpec) -> bool:
     """Return whether the genesis spec refers to a module or to the initial state by content id only."""
     return any(artifact.blob for artifact in artifacts_of(genesis))
 
 
 def artifacts_of(genesis: GenesisSpec) -> list[ArtifactSpec]:
     """Return the artifact references of the modules and of the initial state. An invalid state reference is skipped."""
-    found = [item.artifact for item in genesis.modules]
+    artifacts = [item.artifact for item in genesis.modules]
     with contextlib.suppress(InvalidManifest):
-        found += [read_spec(ArtifactSpec, genesis.state)] if genesis.state else []
-    return found
+        artifacts += [read_spec(ArtifactSpec, genesis.state)] if genesis.state else []
+    return artifacts
 
 
 def resolve_modules(
     genesis: GenesisSpec,
     *,
-    config_maps: Mapping[str, Source],
-    others: Iterable[Source] = (),
+    config_maps: Mapping[str, ArtifactSource],
+    other_sources: Iterable[ArtifactSource] = (),
     sandbox: Sandbox | None = None,
-) -> Resolved:
+) -> ResolvedModules:
     """Load and validate the modules and the initial state that the genesis spec refers to.
 
     ConfigMap references are looked up in ``config_maps`` by name. Content ids are searched for in ``config_maps`` and
     in ``other_sources``. Each module gets the checks that a running world would apply, and its code is validated too if
     a ``sandbox`` is given. Errors are collected in the result instead of being raised.
     """
-    sources = [*config_maps.values(), *others]
-    found: list[tuple[str, GenesisModule]] = []
+    sources = [*config_maps.values(), *other_sources]
+    loaded: list[tuple[str, GenesisModule]] = []
     problems: list[InvalidField] = []
-    state, beside = b"", None
+    state, inherited = b"", None
     try:
-        state, beside = _state(genesis, config_maps, sources)
+        state, inherited = _load_initial_state(genesis, config_maps, sources)
     except InvalidField as error:
         problems.append(error)
     for index, spec in enumerate(genesis.modules):
         try:
-            module = _resolve(spec, f"{_FIELD}[{index}]", config_maps, sources)
-            check_module(module, f"{_FIELD}[{index}] ({spec.module_id})", inherited=beside, sandbox=sandbox)
+            module = _load_module(spec, f"{_MODULES_FIELD}[{index}]", config_maps, sources)
+            check_module(module, f"{_MODULES_FIELD}[{index}] ({spec.module_id})", inherited=inherited, sandbox=sandbox)
         except InvalidField as error:
             problems.append(error)
             continue
-        found.append((spec.module_id, module))
-    modules = tuple([module for _, module in sorted(found, key=lambda item: item[0])])
+        loaded.append((spec.module_id, module))
+    modules = tuple([module for _, module in sorted(loaded, key=lambda item: item[0])])
     if not problems:
         try:
-            check_size(modules, _FIELD)
+            check_size(modules, _MODULES_FIELD)
         except InvalidField as error:
             problems.append(error)
-    return Resolved((*modules, *pieces_of(state)), tuple(problems))
+    return ResolvedModules((*modules, *pieces_of(state)), tuple(problems))
 
 
-def _state(
-    genesis: GenesisSpec, config_maps: Mapping[str, Source], sources: Sequence[Source]
+def _load_initial_state(
+    genesis: GenesisSpec, config_maps: Mapping[str, ArtifactSource], sources: Sequence[ArtifactSource]
 ) -> tuple[bytes, Tree | None]:
     """Return a fork's encoded initial state and the state tree that it inherits, or ``(b"", None)`` without a state.
 
@@ -282,65 +282,65 @@ def _state(
     """
     if not genesis.state:
         return b"", None
-    source, key = _place(read_spec(ArtifactSpec, genesis.state), _STATE, config_maps, sources)
+    source, key = _locate_artifact(read_spec(ArtifactSpec, genesis.state), _STATE_FIELD, config_maps, sources)
     try:
         return source.files[key], import_fork_state(decode(FirstState, source.files[key], limit=GENESIS_LIMIT))
     except AgentWorldError as error:
         raise InvalidField(
             f"holds no state that a world can begin with: {error}",
-            field=f"{_STATE}: {source.says}, {key}",
+            field=f"{_STATE_FIELD}: {source.says}, {key}",
             remedy="give the file that `agentworld fork` has made",
         ) from error
 
 
-def _resolve(
-    spec: ModuleSpec, field: str, config_maps: Mapping[str, Source], sources: Sequence[Source]
+def _load_module(
+    spec: ModuleSpec, field: str, config_maps: Mapping[str, ArtifactSource], sources: Sequence[ArtifactSource]
 ) -> GenesisModule:
     """Load the code and the manifest of one module, and raise InvalidField unless they match each other and ``spec``.
 
     ``field`` is the path of ``spec`` in the World, for error messages.
     """
-    source, key = _place(spec.artifact, f"{field}.artifact", config_maps, sources)
-    name = _manifest_key(source, key, f"{field}.artifact")
-    code, place = source.files[key], f"{field}.artifact: {source.says}, {name}"
+    source, key = _locate_artifact(spec.artifact, f"{field}.artifact", config_maps, sources)
+    manifest_key = _find_manifest_key(source, key, f"{field}.artifact")
+    code, manifest_field = source.files[key], f"{field}.artifact: {source.says}, {manifest_key}"
     check_size([GenesisModule(b"", code)], f"{field}.artifact: {source.says}, {key}")
-    if len(source.files[name]) > MAX_MANIFEST_TEXT:
-        raise InvalidField(f"has more than {MAX_MANIFEST_TEXT} bytes: no manifest is that large", field=place)
-    document = read_json(source.files[name], place)
+    if len(source.files[manifest_key]) > MAX_MANIFEST_BYTES:
+        raise InvalidField(f"has more than {MAX_MANIFEST_BYTES} bytes: no manifest is that large", field=manifest_field)
+    document = read_json(source.files[manifest_key], manifest_field)
     if not isinstance(document, dict):
-        raise InvalidField("must be a map", field=place, value=type(document).__name__)
+        raise InvalidField("must be a map", field=manifest_field, value=type(document).__name__)
     document = {"wasm_hash": content_id(code), **document}
-    manifest = parse_manifest(document, place)
-    for path, asked, given in (
+    manifest = parse_manifest(document, manifest_field)
+    for path, expected, actual in (
         ("moduleId", spec.module_id, manifest.module_id),
         ("version", spec.version, manifest.version),
     ):
-        if asked != given:
-            says = f"is not what the manifest says ({source.says}, {name}): {given}"
+        if expected != actual:
+            message = f"is not what the manifest says ({source.says}, {manifest_key}): {actual}"
             raise InvalidField(
-                says, field=f"{field}.{path}", value=asked, remedy=f"write {given}, or mend the manifest"
+                message, field=f"{field}.{path}", value=expected, remedy=f"write {actual}, or mend the manifest"
             )
     if manifest.wasm_hash != content_id(code):
         raise InvalidField(
             f"is not the code in {key}, which has {content_id(code)}",
-            field=f"{place}: wasm_hash",
+            field=f"{manifest_field}: wasm_hash",
             value=manifest.wasm_hash,
             remedy="give the code that the manifest names, or leave wasm_hash out",
         )
     return genesis_module(document, code)
 
 
-def _place(
-    artifact: ArtifactSpec, field: str, config_maps: Mapping[str, Source], sources: Sequence[Source]
-) -> tuple[Source, str]:
+def _locate_artifact(
+    artifact: ArtifactSpec, field: str, config_maps: Mapping[str, ArtifactSource], sources: Sequence[ArtifactSource]
+) -> tuple[ArtifactSource, str]:
     """Return the source that holds an artifact and the artifact's key in it, or raise InvalidField if there is none."""
     reference = artifact.config_map_key_ref
     if reference is None:
-        return _blob(artifact.blob, f"{field}.blob", sources)
+        return _find_blob(artifact.blob, f"{field}.blob", sources)
     name, key = reference.name, reference.key
     source = config_maps.get(name)
     if source is None:
-        files = [key] if field == _STATE else [key, MANIFEST_KEY]
+        files = [key] if field == _STATE_FIELD else [key, MANIFEST_KEY]
         raise InvalidField(
             "there is no such ConfigMap",
             field=f"{field}.configMapKeyRef.name",
@@ -359,7 +359,7 @@ def _place(
     return source, key
 
 
-def _blob(blob: str, field: str, sources: Sequence[Source]) -> tuple[Source, str]:
+def _find_blob(blob: str, field: str, sources: Sequence[ArtifactSource]) -> tuple[ArtifactSource, str]:
     """Return the source and the key of the first file with the content id ``blob``, or raise InvalidField."""
     for source in sources:
         for key, data in source.files.items():
@@ -374,18 +374,18 @@ def _blob(blob: str, field: str, sources: Sequence[Source]) -> tuple[Source, str
     )
 
 
-def _manifest_key(source: Source, key: str, field: str) -> str:
+def _find_manifest_key(source: ArtifactSource, key: str, field: str) -> str:
     """Return the key of the manifest for the code under ``key``: ``<name>.json``, or else ``manifest.json``.
 
     Raises InvalidField if the source has neither.
     """
-    own = f"{key.removesuffix('.wasm')}.json"
-    for name in (own, MANIFEST_KEY):
+    specific_key = f"{key.removesuffix('.wasm')}.json"
+    for name in (specific_key, MANIFEST_KEY):
         if name in source.files and name != key:
             return name
     raise InvalidField(
         f"has no manifest beside it in {source.says}",
         field=field,
         value=key,
-        remedy=f"add the module's manifest as {MANIFEST_KEY} or {own}",
+        remedy=f"add the module's manifest as {MANIFEST_KEY} or {specific_key}",
     )

@@ -53,7 +53,7 @@ from agentworld_core.membership.rotation import (
     plan_rotation,
 )
 from agentworld_core.messages import MAX_REVOKED, Directory, KeyEntry, Member, RevokedKey
-from agentworld_core.planning.genesis import member_of
+from agentworld_core.planning.genesis import build_member
 from agentworld_core.planning.topology import NodePlan, Topology
 
 FORCE_REMOVE = "agentworld.dev/force-remove"
@@ -68,7 +68,7 @@ TOO_MANY_LEAVING = "TooManyLeaving"
 OLDER_NODES = "OlderNodes"
 """The reason why a protocol upgrade waits: some validators have not reported that they support the version."""
 
-MAX_REASON = 256
+MAX_REASON_LENGTH = 256
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -96,7 +96,7 @@ class MembershipInputs:
 
 
 @dataclass(frozen=True, kw_only=True)
-class UpkeepPlan:
+class MembershipPlan:
     """The steps that the control plane should take now, and the progress of rotations and member changes.
 
     - ``keys_to_create``: (MembershipKey name, generation) pairs for which a key must be generated.
@@ -108,35 +108,43 @@ class UpkeepPlan:
     - ``members``: the next step of adding, removing or updating members.
     """
 
-    make: tuple[tuple[str, int], ...]
-    switch: tuple[tuple[str, str], ...]
+    keys_to_create: tuple[tuple[str, int], ...]
+    keys_to_activate: tuple[tuple[str, str], ...]
     ended: tuple[tuple[str, str], ...]
     publish: DirectoryChanges | None
     rotations: Mapping[str, Rotation]
     members: Step
 
 
-def plan_membership(facts: MembershipInputs) -> UpkeepPlan:
+def plan_membership(inputs: MembershipInputs) -> MembershipPlan:
     """Plan the next step of every key rotation and member change, and select at most one directory change to
     publish.
     """
-    rotations = {key.name: _rotation(facts, key) for key in keys_in_use(facts.topology) if key.name in facts.rings}
-    members = _members(facts, rotations)
-    lost = {*facts.replace_first, *(entry.key_id for entry in facts.revoked)}
-    urgent = [name for name in rotations if facts.rings[name].active_key_id in lost]
+    rotations = {
+        key.name: _plan_key_rotation(inputs, key) for key in keys_in_use(inputs.topology) if key.name in inputs.rings
+    }
+    members = _plan_member_step(inputs, rotations)
+    compromised_ids = {*inputs.replace_first, *(entry.key_id for entry in inputs.revoked)}
+    urgent = [name for name in rotations if inputs.rings[name].active_key_id in compromised_ids]
     # Priority: first the replacement of revoked keys, then member changes, then ordinary rotations.
-    first = [rotations[name].step for name in urgent]
-    later = [rotation.step for name, rotation in rotations.items() if name not in urgent]
-    if is_shared(facts.current):
+    urgent_steps = [rotations[name].step for name in urgent]
+    ordinary_steps = [rotation.step for name, rotation in rotations.items() if name not in urgent]
+    if is_shared(inputs.current):
         # A member change needs the approval of other parties, which may take days, so it must not block rotations.
-        publish, members = _as_party(facts, _first_change([*first, *later]), members)
+        publish, members = _select_change_as_party(inputs, _first_change([*urgent_steps, *ordinary_steps]), members)
     else:
-        publish, members = _as_owner(facts, _first_change([*first, members, *later]), members)
+        publish, members = _select_change_as_owner(
+            inputs, _first_change([*urgent_steps, members, *ordinary_steps]), members
+        )
     steps = [(name, rotation.step) for name, rotation in rotations.items()]
-    return UpkeepPlan(
-        make=tuple((name, step.generation) for name, step in steps if isinstance(step, MakeKey)),
-        switch=tuple((name, step.key_id) for name, step in steps if isinstance(step, SwitchSigning)),
-        ended=tuple((name, key_id) for name, rotation in rotations.items() for key_id in _ended(facts, name, rotation)),
+    return MembershipPlan(
+        keys_to_create=tuple((name, step.generation) for name, step in steps if isinstance(step, MakeKey)),
+        keys_to_activate=tuple((name, step.key_id) for name, step in steps if isinstance(step, SwitchSigning)),
+        ended=tuple(
+            (name, key_id)
+            for name, rotation in rotations.items()
+            for key_id in _destroyable_key_ids(inputs, name, rotation)
+        ),
         publish=publish,
         rotations=rotations,
         members=members,
@@ -148,8 +156,8 @@ def _first_change(steps: Iterable[Step]) -> DirectoryChanges | None:
     return next((step for step in steps if isinstance(step, DirectoryChanges)), None)
 
 
-def _as_owner(
-    facts: MembershipInputs, publish: DirectoryChanges | None, members: Step
+def _select_change_as_owner(
+    inputs: MembershipInputs, publish: DirectoryChanges | None, members: Step
 ) -> tuple[DirectoryChanges | None, Step]:
     """Return the directory change to publish and the step to report for members, in a world that is not shared.
 
@@ -157,51 +165,57 @@ def _as_owner(
     ``publish`` is the change that a rotation or a member change needs. If there is none, changed settings are
     published, or else revocations that no directory lists yet.
     """
-    stalled, unknown = _stalled_model(facts), _unknown_rules(facts)
+    fault_model_blocker, upgrade_blocker = _fault_model_blocker(inputs), _protocol_upgrade_blocker(inputs)
     if publish is not None:
-        keys, threshold = _governance(facts, publish.governance)
+        keys, threshold = _next_governance(inputs, publish.governance)
         publish = dataclasses.replace(publish, governance=keys, governance_threshold=threshold)
-    elif facts.pending is None:
-        publish = _rules(facts, stalled=stalled is not None, unknown=unknown is not None)
-        publish = publish or _unlisted_revocations(facts)
-    return publish, (stalled or unknown or members) if isinstance(members, Done) else members
+    elif inputs.pending is None:
+        publish = _settings_change(
+            inputs, keep_fault_model=fault_model_blocker is not None, keep_protocol_version=upgrade_blocker is not None
+        )
+        publish = publish or _unlisted_revocations(inputs)
+    return publish, (fault_model_blocker or upgrade_blocker or members) if isinstance(members, Done) else members
 
 
-def _as_party(
-    facts: MembershipInputs, rotation: DirectoryChanges | None, members: Step
+def _select_change_as_party(
+    inputs: MembershipInputs, rotation: DirectoryChanges | None, members: Step
 ) -> tuple[DirectoryChanges | None, Step]:
     """Return the directory change to propose and the step to report for members, for one party of a shared world.
 
     A party proposes only changes that concern itself, and none before it has been admitted. A key ``rotation`` goes
     first, then revocations that no directory lists yet, then the change of ``members``.
     """
-    current, party = facts.current, facts.topology.party
-    if not _is_admitted(facts):
+    current, party = inputs.current, inputs.topology.party
+    if not _is_admitted(inputs):
         return None, Wait("NotAdmitted", (party,))
     if isinstance(members, DirectoryChanges):
         try:
-            check_party_limits(build_next(current, members, now_ms=facts.now_ms))
+            check_party_limits(build_next_directory(current, members, now_ms=inputs.now_ms))
         except InvalidField as error:
             members = RefusedChange("OneParty", error.message, (party,), "may not have these validators")
     if rotation is not None and rotation.governance is not None:
         # Each member is labeled with the id of its party's governance key, so the labels must follow a rotation.
-        new = next(key.key_id for key in rotation.governance if key not in current.governance)
-        renamed = [
-            with_party_labels(item, governance=new, address=address_of(item)) if party_of(item) == party else item
+        new_key_id = next(key.key_id for key in rotation.governance if key not in current.governance)
+        relabeled = [
+            with_party_labels(item, governance=new_key_id, address=address_of(item))
+            if party_of(item) == party
+            else item
             for item in current.members
         ]
-        rotation = dataclasses.replace(rotation, members=renamed)
-    listing = _unlisted_revocations(facts) if facts.pending is None else None
-    return rotation or listing or _first_change([members]), members
+        rotation = dataclasses.replace(rotation, members=relabeled)
+    revocations = _unlisted_revocations(inputs) if inputs.pending is None else None
+    return rotation or revocations or _first_change([members]), members
 
 
-def _is_admitted(facts: MembershipInputs) -> bool:
+def _is_admitted(inputs: MembershipInputs) -> bool:
     """Return whether the active directory lists this party with a governance key that this control plane holds."""
-    key_id = governance_keys(facts.current).get(facts.topology.party, "")
-    return any(facts.rings[name].by_id(key_id) for name in facts.topology.governance_keys if name in facts.rings)
+    key_id = governance_keys(inputs.current).get(inputs.topology.party, "")
+    return any(inputs.rings[name].by_id(key_id) for name in inputs.topology.governance_keys if name in inputs.rings)
 
 
-def members_elsewhere(topology: Topology, first: Directory, current: Directory, held: Collection[str]) -> list[str]:
+def remote_member_ids(
+    topology: Topology, genesis_directory: Directory, current: Directory, held_ids: Collection[str]
+) -> list[str]:
     """Return the ids of the members of the ``current`` directory that this control plane does not run.
 
     In a shared world, a control plane runs the members of its party. In any other world, it runs the members of the
@@ -212,8 +226,12 @@ def members_elsewhere(topology: Topology, first: Directory, current: Directory, 
     def is_own(member: Member) -> bool:
         if topology.party or party_of(member):
             return party_of(member) == topology.party
-        is_named = party_of_id(member.member_id) == topology.world.name or find_member(first, member.member_id)
-        return bool(is_named) or any(name in held for name in (member.peer_id, *(key.key_id for key in member.keys)))
+        is_named = party_of_id(member.member_id) == topology.world.name or find_member(
+            genesis_directory, member.member_id
+        )
+        return bool(is_named) or any(
+            name in held_ids for name in (member.peer_id, *(key.key_id for key in member.keys))
+        )
 
     return [member.member_id for member in current.members if not is_own(member)]
 
@@ -231,7 +249,7 @@ def node_of_key(topology: Topology, key_name: str) -> NodePlan | None:
     return next((node for node in topology.nodes if node.kind == "validator" and node.key == key_name), None)
 
 
-def build_next(current: Directory, changes: DirectoryChanges, *, now_ms: int) -> Directory:
+def build_next_directory(current: Directory, changes: DirectoryChanges, *, now_ms: int) -> Directory:
     """Build the unsigned directory of the next epoch by applying ``changes`` to ``current``.
 
     A revocation is left out if it would leave a member or governance without any key, or if the directory's list of
@@ -239,24 +257,28 @@ def build_next(current: Directory, changes: DirectoryChanges, *, now_ms: int) ->
     """
     members = current.members if changes.members is None else tuple(changes.members)
     governance = current.governance if changes.governance is None else tuple(changes.governance)
-    asked = tuple(changes.revoked)
-    gone = {entry.key_id for entry in asked}
-    kept = [
+    requested = tuple(changes.revoked)
+    requested_ids = {entry.key_id for entry in requested}
+    revocations = [
         entry
-        for entry in asked
-        if not any(_is_bare_without(member, entry.key_id, gone) for member in members)
+        for entry in requested
+        if not any(_loses_all_keys(member, entry.key_id, requested_ids) for member in members)
         and any(key.key_id != entry.key_id for key in governance)
     ]
     listed = {entry.key_id for entry in current.revoked}
     trusted = trusted_key_ids(current)
-    new = sorted((entry for entry in kept if entry.key_id not in listed), key=lambda entry: entry.key_id not in trusted)
-    kept = new[: MAX_REVOKED - len(listed)]
-    reason = (changes.reason or "")[:MAX_REASON]
-    changes = dataclasses.replace(changes, members=members, governance=governance, revoked=tuple(kept), reason=reason)
+    unlisted = sorted(
+        (entry for entry in revocations if entry.key_id not in listed), key=lambda entry: entry.key_id not in trusted
+    )
+    revocations = unlisted[: MAX_REVOKED - len(listed)]
+    reason = (changes.reason or "")[:MAX_REASON_LENGTH]
+    changes = dataclasses.replace(
+        changes, members=members, governance=governance, revoked=tuple(revocations), reason=reason
+    )
     return next_directory(current, changes, now_ms=now_ms)
 
 
-def may_follow(current: Directory, candidate: Directory, revoked: Collection[str]) -> bool:
+def is_valid_successor(current: Directory, candidate: Directory, revoked: Collection[str]) -> bool:
     """Return whether an already signed ``candidate`` is still the direct successor of the ``current`` directory.
 
     It also must not trust any of the ``revoked`` key ids.
@@ -269,170 +291,176 @@ def may_follow(current: Directory, candidate: Directory, revoked: Collection[str
     )
 
 
-def _members(facts: MembershipInputs, rotations: Mapping[str, Rotation]) -> Step:
+def _plan_member_step(inputs: MembershipInputs, rotations: Mapping[str, Rotation]) -> Step:
     """Derive the desired members from the topology, and return the next step toward them. Remote members are kept."""
     wanted = [
-        WantedMember(member=member, synced=member.member_id in facts.reports)
-        for member in facts.current.members
-        if member.member_id in facts.elsewhere
+        WantedMember(member=member, synced=member.member_id in inputs.reports)
+        for member in inputs.current.members
+        if member.member_id in inputs.elsewhere
     ]
-    governance = governance_keys(facts.current).get(facts.topology.party)
-    for node in [node for node in facts.topology.members if node.node_id not in facts.elsewhere]:
-        known = find_member(facts.current, node.node_id)
-        ring, peer_id = facts.rings.get(node.key), facts.peer_ids.get(node.node_id)
-        signing = None if ring is None else ring.active or ring.newest
-        if signing is not None and peer_id is not None:
-            member = member_of(node, peer_id, known.keys if known else (signing,))
+    governance = governance_keys(inputs.current).get(inputs.topology.party)
+    for node in [node for node in inputs.topology.members if node.node_id not in inputs.elsewhere]:
+        existing = find_member(inputs.current, node.node_id)
+        ring, peer_id = inputs.rings.get(node.key), inputs.peer_ids.get(node.node_id)
+        signing_key = None if ring is None else ring.active or ring.newest
+        if signing_key is not None and peer_id is not None:
+            member = build_member(node, peer_id, existing.keys if existing else (signing_key,))
             member = with_party_labels(member, governance=governance, address=node.address) if governance else member
-            report = facts.reports.get(node.node_id)
+            report = inputs.reports.get(node.node_id)
             # A new member must join with the key that it will keep signing with, so a key change has to finish first.
-            ready = known is not None or not isinstance(rotations[node.key].step, MakeKey | SwitchSigning)
+            ready = existing is not None or not isinstance(rotations[node.key].step, MakeKey | SwitchSigning)
             wanted.append(WantedMember(member=member, synced=ready and report is not None and report.in_sync))
-        elif known is not None:
+        elif existing is not None:
             # Keep a member whose identity or key is temporarily unreadable. Omitting it would remove it from the world.
-            wanted.append(WantedMember(member=known, synced=False))
+            wanted.append(WantedMember(member=existing, synced=False))
     return plan_members(
         wanted,
-        facts.current,
-        facts.pending,
-        revoked=facts.revoked,
-        force=is_forced(facts.topology),
-        present=[name for name, report in facts.reports.items() if report.in_sync],
+        inputs.current,
+        inputs.pending,
+        revoked=inputs.revoked,
+        force=is_removal_forced(inputs.topology),
+        present=[name for name, report in inputs.reports.items() if report.in_sync],
     )
 
 
-def is_forced(topology: Topology) -> bool:
+def is_removal_forced(topology: Topology) -> bool:
     """Return whether the ``FORCE_REMOVE`` annotation is set on the World, or on every Validator that is leaving."""
     leaving = [topology.validator(node.name).metadata for node in topology.nodes if node.leaving]
-    everyone = bool(leaving) and all(metadata.annotations.get(FORCE_REMOVE) == "true" for metadata in leaving)
-    return everyone or topology.world.metadata.annotations.get(FORCE_REMOVE) == "true"
+    all_annotated = bool(leaving) and all(metadata.annotations.get(FORCE_REMOVE) == "true" for metadata in leaving)
+    return all_annotated or topology.world.metadata.annotations.get(FORCE_REMOVE) == "true"
 
 
-def _rotation(facts: MembershipInputs, key: MembershipKey) -> Rotation:
+def _plan_key_rotation(inputs: MembershipInputs, key: MembershipKey) -> Rotation:
     """Plan the next rotation step of one MembershipKey."""
-    ring = facts.rings[key.name]
-    node = node_of_key(facts.topology, key.name)
+    ring = inputs.rings[key.name]
+    node = node_of_key(inputs.topology, key.name)
     member_id = None if key.spec.purpose == "Governance" else node.node_id if node is not None else ""
-    if member_id is None and is_shared(facts.current) and not _is_admitted(facts):
+    if member_id is None and is_shared(inputs.current) and not _is_admitted(inputs):
         # No member has this id, so the governance key waits like the key of a validator that has not joined yet.
-        member_id = f"party {facts.topology.party}"
-    given = RotationInputs(
+        member_id = f"party {inputs.topology.party}"
+    rotation_inputs = RotationInputs(
         ring=ring,
         member_id=member_id,
-        generation=wanted_generation(key.spec, ring, now_ms=facts.now_ms, replace_first=facts.replace_first),
+        generation=wanted_generation(key.spec, ring, now_ms=inputs.now_ms, replace_first=inputs.replace_first),
         overlap_ms=key.spec.rotation.overlap_ms,
-        current=facts.current,
-        pending=facts.pending,
-        reports=facts.reports,
-        revoked=facts.revoked,
-        now_ms=facts.now_ms,
+        current=inputs.current,
+        pending=inputs.pending,
+        reports=inputs.reports,
+        revoked=inputs.revoked,
+        now_ms=inputs.now_ms,
         votes=node is None or node.votes,
-        lost=key.name in facts.lost,
+        lost=key.name in inputs.lost,
     )
-    return plan_rotation(given)
+    return plan_rotation(rotation_inputs)
 
 
-def _ended(facts: MembershipInputs, name: str, rotation: Rotation) -> list[str]:
+def _destroyable_key_ids(inputs: MembershipInputs, name: str, rotation: Rotation) -> list[str]:
     """Return the ids of the retired or revoked keys of one MembershipKey whose private keys can be deleted.
 
     A key is kept while it signs, or while the active or the pending directory trusts it.
     """
-    directories = [facts.current] if facts.pending is None else [facts.current, facts.pending]
+    directories = [inputs.current] if inputs.pending is None else [inputs.current, inputs.pending]
     trusted = set().union(*map(trusted_key_ids, directories))
-    return [key_id for key_id in rotation.ended if key_id not in trusted and key_id != facts.rings[name].active_key_id]
+    return [key_id for key_id in rotation.ended if key_id not in trusted and key_id != inputs.rings[name].active_key_id]
 
 
-def _stalled_model(facts: MembershipInputs) -> RefusedChange | None:
+def _fault_model_blocker(inputs: MembershipInputs) -> RefusedChange | None:
     """Return a refusal if the members in sync would have no quorum under the World's new fault model.
 
     Returns None if the fault model is unchanged, can be activated, or is forced.
     """
-    wanted = facts.topology.world.spec.consensus.fault_model
-    if wanted == facts.current.fault_model or is_forced(facts.topology):
+    wanted = inputs.topology.world.spec.consensus.fault_model
+    if wanted == inputs.current.fault_model or is_removal_forced(inputs.topology):
         return None
-    changed = dataclasses.replace(facts.current, fault_model=wanted)
-    stalls = why_it_stalls(changed, present=[name for name, report in facts.reports.items() if report.in_sync])
-    return None if stalls is None else RefusedChange("OthersAway", stalls, ("the fault model",), "may not change")
+    changed = dataclasses.replace(inputs.current, fault_model=wanted)
+    problem = explain_missing_quorum(
+        changed, present=[name for name, report in inputs.reports.items() if report.in_sync]
+    )
+    return None if problem is None else RefusedChange("OthersAway", problem, ("the fault model",), "may not change")
 
 
-def _unknown_rules(facts: MembershipInputs) -> RefusedChange | None:
+def _protocol_upgrade_blocker(inputs: MembershipInputs) -> RefusedChange | None:
     """Return a refusal if the requested protocol upgrade would leave members behind, and None otherwise.
 
     Every member must have reported that it supports the new version.
     """
-    wanted = facts.topology.world.spec.governance.rules or 0
-    names = [member.member_id for member in facts.current.members]
-    older = [name for name in names if name not in facts.reports or facts.reports[name].rules < wanted]
-    if wanted <= facts.current.rules or not older:
+    wanted = inputs.topology.world.spec.governance.rules or 0
+    member_ids = [member.member_id for member in inputs.current.members]
+    unsupported = [name for name in member_ids if name not in inputs.reports or inputs.reports[name].rules < wanted]
+    if wanted <= inputs.current.rules or not unsupported:
         return None
     message = (
-        f"spec.governance.rules: {', '.join(older)} must first support protocol version {wanted}."
+        f"spec.governance.rules: {', '.join(unsupported)} must first support protocol version {wanted}."
         " Start the validators that do not run, and upgrade those that run an older release"
     )
     return RefusedChange(OLDER_NODES, message, ("the protocol version",), "may not change")
 
 
-def _rules(facts: MembershipInputs, *, stalled: bool, unknown: bool) -> DirectoryChanges | None:
+def _settings_change(
+    inputs: MembershipInputs, *, keep_fault_model: bool, keep_protocol_version: bool
+) -> DirectoryChanges | None:
     """Return the directory change that applies the World's governance, fault model and protocol version.
 
     ``keep_fault_model`` and ``keep_protocol_version`` leave the respective setting as it is. Returns None if nothing
     would change.
     """
-    current = facts.current
-    rules = current.rules if unknown else max(current.rules, facts.topology.world.spec.governance.rules or 0)
-    keys, threshold = _governance(facts, None)
-    fault_model = current.fault_model if stalled else facts.topology.world.spec.consensus.fault_model
-    now = (len(current.governance), current.governance_threshold, current.fault_model, current.rules)
-    if now == (len(keys), threshold, fault_model, rules):
+    current = inputs.current
+    protocol_version = (
+        current.rules if keep_protocol_version else max(current.rules, inputs.topology.world.spec.governance.rules or 0)
+    )
+    keys, threshold = _next_governance(inputs, None)
+    fault_model = current.fault_model if keep_fault_model else inputs.topology.world.spec.consensus.fault_model
+    current_settings = (len(current.governance), current.governance_threshold, current.fault_model, current.rules)
+    if current_settings == (len(keys), threshold, fault_model, protocol_version):
         return None
     return DirectoryChanges(
         governance=keys,
         governance_threshold=threshold,
         fault_model=fault_model,
-        rules=rules,
-        revoked=tuple(facts.revoked),
+        rules=protocol_version,
+        revoked=tuple(inputs.revoked),
         reason="take over the rules of the World",
     )
 
 
-def _governance(facts: MembershipInputs, trusted: Iterable[KeyEntry] | None) -> tuple[tuple[KeyEntry, ...], int]:
+def _next_governance(inputs: MembershipInputs, trusted: Iterable[KeyEntry] | None) -> tuple[tuple[KeyEntry, ...], int]:
     """Return the governance keys and the threshold for the next epoch.
 
     ``trusted`` holds the candidate keys, and None stands for the current ones. Of each MembershipKey, only the newest
     usable generation is kept. Keys that the World no longer lists are dropped as soon as the listed keys can meet its
     threshold, so that a replaced key holder does not govern alongside the successor.
     """
-    names, spec = facts.topology.governance_keys, facts.topology.world.spec.governance
-    rings = [facts.rings[name] for name in names if name in facts.rings]
-    trusted = tuple(facts.current.governance if trusted is None else trusted)
-    revoked = {entry.key_id for entry in facts.revoked}
+    names, spec = inputs.topology.governance_keys, inputs.topology.world.spec.governance
+    rings = [inputs.rings[name] for name in names if name in inputs.rings]
+    trusted = tuple(inputs.current.governance if trusted is None else trusted)
+    revoked = {entry.key_id for entry in inputs.revoked}
     usable = [key.key_id for key in trusted if key.key_id not in revoked]
-    own = [[item.key_id for item in ring.generations if item.key_id in usable] for ring in rings]
-    followed = [key_id for key_ids in own for key_id in key_ids[:-1]]
-    kept = tuple(key for key in trusted if key.key_id not in followed)
-    if len(rings) < len(names) or len([key_ids for key_ids in own if key_ids]) < spec.threshold:
+    usable_by_ring = [[item.key_id for item in ring.generations if item.key_id in usable] for ring in rings]
+    superseded = [key_id for key_ids in usable_by_ring for key_id in key_ids[:-1]]
+    remaining = tuple(key for key in trusted if key.key_id not in superseded)
+    if len(rings) < len(names) or len([key_ids for key_ids in usable_by_ring if key_ids]) < spec.threshold:
         # Not enough of the listed keys are trusted yet. Their rotations add them, and until then the old keys and the
         # old threshold must stay.
-        return kept, facts.current.governance_threshold
-    return tuple(key for key in kept if any(ring.by_id(key.key_id) for ring in rings)), spec.threshold
+        return remaining, inputs.current.governance_threshold
+    return tuple(key for key in remaining if any(ring.by_id(key.key_id) for ring in rings)), spec.threshold
 
 
-def _unlisted_revocations(facts: MembershipInputs) -> DirectoryChanges | None:
+def _unlisted_revocations(inputs: MembershipInputs) -> DirectoryChanges | None:
     """Return a directory change that only adds the revocations that the current directory does not list.
 
     Returns None if there are none, or if none of them can be listed yet.
     """
-    listed = {entry.key_id for entry in facts.current.revoked}
-    missing = tuple(entry for entry in facts.revoked if entry.key_id not in listed)
+    listed = {entry.key_id for entry in inputs.current.revoked}
+    missing = tuple(entry for entry in inputs.revoked if entry.key_id not in listed)
     changes = DirectoryChanges(revoked=missing, reason="list revoked keys")
-    if not missing or len(build_next(facts.current, changes, now_ms=facts.now_ms).revoked) == len(listed):
+    if not missing or len(build_next_directory(inputs.current, changes, now_ms=inputs.now_ms).revoked) == len(listed):
         return None
     return changes
 
 
-def _is_bare_without(member: Member, key_id: str, gone: Collection[str]) -> bool:
+def _loses_all_keys(member: Member, key_id: str, revoked_ids: Collection[str]) -> bool:
     """Return whether ``key_id`` belongs to the member, and all keys of the member are among ``revoked_ids``."""
-    return any(key.key_id == key_id for key in member.keys) and all(key.key_id in gone for key in member.keys)
+    return any(key.key_id == key_id for key in member.keys) and all(key.key_id in revoked_ids for key in member.keys)
 
 
 # Key generations.
@@ -451,8 +479,8 @@ def wanted_generation(
         return spec.generation
     if spec.generation > ring.asked[newest.generation]:
         return max(newest.generation + 1, spec.generation)
-    due = next_rotation_ms(spec, ring, now_ms=now_ms)
-    is_due = due is not None and now_ms >= due
+    due_ms = next_rotation_ms(spec, ring, now_ms=now_ms)
+    is_due = due_ms is not None and now_ms >= due_ms
     return newest.generation + 1 if is_due or newest.key_id in replace_first else newest.generation
 
 
@@ -509,7 +537,7 @@ class RevocationPlan:
     unknown: tuple[str, ...] = ()
 
 
-SIGNED_AT_ONCE = 64
+MAX_REVOCATIONS_PER_RECONCILE = 64
 """The maximum number of revocations that one reconcile signs, and that are sent to a node together.
 
 Each revocation costs every node a disk write, and the nodes must keep voting in the meantime.
@@ -519,9 +547,9 @@ Each revocation costs every node a disk write, and the nodes must keep voting in
 def plan_revocations(
     keys: Iterable[MembershipKey],
     directory: Directory,
-    known: Collection[str],
+    already_revoked: Collection[str],
     *,
-    made: Collection[str] = (),
+    own_key_ids: Collection[str] = (),
     present: Collection[str] = (),
 ) -> RevocationPlan:
     """Decide for each pending entry of ``spec.revoked`` whether to sign it now, defer it or refuse it.
@@ -534,48 +562,51 @@ def plan_revocations(
     replacement.
     """
     listed = {item.key_id for item in directory.revoked}
-    revoked = {*known, *listed}
-    trusted, governing = trusted_key_ids(directory), {key.key_id for key in directory.governance}
-    ours = trusted.union(made)
-    room = MAX_REVOKED - len(listed | revoked & ours)
-    asked = [
+    revoked = {*already_revoked, *listed}
+    trusted, governance_ids = trusted_key_ids(directory), {key.key_id for key in directory.governance}
+    world_key_ids = trusted.union(own_key_ids)
+    capacity = MAX_REVOKED - len(listed | revoked & world_key_ids)
+    requests = [
         RevocationRequest(key.name, entry, key.metadata.annotations.get(FORCE_REVOKE) == "true")
         for key in keys
         for entry in key.spec.revoked
         if entry.key_id not in revoked
     ]
     # Keys that the nodes currently trust are the most urgent.
-    asked.sort(key=lambda request: request.entry.key_id not in trusted)
+    requests.sort(key=lambda request: request.entry.key_id not in trusted)
     sign: list[RevocationRequest] = []
     replace_first: list[str] = []
     refused: dict[str, str] = {}
-    for request in asked:
+    for request in requests:
         key_id = request.entry.key_id
-        if key_id in revoked or key_id not in ours:
+        if key_id in revoked or key_id not in world_key_ids:
             continue
-        is_spare = request.forced or key_id not in governing or is_shared(directory)
-        problem = "" if is_spare else _takes_governance(directory, key_id, revoked)
-        if len(sign) >= room:
-            refused[key_id] = f"{MAX_REVOKED} keys are revoked, and no directory holds more; {_REPLACE_IT}"
+        skips_governance_check = request.forced or key_id not in governance_ids or is_shared(directory)
+        problem = "" if skips_governance_check else _explain_governance_loss(directory, key_id, revoked)
+        if len(sign) >= capacity:
+            refused[key_id] = f"{MAX_REVOKED} keys are revoked, and no directory holds more; {_ROTATE_INSTEAD}"
         elif problem:
             refused[key_id] = problem
-        elif key_id in governing and key_id in made and is_shared(directory):
+        elif key_id in governance_ids and key_id in own_key_ids and is_shared(directory):
             replace_first.append(key_id)  # A party needs its current governance key to sign for the next one.
         elif not request.forced and key_id in trusted and _breaks_quorum(directory, revoked, key_id, present):
             replace_first.append(key_id)
         else:
             sign.append(request)
             revoked.add(key_id)
-    unknown = dict.fromkeys(request.entry.key_id for request in asked if request.entry.key_id not in ours)
+    unknown = dict.fromkeys(request.entry.key_id for request in requests if request.entry.key_id not in world_key_ids)
     return RevocationPlan(
-        sign=tuple(sign[:SIGNED_AT_ONCE]), replace_first=tuple(replace_first), refused=refused, unknown=tuple(unknown)
+        sign=tuple(sign[:MAX_REVOCATIONS_PER_RECONCILE]),
+        replace_first=tuple(replace_first),
+        refused=refused,
+        unknown=tuple(unknown),
     )
 
 
-_REPLACE_IT = "raise spec.generation of the MembershipKey instead: when its overlap is over, nothing trusts the key"
+_ROTATE_INSTEAD = "raise spec.generation of the MembershipKey instead: when its overlap is over, nothing trusts the key"
 
 
-def _takes_governance(directory: Directory, key_id: str, revoked: Collection[str]) -> str:
+def _explain_governance_loss(directory: Directory, key_id: str, revoked: Collection[str]) -> str:
     """Return why revoking ``key_id`` would leave too few governance keys, or an empty string if it would not."""
     try:
         check_governance_remains(directory, key_id, revoked_key_ids=revoked)
@@ -590,15 +621,15 @@ def _breaks_quorum(directory: Directory, revoked: Collection[str], key_id: str, 
     Returns False if the members have no quorum even with this key, because waiting would not help then. In a shared
     world, every revocation of a member's last key is assumed to endanger the quorum.
     """
-    before, after = _able(directory, revoked), _able(directory, {*revoked, key_id})
-    if after == before or why_it_stalls(directory, present=before) is not None:
+    before, after = _members_with_valid_key(directory, revoked), _members_with_valid_key(directory, {*revoked, key_id})
+    if after == before or explain_missing_quorum(directory, present=before) is not None:
         return False
     if is_shared(directory):
         return True  # Other parties may be revoking their keys at the same time, and a revocation cannot be undone.
-    return why_it_stalls(directory, present=[name for name in after if name in present]) is not None
+    return explain_missing_quorum(directory, present=[name for name in after if name in present]) is not None
 
 
-def _able(directory: Directory, revoked: Collection[str]) -> list[str]:
+def _members_with_valid_key(directory: Directory, revoked: Collection[str]) -> list[str]:
     """Return the ids of the members that have at least one key that is not revoked."""
     return [member.member_id for member in directory.members if any(key.key_id not in revoked for key in member.keys)]
 
@@ -632,53 +663,53 @@ def plan_members(
     by_id = {item.member.member_id: item.member for item in wanted}
     unwanted = tuple(member.member_id for member in current.members if member.member_id not in by_id)
     if not wanted:
-        says = "a world keeps at least one member; to stop it, set spec.hibernated"
-        return RefusedChange("LastMember", says, unwanted)
+        message = "a world keeps at least one member; to stop it, set spec.hibernated"
+        return RefusedChange("LastMember", message, unwanted)
     leaving = unwanted if force else _next_to_leave(current, unwanted, present)
     if unwanted and not leaving:
-        return RefusedChange(TOO_MANY_LEAVING, why_too_many(current, unwanted) or "", unwanted)
-    absent = [item for item in wanted if find_member(current, item.member.member_id) is None]
-    joining = [item.member for item in absent if item.synced]
-    kept = [
-        _updated(member, by_id.get(member.member_id, member))
+        return RefusedChange(TOO_MANY_LEAVING, explain_too_many_leaving(current, unwanted) or "", unwanted)
+    newcomers = [item for item in wanted if find_member(current, item.member.member_id) is None]
+    joining = [item.member for item in newcomers if item.synced]
+    staying = [
+        _update_member(member, by_id.get(member.member_id, member))
         for member in current.members
         if member.member_id not in leaving
     ]
-    if not kept and not joining:
-        return Wait("JoiningToSync", tuple(item.member.member_id for item in absent))
-    members = tuple(sorted((*kept, *joining), key=lambda member: member.member_id))
+    if not staying and not joining:
+        return Wait("JoiningToSync", tuple(item.member.member_id for item in newcomers))
+    members = tuple(sorted((*staying, *joining), key=lambda member: member.member_id))
     if members == tuple(sorted(current.members, key=lambda member: member.member_id)):
-        syncing = tuple(item.member.member_id for item in absent)
+        syncing = tuple(item.member.member_id for item in newcomers)
         return Wait("JoiningToSync", syncing) if syncing else Done()
     if pending is not None:
         return Wait("DirectoryPending")
     changed = dataclasses.replace(current, members=members)
-    weighed = tuple(item.member_id for item in current.members if _has_other_weight(item, changed))
-    if (leaving or weighed) and not force:
-        able = [item.member.member_id for item in wanted if item.synced]
-        able += [name for name in unwanted if name in present]
-        stalls = why_it_stalls(changed, present=able)
-        if stalls is not None:
-            what = "may not leave" if leaving else "may not have another weight"
-            return RefusedChange("OthersAway", stalls, leaving or weighed, what)
-    names = [*(f"add {member.member_id}" for member in joining), *(f"remove {name}" for name in leaving)]
-    return DirectoryChanges(members=members, revoked=tuple(revoked), reason=", ".join(names) or "update members")
+    reweighted = tuple(item.member_id for item in current.members if _is_weight_changed(item, changed))
+    if (leaving or reweighted) and not force:
+        voters = [item.member.member_id for item in wanted if item.synced]
+        voters += [name for name in unwanted if name in present]
+        problem = explain_missing_quorum(changed, present=voters)
+        if problem is not None:
+            verdict = "may not leave" if leaving else "may not have another weight"
+            return RefusedChange("OthersAway", problem, leaving or reweighted, verdict)
+    descriptions = [*(f"add {member.member_id}" for member in joining), *(f"remove {name}" for name in leaving)]
+    return DirectoryChanges(members=members, revoked=tuple(revoked), reason=", ".join(descriptions) or "update members")
 
 
-def why_it_stalls(changed: Directory, *, present: Collection[str]) -> str | None:
+def explain_missing_quorum(directory: Directory, *, present: Collection[str]) -> str | None:
     """Return a message that explains why the ``present`` members have no quorum in a directory, or None if they
     have.
     """
-    if is_quorum(changed, present):
+    if is_quorum(directory, present):
         return None
-    away = [member.member_id for member in changed.members if member.member_id not in present]
-    needed, total = quorum_weight(changed), total_weight(changed)
-    are, them = ("is", "it") if len(away) == 1 else ("are", "them")
-    says = f"weight {needed} of {total} would have to vote then, and {', '.join(away)} {are} away or behind"
-    return f"{says}; bring {them} back first, or have {them} leave instead"
+    absent = [member.member_id for member in directory.members if member.member_id not in present]
+    needed, total = quorum_weight(directory), total_weight(directory)
+    are, them = ("is", "it") if len(absent) == 1 else ("are", "them")
+    message = f"weight {needed} of {total} would have to vote then, and {', '.join(absent)} {are} away or behind"
+    return f"{message}; bring {them} back first, or have {them} leave instead"
 
 
-def _updated(member: Member, wanted: Member) -> Member:
+def _update_member(member: Member, wanted: Member) -> Member:
     """Return ``member`` with the peer id, weight and roles of ``wanted``. Its keys are kept."""
     return dataclasses.replace(member, peer_id=wanted.peer_id, weight=wanted.weight, roles=wanted.roles)
 
@@ -689,32 +720,34 @@ def _next_to_leave(current: Directory, unwanted: Collection[str], present: Colle
     Their total weight does not exceed the weight that the quorum can spare. Members that are not ``present`` are chosen
     first.
     """
-    spare = total_weight(current) - quorum_weight(current)
+    spare_weight = total_weight(current) - quorum_weight(current)
     weights = {member.member_id: member.weight for member in current.members if member.member_id in unwanted}
     chosen = []
     for name in sorted(sorted(weights, reverse=True), key=lambda name: name in present):
-        if weights[name] <= spare:
-            spare -= weights[name]
+        if weights[name] <= spare_weight:
+            spare_weight -= weights[name]
             chosen.append(name)
     return tuple(sorted(chosen))
 
 
-def why_too_many(current: Directory, leaving: Collection[str]) -> str | None:
+def explain_too_many_leaving(current: Directory, leaving: Collection[str]) -> str | None:
     """Return a message that explains why the members cannot all leave, even over several epochs, or None if they
     can.
     """
     while leaving:
-        gone = _next_to_leave(current, leaving)
-        if not gone:
+        batch = _next_to_leave(current, leaving)
+        if not batch:
             needed, total = quorum_weight(current), total_weight(current)
-            says = f"a quorum takes weight {needed} of {total} then, and needs each of them"
-            return f"{says}; keep {', '.join(sorted(leaving))}, or force it"
-        current = dataclasses.replace(current, members=tuple(m for m in current.members if m.member_id not in gone))
-        leaving = [name for name in leaving if name not in gone]
+            message = f"a quorum takes weight {needed} of {total} then, and needs each of them"
+            return f"{message}; keep {', '.join(sorted(leaving))}, or force it"
+        current = dataclasses.replace(
+            current, members=tuple(member for member in current.members if member.member_id not in batch)
+        )
+        leaving = [name for name in leaving if name not in batch]
     return None
 
 
-def _has_other_weight(member: Member, changed: Directory) -> bool:
+def _is_weight_changed(member: Member, changed: Directory) -> bool:
     """Return whether the ``changed`` directory lists the member with a different weight."""
-    found = find_member(changed, member.member_id)
-    return found is not None and found.weight != member.weight
+    updated = find_member(changed, member.member_id)
+    return updated is not None and updated.weight != member.weight

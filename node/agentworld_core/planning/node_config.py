@@ -46,7 +46,7 @@ ROLES = ("validator", "sequencer", "storage", "gateway", "observer", "executor")
 _count = integer(0, 2**53 - 1)
 _port = integer(0, 65_535)
 _T = TypeVar("_T")
-_texts = unique_strings(text(), 256)
+_strings = unique_strings(text(), 256)
 PEERS_FILE = "peers.json"
 """The name of the file that lists the validators and their addresses."""
 SETTINGS_FILE = "settings.json"
@@ -162,7 +162,7 @@ class NodeSettings:
     reconcile_lease: Annotated[str, text()] = ""
     replay_lease: Annotated[str, text()] = ""
     secrets_folder: Annotated[str, text()] = ""
-    suspended: Annotated[tuple[str, ...], _texts] = ()
+    suspended: Annotated[tuple[str, ...], _strings] = ()
     reached: Annotated[int, _count] = 0
     sealed: SealedKeys = SealedKeys()
     renewal: Renewal = Renewal()
@@ -170,9 +170,11 @@ class NodeSettings:
 
     def to_dict(self) -> dict[str, Any]:
         """Serialize the settings to JSON-compatible data for ``from_dict``, omitting default values."""
-        written = as_manifest(self)
-        return written | {
-            name: written[section][name] for name, section in _OUTSIDE.items() if name in written.get(section, {})
+        data = as_manifest(self)
+        return data | {
+            name: data[section][name]
+            for name, section in _LEGACY_TOP_LEVEL_FIELDS.items()
+            if name in data.get(section, {})
         }
 
     @staticmethod
@@ -181,11 +183,13 @@ class NodeSettings:
 
         Raises InvalidField for the first invalid field.
         """
-        outside = {section: {name: data[name]} for name, section in _OUTSIDE.items() if name in data}
-        return _read(NodeSettings, prune_to_schema(NodeSettings, {**outside, **data}), spelling=camel_case)
+        legacy_sections = {
+            section: {name: data[name]} for name, section in _LEGACY_TOP_LEVEL_FIELDS.items() if name in data
+        }
+        return _parse(NodeSettings, prune_to_schema(NodeSettings, {**legacy_sections, **data}), spelling=camel_case)
 
 
-_OUTSIDE = {"republishInterval": "network", "objectStore": "storage"}
+_LEGACY_TOP_LEVEL_FIELDS = {"republishInterval": "network", "objectStore": "storage"}
 """The fields that are also written at the top level, each with its section. Older releases read them only there."""
 
 
@@ -221,7 +225,7 @@ class NodeConfig:
     peers_file: Annotated[str, text()] = ""
     p2p_host: Annotated[str, text()] = "127.0.0.1"
     p2p_port: Annotated[int, _port] = 0
-    announce: Annotated[tuple[str, ...], _texts] = ()
+    announce: Annotated[tuple[str, ...], _strings] = ()
     http_host: Annotated[str, text()] = "127.0.0.1"
     http_port: Annotated[int, _port] = 0
     lease: LeaseConfig = LeaseConfig()
@@ -253,15 +257,17 @@ class NodeConfig:
 
     def to_dict(self) -> dict[str, Any]:
         """Serialize the configuration to JSON-compatible data for ``from_dict``."""
-        plain = {**vars(self), "lease": {**vars(self.lease)}}
-        return {key: list(value) if isinstance(value, tuple) else value for key, value in plain.items()}
+        data = {**vars(self), "lease": {**vars(self.lease)}}
+        return {key: list(value) if isinstance(value, tuple) else value for key, value in data.items()}
 
     @staticmethod
     def from_dict(data: Mapping[str, Any]) -> NodeConfig:
         """Parse a configuration, or raise InvalidField for the first field that is unknown, missing or invalid."""
-        config = _read(NodeConfig, data, spelling=str)
+        config = _parse(NodeConfig, data, spelling=str)
         if "mempool_max_per_source" not in data:
-            config = dataclasses.replace(config, mempool_max_per_source=half_of(config.mempool_max_actions))
+            config = dataclasses.replace(
+                config, mempool_max_per_source=default_max_per_source(config.mempool_max_actions)
+            )
         for field in ("data_folder", "genesis_file", "identity_file"):
             if not getattr(config, field):
                 raise InvalidField("is required", field=field)
@@ -272,7 +278,7 @@ class NodeConfig:
         return config
 
 
-def _read(kind: type[_T], data: Mapping[str, Any], *, spelling: Callable[[str], str]) -> _T:
+def _parse(kind: type[_T], data: Mapping[str, Any], *, spelling: Callable[[str], str]) -> _T:
     """Parse ``data`` into the dataclass ``kind``. If it is invalid, raise only the first violation."""
     try:
         return read_spec(kind, data, spelling)
@@ -280,6 +286,6 @@ def _read(kind: type[_T], data: Mapping[str, Any], *, spelling: Callable[[str], 
         raise error.violations[0] from None
 
 
-def half_of(max_actions: int) -> int:
+def default_max_per_source(max_actions: int) -> int:
     """Return the default limit of pending actions from one source: half of ``max_actions``, but at least one."""
     return max(1, max_actions // 2)

@@ -17,10 +17,10 @@ from agentworld_core.messages import Directory
 RESTARTED_AT = "agentworld.dev/restarted-at"
 """The annotation that requests a rolling restart of all nodes. Each new value requests another restart."""
 
-TURNS = 3
+MAX_CONCURRENT_ROLLOUTS = 3
 """The maximum number of Worlds that roll out a new default image at the same time."""
 
-_TURN_MS = 600_000
+_TURN_EXPIRY_MS = 600_000
 """A turn that has not been renewed for this long expires. Its World was deleted, or another operator manages it."""
 
 _STUCK_MS = 600_000
@@ -28,7 +28,7 @@ _STUCK_MS = 600_000
 
 # The parties of a shared world replace validators in turns of this length, which follow from the wall clock.
 PARTY_TURN_MS = 120_000
-_TO_BEGIN_MS = 30_000
+_PARTY_START_WINDOW_MS = 30_000
 """A party starts a replacement only within this time from the start of its turn.
 
 Clocks differ by at most 60 s, so the next party has at least 30 s to notice that a validator is down.
@@ -36,7 +36,7 @@ Clocks differ by at most 60 s, so the next party has at least 30 s to notice tha
 
 
 @dataclass(frozen=True, kw_only=True)
-class RollNode:
+class RolloutNode:
     """The state of one validator that should be running, as input for planning a rollout.
 
     - ``outdated``: its pod must be replaced.
@@ -57,7 +57,7 @@ class RollNode:
 
 
 @dataclass(frozen=True, kw_only=True)
-class RollStep:
+class RolloutStep:
     """The next step of a rollout: either the name of the validator to ``replace``, or a ``wait_reason`` for the user.
 
     ``held`` is true if the rollout is on hold, as opposed to in progress and waiting for a node. ``until_ms`` is the
@@ -70,36 +70,36 @@ class RollStep:
     until_ms: int | None = None
 
 
-def hold_of(strategy: UpdateStrategySpec, *, now_ms: int) -> RollStep | None:
+def rollout_hold(strategy: UpdateStrategySpec, *, now_ms: int) -> RolloutStep | None:
     """Return a held step if the rollout is paused or its maintenance window is closed, and None otherwise.
 
     Such a hold applies to all pods, including gateways and observers.
     """
     if strategy.pause:
-        return RollStep(held=True, waits="spec.updateStrategy.pause is set; they are replaced once it is false")
+        return RolloutStep(held=True, waits="spec.updateStrategy.pause is set; they are replaced once it is false")
     window = strategy.window
     opens_ms = now_ms if window is None else window.next_open_ms(now_ms)
     if window is None or opens_ms == now_ms:
         return None
-    says = f"spec.updateStrategy.window is closed; they are replaced from {window.start} UTC on"
-    return RollStep(held=True, waits=says, until_ms=opens_ms)
+    message = f"spec.updateStrategy.window is closed; they are replaced from {window.start} UTC on"
+    return RolloutStep(held=True, waits=message, until_ms=opens_ms)
 
 
-def validators_wait(strategy: UpdateStrategySpec, *, now_ms: int) -> RollStep | None:
+def validator_rollout_hold(strategy: UpdateStrategySpec, *, now_ms: int) -> RolloutStep | None:
     """Return a held step if the update strategy forbids replacing validators now, and None otherwise.
 
     In addition to a pause and a closed window, the strategy ``OnDelete`` holds validators.
     """
-    held = hold_of(strategy, now_ms=now_ms)
+    held = rollout_hold(strategy, now_ms=now_ms)
     if held is None and strategy.type == "OnDelete":
-        says = "spec.updateStrategy.type is OnDelete; each is replaced when you delete its pod"
-        return RollStep(held=True, waits=says)
+        message = "spec.updateStrategy.type is OnDelete; each is replaced when you delete its pod"
+        return RolloutStep(held=True, waits=message)
     return held
 
 
 def next_step(
-    nodes: Sequence[RollNode], strategy: UpdateStrategySpec, *, now_ms: int, followers: str = ""
-) -> RollStep | None:
+    nodes: Sequence[RolloutNode], strategy: UpdateStrategySpec, *, now_ms: int, followers: str = ""
+) -> RolloutStep | None:
     """Return the next step of a rollout, or None if no validator is outdated.
 
     ``followers`` is a message that names the gateways or observers that are being replaced, or empty if there are none.
@@ -108,47 +108,49 @@ def next_step(
     outdated = [node for node in nodes if node.outdated]
     if not outdated:
         return None
-    if held := validators_wait(strategy, now_ms=now_ms):
+    if held := validator_rollout_hold(strategy, now_ms=now_ms):
         return held
     # Every updated validator must be healthy first. If one does not recover, the next one would not recover either.
     for node in nodes:
         if node.lacks and not node.outdated:
-            return RollStep(waits=f"{node.name} {node.lacks}")
+            return RolloutStep(waits=f"{node.name} {node.lacks}")
     # Unhealthy and non-voting validators go first, because restarting them costs the least. The sequencer goes last, so
     # that the lease moves only once.
-    first, *others = sorted(outdated, key=lambda node: (bool(node.keep), not node.lacks, node.votes, node.writes))
-    if first.keep:
-        return RollStep(waits=f"{first.name} {first.keep}")
+    candidate, *others = sorted(outdated, key=lambda node: (bool(node.keep), not node.lacks, node.votes, node.writes))
+    if candidate.keep:
+        return RolloutStep(waits=f"{candidate.name} {candidate.keep}")
     for node in others:
-        if node.lacks and (not first.lacks or (first.votes and not node.votes)):
-            return RollStep(waits=f"{node.name} {node.lacks}")
-    waits = "" if first.lacks else followers or _who_has_not_met(nodes, first)
-    return RollStep(waits=waits) if waits else RollStep(replace=first.name)
+        if node.lacks and (not candidate.lacks or (candidate.votes and not node.votes)):
+            return RolloutStep(waits=f"{node.name} {node.lacks}")
+    wait_reason = "" if candidate.lacks else followers or _describe_missing_connection(nodes, candidate)
+    return RolloutStep(waits=wait_reason) if wait_reason else RolloutStep(replace=candidate.name)
 
 
-def wait_for_others(directory: Directory, member_id: str, *, present: Collection[str], now_ms: int) -> RollStep | None:
+def wait_for_other_parties(
+    directory: Directory, member_id: str, *, present: Collection[str], now_ms: int
+) -> RolloutStep | None:
     """Return a waiting step if a validator of a shared world must not be replaced now, and None if it may be.
 
     The validator waits while the quorum depends on it because other members are down, and until its party's turn
     starts. ``present`` holds the ids of the members that can vote. A validator that cannot vote never waits.
     """
-    order, members = list(members_by_party(directory)), [member.member_id for member in directory.members]
-    if not order or member_id not in present or member_id not in members:
+    party_order, members = list(members_by_party(directory)), [member.member_id for member in directory.members]
+    if not party_order or member_id not in present or member_id not in members:
         return None
-    away = [name for name in members if name not in present]
+    absent = [name for name in members if name not in present]
     # If no member is down, proceed even if the quorum needs all of them, as with three parties. Waiting would not help,
     # and the world only pauses briefly for each replacement.
-    if away and not is_quorum(directory, [name for name in present if name != member_id]):
-        return RollStep(waits=f"the quorum needs {member_id} while others are away: {', '.join(away)}")
-    round_ms = PARTY_TURN_MS * len(order)
-    since_ms = (now_ms - PARTY_TURN_MS * order.index(party_of_id(member_id))) % round_ms
-    if since_ms < _TO_BEGIN_MS:
+    if absent and not is_quorum(directory, [name for name in present if name != member_id]):
+        return RolloutStep(waits=f"the quorum needs {member_id} while others are away: {', '.join(absent)}")
+    cycle_ms = PARTY_TURN_MS * len(party_order)
+    since_turn_start_ms = (now_ms - PARTY_TURN_MS * party_order.index(party_of_id(member_id))) % cycle_ms
+    if since_turn_start_ms < _PARTY_START_WINDOW_MS:
         return None
-    says = f"parties take turns, and that of {party_of_id(member_id)} comes every {round_ms // 60_000} minutes"
-    return RollStep(waits=says, until_ms=now_ms - since_ms + round_ms)
+    message = f"parties take turns, and that of {party_of_id(member_id)} comes every {cycle_ms // 60_000} minutes"
+    return RolloutStep(waits=message, until_ms=now_ms - since_turn_start_ms + cycle_ms)
 
 
-def _who_has_not_met(nodes: Sequence[RollNode], first: RollNode) -> str:
+def _describe_missing_connection(nodes: Sequence[RolloutNode], candidate: RolloutNode) -> str:
     """Return a message that names validators that are not connected directly, or an empty string if there are none.
 
     Connections of ``candidate`` itself are ignored. Two unconnected validators might reach each other only through the
@@ -156,9 +158,9 @@ def _who_has_not_met(nodes: Sequence[RollNode], first: RollNode) -> str:
     old pods for half a minute.
     """
     for node in nodes:
-        apart = [name for name in node.strangers if first.name not in (node.name, name)]
-        if apart:
-            return f"{node.name} has yet to meet {', '.join(apart)}"
+        unconnected = [name for name in node.strangers if candidate.name not in (node.name, name)]
+        if unconnected:
+            return f"{node.name} has yet to meet {', '.join(unconnected)}"
     return ""
 
 
@@ -185,7 +187,7 @@ class _Turn:
         return self.is_stuck(now_ms) and not image_fails
 
 
-class Turns:
+class RolloutTurns:
     """Limits how many Worlds roll out a new default image at the same time. Worlds are named ``namespace/name``.
 
     A World must hold a turn to replace pods. A stuck rollout counts toward the limit only if its pods fail with the new
@@ -207,8 +209,8 @@ class Turns:
 
     def take(self, world: str, *, now_ms: int) -> bool:
         """Acquire or renew a turn for the World, and return whether it holds one. Expired turns are dropped first."""
-        self._taken = {name: turn for name, turn in self._taken.items() if now_ms - turn.seen_ms < _TURN_MS}
-        if world not in self._taken and len(self.ahead_of(world, now_ms=now_ms)) >= TURNS:
+        self._taken = {name: turn for name, turn in self._taken.items() if now_ms - turn.seen_ms < _TURN_EXPIRY_MS}
+        if world not in self._taken and len(self.ahead_of(world, now_ms=now_ms)) >= MAX_CONCURRENT_ROLLOUTS:
             return False
         self._taken.setdefault(world, _Turn(seen_ms=now_ms, progress_ms=now_ms)).seen_ms = now_ms
         return True

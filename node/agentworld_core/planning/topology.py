@@ -24,7 +24,7 @@ from agentworld_core.manifests.world_spec import FollowerSpec, WorldSpec
 from agentworld_core.membership.directory import quorum_of
 from agentworld_core.membership.parties import address_of, party_of, party_of_id
 from agentworld_core.messages import MAX_MEMBERS, Directory, Parameters
-from agentworld_core.planning.node_config import ROLES, LeaseConfig, NodeConfig, NodeSettings, half_of
+from agentworld_core.planning.node_config import ROLES, LeaseConfig, NodeConfig, NodeSettings, default_max_per_source
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 
 IMPLIED_LABEL = "agentworld.dev/implied"
@@ -102,7 +102,7 @@ class Topology:
     tolerates: int
     problems: tuple[InvalidField, ...]
     warnings: tuple[str, ...]
-    overruled: tuple[str, ...] = ()
+    overridden_fields: tuple[str, ...] = ()
     """The fields that a user has edited on implied Validators, and that the World's template overrides."""
 
     @property
@@ -121,7 +121,7 @@ class Topology:
         return tuple(node for node in self.staying if node.votes)
 
     @property
-    def storing(self) -> tuple[str, ...]:
+    def storage_node_names(self) -> tuple[str, ...]:
         """The names of the validators that have the role ``storage`` and are not leaving.
 
         They should hold all blocks.
@@ -155,21 +155,21 @@ class Topology:
 def plan_world(world: World, validators: Iterable[Validator], keys: Iterable[MembershipKey]) -> Topology:
     """Derive the topology of a world. Validators and MembershipKeys that belong to other Worlds are ignored."""
     warnings: list[str] = []
-    all_validators, implied_validators = _validators(world, validators)
-    all_keys, implied_keys, key_of = _keys(world, all_validators, keys)
-    nodes = [_validator_node(world, validator, key_of) for validator in all_validators]
+    all_validators, implied_validators = _collect_validators(world, validators)
+    all_keys, implied_keys, key_names = _collect_keys(world, all_validators, keys)
+    nodes = [_validator_node(world, validator, key_names) for validator in all_validators]
     names = [validator.name for validator in all_validators]
     for kind, roles in FOLLOWERS.items():
         # Skip the names that Validators use. An earlier release allowed a Validator to have a follower's name.
-        free = (name for name in (f"{world.name}-{kind}-{n}" for n in itertools.count()) if name not in names)
-        replicas = itertools.islice(free, follower_spec(world, kind).replicas)
+        free_names = (name for name in (f"{world.name}-{kind}-{n}" for n in itertools.count()) if name not in names)
+        replicas = itertools.islice(free_names, follower_spec(world, kind).replicas)
         nodes += [NodePlan(name=name, node_id=name, kind=kind, roles=roles) for name in replicas]
-    staying = [node for node in nodes if node.votes and not node.leaving]
-    tolerates = tolerated_faults((node.weight for node in staying), world.spec.consensus.fault_model)
-    if staying and tolerates == 0 and world.spec.join is None:
+    voters = [node for node in nodes if node.votes and not node.leaving]
+    tolerates = tolerated_faults((node.weight for node in voters), world.spec.consensus.fault_model)
+    if voters and tolerates == 0 and world.spec.join is None:
         needed = 4 if world.spec.consensus.fault_model == "Byzantine" else 3
         warnings.append(
-            f"the world stops when {'one of its validators' if len(staying) > 1 else 'its only validator'} is lost;"
+            f"the world stops when {'one of its validators' if len(voters) > 1 else 'its only validator'} is lost;"
             f" use at least {needed} of equal weight"
         )
     warnings += [
@@ -209,12 +209,12 @@ def governance_key_names(world: World) -> tuple[str, ...]:
 
 def world_parameters(world: World) -> Parameters:
     """Return the parameters of a genesis created from this World: its own settings on top of the defaults."""
-    given = changed_fields(world.spec)
-    parameters = {name: given[path] for path, name in GENESIS_FIELDS.items() if path in given}
+    configured = changed_fields(world.spec)
+    parameters = {name: configured[path] for path, name in GENESIS_FIELDS.items() if path in configured}
     return dataclasses.replace(NEW_WORLD, **parameters)
 
 
-def node_settings(topology: Topology, node: NodePlan) -> NodeConfig:
+def build_node_config(topology: Topology, node: NodePlan) -> NodeConfig:
     """Build the part of a node's startup configuration that follows from the World's spec.
 
     The caller adds the parts that depend on where the node runs: paths, ports, peers and the location of the lease.
@@ -231,7 +231,7 @@ def node_settings(topology: Topology, node: NodePlan) -> NodeConfig:
         ),
         mempool_max_actions=spec.mempool.max_actions,
         mempool_max_per_actor=spec.mempool.max_per_actor,
-        mempool_max_per_source=half_of(spec.mempool.max_actions)
+        mempool_max_per_source=default_max_per_source(spec.mempool.max_actions)
         if spec.mempool.max_per_source is None
         else spec.mempool.max_per_source,
         mempool_expiry_ms=spec.mempool.expiry_ms,
@@ -244,7 +244,7 @@ def node_settings(topology: Topology, node: NodePlan) -> NodeConfig:
     )
 
 
-def live_settings(topology: Topology) -> NodeSettings:
+def build_node_settings(topology: Topology) -> NodeSettings:
     """Build the settings that a world's nodes reload while they run, as far as they follow from the manifests.
 
     The caller adds the remaining settings, such as the names of leases.
@@ -255,7 +255,7 @@ def live_settings(topology: Topology) -> NodeSettings:
     return NodeSettings(**{name: getattr(spec, name) for name in sections}, suspended=suspended)
 
 
-def peers_elsewhere(topology: Topology, directory: Directory | None) -> list[dict[str, object]]:
+def remote_peer_entries(topology: Topology, directory: Directory | None) -> list[dict[str, object]]:
     """Return the entries of the peers file for the nodes of the other parties. Empty if the world is not shared.
 
     They consist of the other parties' members in ``directory``, which should be the newest known one, and of the
@@ -265,13 +265,15 @@ def peers_elsewhere(topology: Topology, directory: Directory | None) -> list[dic
     if join is None:
         return []
     members = () if directory is None else directory.members
-    rows: list[dict[str, object]] = [
+    entries: list[dict[str, object]] = [
         {"node_id": item.member_id, "peer_id": item.peer_id, "addresses": [address_of(item)], "roles": list(item.roles)}
         for item in members
         if party_of(item) != topology.party and address_of(item) and is_peer_id(item.peer_id)
     ]
-    named = [*join.addresses, *map(address_of, members)]
-    return rows + [{"peer_id": "", "addresses": [address]} for address in join.peers if address not in named]
+    known_addresses = [*join.addresses, *map(address_of, members)]
+    return entries + [
+        {"peer_id": "", "addresses": [address]} for address in join.peers if address not in known_addresses
+    ]
 
 
 def is_surplus(world: World, validator: Validator) -> bool:
@@ -282,7 +284,7 @@ def is_surplus(world: World, validator: Validator) -> bool:
     return not number.isdigit() or int(number) >= world.spec.validators.replicas
 
 
-def why_not_named(world: World, validator: Validator) -> InvalidField | None:
+def reserved_name_error(world: World, validator: Validator) -> InvalidField | None:
     """Return an error if a Validator's name is reserved for the World's gateways, observers or files, and else None.
 
     Apply this only to new Validators. An existing one keeps its name.
@@ -298,45 +300,45 @@ def why_not_named(world: World, validator: Validator) -> InvalidField | None:
     )
 
 
-def _validators(world: World, given: Iterable[Validator]) -> tuple[list[Validator], list[Validator]]:
+def _collect_validators(world: World, candidates: Iterable[Validator]) -> tuple[list[Validator], list[Validator]]:
     """Return all Validators of the world sorted by name, and the subset that is implied by ``replicas``."""
-    ours = {validator.name: validator for validator in given if validator.spec.world == world.name}
+    by_name = {validator.name: validator for validator in candidates if validator.spec.world == world.name}
     implied = []
     for number in range(world.spec.validators.replicas):
         name = f"{world.name}-{number}"
-        if name not in ours or ours[name].metadata.labels.get(IMPLIED_LABEL) == "true":
-            existing = ours.get(name)
+        if name not in by_name or by_name[name].metadata.labels.get(IMPLIED_LABEL) == "true":
+            existing = by_name.get(name)
             metadata = existing.metadata if existing else _implied_metadata(world, name)
             # A user may edit the replica's own fields, such as ``suspend``. The World's template overrides the rest.
-            own = existing.spec if existing else ValidatorSpec(world=world.name, validator_id=name)
-            spec = dataclasses.replace(own, **vars(world.spec.validators.template))
+            base_spec = existing.spec if existing else ValidatorSpec(world=world.name, validator_id=name)
+            spec = dataclasses.replace(base_spec, **vars(world.spec.validators.template))
             implied.append(Validator(metadata=metadata, spec=spec))
-            ours[name] = implied[-1]
-    return sorted(ours.values(), key=lambda item: _order(item.name)), implied
+            by_name[name] = implied[-1]
+    return sorted(by_name.values(), key=lambda item: _natural_sort_key(item.name)), implied
 
 
-def _keys(
-    world: World, validators: list[Validator], given: Iterable[MembershipKey]
+def _collect_keys(
+    world: World, validators: list[Validator], candidates: Iterable[MembershipKey]
 ) -> tuple[list[MembershipKey], list[MembershipKey], dict[str, str]]:
     """Return the world's MembershipKeys, the implied ones that do not exist yet, and each Validator's key name.
 
     A user-created key takes precedence over an implied one. The key name is empty if a Validator has no key, because
     another MembershipKey has its name.
     """
-    own = {key.name: key for key in given if key.spec.world == world.name}
-    keys, key_of = dict(own), {}
+    existing = {key.name: key for key in candidates if key.spec.world == world.name}
+    keys, key_names = dict(existing), {}
     if not world.spec.governance.keys:
         name = governance_key_names(world)[0]
         keys.setdefault(name, _implied_key(world, name, validator=""))
     for validator in validators:
-        named = sorted(key.name for key in keys.values() if key.spec.validator == validator.name)
-        if not named and validator.name not in keys:
+        matching = sorted(key.name for key in keys.values() if key.spec.validator == validator.name)
+        if not matching and validator.name not in keys:
             keys[validator.name] = _implied_key(world, validator.name, validator=validator.name)
-            named = [validator.name]
-        by_hand = [name for name in named if keys[name].metadata.labels.get(IMPLIED_LABEL) != "true"]
-        key_of[validator.name] = (by_hand or named or [""])[0]
-    implied = [key for name, key in keys.items() if name not in own]
-    return sorted(keys.values(), key=lambda item: _order(item.name)), implied, key_of
+            matching = [validator.name]
+        user_created = [name for name in matching if keys[name].metadata.labels.get(IMPLIED_LABEL) != "true"]
+        key_names[validator.name] = (user_created or matching or [""])[0]
+    implied = [key for name, key in keys.items() if name not in existing]
+    return sorted(keys.values(), key=lambda item: _natural_sort_key(item.name)), implied, key_names
 
 
 def _key_problems(world: World, validators: list[Validator], keys: list[MembershipKey]) -> Iterator[InvalidField]:
@@ -370,33 +372,33 @@ def _key_problems(world: World, validators: list[Validator], keys: list[Membersh
                 remedy="name a MembershipKey with purpose Governance",
             )
     for validator in validators:
-        named = [key for key in keys if key.spec.validator == validator.name]
-        by_hand = [key.name for key in named if key.metadata.labels.get(IMPLIED_LABEL) != "true"]
-        if not named:
+        matching = [key for key in keys if key.spec.validator == validator.name]
+        user_created = [key.name for key in matching if key.metadata.labels.get(IMPLIED_LABEL) != "true"]
+        if not matching:
             yield InvalidField(
                 "is a MembershipKey for something else",
                 field="metadata.name",
                 value=validator.name,
                 remedy=f"rename it: Validator {validator.name} needs this name for its own key",
             )
-        if len(by_hand) > 1:
+        if len(user_created) > 1:
             yield InvalidField(
                 "is named by more than one MembershipKey",
                 field="spec.validator",
                 value=validator.name,
-                remedy=f"keep one of {', '.join(sorted(by_hand))}",
+                remedy=f"keep one of {', '.join(sorted(user_created))}",
             )
 
 
-def _validator_node(world: World, validator: Validator, key_of: dict[str, str]) -> NodePlan:
+def _validator_node(world: World, validator: Validator, key_names: dict[str, str]) -> NodePlan:
     """Build the node plan of a Validator. ``key_names`` maps each Validator's name to its MembershipKey's name."""
     votes = "validator" in validator.spec.roles
     # Drop the role executor from a voting node. It executes blocks anyway, and its image may be from the first release,
     # which rejects that role. Other node roles stay even if they have no effect, because dropping them would make every
     # existing pod that has one look outdated.
     roles = [role for role in validator.spec.roles if role in ROLES and not (votes and role == "executor")]
-    given = world.spec.join.addresses if world.spec.join else ()
-    addresses = {f"{world.name}-{number}": address for number, address in enumerate(given)}
+    join_addresses = world.spec.join.addresses if world.spec.join else ()
+    addresses = {f"{world.name}-{number}": address for number, address in enumerate(join_addresses)}
     return NodePlan(
         name=validator.name,
         node_id=validator.spec.validator_id,
@@ -404,7 +406,7 @@ def _validator_node(world: World, validator: Validator, key_of: dict[str, str]) 
         # Every voting validator may become the sequencer.
         roles=tuple(dict.fromkeys([*roles, "sequencer"] if votes else roles)),
         weight=validator.spec.weight,
-        key=key_of[validator.name],
+        key=key_names[validator.name],
         leaving=validator.spec.drain or validator.metadata.deleting or is_surplus(world, validator),
         address=addresses.get(validator.spec.validator_id, ""),
     )
@@ -420,8 +422,8 @@ def _party_problems(world: World, nodes: list[NodePlan], keys: list[MembershipKe
             yield InvalidField("is no id of this party", field="spec.validatorId", value=node.node_id, remedy=remedy)
     names = governance_key_names(world)
     if len(names) > 1 or any(key.spec.public_key for key in keys if key.name in names):
-        says = "a party has one governance key, which its home keeps: it signs the rotations of all with it"
-        yield InvalidField(says, field="spec.governance.keys", remedy="name one without publicKey, or none")
+        message = "a party has one governance key, which its home keeps: it signs the rotations of all with it"
+        yield InvalidField(message, field="spec.governance.keys", remedy="name one without publicKey, or none")
 
 
 def _node_problems(world: World, nodes: list[NodePlan]) -> Iterator[InvalidField]:
@@ -443,9 +445,9 @@ def _node_problems(world: World, nodes: list[NodePlan]) -> Iterator[InvalidField
             remedy=f"use at most {MAX_MEMBERS}",
         )
     # Older nodes renew a Lease that is named after the node. It must not collide with one of the world's Leases.
-    taken = (f"{world.name}-sequencer", f"{world.name}-reconcile")
+    lease_names = (f"{world.name}-sequencer", f"{world.name}-reconcile")
     for name in [node.name for node in nodes]:
-        if name in taken or name.startswith(f"{world.name}-replay-"):
+        if name in lease_names or name.startswith(f"{world.name}-replay-"):
             yield InvalidField(
                 "is the name of a Lease of the world", field="metadata.name", value=name, remedy="rename it"
             )
@@ -473,7 +475,7 @@ def _implied_key(world: World, name: str, *, validator: str) -> MembershipKey:
     return MembershipKey(metadata=_implied_metadata(world, name), spec=spec)
 
 
-def _order(name: str) -> tuple[str, int, str]:
+def _natural_sort_key(name: str) -> tuple[str, int, str]:
     """Return a sort key that compares numeric suffixes as numbers, so that ``aurora-2`` comes before ``aurora-10``."""
     stem, _, number = name.rpartition("-")
     return (stem, int(number), name) if number.isdigit() else (name, -1, name)

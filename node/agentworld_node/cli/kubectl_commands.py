@@ -22,7 +22,7 @@ from agentworld_core.manifests.world_spec import UpdateStrategySpec
 from agentworld_core.membership.directory import directory_hash
 from agentworld_core.membership.drafts import Draft, read_draft
 from agentworld_core.messages import Genesis
-from agentworld_core.planning.rollout import RESTARTED_AT, validators_wait
+from agentworld_core.planning.rollout import RESTARTED_AT, validator_rollout_hold
 from agentworld_core.planning.topology import TRANSFER_TO, WORLD_LABEL
 from agentworld_core.signing import Ed25519Signer
 from agentworld_node.cli.app import Answer, Group, command
@@ -184,7 +184,7 @@ def _roll_blocker(spec: Mapping[str, Any], *, now_ms: int) -> str:
     for field in ("hibernated", "paused"):
         if spec.get(field):
             return f"spec.{field} is set; they are once it is false"
-    delay = validators_wait(read_spec(UpdateStrategySpec, spec.get("updateStrategy")), now_ms=now_ms)
+    delay = validator_rollout_hold(read_spec(UpdateStrategySpec, spec.get("updateStrategy")), now_ms=now_ms)
     return "" if delay is None else delay.waits
 
 

@@ -24,7 +24,7 @@ from agentworld_core.membership.addresses import check_address
 from agentworld_core.membership.drafts import strip_signatures
 from agentworld_core.membership.party_cards import Card
 from agentworld_core.messages import Genesis
-from agentworld_core.planning.genesis import check_shared
+from agentworld_core.planning.genesis import check_shared_genesis
 from agentworld_core.planning.topology import Topology
 from agentworld_node.cli.local_worlds import default_base_dir, local_worlds, record_world, world_arguments
 from agentworld_node.supervisor.desired import DesiredState, declare
@@ -68,7 +68,7 @@ class Party:
     def pin(self, genesis: Genesis, peers: Sequence[str]) -> None:
         """Verify the genesis, and write its hash and the peers into the party's manifests."""
         pinned = genesis_hash(genesis)
-        check_shared(genesis, world_id=genesis.world_id, pinned=pinned)
+        check_shared_genesis(genesis, world_id=genesis.world_id, pinned=pinned)
         join = {"genesisHash": pinned, "peers": list(dict.fromkeys(peers))}
         manifests = _with_spec_fields(self.declared.manifests(), {"worldId": genesis.world_id}, join)
         self.world_files.save_manifests(manifests)

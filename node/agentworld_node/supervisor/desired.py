@@ -19,8 +19,8 @@ from agentworld_core.manifests.pod_template import ValidatorTemplate
 from agentworld_core.manifests.resources import MembershipKey, Metadata, Resource, Validator, World
 from agentworld_core.messages import MAX_REVOKED, Directory
 from agentworld_core.planning.immutable_fields import check_change
-from agentworld_core.planning.membership import FORCE_REMOVE, is_forced, why_too_many
-from agentworld_core.planning.topology import IMPLIED_LABEL, WORLD_LABEL, Topology, plan_world, why_not_named
+from agentworld_core.planning.membership import FORCE_REMOVE, explain_too_many_leaving, is_removal_forced
+from agentworld_core.planning.topology import IMPLIED_LABEL, WORLD_LABEL, Topology, plan_world, reserved_name_error
 from agentworld_node.supervisor.manifests import Complaint, Given, RefusedManifests
 
 CREATED, CONFIGURED, UNCHANGED = "created", "configured", "unchanged"
@@ -188,7 +188,7 @@ def _check_plan(declared: DesiredState, signing_keys: Mapping[str, str]) -> list
     complaints = []
     for item in declared.items:
         if isinstance(item.resource, Validator) and item.resource.name not in signing_keys:
-            problem = why_not_named(declared.world, item.resource)
+            problem = reserved_name_error(declared.world, item.resource)
             complaints += [] if problem is None else [Complaint(item.source, str(item), problem)]
     topology = declared.topology()
     complaints = complaints or [Complaint(world.source, str(world), problem) for problem in topology.problems]
@@ -216,9 +216,9 @@ def _check_leaving(before: DesiredState | None, after: DesiredState, directory: 
     topology = after.topology(members)
     leaving = _absent(members, topology)
     left = [] if before is None else _absent(members, before.topology(members))
-    if set(leaving) <= set(left) or is_forced(topology):
+    if set(leaving) <= set(left) or is_removal_forced(topology):
         return []
-    why = why_too_many(directory, leaving)
+    why = explain_too_many_leaving(directory, leaving)
     if why is None:
         return []
     world = next(item for item in after.items if isinstance(item.resource, World))

@@ -11,7 +11,13 @@ from pathlib import Path
 from agentworld_core.errors import InvalidField
 from agentworld_core.messages import Directory
 from agentworld_core.planning.node_config import NodeConfig
-from agentworld_core.planning.topology import NodePlan, Topology, live_settings, node_settings, peers_elsewhere
+from agentworld_core.planning.topology import (
+    NodePlan,
+    Topology,
+    build_node_config,
+    build_node_settings,
+    remote_peer_entries,
+)
 from agentworld_node.network.interface import split_address
 from agentworld_node.supervisor.ports import LOOPBACK, free_port, is_free
 from agentworld_node.supervisor.processes import NodeProcess, bound_log, end_leftover
@@ -98,14 +104,14 @@ class Fleet:
         Where other parties listen says the newest ``directory`` that is known.
         """
         if directory is not None:
-            self._elsewhere = peers_elsewhere(topology, directory)
+            self._elsewhere = remote_peer_entries(topology, directory)
         in_order = [node.node_id for node in (*topology.followers("gateway"), *topology.nodes)]
         has_port = [name for name in in_order if name in self._processes and self._is_at_entry(name)]
         self._entry = (has_port or in_order)[0]
         for node in nodes:
             self._configs[node.node_id] = self._settled(self._config_of(topology, node))
         self._home.save_entry_port(self._entry_port)
-        self._home.save_settings(live_settings(topology))
+        self._home.save_settings(build_node_settings(topology))
         self._save()
 
     async def run(self, wanted: Iterable[NodePlan], *, may_restart: bool, needed: Collection[str] = ()) -> bool:
@@ -146,7 +152,7 @@ class Fleet:
 
     def _config_of(self, topology: Topology, node: NodePlan) -> NodeConfig:
         folder = self._home.node_folder(node.node_id)
-        settings = node_settings(topology, node)
+        settings = build_node_config(topology, node)
         known = self._configs.get(node.node_id)
         host, port = listening_at(node.address)
         lease = dataclasses.replace(settings.lease, kind="file", path=str(self._home.lease_file))

@@ -10,10 +10,10 @@ from agentworld_core.manifests.resources import World
 from agentworld_core.manifests.world_spec import GenesisSpec
 from agentworld_core.messages import GENESIS_LIMIT, GenesisModule
 from agentworld_core.planning.genesis import (
-    Source,
+    ArtifactSource,
     artifacts_of,
-    named_config_maps,
-    names_blobs,
+    referenced_config_maps,
+    references_blobs,
     resolve_modules,
 )
 from agentworld_core.world.modules.sandbox import Sandbox
@@ -51,16 +51,16 @@ def find_modules(
         if (folder / reference.name).is_dir():
             sources[reference.name] = _folder(folder / reference.name, reference.key)
     others = []
-    if names_blobs(genesis):
+    if references_blobs(genesis):
         others.append(_folder(folder))
         others += [_folder(path) for path in sorted(folder.iterdir())[:MAX_CODE_FILES] if path.is_dir()]
-    named = {name: sources[name] for name in named_config_maps(genesis) if name in sources}
+    named = {name: sources[name] for name in referenced_config_maps(genesis) if name in sources}
     labelled = [item.source for item in given if item.has_label and item.name not in named]
-    found = resolve_modules(genesis, config_maps=named, others=[*labelled, *others], sandbox=sandbox)
+    found = resolve_modules(genesis, config_maps=named, other_sources=[*labelled, *others], sandbox=sandbox)
     return found.modules, found.problems
 
 
-def _folder(folder: Path, key: str = "") -> Source:
+def _folder(folder: Path, key: str = "") -> ArtifactSource:
     """Returns the modules and manifests of a folder, and the file that is named by its key."""
     files: dict[str, bytes] = {}
     try:
@@ -72,4 +72,4 @@ def _folder(folder: Path, key: str = "") -> Source:
                 files[path.name] = file.read((GENESIS_LIMIT if path.suffix == STATE_SUFFIX else MAX_FILE_BYTES) + 1)
     except OSError as error:
         raise InvalidField(f"cannot be read: {error.strerror}", field="spec.genesis.modules", value=folder) from error
-    return Source(f"folder {folder}", files)
+    return ArtifactSource(f"folder {folder}", files)

@@ -20,9 +20,9 @@ from agentworld_core.manifests.resources import GROUP, KINDS, Resource, World, p
 from agentworld_core.manifests.world_spec import GenesisSpec
 from agentworld_core.planning.genesis import (
     ARTIFACT_LABEL,
-    Source,
-    named_config_maps,
-    names_blobs,
+    ArtifactSource,
+    referenced_config_maps,
+    references_blobs,
 )
 from agentworld_node.util.input_files import STANDARD_INPUT, read_file, source_name
 from agentworld_node.util.yaml_documents import read_documents
@@ -89,7 +89,7 @@ class ConfigMap:
 
     name: str
     has_label: bool
-    source: Source
+    source: ArtifactSource
 
 
 @dataclass(frozen=True)
@@ -267,14 +267,16 @@ def is_wanted(document: Mapping[str, Any], specs: Iterable[GenesisSpec]) -> bool
     if document.get("kind") != "ConfigMap" or not isinstance(metadata, Mapping):
         return False
     has_label = _has_label(metadata)
-    return any(metadata.get("name") in named_config_maps(item) or (has_label and names_blobs(item)) for item in specs)
+    return any(
+        metadata.get("name") in referenced_config_maps(item) or (has_label and references_blobs(item)) for item in specs
+    )
 
 
 def read_config_map(document: Mapping[str, Any]) -> ConfigMap:
     """Returns the ConfigMap of a manifest that is wanted; raises InvalidField that names the value that is none."""
     files = _entries(document, texts="data", encoded="binaryData")
     name = str(document["metadata"]["name"])
-    return ConfigMap(name, _has_label(document["metadata"]), Source(f"ConfigMap {name}", files))
+    return ConfigMap(name, _has_label(document["metadata"]), ArtifactSource(f"ConfigMap {name}", files))
 
 
 def _entries(document: Mapping[str, Any], *, texts: str, encoded: str) -> dict[str, bytes]:

@@ -33,7 +33,7 @@ from agentworld_core.manifests.resources import World
 from agentworld_core.membership.directory import find_member
 from agentworld_core.membership.drafts import Draft
 from agentworld_core.messages import Directory, Genesis, GenesisModule
-from agentworld_core.planning.rollout import wait_for_others
+from agentworld_core.planning.rollout import wait_for_other_parties
 from agentworld_core.planning.topology import NodePlan, Topology
 from agentworld_node.supervisor.backend import MachineHome
 from agentworld_node.supervisor.desired import DesiredState
@@ -67,7 +67,7 @@ class ObservedLocalWorld(ObservedWorld):
         """Returns what a node waits for before it is started anew: the other parties of a shared world."""
         if self.directory is None:
             return ""
-        step = wait_for_others(self.directory, node.node_id, present=self.present, now_ms=self.now_ms)
+        step = wait_for_other_parties(self.directory, node.node_id, present=self.present, now_ms=self.now_ms)
         return "" if step is None else step.waits
 
     def how_to_restore(self) -> str:

@@ -28,7 +28,7 @@ from agentworld_core.membership.directory import is_shared
 from agentworld_core.membership.drafts import Draft
 from agentworld_core.membership.parties import address_warnings, addresses_of
 from agentworld_core.messages import Directory, Genesis, GenesisModule, Member, manifest_of, split_modules
-from agentworld_core.planning.genesis import check_shared
+from agentworld_core.planning.genesis import check_shared_genesis
 from agentworld_core.planning.membership import plan_revocations
 from agentworld_core.planning.topology import Topology
 from agentworld_node.supervisor.control_server import ControlServer
@@ -270,7 +270,7 @@ class Supervisor:
         if spec.join is not None:
             self._home.make_first_keys(topology)
             genesis = stored or await pinned_genesis(self._home, topology)
-            check_shared(genesis, world_id=spec.world_id, pinned=spec.join.genesis_hash)
+            check_shared_genesis(genesis, world_id=spec.world_id, pinned=spec.join.genesis_hash)
             if stored is None:
                 self._home.save_genesis(genesis)
 
@@ -292,7 +292,7 @@ class Supervisor:
         keys = [item.resource for item in given if isinstance(item.resource, MembershipKey)]
         if keys and self._directory is not None:
             made = [item.key_id for key in declared.topology().keys for item in self._home.ring(key.name).generations]
-            unknown = plan_revocations(keys, self._directory, self._home.signed().revocations, made=made).unknown
+            unknown = plan_revocations(keys, self._directory, self._home.signed().revocations, own_key_ids=made).unknown
             lines += [f"{reasons.UNKNOWN_KEY}: {describe_unknown_keys(unknown)}"] if unknown else []
         return tuple(lines)
 

@@ -14,7 +14,7 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.membership.directory import is_quorum
 from agentworld_core.membership.drafts import Draft
 from agentworld_core.messages import Directory, Equivocation
-from agentworld_core.planning.rollout import RollStep
+from agentworld_core.planning.rollout import RolloutStep
 from agentworld_core.planning.topology import NodePlan
 from agentworld_operator.plan.keys import StoredKeys
 from agentworld_operator.plan.observation import ClusterObservation, LeaseHolder, can_vote, head_height
@@ -59,7 +59,7 @@ class WorldFacts(ObservedWorld):
     """What a requested transfer of the sequencer's Lease waits for, or an empty string."""
     volume_problems: Mapping[str, tuple[str, str]]
     """The reason and message for each validator whose volume is nearly full or stuck."""
-    rollout_step: RollStep | None
+    rollout_step: RolloutStep | None
     """The validator that the rollout is replacing, or its reason for waiting. None if no rollout is in progress."""
     replay_rows: Sequence[Mapping[str, Any]]
     """The new ``status.replay``: the alert counters of each validator."""

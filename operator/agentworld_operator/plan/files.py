@@ -17,7 +17,7 @@ from agentworld_core.manifests.world_spec import RestoreSpec
 from agentworld_core.membership.drafts import Draft, read_draft
 from agentworld_core.messages import Genesis
 from agentworld_core.planning.node_config import PEERS_FILE, SETTINGS_FILE, LeaseConfig, NodeConfig, Renewal, SealedKeys
-from agentworld_core.planning.topology import FOLLOWERS, NodePlan, Topology, live_settings, node_settings
+from agentworld_core.planning.topology import FOLLOWERS, NodePlan, Topology, build_node_config, build_node_settings
 from agentworld_core.signing import Ed25519Signer, key_id_of
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import Object, data_of, metadata, name_of, to_base64
@@ -39,7 +39,7 @@ PRIVATE_KEY = "private.pem"
 
 def validator_config(topology: Topology, node: NodePlan) -> NodeConfig:
     """Build the configuration of a validator's node, with the paths and addresses of its pod."""
-    world, settings = topology.world, node_settings(topology, node)
+    world, settings = topology.world, build_node_config(topology, node)
     return dataclasses.replace(
         settings,
         data_folder=DATA_DIR,
@@ -156,7 +156,7 @@ def node_config_map(
     """
     world = topology.world
     settings = dataclasses.replace(
-        live_settings(topology),
+        build_node_settings(topology),
         reconcile_lease=objects.reconcile_lease(world.name),
         replay_lease=objects.redelivery_lease(world.name),
         secrets_folder=SINKS_DIR,

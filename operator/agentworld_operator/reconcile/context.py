@@ -17,7 +17,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.fields import InvalidManifest
 from agentworld_core.manifests.resources import MembershipKey, Validator, World
 from agentworld_core.messages import Equivocation
-from agentworld_core.planning.rollout import Turns
+from agentworld_core.planning.rollout import RolloutTurns
 from agentworld_operator.kube import KubernetesApi
 from agentworld_operator.reconcile.apply import AppliedVersions
 from agentworld_operator.resources.objects import Object, uid_of
@@ -134,7 +134,7 @@ class Context:
     """The uids of the resources whose status the current reconcile has brought up to date."""
     event_counts: Counter[str] = dataclasses.field(default_factory=Counter)
     """The number of events that were posted on Worlds, by reason, for the metrics."""
-    turns: Turns = dataclasses.field(default_factory=Turns)
+    turns: RolloutTurns = dataclasses.field(default_factory=RolloutTurns)
     """The limit on how many Worlds roll out a new default image at the same time."""
     pending_cleanups: set[tuple[str, str]] = dataclasses.field(default_factory=set)
     """The namespace and uid of each World that was deleted with deletionPolicy Delete and has yet to be cleaned up."""

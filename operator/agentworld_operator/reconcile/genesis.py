@@ -24,10 +24,10 @@ from agentworld_core.membership.drafts import Draft
 from agentworld_core.messages import Genesis, split_modules
 from agentworld_core.planning.genesis import (
     ARTIFACT_LABEL,
-    Resolved,
-    Source,
-    named_config_maps,
-    names_blobs,
+    ArtifactSource,
+    ResolvedModules,
+    referenced_config_maps,
+    references_blobs,
     resolve_modules,
 )
 from agentworld_core.planning.topology import Topology
@@ -45,9 +45,9 @@ log = logging.getLogger(__name__)
 PINNED_IMAGE_PROTOCOL_VERSION = 3
 
 
-async def find_modules(kube: KubernetesApi, namespace: str, genesis: GenesisSpec) -> Resolved:
+async def find_modules(kube: KubernetesApi, namespace: str, genesis: GenesisSpec) -> ResolvedModules:
     """Read the modules and the initial state of ``spec.genesis`` from ConfigMaps, and return them with any errors."""
-    names = named_config_maps(genesis)
+    names = referenced_config_maps(genesis)
     config_maps = await asyncio.gather(*(kube.get("ConfigMap", namespace, name) for name in names))
     named = {
         name: _as_source(config_map)
@@ -55,10 +55,10 @@ async def find_modules(kube: KubernetesApi, namespace: str, genesis: GenesisSpec
         if config_map is not None
     }
     others = []
-    if names_blobs(genesis):
+    if references_blobs(genesis):
         labeled = await kube.find("ConfigMap", namespace, labels={ARTIFACT_LABEL: "true"})
         others = [_as_source(config_map) for config_map in labeled if name_of(config_map) not in named]
-    resolved = resolve_modules(genesis, config_maps=named, others=others)
+    resolved = resolve_modules(genesis, config_maps=named, other_sources=others)
     try:
         # This includes the initial state, because the whole genesis must fit into one ConfigMap.
         check_size(resolved.modules, "spec.genesis")
@@ -67,8 +67,8 @@ async def find_modules(kube: KubernetesApi, namespace: str, genesis: GenesisSpec
     return resolved
 
 
-def _as_source(config_map: Object) -> Source:
-    return Source(f"ConfigMap {name_of(config_map)}", files_of(config_map))
+def _as_source(config_map: Object) -> ArtifactSource:
+    return ArtifactSource(f"ConfigMap {name_of(config_map)}", files_of(config_map))
 
 
 @dataclass(frozen=True, kw_only=True)

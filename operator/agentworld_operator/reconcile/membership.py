@@ -13,7 +13,7 @@ from agentworld_control.party import build_card
 from agentworld_core.errors import InvalidField
 from agentworld_core.membership.directory import find_member
 from agentworld_core.messages import Directory
-from agentworld_core.planning.membership import why_it_stalls
+from agentworld_core.planning.membership import explain_missing_quorum
 from agentworld_operator.plan.observation import NodeObservation
 from agentworld_operator.plan.services import services_without_address
 from agentworld_operator.reconcile.backend import key_id_in
@@ -114,7 +114,7 @@ async def repair_identities(scope: WorldScope, nodes: NodeObservation) -> dict[s
             continue
         other_ids = [member_id for member_id in accepted_ids if member_id != node.node_id]
         required_peer_id = ""
-        if member is not None and len(directory.members) > 1 and why_it_stalls(directory, present=other_ids):
+        if member is not None and len(directory.members) > 1 and explain_missing_quorum(directory, present=other_ids):
             required_peer_id = member.peer_id
         try:
             await scope.backend.ensure_identity(scope.topology.validator(name), lost=required_peer_id)

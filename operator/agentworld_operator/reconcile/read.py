@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from agentworld_core.manifests.fields import InvalidManifest
 from agentworld_core.manifests.resources import MembershipKey, Resource, Validator, World, parse_manifest
-from agentworld_core.planning.topology import WORLD_LABEL, why_not_named
+from agentworld_core.planning.topology import WORLD_LABEL, reserved_name_error
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.kube import CHILD_KINDS, KubernetesApi
 from agentworld_operator.plan.sinks import UNREADABLE, Reference
@@ -34,7 +34,7 @@ async def read_world(kube: KubernetesApi, raw_world: Object) -> ApiSnapshot:
     # was created by an earlier release, and keeps running.
     for item in validators:
         if isinstance(world, World) and isinstance(item, Validator):
-            problem = why_not_named(world, item)
+            problem = reserved_name_error(world, item)
             if problem is not None and key_dir_secret(item.name) not in labeled["Secret"]:
                 invalid[f"Validator {item.name}"] = InvalidManifest(f"Validator {item.name}", [problem])
     return ApiSnapshot(

@@ -88,7 +88,7 @@ def assemble_facts(
         now_ms=scope.now_ms,
     )
     return WorldFacts(
-        topology=dataclasses.replace(scope.topology, overruled=results.overruled_fields or ()),
+        topology=dataclasses.replace(scope.topology, overridden_fields=results.overruled_fields or ()),
         now_ms=scope.now_ms,
         last_sequencer=scope.last_sequencer,
         # Adoption and genesis

@@ -19,7 +19,7 @@ from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
 from agentworld_core.dataclass import dataclass
 from agentworld_core.membership.directory import find_member, is_quorum
-from agentworld_core.planning.rollout import RollNode, RollStep, next_step, wait_for_others
+from agentworld_core.planning.rollout import RolloutNode, RolloutStep, next_step, wait_for_other_parties
 from agentworld_core.planning.topology import NodePlan
 from agentworld_operator.plan.canary import COMPONENT as CANARY
 from agentworld_operator.plan.observation import ClusterObservation, NodeObservation, can_vote
@@ -45,7 +45,7 @@ TURN_RECHECK_MS = 60_000
 class RolloutResult:
     """The state of a World's rollout after one reconcile."""
 
-    step: RollStep | None
+    step: RolloutStep | None
     """The validator that is being replaced, or the reason for waiting. None if no rollout is in progress."""
     outdated: tuple[str, ...]
     """The names of the Deployments and pods that still have an older template."""
@@ -108,7 +108,7 @@ class _Rollout:
         deferred_images = self._deployments_with(TemplateChange.IMAGE_DEFERRED)
         return RolloutResult(step=step, outdated=(*deferred_edits, *deferred_images, *self._outdated_pods))
 
-    def _plan_step(self) -> RollStep | None:
+    def _plan_step(self) -> RolloutStep | None:
         """Return the next validator to replace or the reason for waiting, or None if there is nothing to roll out.
 
         As a side effect, this takes the World's rollout turn when it needs one, and gives it back afterwards.
@@ -139,13 +139,13 @@ class _Rollout:
         step = next_step(candidates, strategy, now_ms=scope.now_ms, followers=follower_wait)
         if step is not None:
             if step.replace and not any(node.name in self._nodes.statuses for node in self._validators):
-                step = RollStep(waits="no validator answers")
+                step = RolloutStep(waits="no validator answers")
         elif hold is not None and (deferred_edits or deferred_images):
             step = hold
         elif turn_wait:
-            step = RollStep(held=True, waits=turn_wait, until_ms=scope.now_ms + TURN_RECHECK_MS)
+            step = RolloutStep(held=True, waits=turn_wait, until_ms=scope.now_ms + TURN_RECHECK_MS)
         elif follower_wait:
-            step = RollStep(waits=follower_wait, until_ms=scope.now_ms + RECHECK_MS)
+            step = RolloutStep(waits=follower_wait, until_ms=scope.now_ms + RECHECK_MS)
 
         if step is None or (step.held and not follower_wait):
             # Keep the turn until the last replaced validator is back, because it may still fail with the new image.
@@ -154,28 +154,28 @@ class _Rollout:
             return step
         return step if step.replace else dataclasses.replace(step, until_ms=scope.now_ms + RECHECK_MS)
 
-    async def _replace(self, node: NodePlan, pod: Object) -> RollStep | None:
+    async def _replace(self, node: NodePlan, pod: Object) -> RolloutStep | None:
         """Delete a validator's pod and return None, or return the wait for the first check that does not pass yet."""
         scope, status = self._scope, self._nodes.statuses.get(node.name)
         data_format = status.data_format if status is not None else 0
         canary_wait = await run_canary(scope, node, pod, needed=self._quorum_needs(node), data_format=data_format)
         if canary_wait:
-            return RollStep(waits=f"{node.name} {canary_wait}", until_ms=scope.now_ms + RECHECK_MS)
+            return RolloutStep(waits=f"{node.name} {canary_wait}", until_ms=scope.now_ms + RECHECK_MS)
         if party_wait := self._wait_for_other_parties(node):
             return party_wait
         if self._only_image_changed(node.name) and not self._turns.resume(scope.qualified_name, now_ms=scope.now_ms):
-            return RollStep(held=True, waits=self._describe_turns(), until_ms=scope.now_ms + TURN_RECHECK_MS)
+            return RolloutStep(held=True, waits=self._describe_turns(), until_ms=scope.now_ms + TURN_RECHECK_MS)
         await scope.applier.delete(pod)
         await delete_canaries(scope, keep=[name for name in self._outdated_pods if name != node.name])
         return None
 
-    def _wait_for_other_parties(self, node: NodePlan) -> RollStep | None:
+    def _wait_for_other_parties(self, node: NodePlan) -> RolloutStep | None:
         """Return a wait if a party's voting validator may not restart now: it is needed, or it is not our turn."""
         directory = self._membership.directory
         if not self._scope.topology.party or directory is None or not self._can_vote(node):
             return None
         present = [*self._nodes.present_elsewhere, *(own.node_id for own in self._validators if self._can_vote(own))]
-        return wait_for_others(directory, node.node_id, present=present, now_ms=self._scope.now_ms)
+        return wait_for_other_parties(directory, node.node_id, present=present, now_ms=self._scope.now_ms)
 
     # Followers
 
@@ -212,7 +212,7 @@ class _Rollout:
             return False
         return live_hash == template_hash(scope.topology, node, Image(reference=image_of(pod)))
 
-    def _take_turn(self, candidates: Sequence[RollNode]) -> str:
+    def _take_turn(self, candidates: Sequence[RolloutNode]) -> str:
         """Ask for a turn to roll out a new default image. Return the reason for waiting, or an empty string."""
         world = self._scope.qualified_name
         # A World that cannot start its rollout anyway must not occupy a turn.
@@ -260,9 +260,9 @@ class _Rollout:
 
     # The state of one validator
 
-    def _describe(self, node: NodePlan) -> RollNode:
+    def _describe(self, node: NodePlan) -> RolloutNode:
         """Return the state of a validator in the form that ``next_step`` takes."""
-        return RollNode(
+        return RolloutNode(
             name=node.name,
             outdated=self._cluster.pod(node.name).exists and node.name in self._outdated_pods and not node.leaving,
             writes=self._cluster.sequencer.node_id == node.node_id,

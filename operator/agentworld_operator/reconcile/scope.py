@@ -13,7 +13,7 @@ from agentworld_core.manifests.resources import World
 from agentworld_core.manifests.world_spec import RestoreSpec
 from agentworld_core.messages import Directory
 from agentworld_core.planning.node_config import Renewal
-from agentworld_core.planning.rollout import RollStep, hold_of
+from agentworld_core.planning.rollout import RolloutStep, rollout_hold
 from agentworld_core.planning.topology import NodePlan, Topology
 from agentworld_operator.plan import files
 from agentworld_operator.plan.observation import LeaseHolder
@@ -57,9 +57,9 @@ class WorldScope:
         return f"{self.world.metadata.namespace}/{self.world.name}"
 
     @property
-    def rollout_hold(self) -> RollStep | None:
+    def rollout_hold(self) -> RolloutStep | None:
         """The wait that a pause or a closed window in ``spec.updateStrategy`` imposes on rollouts now, or None."""
-        return hold_of(self.world.spec.update_strategy, now_ms=self.now_ms)
+        return rollout_hold(self.world.spec.update_strategy, now_ms=self.now_ms)
 
     @property
     def validators(self) -> dict[str, NodePlan]:

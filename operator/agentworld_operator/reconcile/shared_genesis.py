@@ -12,7 +12,7 @@ from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.membership.directory import is_shared
 from agentworld_core.membership.drafts import read_draft
 from agentworld_core.messages import Genesis
-from agentworld_core.planning.genesis import check_shared
+from agentworld_core.planning.genesis import check_shared_genesis
 from agentworld_operator.plan import services
 from agentworld_operator.plan.files import GENESIS_FILE
 from agentworld_operator.plan.pod_state import read_pod_state
@@ -36,7 +36,7 @@ def check_pinned_genesis(scope: WorldScope, genesis: Genesis) -> None:
     elif not spec.join.genesis_hash:
         raise InvalidField("is missing, and no genesis counts without it", field="spec.join.genesisHash")
     else:
-        check_shared(genesis, world_id=spec.world_id, pinned=spec.join.genesis_hash)
+        check_shared_genesis(genesis, world_id=spec.world_id, pinned=spec.join.genesis_hash)
 
 
 async def obtain_shared_genesis(scope: WorldScope) -> Genesis | str:

@@ -19,7 +19,7 @@ from agentworld_core.membership.directory import find_member
 from agentworld_core.membership.parties import party_of_id
 from agentworld_core.planning.membership import FORCE_REMOVE
 from agentworld_core.planning.node_config import PEERS_FILE, SETTINGS_FILE
-from agentworld_core.planning.topology import NodePlan, Topology, peers_elsewhere
+from agentworld_core.planning.topology import NodePlan, Topology, remote_peer_entries
 from agentworld_operator.plan import files, services
 from agentworld_operator.plan.implied import implied_manifest
 from agentworld_operator.plan.observation import NodeObservation
@@ -195,7 +195,7 @@ def _peers_of_other_parties(topology: Topology, nodes: NodeObservation, peers_js
     directory = nodes.membership.in_force
     if not topology.party or nodes.genesis is None:
         return []
-    rows = peers_elsewhere(topology, directory or nodes.genesis.directory)
+    rows = remote_peer_entries(topology, directory or nodes.genesis.directory)
     with contextlib.suppress(ValueError, TypeError, AttributeError):  # a damaged file is rebuilt
         existing = [
             row for row in json.loads(peers_json) if party_of_id(row.get("node_id", "")) not in ("", topology.party)

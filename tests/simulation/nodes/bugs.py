@@ -338,7 +338,7 @@ def obey_any_coordinator(patch: pytest.MonkeyPatch) -> None:
 
 
 def run_all_members(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(membership, "members_elsewhere", lambda *_given: [])
+    patch.setattr(membership, "remote_member_ids", lambda *_given: [])
 
 
 def co_sign_anything(patch: pytest.MonkeyPatch) -> None:

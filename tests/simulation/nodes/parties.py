@@ -34,7 +34,7 @@ from agentworld_core.membership.directory import (
 from agentworld_core.membership.drafts import DRAFT_LIFETIME_MS, Draft, read_draft
 from agentworld_core.membership.parties import members_by_party, party_of, removal_changes, voting_config
 from agentworld_core.messages import Directory, Revocation, Revocations
-from agentworld_core.planning.genesis import shared_genesis
+from agentworld_core.planning.genesis import build_shared_genesis
 from agentworld_core.planning.topology import NodePlan
 from agentworld_core.signing import Ed25519Signer
 from agentworld_node.api.status import StatusReporter
@@ -229,7 +229,9 @@ class Parties:
 
     def _found(self, founders: list[Party]) -> None:
         material, cards = self.world.material, [home.card for home in founders]
-        made = shared_genesis(founders[0].topology.world, cards, threshold=None, created_at_ms=unix_ms(), modules=())
+        made = build_shared_genesis(
+            founders[0].topology.world, cards, threshold=None, created_at_ms=unix_ms(), modules=()
+        )
         draft = Draft(document=dataclasses.replace(made, parameters=material.genesis.parameters))
         for home in founders * 2:  # its directory first
             draft = draft.signed(*governance_signers(home, home.topology))

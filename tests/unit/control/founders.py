@@ -6,7 +6,7 @@ import functools
 from pathlib import Path
 
 from agentworld_core.membership.drafts import Draft
-from agentworld_core.planning.genesis import shared_genesis
+from agentworld_core.planning.genesis import build_shared_genesis
 from tests.unit.control.parties import FOUR, Party, SharedChain, party
 
 
@@ -19,7 +19,7 @@ class Founders:
             founder.home.save_manifests([party(name)])
         cards = [founder.card() for founder in self.parties.values()]
         world = self.parties["ada"].declared.world
-        self.draft = Draft(document=shared_genesis(world, cards, threshold=None, created_at_ms=1, modules=()))
+        self.draft = Draft(document=build_shared_genesis(world, cards, threshold=None, created_at_ms=1, modules=()))
 
     def __getitem__(self, name: str) -> Party:
         return self.parties[name]

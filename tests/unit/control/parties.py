@@ -16,7 +16,7 @@ from agentworld_core.membership.drafts import DRAFT_LIFETIME_MS, Draft, read_dra
 from agentworld_core.membership.parties import majority, removal_changes
 from agentworld_core.membership.party_cards import Card
 from agentworld_core.messages import Directory, Revocation
-from agentworld_core.planning.genesis import shared_genesis
+from agentworld_core.planning.genesis import build_shared_genesis
 from agentworld_core.signing import unsigned
 from agentworld_node.supervisor.reconciler import WorldDriver
 from agentworld_node.supervisor.status import WorldState
@@ -127,7 +127,9 @@ class Shared:
         self.folder, self.chain, self.now_ms = folder, SharedChain(), 1_700_000_000_000
         self.homes = {name: Party(folder / name, self.chain, party(name)) for name in names}
         cards, world = [home.card() for home in self.homes.values()], declared(party("aurora")).world
-        draft = Draft(document=shared_genesis(world, cards, threshold=None, created_at_ms=self.now_ms, modules=()))
+        draft = Draft(
+            document=build_shared_genesis(world, cards, threshold=None, created_at_ms=self.now_ms, modules=())
+        )
         self.genesis = functools.reduce(Draft.signed, [home.signer for home in self.homes.values()] * 2, draft).document
         self.pinned = genesis_hash(self.genesis)
         for home in self.homes.values():

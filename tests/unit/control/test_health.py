@@ -20,7 +20,7 @@ from agentworld_core.errors import InvalidField, StateMismatch
 from agentworld_core.membership.directory import DirectoryChanges
 from agentworld_core.membership.drafts import Draft
 from agentworld_core.membership.rotation import Done, RefusedChange
-from agentworld_core.planning.membership import RevocationPlan, UpkeepPlan
+from agentworld_core.planning.membership import MembershipPlan, RevocationPlan
 from agentworld_core.planning.topology import plan_world
 from tests.unit.core.manifests.samples import validator, world
 from tests.unit.core.membership.worlds import signer, statement, successor
@@ -33,7 +33,7 @@ KEY = signer("aurora-1").key_id
 REVOKED = {"statements": {KEY: statement(KEY, GOVERNANCE)}}
 REFUSED = Refusal(error=StateMismatch("is not what follows"), node="aurora-1")
 TOO_MANY = RefusedChange("TooManyLeaving", "no quorum is left", ("aurora-1",))
-PLAN = UpkeepPlan(make=(), switch=(), ended=(), publish=None, rotations={}, members=Done())
+PLAN = MembershipPlan(keys_to_create=(), keys_to_activate=(), ended=(), publish=None, rotations={}, members=Done())
 IDLE = ProgressVerdict(state="Idle", message="idle: no actions wait")
 STARTING = ProgressVerdict(state="Starting", message="this node is starting")
 EMPTY = {"head": Head(), "sync_state": "lagging"}

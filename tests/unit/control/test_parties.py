@@ -24,8 +24,8 @@ from agentworld_core.membership.drafts import DRAFT_LIFETIME_MS
 from agentworld_core.membership.parties import address_of, governance_keys, removal_changes, with_party_labels
 from agentworld_core.membership.party_cards import CARD, INVITATION
 from agentworld_core.messages import Member, Revocation
-from agentworld_core.planning.genesis import check_shared, shared_genesis
-from agentworld_core.planning.rollout import PARTY_TURN_MS, wait_for_others
+from agentworld_core.planning.genesis import build_shared_genesis, check_shared_genesis
+from agentworld_core.planning.rollout import PARTY_TURN_MS, wait_for_other_parties
 from agentworld_core.signing import add_signature
 from agentworld_node.cli.app import app
 from agentworld_node.cli.commands import governance
@@ -54,7 +54,9 @@ def cards(folder: Path, **replicas: int) -> list[Any]:
 
 
 def founded(given: list[Any], threshold: int | None = None) -> Any:
-    return shared_genesis(declared(party("aurora")).world, given, threshold=threshold, created_at_ms=1, modules=())
+    return build_shared_genesis(
+        declared(party("aurora")).world, given, threshold=threshold, created_at_ms=1, modules=()
+    )
 
 
 async def with_guest(folder: Path) -> tuple[OneMachine, Member]:
@@ -148,11 +150,11 @@ async def test_no_private_key_leaves_its_home(world: Shared) -> None:
 
 
 async def test_no_home_joins_under_another_genesis_than_it_was_given(world: Shared, tmp_path: Path) -> None:
-    check_shared(world.genesis, world_id="aurora", pinned=world.pinned)
+    check_shared_genesis(world.genesis, world_id="aurora", pinned=world.pinned)
     with pytest.raises(HashMismatch):
-        check_shared(Shared(tmp_path / "again").genesis, world_id="aurora", pinned=world.pinned)
+        check_shared_genesis(Shared(tmp_path / "again").genesis, world_id="aurora", pinned=world.pinned)
     with pytest.raises(WrongWorld):
-        check_shared(world.genesis, world_id="borealis", pinned=world.pinned)
+        check_shared_genesis(world.genesis, world_id="borealis", pinned=world.pinned)
     alone = Party(tmp_path / "alone", SharedChain(), party("alone"))
     with pytest.raises(InvalidField, match="a party makes no genesis"):
         alone.restart()
@@ -161,7 +163,7 @@ async def test_no_home_joins_under_another_genesis_than_it_was_given(world: Shar
 async def test_no_world_that_one_party_founded_passes_for_nobodys(tmp_path: Path) -> None:
     genesis = OneMachine(tmp_path, declared(own_world(4))).home.genesis()
     with pytest.raises(InvalidField, match="belongs to one home"):
-        check_shared(genesis, world_id="aurora", pinned=genesis_hash(genesis))
+        check_shared_genesis(genesis, world_id="aurora", pinned=genesis_hash(genesis))
 
 
 async def test_no_lease_of_a_home_counts_in_a_shared_world(world: Shared) -> None:
@@ -172,7 +174,7 @@ async def test_no_lease_of_a_home_counts_in_a_shared_world(world: Shared) -> Non
     for home in world.homes.values():
         leased = add_signature(leased, home.signer)
     with pytest.raises(InvalidField, match="belongs to one home"):
-        check_shared(leased, world_id="aurora", pinned=genesis_hash(leased))
+        check_shared_genesis(leased, world_id="aurora", pinned=genesis_hash(leased))
 
 
 # What homes do by themselves
@@ -570,7 +572,9 @@ async def test_two_parties_never_begin_within_half_a_minute_however_their_clocks
     present, directory = list(AT_FIRST), world.chain.current
     seconds = range(2 * 4 * PARTY_TURN_MS // 1000)
     begins = {
-        name: [at for at in seconds if wait_for_others(directory, name, present=present, now_ms=at * 1000) is None]
+        name: [
+            at for at in seconds if wait_for_other_parties(directory, name, present=present, now_ms=at * 1000) is None
+        ]
         for name in present
     }
     assert all(begins.values())

@@ -16,7 +16,7 @@ from agentworld_core.membership.drafts import Draft, read_draft
 from agentworld_core.membership.parties import with_party_labels
 from agentworld_core.membership.party_cards import Card, read_card
 from agentworld_core.messages import Directory, Genesis, Member, Revocation
-from agentworld_core.planning.genesis import shared_genesis
+from agentworld_core.planning.genesis import build_shared_genesis
 from agentworld_core.signing import Ed25519Signer, unsigned
 from tests.unit.core.manifests.samples import manifest
 from tests.unit.operator.fake_nodes import FakeNodes
@@ -43,7 +43,7 @@ def signed(draft: Draft, *parties: str) -> Draft:
 
 def unsigned_genesis(*cards: Card) -> Draft:
     world = parse_manifest(manifest("World", "commons", {}))
-    return Draft(document=shared_genesis(world, cards, threshold=None, created_at_ms=START_MS, modules=()))
+    return Draft(document=build_shared_genesis(world, cards, threshold=None, created_at_ms=START_MS, modules=()))
 
 
 def founded(*cards: Card) -> Genesis:

@@ -9,7 +9,7 @@ import pytest
 from agentworld_core.manifests.fields import InvalidManifest, fields_of
 from agentworld_core.manifests.resources import MembershipKey, Validator, World, parse_manifest
 from agentworld_core.manifests.world_spec import WorldSpec
-from agentworld_core.planning.immutable_fields import check_change, not_effective, without_effect
+from agentworld_core.planning.immutable_fields import check_change, fields_overridden_by_genesis, ineffective_fields
 from agentworld_core.planning.topology import NEW_WORLD, Topology, plan_world
 from agentworld_operator.kube import OWN_KINDS
 from agentworld_operator.plan import files, services
@@ -76,7 +76,9 @@ def test_an_edit_of_any_field_changes_an_object_or_is_named(section: str) -> Non
                 plans.append(edited(required | value if required else value))
             except InvalidManifest:
                 continue
-        says = any(not_effective(plan.world) or without_effect(plan.world, NEW_WORLD) for plan in plans)
+        says = any(
+            ineffective_fields(plan.world) or fields_overridden_by_genesis(plan.world, NEW_WORLD) for plan in plans
+        )
         if not path.startswith(tuple(DECIDED_ELSEWHERE)):
             assert says or any(objects_of(plan) != before for plan in plans), f"an edit of {path} is lost"
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from agentworld_core.planning.rollout import Turns
+from agentworld_core.planning.rollout import RolloutTurns
 from tests.unit.operator.harness import Harness, running
 from tests.unit.operator.test_rollout import cordon, upgrade
 
@@ -74,7 +74,7 @@ async def test_a_last_validator_that_fails_with_the_image_keeps_the_slot(*, is_p
     assert count_free_slots(harness) == free_slots
 
 
-def get_stuck(turns: Turns, worlds: list[str], *, until_ms: int) -> None:
+def get_stuck(turns: RolloutTurns, worlds: list[str], *, until_ms: int) -> None:
     """Let each World take a slot 15 minutes before ``until_ms``, and fail with the image from then on."""
     for now_ms in range(until_ms - 15 * MINUTE_MS, until_ms + 1, 5 * MINUTE_MS):
         for world in worlds:
@@ -83,7 +83,7 @@ def get_stuck(turns: Turns, worlds: list[str], *, until_ms: int) -> None:
 
 
 def test_one_namespace_cannot_block_all_slots_but_three_can() -> None:
-    turns, worlds = Turns(), ["a/0", "a/1", "a/2"]
+    turns, worlds = RolloutTurns(), ["a/0", "a/1", "a/2"]
     get_stuck(turns, worlds, until_ms=15 * MINUTE_MS)
     assert not turns.take("a/3", now_ms=15 * MINUTE_MS)
     get_stuck(turns, [*worlds, "b/0", "c/0"], until_ms=30 * MINUTE_MS)

@@ -369,7 +369,7 @@ async def test_gateways_and_observers_leave_a_validator_of_their_name_as_it_is(
     harness = await running(1, gateway={"replicas": 0})
     name = f"aurora-{kind}"
     with monkeypatch.context() as earlier_release:
-        earlier_release.setattr("agentworld_operator.reconcile.read.why_not_named", lambda *_: None)
+        earlier_release.setattr("agentworld_operator.reconcile.read.reserved_name_error", lambda *_: None)
         harness.apply("Validator", name, world="aurora")
         await harness.settle()
     before = harness.kube.read("ConfigMap", "aurora-config")["data"][f"{name}.json"]

@@ -20,7 +20,7 @@ from agentworld_core.membership.drafts import Draft, read_draft, same_document, 
 from agentworld_core.membership.parties import address_of
 from agentworld_core.membership.party_cards import Card
 from agentworld_core.messages import Genesis
-from agentworld_core.planning.genesis import shared_genesis
+from agentworld_core.planning.genesis import build_shared_genesis
 from agentworld_node.cli.app import Answer, app, command
 from agentworld_node.cli.card_files import load_card
 from agentworld_node.cli.commands.up import up
@@ -124,7 +124,7 @@ def _create_genesis_builder(
     world = dataclasses.replace(resource, spec=dataclasses.replace(resource.spec, world_id=world_id))
 
     def build_draft(now_ms: int) -> Draft:
-        genesis = shared_genesis(world, cards, threshold=threshold, created_at_ms=now_ms, modules=modules)
+        genesis = build_shared_genesis(world, cards, threshold=threshold, created_at_ms=now_ms, modules=modules)
         draft = Draft(document=genesis, names={card.governance.key_id: card.party for card in cards})
         if len(draft.encode()) > MAX_DRAFT_BYTES:
             raise TooLarge(f"the genesis of a shared world has {MAX_DRAFT_BYTES} bytes at most", field="--file")

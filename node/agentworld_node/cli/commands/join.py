@@ -17,7 +17,7 @@ from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.drafts import strip_signatures
 from agentworld_core.membership.party_cards import Invitation, read_invitation
 from agentworld_core.messages import Genesis
-from agentworld_core.planning.genesis import check_shared
+from agentworld_core.planning.genesis import check_shared_genesis
 from agentworld_node.cli.app import FAILED, Answer, app, command
 from agentworld_node.cli.card_files import write_card
 from agentworld_node.cli.commands.up import up
@@ -120,7 +120,7 @@ def _replace_genesis(party: Party, invitation: Invitation) -> None:
             remedy = "to join it as a new party, leave --replace-genesis out and choose another name with --as"
             raise InvalidField("is for another world, not for a copy of this one", field="INVITATION", remedy=remedy)
         if new != old:
-            check_shared(new, world_id=old.world_id, pinned=invitation.genesis_hash)
+            check_shared_genesis(new, world_id=old.world_id, pinned=invitation.genesis_hash)
             backup_dir = world_files.folder / f"replaced-genesis-{unix_ms()}"
             set_aside_genesis_data(sorted(world_files.folder.glob("nodes/*/data")), backup_dir)
             write_file(backup_dir / world_files.genesis_file.name, encode(old))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from agentworld_core.manifests.fields import InvalidManifest
-from agentworld_core.planning.immutable_fields import not_effective
+from agentworld_core.planning.immutable_fields import ineffective_fields
 from tests.unit.core.manifests.samples import world
 
 KEY = "age10g6z3qwlzqjxke7fvgycce0jxhsxgecyn98fjdk7yusc7vgm6vasuk822a"
@@ -16,8 +16,8 @@ def test_a_public_key_of_age_is_taken() -> None:
 
 
 def test_without_a_bucket_it_is_said_to_have_no_effect() -> None:
-    assert not_effective(world(backup={"recipients": [KEY]})) == ["spec.backup"]
-    assert not_effective(world(backup={"recipients": [KEY]}, storage={"objectStore": {"bucket": "worlds"}})) == []
+    assert ineffective_fields(world(backup={"recipients": [KEY]})) == ["spec.backup"]
+    assert ineffective_fields(world(backup={"recipients": [KEY]}, storage={"objectStore": {"bucket": "worlds"}})) == []
 
 
 @pytest.mark.parametrize("wrong", [KEY[:-1] + "q", KEY[:-1], KEY.upper(), "AGE-SECRET-KEY-1QQ", "age1"])

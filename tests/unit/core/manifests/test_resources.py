@@ -8,7 +8,7 @@ import pytest
 from agentworld_core.manifests.fields import InvalidManifest
 from agentworld_core.manifests.pod_template import ImageSpec
 from agentworld_core.manifests.resources import parse_manifest
-from agentworld_core.planning.immutable_fields import not_effective
+from agentworld_core.planning.immutable_fields import ineffective_fields
 from tests.unit.core.manifests.samples import key, manifest, validator, world
 
 ROOT = Path(__file__).parents[4]
@@ -151,17 +151,17 @@ def test_metadata_of_an_api_server_is_read() -> None:
 
 
 def test_fields_without_effect_are_named_only_when_set() -> None:
-    assert not_effective(world(gateway={"rateLimit": {"requestsPerSecond": 5}})) == []
+    assert ineffective_fields(world(gateway={"rateLimit": {"requestsPerSecond": 5}})) == []
     genesis = {
         "modules": [{"moduleId": "m", "version": "1", "artifact": {"blob": "0" * 64}}],
         "state": {"blob": "0" * 64},
         "parameters": {"a": 1},
     }
-    assert not_effective(world(observers={"replicas": 1}, genesis=genesis)) == [
+    assert ineffective_fields(world(observers={"replicas": 1}, genesis=genesis)) == [
         "spec.genesis.parameters",
     ]
-    assert not_effective(validator("v")) == []
-    assert not_effective(validator("v", roles=["storage", "observer"])) == ["spec.roles"]
+    assert ineffective_fields(validator("v")) == []
+    assert ineffective_fields(validator("v", roles=["storage", "observer"])) == ["spec.roles"]
 
 
 @pytest.mark.parametrize(

@@ -14,14 +14,14 @@ from agentworld_core.manifests.fields import InvalidManifest
 from agentworld_core.manifests.world_spec import GenesisSpec
 from agentworld_core.messages import genesis_module, pieces_of
 from agentworld_core.planning.genesis import (
-    Resolved,
-    Source,
+    ArtifactSource,
+    ResolvedModules,
     build_genesis,
-    named_config_maps,
-    names_blobs,
+    referenced_config_maps,
+    references_blobs,
     resolve_modules,
 )
-from agentworld_core.planning.immutable_fields import fixed_modules
+from agentworld_core.planning.immutable_fields import modules_differ_from_genesis
 from agentworld_core.planning.topology import plan_world
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from tests.unit.core.ledger.test_genesis_modules import a_chain as module_world
@@ -42,27 +42,27 @@ def spec(*items: dict[str, Any]) -> GenesisSpec:
     return world(genesis={"modules": list(items) or [item()]}).spec.genesis
 
 
-def source(name: str = "counter", /, **files: Any) -> dict[str, Source]:
+def source(name: str = "counter", /, **files: Any) -> dict[str, ArtifactSource]:
     """A ConfigMap with these values; ``__`` in a name stands for a dot, a map for its JSON."""
     values = {
         key.replace("__", "."): json.dumps(value).encode() if isinstance(value, dict) else value
         for key, value in files.items()
     }
-    return {name: Source(f"ConfigMap {name}", values)}
+    return {name: ArtifactSource(f"ConfigMap {name}", values)}
 
 
 GOOD = source(counter__wasm=CODE, manifest__json=MANIFEST)
 
 
-def problem(found: Resolved) -> InvalidField:
+def problem(found: ResolvedModules) -> InvalidField:
     assert len(found.problems) == 1, found.problems
     return found.problems[0]
 
 
 def test_code_and_manifest_come_from_the_config_map() -> None:
     found = resolve_modules(spec(), config_maps=GOOD)
-    assert found == Resolved((genesis_module(MANIFEST, CODE),), ())
-    assert named_config_maps(spec()) == ("counter",)
+    assert found == ResolvedModules((genesis_module(MANIFEST, CODE),), ())
+    assert referenced_config_maps(spec()) == ("counter",)
 
 
 def test_a_manifest_may_be_named_after_its_code_and_need_not_know_the_hash() -> None:
@@ -70,16 +70,16 @@ def test_a_manifest_may_be_named_after_its_code_and_need_not_know_the_hash() -> 
     found = resolve_modules(
         spec(), config_maps=source(counter__wasm=CODE, manifest__json=b"of another", counter__json=own)
     )
-    assert found == Resolved((genesis_module(MANIFEST, CODE),), ())
+    assert found == ResolvedModules((genesis_module(MANIFEST, CODE),), ())
 
 
 def test_a_blob_is_found_by_what_it_is() -> None:
     blobs = spec(item(blob=content_id(CODE)))
-    assert names_blobs(blobs)
-    assert named_config_maps(blobs) == ()
+    assert references_blobs(blobs)
+    assert referenced_config_maps(blobs) == ()
     others = [*source("a", x=b"else").values(), *source("b", x=CODE, manifest__json=MANIFEST).values()]
-    assert resolve_modules(blobs, config_maps={}, others=others).modules == (genesis_module(MANIFEST, CODE),)
-    missing = problem(resolve_modules(blobs, config_maps={}, others=others[:1]))
+    assert resolve_modules(blobs, config_maps={}, other_sources=others).modules == (genesis_module(MANIFEST, CODE),)
+    missing = problem(resolve_modules(blobs, config_maps={}, other_sources=others[:1]))
     assert (missing.field, missing.value) == ("spec.genesis.modules[0].artifact.blob", content_id(CODE))
     assert missing.remedy is not None
     assert "agentworld.dev/artifact=true" in missing.remedy
@@ -90,7 +90,7 @@ def test_modules_are_in_order_of_their_ids() -> None:
     maps = {**GOOD, **source("a", counter__wasm=CODE, counter__json=other)}
     where: dict[str, Any] = {"configMapKeyRef": {"name": "a", "key": "counter.wasm"}}
     found = resolve_modules(spec(item(), item("a", **where)), config_maps=maps)
-    assert found == Resolved((genesis_module(other, CODE), genesis_module(MANIFEST, CODE)), ())
+    assert found == ResolvedModules((genesis_module(other, CODE), genesis_module(MANIFEST, CODE)), ())
 
 
 @pytest.mark.parametrize(
@@ -149,7 +149,9 @@ def test_modules_are_in_order_of_their_ids() -> None:
         ),
     ],
 )
-def test_what_is_wrong_is_named_with_what_would_be_right(maps: dict[str, Source], field: str, says: str) -> None:
+def test_what_is_wrong_is_named_with_what_would_be_right(
+    maps: dict[str, ArtifactSource], field: str, says: str
+) -> None:
     found = problem(resolve_modules(spec(), config_maps=maps))
     assert str(found.field).endswith(field)
     assert says in str(found)
@@ -166,7 +168,7 @@ def test_everything_that_is_wrong_is_named_at_once() -> None:
 def test_modules_that_are_too_much_together_are_refused() -> None:
     padded = CODE + b"\0\x82\x80\x20\1x" + bytes(512 * 1024)
     assert len(padded) == len(CODE) + 4 + 2 + 512 * 1024
-    maps: dict[str, Source] = {}
+    maps: dict[str, ArtifactSource] = {}
     for name in ("a", "b"):
         manifest = {**MANIFEST, "module_id": name, "wasm_hash": content_id(padded)}
         maps |= source(name, x=padded, x__json=manifest)
@@ -202,8 +204,8 @@ def test_no_genesis_is_built_without_the_modules_that_it_is_to_have() -> None:
     modules = resolve_modules(plan.world.spec.genesis, config_maps=GOOD).modules
     genesis = build_genesis(plan, peer_ids(plan), keys(plan), created_at_ms=1, modules=modules)
     assert genesis.modules == modules
-    assert not fixed_modules(plan.world.spec.genesis, genesis.modules)
-    assert fixed_modules(spec(item(version="2")), genesis.modules)
+    assert not modules_differ_from_genesis(plan.world.spec.genesis, genesis.modules)
+    assert modules_differ_from_genesis(spec(item(version="2")), genesis.modules)
 
 
 def test_a_state_comes_behind_the_modules_which_are_checked_beside_it() -> None:
@@ -212,11 +214,11 @@ def test_a_state_comes_behind_the_modules_which_are_checked_beside_it() -> None:
         encode(export_fork_state(chain.state)),
         {"configMapKeyRef": {"name": "past", "key": "aurora-4.state"}},
     )
-    maps = {**GOOD, "past": Source("ConfigMap past", {"aurora-4.state": state})}
+    maps = {**GOOD, "past": ArtifactSource("ConfigMap past", {"aurora-4.state": state})}
     wanted = world("other", genesis={"state": where})
-    assert named_config_maps(wanted.spec.genesis) == ("past",)
+    assert referenced_config_maps(wanted.spec.genesis) == ("past",)
     found = resolve_modules(wanted.spec.genesis, config_maps=maps)
-    assert found == Resolved(pieces_of(state), ())
+    assert found == ResolvedModules(pieces_of(state), ())
     plan = plan_world(wanted, (), ())
     own = {**keys(plan), "other-governance": keys(plan)["aurora-governance"]}
     genesis = build_genesis(plan, peer_ids(plan), own, created_at_ms=9_000, modules=found.modules)
@@ -233,7 +235,7 @@ def test_a_state_comes_behind_the_modules_which_are_checked_beside_it() -> None:
     ],
 )
 def test_what_is_no_state_is_named(data: bytes | None, says: str) -> None:
-    maps = {} if data is None else {"past": Source("ConfigMap past", {"s": data})}
+    maps = {} if data is None else {"past": ArtifactSource("ConfigMap past", {"s": data})}
     wanted = world(genesis={"state": {"configMapKeyRef": {"name": "past", "key": "s"}}})
     assert says in str(problem(resolve_modules(wanted.spec.genesis, config_maps=maps)))
 

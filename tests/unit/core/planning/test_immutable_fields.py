@@ -8,7 +8,7 @@ import pytest
 
 from agentworld_core.manifests.resources import World, parse_manifest
 from agentworld_core.messages import Parameters
-from agentworld_core.planning.immutable_fields import check_change, without_effect
+from agentworld_core.planning.immutable_fields import check_change, fields_overridden_by_genesis
 from agentworld_core.planning.topology import world_parameters
 from tests.chart.cases import CASES, Case, key, validator, world
 
@@ -88,8 +88,11 @@ def test_what_the_genesis_has_fixed_is_named_when_it_is_asked_for_otherwise() ->
     edited = parse_manifest(world(consensus={"blockInterval": "2s"}, storage={"snapshotInterval": 9}))
     assert isinstance(edited, World)
 
-    assert without_effect(first, parameters) == []
-    assert without_effect(edited, parameters) == ["spec.consensus.blockInterval", "spec.storage.snapshotInterval"]
+    assert fields_overridden_by_genesis(first, parameters) == []
+    assert fields_overridden_by_genesis(edited, parameters) == [
+        "spec.consensus.blockInterval",
+        "spec.storage.snapshotInterval",
+    ]
 
 
 def test_every_parameter_of_the_genesis_is_compared_when_it_is_given() -> None:
@@ -108,7 +111,7 @@ def test_every_parameter_of_the_genesis_is_compared_when_it_is_given() -> None:
         if field.name not in ("leaseless", "rules")
     }
 
-    assert len(without_effect(given, dataclasses.replace(parameters, **other))) == len(other)
+    assert len(fields_overridden_by_genesis(given, dataclasses.replace(parameters, **other))) == len(other)
 
 
 def test_a_world_keeps_what_its_genesis_says_without_a_word_about_fields_that_are_not_given() -> None:
@@ -124,4 +127,4 @@ def test_a_world_keeps_what_its_genesis_says_without_a_word_about_fields_that_ar
     )
 
     assert released != world_parameters(silent)
-    assert without_effect(silent, released) == []
+    assert fields_overridden_by_genesis(silent, released) == []

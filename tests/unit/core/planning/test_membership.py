@@ -22,13 +22,13 @@ from agentworld_core.messages import MAX_REVOKED, Directory, RevokedKey
 from agentworld_core.planning.membership import (
     FORCE_REMOVE,
     FORCE_REVOKE,
-    SIGNED_AT_ONCE,
+    MAX_REVOCATIONS_PER_RECONCILE,
     KeyRing,
     MembershipInputs,
     RevocationPlan,
-    build_next,
+    build_next_directory,
+    is_valid_successor,
     keys_in_use,
-    may_follow,
     next_rotation_ms,
     node_of_key,
     plan_membership,
@@ -112,7 +112,7 @@ def settled(current: Directory) -> Directory:
 def test_a_world_as_it_should_be_needs_nothing() -> None:
     plan = plan_membership(facts(topology(), settled(directory())))
 
-    assert (plan.make, plan.switch, plan.publish, plan.members) == ((), (), None, Done())
+    assert (plan.keys_to_create, plan.keys_to_activate, plan.publish, plan.members) == ((), (), None, Done())
     assert {name: rotation.step for name, rotation in plan.rotations.items()} == dict.fromkeys(
         [*NAMES, GOVERNANCE], Done()
     )
@@ -121,13 +121,13 @@ def test_a_world_as_it_should_be_needs_nothing() -> None:
 def test_a_new_generation_is_made_then_trusted() -> None:
     world = topology(4, signing_key("aurora-1", generation=2))
     current = settled(directory())
-    assert plan_membership(facts(world, current)).make == (("aurora-1", 2),)
+    assert plan_membership(facts(world, current)).keys_to_create == (("aurora-1", 2),)
 
     with_key = facts(world, current)
     rings = {**with_key.rings, "aurora-1": ring("aurora-1", 1, 2)}
     plan = plan_membership(dataclasses.replace(with_key, rings=rings))
     assert plan.publish is not None
-    proposed = build_next(current, plan.publish, now_ms=1)
+    proposed = build_next_directory(current, plan.publish, now_ms=1)
     found = find_member(proposed, "aurora-1")
     assert found is not None
     assert [key.generation for key in found.keys] == [1, 2]
@@ -144,7 +144,7 @@ def test_a_replacement_for_a_revoked_key_comes_before_a_new_member() -> None:
 
     assert plan.publish is not None
     assert plan.publish.reason == "trust generation 2"
-    proposed = build_next(begun.current, plan.publish, now_ms=1)
+    proposed = build_next_directory(begun.current, plan.publish, now_ms=1)
     assert [item.key_id for item in proposed.revoked] == [lost.key_id]
 
 
@@ -155,7 +155,7 @@ def test_a_member_joins_when_it_has_caught_up_and_leaves_before_its_node_goes() 
 
     joining = plan_membership(begun).publish
     assert joining is not None
-    grown = build_next(begun.current, joining, now_ms=1)
+    grown = build_next_directory(begun.current, joining, now_ms=1)
     assert [item.member_id for item in grown.members] == [*NAMES, "aurora-4"]
 
     leaving = plan_membership(facts(topology(4), grown)).publish
@@ -181,7 +181,7 @@ def test_a_world_goes_on_by_newer_rules_once_all_nodes_know_them() -> None:
     known = {name: dataclasses.replace(report, rules=MAX_PROTOCOL_VERSION) for name, report in begun.reports.items()}
     plan = plan_membership(dataclasses.replace(begun, reports=known))
     assert plan.publish is not None
-    after = build_next(begun.current, plan.publish, now_ms=1)
+    after = build_next_directory(begun.current, plan.publish, now_ms=1)
     assert after.rules == MAX_PROTOCOL_VERSION
     assert plan_membership(dataclasses.replace(begun, reports=known, current=after)).publish is None
 
@@ -218,7 +218,7 @@ def test_changed_rules_wait_until_their_keys_are_trusted() -> None:
     )
     plan = plan_membership(facts(world, trusted)).publish
     assert plan is not None
-    proposed = build_next(trusted, plan, now_ms=1)
+    proposed = build_next_directory(trusted, plan, now_ms=1)
     assert (proposed.fault_model, proposed.governance_threshold) == ("Crash", 2)
     assert sorted(key.key_id for key in proposed.governance) == sorted(signer(name).key_id for name in ("one", "two"))
 
@@ -230,7 +230,7 @@ def test_a_revocation_that_nothing_carries_gets_an_epoch_of_its_own() -> None:
     publish = plan_membership(begun).publish
     assert publish is not None
     assert publish.reason == "list revoked keys"
-    listed = build_next(begun.current, publish, now_ms=1)
+    listed = build_next_directory(begun.current, publish, now_ms=1)
     assert [item.key_id for item in listed.revoked] == ["f" * 32]
     assert plan_membership(dataclasses.replace(begun, current=listed)).publish is None
 
@@ -239,7 +239,7 @@ def test_an_epoch_never_leaves_a_member_or_governance_without_a_key() -> None:
     current = settled(directory())
     gone = [revoked_key(statement(signer(name).key_id, GOVERNANCE)) for name in ("aurora-0", GOVERNANCE)]
 
-    proposed = build_next(current, DirectoryChanges(revoked=gone, reason="x" * 400), now_ms=1)
+    proposed = build_next_directory(current, DirectoryChanges(revoked=gone, reason="x" * 400), now_ms=1)
     assert proposed.revoked == ()
     assert len(proposed.reason or "") == 256
 
@@ -248,11 +248,11 @@ def test_a_signed_epoch_may_follow_while_it_fits_and_trusts_no_revoked_key() -> 
     current = first_directory({"a": 1})
     proposed = successor(current, DirectoryChanges(members=[member("a"), member("b")]))
 
-    assert may_follow(current, proposed, ())
-    assert not may_follow(current, proposed, (signer("b").key_id,))
-    assert not may_follow(current, proposed, (signer("gov").key_id,))
-    assert not may_follow(proposed, proposed, ())
-    assert not may_follow(first_directory({"b": 1}), proposed, ())
+    assert is_valid_successor(current, proposed, ())
+    assert not is_valid_successor(current, proposed, (signer("b").key_id,))
+    assert not is_valid_successor(current, proposed, (signer("gov").key_id,))
+    assert not is_valid_successor(proposed, proposed, ())
+    assert not is_valid_successor(first_directory({"b": 1}), proposed, ())
 
 
 def test_the_node_of_a_key_is_found() -> None:
@@ -334,7 +334,7 @@ def revoking(name: str, *key_ids: str, **options: Any) -> MembershipKey:
 
 def planned(keys: list[MembershipKey], *, known: Any = (), away: Any = (), made: Any = ()) -> RevocationPlan:
     present = [name for name in NAMES if name not in away]
-    return plan_revocations(keys, directory(), known, made=made, present=present)
+    return plan_revocations(keys, directory(), known, own_key_ids=made, present=present)
 
 
 def test_each_wish_is_signed_once() -> None:
@@ -357,7 +357,7 @@ def test_thousands_are_signed_in_portions_and_none_that_no_directory_holds() -> 
     lost = [f"{number:032x}" for number in range(MAX_REVOKED + 1)]
     keys = [revoking(f"old-{start}", *lost[start : start + 256]) for start in range(0, len(lost), 256)]
     begun = planned(keys, made=lost)
-    assert (len(begun.sign), len(begun.refused)) == (SIGNED_AT_ONCE, 1)
+    assert (len(begun.sign), len(begun.refused)) == (MAX_REVOCATIONS_PER_RECONCILE, 1)
     full = planned([*keys, revoking("aurora-2", signer("aurora-2").key_id)], known=lost[:MAX_REVOKED], made=lost)
     assert (full.sign, [*full.refused]) == ((), [signer("aurora-2").key_id, lost[-1]])
     assert "4096 keys are revoked" in full.refused[lost[-1]]
@@ -370,12 +370,12 @@ def test_members_change_although_more_keys_are_revoked_than_a_directory_holds() 
     many = [RevokedKey(f"{number:032x}", "0" * 64) for number in range(MAX_REVOKED + 1)]
     grown = member("aurora-2", keys=[signer("aurora-2"), signer("new")])
     changes = DirectoryChanges(members=with_member(current, grown), revoked=[*many, urgent])
-    proposed = build_next(current, changes, now_ms=1)
+    proposed = build_next_directory(current, changes, now_ms=1)
     assert len(proposed.revoked) == MAX_REVOKED
     assert urgent in proposed.revoked
     check_proposal(current, proposed)
     assert len(encode(proposed)) < 2**20
-    after = build_next(proposed, DirectoryChanges(revoked=many), now_ms=1)
+    after = build_next_directory(proposed, DirectoryChanges(revoked=many), now_ms=1)
     assert after.revoked == proposed.revoked
 
 

@@ -14,7 +14,7 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.fields import Check, InvalidManifest, fields_of
 from agentworld_core.manifests.world_spec import WorldSpec
 from agentworld_core.planning.node_config import NodeConfig, NodeSettings
-from agentworld_core.planning.topology import live_settings, plan_world
+from agentworld_core.planning.topology import build_node_settings, plan_world
 from tests.unit.core.manifests.samples import world
 
 SECTIONS = [name for name in fields_of(NodeSettings) if name in fields_of(WorldSpec)]
@@ -53,7 +53,7 @@ def is_taken(check: Check, value: Any) -> bool:
 def followed(**spec: Any) -> tuple[WorldSpec, NodeSettings]:
     """A World, and what its nodes read of it."""
     made = world(**spec)
-    written = json.dumps(live_settings(plan_world(made, (), ())).to_dict())
+    written = json.dumps(build_node_settings(plan_world(made, (), ())).to_dict())
     return made.spec, NodeSettings.from_dict(json.loads(written))
 
 

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from agentworld_core.manifests.world_spec import UpdateStrategySpec, WindowSpec
-from agentworld_core.planning.rollout import TURNS, RollNode, RollStep, Turns, next_step
+from agentworld_core.planning.rollout import MAX_CONCURRENT_ROLLOUTS, RolloutNode, RolloutStep, RolloutTurns, next_step
 
 HOUR = 3_600_000
 DAY = 24 * HOUR
@@ -13,14 +13,14 @@ NOW = 20_000 * DAY + 12 * HOUR
 """A noon."""
 
 
-def step(*nodes: RollNode, followers: str = "", now_ms: int = NOW, **strategy: Any) -> RollStep | None:
+def step(*nodes: RolloutNode, followers: str = "", now_ms: int = NOW, **strategy: Any) -> RolloutStep | None:
     return next_step(nodes, UpdateStrategySpec(**strategy), now_ms=now_ms, followers=followers)
 
 
-def node(name: str, what: str = "", **more: Any) -> RollNode:
+def node(name: str, what: str = "", **more: Any) -> RolloutNode:
     """Returns a validator; ``what`` says whether it is old (outdated), away, or the writer."""
     lacks = "does not vote" if "away" in what else ""
-    return RollNode(name=name, outdated="old" in what, writes="writer" in what, lacks=lacks, **more)
+    return RolloutNode(name=name, outdated="old" in what, writes="writer" in what, lacks=lacks, **more)
 
 
 def test_without_an_outdated_validator_there_is_no_roll() -> None:
@@ -39,8 +39,8 @@ def test_without_an_outdated_validator_there_is_no_roll() -> None:
         ([node("a", "old away", votes=True), node("b", "old away", votes=True)], "a"),
     ],
 )
-def test_who_has_nothing_to_lose_goes_first_and_the_writer_last(nodes: list[RollNode], next_one: str) -> None:
-    assert step(*nodes) == RollStep(replace=next_one)
+def test_who_has_nothing_to_lose_goes_first_and_the_writer_last(nodes: list[RolloutNode], next_one: str) -> None:
+    assert step(*nodes) == RolloutStep(replace=next_one)
 
 
 @pytest.mark.parametrize(
@@ -54,19 +54,19 @@ def test_who_has_nothing_to_lose_goes_first_and_the_writer_last(nodes: list[Roll
         ([node("a", "old", keep="its key is lost"), node("b")], "a its key is lost"),
     ],
 )
-def test_nobody_is_replaced_while_another_is_away(nodes: list[RollNode], waits: str) -> None:
-    assert step(*nodes) == RollStep(waits=waits)
+def test_nobody_is_replaced_while_another_is_away(nodes: list[RolloutNode], waits: str) -> None:
+    assert step(*nodes) == RolloutStep(waits=waits)
 
 
 def test_two_that_have_not_met_keep_only_those_between_them() -> None:
     apart = [node("a", strangers=("b",)), node("b", "old", strangers=("a",))]
-    assert step(*apart, node("c")) == RollStep(replace="b")
-    assert step(*apart[:1], node("b", strangers=("a",)), node("c", "old")) == RollStep(waits="a has yet to meet b")
+    assert step(*apart, node("c")) == RolloutStep(replace="b")
+    assert step(*apart[:1], node("b", strangers=("a",)), node("c", "old")) == RolloutStep(waits="a has yet to meet b")
 
 
 def test_followers_go_first_unless_a_validator_has_nothing_to_lose() -> None:
-    assert step(node("a", "old"), followers="the gateway") == RollStep(waits="the gateway")
-    assert step(node("a", "old away"), node("b"), followers="the gateway") == RollStep(replace="a")
+    assert step(node("a", "old"), followers="the gateway") == RolloutStep(waits="the gateway")
+    assert step(node("a", "old away"), node("b"), followers="the gateway") == RolloutStep(replace="a")
 
 
 def test_the_strategy_holds_a_roll_and_says_what_ends_that() -> None:
@@ -96,8 +96,10 @@ def test_a_window_opens_every_day_also_over_midnight(start: str, end: str, hour:
 
 
 def test_turns_are_few_and_end_by_a_word_or_after_a_long_silence() -> None:
-    turns = Turns()
-    assert [turns.take(f"w{number}", now_ms=0) for number in range(TURNS + 1)] == [True] * TURNS + [False]
+    turns = RolloutTurns()
+    assert [turns.take(f"w{number}", now_ms=0) for number in range(MAX_CONCURRENT_ROLLOUTS + 1)] == [
+        True
+    ] * MAX_CONCURRENT_ROLLOUTS + [False]
     turns.end("w0")
     assert turns.take("new", now_ms=1)
     assert turns.take("new", now_ms=HOUR), "it goes on"

@@ -10,9 +10,9 @@ from agentworld_core.manifests.resources import MembershipKey, Validator
 from agentworld_core.ordering.rate import RateLimit
 from agentworld_core.planning.topology import (
     IMPLIED_LABEL,
+    build_node_config,
+    build_node_settings,
     is_surplus,
-    live_settings,
-    node_settings,
     plan_world,
     tolerated_faults,
 )
@@ -64,7 +64,7 @@ def test_a_changed_template_reaches_replicas_that_exist_and_keeps_a_persons_susp
     plan = plan_world(world(validators={"replicas": 1, "template": {"storage": {"size": "2Gi"}}}), [existing], [])
     assert plan.validators[0].spec.storage.size == "2Gi"
     assert plan.validators[0].spec.suspend
-    assert live_settings(plan).suspended == ("aurora-0",)
+    assert build_node_settings(plan).suspended == ("aurora-0",)
 
 
 def test_weight_and_roles_of_one_replica_count() -> None:
@@ -185,7 +185,7 @@ def test_parameters_and_settings_carry_the_world_to_its_nodes() -> None:
         [],
     )
     assert (plan.parameters.block_interval_ms, plan.parameters.max_batch_actions) == (250, 9)
-    settings = node_settings(plan, plan.members[0])
+    settings = build_node_config(plan, plan.members[0])
     assert (settings.world_id, settings.node_id, settings.mempool_max_per_actor) == ("aurora", "aurora-0", 5)
     assert (settings.mempool_max_per_source, settings.mempool_expiry_ms, settings.verification_workers) == (
         25,
@@ -203,7 +203,7 @@ def test_parameters_and_settings_carry_the_world_to_its_nodes() -> None:
 @pytest.mark.parametrize(("said", "limit"), [({}, 5_000), ({"maxPerSource": 0}, 0), ({"maxPerSource": 7}, 7)])
 def test_a_source_has_half_of_the_places_unless_the_world_says_otherwise(said: dict[str, int], limit: int) -> None:
     plan = plan_world(world(mempool=said), [], [])
-    assert node_settings(plan, plan.members[0]).mempool_max_per_source == limit
+    assert build_node_config(plan, plan.members[0]).mempool_max_per_source == limit
 
 
 @pytest.mark.parametrize(
@@ -219,5 +219,5 @@ def test_the_rate_limit_of_the_world_is_that_of_every_node_that_clients_may_reac
     gateway: dict[str, Any], limit: RateLimit | None
 ) -> None:
     plan = plan_world(world(gateway={"replicas": 2, **gateway}), [], [])
-    assert [node_settings(plan, node).rate_limit for node in plan.nodes] == [limit] * len(plan.nodes)
+    assert [build_node_config(plan, node).rate_limit for node in plan.nodes] == [limit] * len(plan.nodes)
     assert {node.kind for node in plan.nodes} == {"validator", "gateway"}
