@@ -131,7 +131,7 @@ def watch_settings(config: NodeConfig, on_change: Callable[[NodeSettings], None]
     """
     path = Path(config.peers_file).with_name(SETTINGS_FILE) if config.peers_file else None
     watched_path = str(path) if path is not None and path.exists() else ""
-    return SettingsFile(watched_path, read_settings, initial=NodeSettings(), take=on_change)
+    return SettingsFile(watched_path, read_settings, initial=NodeSettings(), on_change=on_change)
 
 
 def _file_version(path: Path) -> tuple[int, ...]:
