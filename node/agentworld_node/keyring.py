@@ -24,6 +24,10 @@ from agentworld_core.membership.revocation import RevocationSet
 from agentworld_core.messages import Directory, KeyEntry
 from agentworld_core.signing import Ed25519Signer
 
+log = logging.getLogger(__name__)
+
+_KEY_FILE = re.compile(r"g([0-9]{1,9})\.pem")
+
 
 @dataclass(frozen=True, kw_only=True)
 class NodeKeyring:
@@ -61,11 +65,6 @@ class NodeKeyring:
         """Return this node's keys in the membership directory at a height, including revoked ones."""
         member = find_member(self.directory_at(height), self.node_id)
         return () if member is None else member.keys
-
-
-log = logging.getLogger(__name__)
-
-_KEY_FILE = re.compile(r"g([0-9]{1,9})\.pem")
 
 
 @dataclass(frozen=True)
@@ -128,8 +127,10 @@ class KeyFolder:
             generation, key_id = max((generation, key_id) for key_id, generation in lost.items())
             # A newer key on disk is no cause for alarm: a rotation has finished, and this node has not seen it yet.
             if generation > max(loaded.generations.values(), default=0):
-                message = f"key {key_id} of generation {generation} is gone from the key folder, and this process alone has it"
-                problems += (f"{message}: restore it before the node stops",)
+                problems += (
+                    f"key {key_id} of generation {generation} is gone from the key folder, and this process alone has"
+                    " it: restore it before the node stops",
+                )
         return KeySet(
             signers=loaded.signers | {key_id: self.keys.signers[key_id] for key_id in lost},
             generations=loaded.generations | lost,

@@ -100,7 +100,7 @@ class Origin:
             error.field = "--peer"
             raise
 
-    async def fetch(self, network: Network) -> Genesis:
+    async def fetch_genesis(self, network: Network) -> Genesis:
         """Fetch the genesis from a peer, and verify it against the hash.
 
         If no peer provides it in time, raises an error that names the likely cause, such as a wrong world, hash or
@@ -213,7 +213,7 @@ class Observer:
         ones.
         """
         try:
-            await self._origin.fetch(self.node.network)
+            await self._origin.fetch_genesis(self.node.network)
         except Unsupported as error:
             log.debug("an old peer is silent: %s", error)
 
@@ -260,7 +260,7 @@ async def observe(
         await network.start()
         network.set_peers(peers)
         if genesis is None:
-            genesis = await origin.fetch(network)
+            genesis = await origin.fetch_genesis(network)
         _write(Path(config.genesis_file), encode(genesis))
         node = Node(config, network=network, sandbox=WasmSandbox(folder / "native-modules"), executes_all=replay)
         server, ready = http_server(node), asyncio.Event()

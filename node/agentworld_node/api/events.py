@@ -144,7 +144,7 @@ async def _read_blocks(
     """
     if start < node.ledger.first_height:
         block = await node.history.block_events(start)
-        text = await in_decoder_thread(lambda: BlockRenderer(block).of(event_filter))
+        text = await in_decoder_thread(lambda: BlockRenderer(block).render(event_filter))
         return ([] if text is None else [(start, text)]), start + 1, 1
     return await in_decoder_thread(
         _read_local_blocks, node.ledger, start, end, event_filter, min(max_blocks, READ_BATCH_BLOCKS)
@@ -171,7 +171,7 @@ def _read_local_blocks(
             if count == 1:
                 raise
             return matches, height, count  # send the earlier blocks first; the next call raises the error
-        text = block.of(event_filter)
+        text = block.render(event_filter)
         if text is None:
             non_matches.append((height, block.keys))
         else:
@@ -283,7 +283,7 @@ async def _stream_blocks(
             continue
         subscriber = Subscriber(event_filter, height, to, try_retain=stream.account.try_retain)
         connection_of(stream.request).on_lost = subscriber.wake
-        with subscribers.wait(subscriber):
+        with subscribers.subscribe(subscriber):
             while subscriber.next_height <= to and not subscriber.is_behind and not node.stopping.is_set():
                 await subscriber.wakeup.wait()
                 subscriber.wakeup.clear()

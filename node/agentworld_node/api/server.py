@@ -133,7 +133,9 @@ def build_app(node: Node) -> web.Application:
     """Create the aiohttp application of a node, with its routes, middlewares and background tasks."""
     # Only the API paths reject unknown query parameters. Probes and scrapers may add their own to the other paths.
     query_parameters = {
-        each.route.handler: each.query for each in OPERATIONS if each.path.startswith(("/v1/", "/control/"))
+        operation.route.handler: operation.query
+        for operation in OPERATIONS
+        if operation.path.startswith(("/v1/", "/control/"))
     }
     host_check = build_host_check(node.config.http_host, node.settings_file)
     middlewares = [bounded_memory, errors_as_json, host_check, build_query_check(query_parameters)]
@@ -146,7 +148,8 @@ def build_app(node: Node) -> web.Application:
     app[RATE_LIMITER] = ClientRateLimiter(node.config.rate_limit, node.metrics)
     reader_monitor = StalledReaderMonitor()
     app.on_response_prepare.extend((reader_monitor.track, _set_default_cache_control))
-    app.cleanup_ctx.extend(map(while_serving, (reader_monitor.watch, subscribers.deliver_blocks, subscribers.watch)))
+    background_tasks = (reader_monitor.watch, subscribers.deliver_blocks, subscribers.trigger_keepalives)
+    app.cleanup_ctx.extend(map(while_serving, background_tasks))
     app.on_shutdown.append(_end_waiting_requests)
     app.add_routes([*(operation.route for operation in OPERATIONS), web.get("/openapi.json", openapi)])
     return app

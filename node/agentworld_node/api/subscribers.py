@@ -65,7 +65,7 @@ class BlockRenderer:
             self._events.append({"kind": kind, "payload": name, "caused_by": cause})
             yield kind, payload, actors.get(cause)
 
-    def of(self, event_filter: EventFilter) -> bytes | None:
+    def render(self, event_filter: EventFilter) -> bytes | None:
         """Return the block as JSON with only the matching events and the outcomes of the actions that caused them.
 
         Returns None if the filter is not empty and no event matches it.
@@ -114,11 +114,10 @@ class Subscriber:
         self.event_filter, self.next_height, self.to = event_filter, start, to
         self._try_retain = try_retain
         self.queue: list[tuple[int, bytes]] = []
-        self.is_sending = self.is_behind = False
-        """``is_sending``: the stream waits for its client.
-
-        ``is_behind``: it must read the ledger from ``next_height``.
-        """
+        self.is_sending = False
+        """Whether the stream is waiting for its client to accept data."""
+        self.is_behind = False
+        """Whether the stream must read the blocks from ``next_height`` onward from the ledger itself."""
         self.wakeup = asyncio.Event()
         self.woken_at = time.monotonic()
 
@@ -134,7 +133,7 @@ class Subscriber:
         is_stalled = self.is_sending and self.event_filter.agent is not None
         if block is None or is_stalled or sum(len(text) for _, text in self.queue) > MAX_QUEUED_BYTES:
             self.is_behind = True
-        elif (text := block.of(self.event_filter)) is None:
+        elif (text := block.render(self.event_filter)) is None:
             self.next_height = height + 1
         elif self._try_retain(text):
             self.next_height = height + 1
@@ -161,7 +160,7 @@ class Subscribers:
         self._by_key = defaultdict[str, set[Subscriber]](set)
 
     @contextmanager
-    def wait(self, subscriber: Subscriber) -> Iterator[None]:
+    def subscribe(self, subscriber: Subscriber) -> Iterator[None]:
         """Deliver the blocks after ``height`` to a subscriber for the duration of the context.
 
         Its stream must already have handled all blocks up to ``height``.
@@ -220,15 +219,14 @@ class Subscribers:
     def _read(self, height: int) -> BlockRenderer:
         block = BlockRenderer(self._ledger.lazy_block_events(height))
         if "" in self._by_key:
-            block.of(EVERYTHING)  # the slowest rendering, so do it here instead of on the event loop
+            block.render(EVERYTHING)  # the slowest rendering, so do it here instead of on the event loop
         return block
 
-    async def watch(self) -> None:
+    async def trigger_keepalives(self) -> None:
         """Wake the subscribers that are due for a keep-alive, until canceled."""
         while True:
             await sleep_aligned(KEEPALIVE_POLL_SECONDS)
-            # A stream writes shortly after it is woken. The extra interval ensures that it has been idle for long
-            # enough.
+            # A stream writes shortly after it is woken, so we add one poll interval to be sure that it is due.
             cutoff = time.monotonic() - KEEPALIVE_INTERVAL_SECONDS - KEEPALIVE_POLL_SECONDS
             for subscriber in self._all():
                 if subscriber.woken_at < cutoff:

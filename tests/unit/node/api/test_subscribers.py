@@ -128,7 +128,7 @@ def test_events_of_modules_are_found_by_the_names_that_these_give() -> None:
     for kinds in ("lake", "lake.*", "lake.fish.*", "lake.fish.c*", "la*", "module.emitted", "module.*", "fish.*", "."):
         for who in (None, "ada", "bob"):
             wanted = EventFilter.of(kinds, who)
-            shown = text.of(wanted)
+            shown = text.render(wanted)
             assert (None if shown is None else json.loads(shown)) == wanted.block(block), wanted
 
 

@@ -15,7 +15,7 @@ from agentworld_node.util.input_files import read_file
 
 def test_an_argument_does_not_depend_on_the_locale() -> None:
     program = (
-        "import sys; from agentworld_node.util.input_files import typed_text as t; "
+        "import sys; from agentworld_node.util.input_files import decode_argument as t; "
         "print(ascii(t(sys.argv[1], field='x')))"
     )
     ascii_only = {**os.environ, "LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
