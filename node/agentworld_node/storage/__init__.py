@@ -1,1 +1,1 @@
-"""Files in which a node keeps its world and its votes."""
+"""The files in a node's data directory: the SQLite databases, the audit log and the cache of past states."""

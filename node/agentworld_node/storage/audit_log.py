@@ -1,7 +1,8 @@
-"""Audit log in the data folder: one file of lines, hash-chained, small enough to be kept in memory as well.
+"""The node's audit log: a hash-chained file of JSON lines that is small enough to be kept in memory as well.
 
-An entry is served only once it is on the disk. A full disk delays entries and stops nothing. After a crash the ledger
-still has what governance has signed, so the node adds what the log lacks of it at its start.
+An entry is served to clients only once it is on disk. A full disk delays entries, but does not stop the node. A crash
+can lose the entries that were still queued. The documents that governance has signed are also in the ledger, so the
+node adds the missing entries for them at startup.
 """
 
 from __future__ import annotations
@@ -25,32 +26,42 @@ log = logging.getLogger(__name__)
 
 AUDIT = "audit.jsonl"
 MAX_BYTES = 4 * 1024 * 1024
-"""At this size the older half goes: some 5,000 entries stay."""
+"""When the file would exceed this size, the older half of the entries is dropped. About 5,000 entries remain."""
 MAX_WAITING = 1024
 MAX_REASON = 300
 RETRY_SECONDS = 5.0
 BURST = 512
 REFILL_MS = 600_000
-"""Peers can cause a burst of entries of a kind, and then one in ten minutes: they cannot push others out."""
+"""The rate limit for each kind of entry: a burst of ``BURST`` entries, and then one every ten minutes.
+
+Without it, a peer could flood the log until the earlier entries are dropped.
+"""
 
 
 class AuditLog:
-    """The log of one node. ``add`` never waits and never fails; ``run`` writes. All of it belongs to the event loop."""
+    """The audit log of one node. Use it only from the event loop.
+
+    ``add`` queues an entry, and never blocks or fails. The ``run`` task writes the queue to disk.
+    """
 
     def __init__(self, folder: Path, *, node_id: str, genesis_hash: str, files: FileSystem = LOCAL_FILES):
-        """Reads the log; raises StorageFailed when the disk refuses that. Nothing is written before ``run``."""
+        """Load the existing log. Nothing is written before ``run`` starts.
+
+        Raises StorageFailed if the file cannot be read.
+        """
         self._path = folder / AUDIT
         self._node_id = node_id
         self._files = files
-        self._lines: list[bytes] = []  # on the disk
+        self._lines: list[bytes] = []  # the entries that are on disk
         self._waiting: list[bytes] = []
+        # The latest outcome for each subject, oldest first. It is used to drop repeated entries.
         self._said: dict[tuple[str, str], str] = {}
         self._chain = AuditChain(genesis_hash)
-        # The limiter counts in thousandths of what it calls a second.
+        # The limiter allows one entry per "second". ``add`` slows its clock, so that such a second lasts REFILL_MS.
         self._limiter = RateLimiter(RateLimit(per_second=1, burst=BURST))
         self._left_out: dict[str, int] = {}
         self._news = asyncio.Event()
-        self._writing = threading.Lock()  # held by the thread that writes, for which closing waits
+        self._writing = threading.Lock()  # held by the writing thread, so that ``close`` waits for a write in progress
         self._size = 0
         self._damaged = b""
         with typed_errors("reading the audit log", self._path):
@@ -59,27 +70,32 @@ class AuditLog:
 
     @property
     def last_sequence(self) -> int:
-        """The number of the newest entry that is on the disk, 0 before the first."""
+        """The sequence number of the newest entry on disk, or 0 if there is none."""
         return self._first + len(self._lines) - 1
 
     @property
     def _first(self) -> int:
-        """The number of the oldest entry that is kept."""
+        """The sequence number of the oldest retained entry."""
         return self._chain.sequence - len(self._waiting) - len(self._lines) + 1
 
     def lines(self, after: int, limit: int) -> list[bytes]:
-        """Returns entries behind a sequence number, each as its line."""
+        """Return up to ``limit`` entries with a sequence number above ``after``, each as its encoded line."""
         start = max(0, after + 1 - self._first)
         return self._lines[start : start + limit]
 
     def add(
         self, kind: str, about: Mapping[str, str | int], outcome: str, *, reason: str = "", asked_by: str = ""
     ) -> None:
-        """Adds an entry, unless the last one about the same thing has the same outcome; see ``_result``."""
+        """Queue an entry, unless the latest entry with the same ``kind`` and ``about`` has the same outcome.
+
+        Refusals count as the same only if they have the same reason code. An entry that exceeds the rate limit or the
+        size of the queue is dropped, and counted in the ``left_out`` field of the next entry of its kind.
+        """
         subject, result = _subject(kind, about), _result(outcome, reason)
         if self._said.get(subject) == result:
             return
-        # What governance has signed is rare. All else peers can cause as often as they like.
+        # Applied changes are signed by governance and are rare. Peers can cause all other entries as often as they
+        # like, so those are rate-limited.
         taken = outcome == APPLIED or self._limiter.take(kind, now_ms=unix_ms() * 1000 // REFILL_MS) > 0
         if not taken or len(self._waiting) >= MAX_WAITING:
             self._left_out[kind] = self._left_out.get(kind, 0) + 1
@@ -101,7 +117,7 @@ class AuditLog:
         self._news.set()
 
     async def run(self) -> None:
-        """Writes what is added until it is cancelled; while the disk refuses, it tries again."""
+        """Write queued entries to disk until the task is canceled. A failed write is retried after a delay."""
         reported = False
         while True:
             await self._news.wait()
@@ -117,14 +133,18 @@ class AuditLog:
                 await asyncio.sleep(RETRY_SECONDS)
 
     def close(self) -> None:
-        """Writes what waits; a failure is only reported."""
+        """Write the entries that are still queued. A failure is logged, not raised."""
         try:
             self._written(*self._write(list(self._waiting)))
         except OSError as error:
             log.warning("%d entries of the audit log could not be written: %s", len(self._waiting), error)
 
     def _take(self, data: bytes) -> None:
-        """Takes the entries of the file as far as they form a chain; what is behind them goes with the next write."""
+        """Load the file's entries up to the first one that breaks the hash chain.
+
+        The next write truncates the rest. If the rest contains complete entries, a copy of the whole file is saved
+        first.
+        """
         problem = ""
         for line in data.split(b"\n")[:-1]:
             try:
@@ -140,18 +160,24 @@ class AuditLog:
             return
         reason = f"{len(rest)} bytes of a write that was never finished are cut"
         if any(map(is_entry, rest.split(b"\n"))):
-            # No crash leaves that: what follows a damaged entry was written later.
+            # A crash can only tear the last write. Complete entries after the invalid one mean that the file was
+            # damaged or edited, so it is kept as evidence.
             self._damaged = data
             reason = f"the next entry does not fit, and the file is kept as {AUDIT}.damaged-N: {problem}"
         log.warning("%s, after entry %d: %s", self._path, self._chain.sequence, reason)
         self.add(LOG, {"sequence": self._chain.sequence}, "cut", reason=reason)
 
     def _note(self, subject: tuple[str, str], result: str) -> None:
+        """Record the latest outcome for a subject, and make that subject the last one to be evicted."""
         self._said.pop(subject, None)
         self._said[subject] = result
 
     def _write(self, waiting: list[bytes]) -> tuple[list[bytes], int, int]:
-        """Returns what ``_written`` notes when the entries are on the disk; doing it again gives the same result."""
+        """Write entries to disk, and return the file's lines, its size in bytes, and the number of new entries.
+
+        This is idempotent, because the in-memory log only advances when the caller passes the result to
+        ``_finish_write``.
+        """
         with self._writing:
             if self._damaged:
                 self._put(free_name(self._files, self._path, "damaged"), self._damaged)
@@ -168,7 +194,7 @@ class AuditLog:
                 return lines, len(data), len(waiting)
             file = self._files.open(self._path)
             try:
-                file.truncate(self._size)  # an earlier write may have failed half-way
+                file.truncate(self._size)  # an earlier write may have failed halfway
                 file.write_at(self._size, data)
                 file.sync()
             finally:
@@ -176,6 +202,7 @@ class AuditLog:
             return lines, self._size + len(data), len(waiting)
 
     def _written(self, lines: list[bytes], size: int, count: int) -> None:
+        """Update the in-memory log after ``count`` queued entries have reached the disk."""
         self._lines, self._size = lines, size
         del self._waiting[:count]
         self._said = dict(list(self._said.items())[-len(lines) - len(self._waiting) :])
@@ -185,14 +212,15 @@ class AuditLog:
 
 
 def _subject(kind: str, about: Mapping[str, Any]) -> tuple[str, str]:
-    """Returns by what entries about the same thing are known."""
+    """Return the key under which audit entries about the same subject are deduplicated."""
     return kind, json.dumps(about, sort_keys=True)
 
 
 def _result(outcome: str, reason: str) -> str:
-    """Returns the outcome, of a refusal with the word that its reason begins with.
+    """Return the outcome that is compared to detect a repeated entry. For a refusal, it includes the reason code.
 
-    Whoever sends a document without signatures first must not hide that somebody signs it with a revoked key later.
+    The code is the part of ``reason`` before the first colon. Without it, an attacker could first send a document
+    without signatures, and that refusal would hide a later attempt to sign the document with a revoked key.
     """
     return f"{outcome} {reason.partition(':')[0]}" if outcome == REFUSED else outcome
 

@@ -15,12 +15,13 @@ from agentworld_core.errors import (
     NotFound,
 )
 
-# EFBIG: the file may not grow (a limit of the process or of the file system), which is the same to the caller.
+# EFBIG means that the file has reached a size limit of the process or the file system. The caller handles that like a
+# full disk.
 _FULL = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 
 
 class StorageFailed(AgentWorldError):
-    """The disk or the file system refused an operation."""
+    """The disk or the file system has failed an operation."""
 
     code = "storage_failed"
     wire = "ERR_NOT_AVAILABLE"
@@ -34,20 +35,20 @@ class BucketUnavailable(NotAvailable):
 
 
 class StorageFull(StorageFailed):
-    """There is no room left; what was stored before is intact, and the same call may succeed once there is room."""
+    """The disk is full. Data that was stored earlier is intact, and the call may succeed once space is freed."""
 
     code = "storage_full"
     http_status = 507
 
 
 class FolderLocked(StorageFailed):
-    """Another process has this folder open."""
+    """Another process holds the lock on this directory."""
 
     code = "folder_locked"
 
 
 class WorldFileDamaged(StorageFailed):
-    """A part of the world file cannot be read."""
+    """A part of the world database (``world.sqlite``) is corrupt or unreadable."""
 
     code = "world_file_damaged"
 
@@ -61,7 +62,7 @@ class WorldFileDamaged(StorageFailed):
 
 
 class HistoryMissing(StorageFailed):
-    """The blocks here begin behind block 1, and no snapshot is whole from which the node could go on."""
+    """The node cannot restore its state: its blocks start after height 1, and it has no complete snapshot."""
 
     code = "history_missing"
 
@@ -78,7 +79,7 @@ class HistoryMissing(StorageFailed):
 
 
 class VotesMissing(StorageFailed):
-    """What this node has signed is gone, or cannot be read."""
+    """The record of the votes and proposals that this node has signed is missing or unreadable."""
 
     code = "votes_missing"
 
@@ -95,14 +96,14 @@ class VotesMissing(StorageFailed):
 
 
 class InvalidBlobHash(InvalidField):
-    """The text is not a content id."""
+    """The string is not a valid content id (64 lowercase hexadecimal digits)."""
 
     code = "blob_hash_invalid"
     wire = "ERR_INVALID_HASH"
 
 
 class BlobNotFound(NotFound):
-    """The store has no such blob."""
+    """No blob is stored under the content id."""
 
     code = "blob_not_found"
 
@@ -112,7 +113,7 @@ class BlobNotFound(NotFound):
 
 
 class BlobCorrupt(StorageFailed):
-    """The stored bytes are others; storing the blob again heals it."""
+    """A stored blob does not match its content id. Storing the blob again repairs it."""
 
     code = "blob_corrupt"
 
@@ -127,24 +128,24 @@ class BlobCorrupt(StorageFailed):
 
 
 class QueueDamaged(StorageFailed):
-    """The queue of alerts is damaged; an empty one takes its place, and the old file is kept."""
+    """The alert queue's database is damaged. The node sets the file aside and starts with an empty queue."""
 
     code = "queue_damaged"
 
 
 class TooManyPins(Busy):
-    """There are as many pins as there may be."""
+    """A new pin would exceed the limit on the number of pins, or on the number of blobs that they protect."""
 
     code = "too_many_pins"
 
 
 def is_no_room(error: OSError) -> bool:
-    """True when the operating system says that there is no room."""
+    """Return whether an OSError means that the disk is full, or that a quota or a file size limit is reached."""
     return error.errno in _FULL
 
 
 def storage_error(error: OSError, *, doing: str, path: Path) -> StorageFailed:
-    """Returns the typed error for what the operating system said."""
+    """Convert an OSError to StorageFull or StorageFailed. ``operation`` describes the failed step in the message."""
     reason = error.strerror or str(error)
     if is_no_room(error):
         return StorageFull(
@@ -154,15 +155,15 @@ def storage_error(error: OSError, *, doing: str, path: Path) -> StorageFailed:
     return StorageFailed(f"{doing} failed: {reason}", field="path", value=path, remedy=remedy)
 
 
-class typed_errors:  # noqa: N801 - used as a function is; a generator would cost each blob more than its hash
-    """Turns an OSError of the block into StorageFull or StorageFailed."""
+class typed_errors:  # noqa: N801 - used like a function; @contextmanager would be slower
+    """A context manager that converts an OSError to StorageFull or StorageFailed."""
 
     def __init__(self, doing: str, path: Path):
         self._doing = doing
         self._path = path
 
     def __enter__(self) -> None:
-        """Does nothing."""
+        """Do nothing; the conversion happens on exit."""
 
     def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
         if isinstance(error, OSError):

@@ -1,7 +1,7 @@
-"""Files of the stores, behind one class, so that tests can inject disk failures.
+"""The file system operations of the storage layer, behind one class so that tests can inject disk failures.
 
-Everything raises OSError; the stores turn it into typed errors. Nothing here is durable until ``sync`` (contents) and
-``sync_directory`` (names) have returned.
+The methods raise OSError, which their callers convert to storage errors. A file's content is durable only after
+``File.sync``, and its directory entry only after ``FileSystem.sync_dir``.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from agentworld_node.storage.errors import FolderLocked, StorageFailed
 
 
 class File:
-    """A file open for writing, or a lock that is held until it is closed."""
+    """A file that is open for writing, or a file lock that is held until ``close``."""
 
     def __init__(self, descriptor: int):
         self._descriptor = descriptor
 
     def write_at(self, offset: int, data: bytes) -> None:
-        """Writes all bytes at the offset; when it raises, any part of them may have been written."""
+        """Write all of ``data`` at an offset. If this raises, any part of the data may have been written."""
         rest = memoryview(data)
         while rest:
             written = os.pwrite(self._descriptor, rest, offset)
@@ -32,30 +32,33 @@ class File:
             rest = rest[written:]
 
     def truncate(self, size: int) -> None:
-        """Makes the file exactly this long."""
+        """Set the length of the file to ``size`` bytes."""
         os.ftruncate(self._descriptor, size)
 
     def sync(self) -> None:
-        """Returns when contents and length are on the disk."""
+        """Flush the file's content and length to disk."""
         getattr(os, "fdatasync", sync_file)(self._descriptor)
 
     def close(self) -> None:
-        """Gives it back; closing twice is allowed."""
+        """Close the file and release any lock on it. This may be called more than once."""
         if self._descriptor >= 0:
             descriptor, self._descriptor = self._descriptor, -1
             os.close(descriptor)
 
 
 class FileSystem:
-    """What the stores need of the operating system's files."""
+    """The local file system, with durable writes.
+
+    Subclasses and test doubles change the durability or inject faults.
+    """
 
     synchronous = "FULL"
-    """What SQLite calls a transaction that is on the disk when it has ended."""
+    """The value of SQLite's ``PRAGMA synchronous``. With FULL, a transaction is on disk when its commit returns."""
     quick_seconds = 0.01
-    """What a sync may take to be done on the event loop, which is cheaper than handing it to a thread."""
+    """While writes take less time than this, small ones run on the event loop, which is cheaper than using a thread."""
 
     def make_folder(self, path: Path) -> bool:
-        """Creates one folder in an existing one; False when it was there."""
+        """Create a directory whose parent exists. Return False if the directory existed already."""
         try:
             os.mkdir(path, 0o750)
         except FileExistsError:
@@ -65,11 +68,11 @@ class FileSystem:
         return True
 
     def names(self, path: Path) -> list[str]:
-        """Returns the sorted names in a folder."""
+        """Return the names of a directory's entries, sorted."""
         return sorted(os.listdir(path))
 
     def size(self, path: Path) -> int | None:
-        """Returns the length of a regular file, None when there is none."""
+        """Return the size of a regular file in bytes, or None if there is no regular file at the path."""
         try:
             facts = path.stat()
         except (FileNotFoundError, NotADirectoryError):
@@ -77,44 +80,50 @@ class FileSystem:
         return facts.st_size if stat.S_ISREG(facts.st_mode) else None
 
     def identity(self, path: Path) -> str:
-        """Returns what tells a file that is never changed from every copy of it."""
+        """Return a string that distinguishes an unmodified file from any copy of it: its inode number and ctime."""
         facts = path.stat()
         return f"{facts.st_ino}:{facts.st_ctime_ns}"
 
     def read(self, path: Path) -> bytes:
-        """Returns the whole file."""
+        """Return the content of a file."""
         return path.read_bytes()
 
     def create(self, path: Path) -> File:
-        """Creates a file that must not exist, open for writing."""
+        """Create a file and open it for writing. Raises FileExistsError if it exists."""
         return File(os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o640))
 
     def open(self, path: Path) -> File:
-        """Opens an existing file for writing."""
+        """Open an existing file for writing."""
         return File(os.open(path, os.O_RDWR))
 
     def rename(self, source: Path, target: Path) -> None:
-        """Moves a file atomically, replacing the target."""
+        """Rename a file atomically, replacing the target if it exists."""
         os.rename(source, target)
 
     def remove(self, path: Path) -> None:
-        """Removes a file."""
+        """Delete a file."""
         os.unlink(path)
 
     def sync_folder(self, path: Path) -> None:
-        """Returns when the names in the folder are on the disk."""
+        """Flush a directory's entries to disk, so that created, renamed and deleted files survive a power failure."""
         sync_directory(path)
 
     def commit(self, connection: sqlite3.Connection, _path: Path) -> None:
-        """Ends a transaction of an SQLite file, which is on the disk as far as the connection's settings say."""
+        """Commit an SQLite transaction. The connection's ``synchronous`` setting decides whether it is durable."""
         connection.execute("COMMIT")
 
     def lock(self, path: Path) -> File:
-        """Takes the lock file for as long as the result is open; BlockingIOError when another one holds it."""
+        """Take an exclusive lock on a file, creating it if necessary. Closing the result releases the lock.
+
+        Raises BlockingIOError if the file is locked already.
+        """
         return _locked(os.open(path, os.O_RDWR | os.O_CREAT, 0o640), fcntl.LOCK_EX)
 
     def lock_to_read(self, path: Path) -> File:
-        """Keeps others from taking the lock file, which is not changed; FileNotFoundError when there is none."""
+        """Take a shared lock on a file without modifying it, which prevents others from taking the exclusive lock.
+
+        Raises FileNotFoundError if the file does not exist, and BlockingIOError if it is locked exclusively.
+        """
         return _locked(os.open(path, os.O_RDONLY | os.O_CLOEXEC), fcntl.LOCK_SH)
 
 
@@ -129,11 +138,11 @@ def _locked(descriptor: int, kind: int) -> File:
 
 class _UnsyncedFile(File):
     def sync(self) -> None:
-        """Leaves it to ``sync_tree``."""
+        """Do nothing; ``sync_tree`` flushes the file later."""
 
 
 class UnsyncedFiles(FileSystem):
-    """The file system without syncs, for folders that are not relied on before ``sync_tree`` has returned."""
+    """A file system that skips all syncs, for directories that nothing relies on until ``sync_tree`` has run."""
 
     synchronous = "OFF"
 
@@ -144,7 +153,7 @@ class UnsyncedFiles(FileSystem):
         return _UnsyncedFile(os.open(path, os.O_RDWR))
 
     def sync_folder(self, path: Path) -> None:
-        """Leaves it to ``sync_tree``."""
+        """Do nothing; ``sync_tree`` flushes the directory later."""
 
 
 class ResumableFiles(FileSystem):
@@ -161,8 +170,9 @@ LOCAL_FILES = FileSystem()
 
 
 def sync_tree(folder: Path) -> None:
-    """Returns when everything below the folder is on the disk; raises OSError when any of it is not."""
-    # All at once first, which is what makes it fast; then each file, because only that reports errors.
+    """Flush all files and directories under ``root`` to disk. Raises OSError if any of them fails."""
+    # One global sync is much faster than syncing file by file, but it reports no errors. The syncs that follow find
+    # little left to write, and do report errors.
     os.sync()
     for place, _, names in os.walk(folder, topdown=False):
         for path in (*(os.path.join(place, name) for name in names), place):
@@ -174,20 +184,20 @@ def sync_tree(folder: Path) -> None:
 
 
 def make_folders(files: FileSystem, path: Path) -> None:
-    """Creates a folder and those above it, and returns when their names are on the disk."""
+    """Create a directory and its missing parents, and flush their directory entries to disk."""
     try:
         files.make_folder(path)
     except FileNotFoundError:
         make_folders(files, path.parent)
         files.make_folder(path)
-    # Also when it was there: the process that created it may have been killed before its name was on the disk.
+    # Sync even if the directory existed: the process that created it may have been killed before its own sync.
     files.sync_folder(path.parent)
 
 
 def put_file(files: FileSystem, path: Path, data: bytes, *, temporary: Path, sync: bool = False) -> None:
-    """Puts a file in place whole or not at all; its bytes are synced if asked for.
+    """Write a file atomically, by writing ``temporary`` and renaming it. With ``sync``, flush the content first.
 
-    It is written under a temporary name, where a run that was interrupted may have left another one.
+    A temporary file that an interrupted run has left behind is replaced.
     """
     if files.size(temporary) is not None:
         files.remove(temporary)
@@ -202,13 +212,16 @@ def put_file(files: FileSystem, path: Path, data: bytes, *, temporary: Path, syn
 
 
 def put_durably(files: FileSystem, path: Path, data: bytes, *, temporary: Path) -> None:
-    """Does what ``put_file`` does, and returns when the bytes and the name are on the disk."""
+    """Write a file atomically via ``temporary``, and flush both its content and its directory entry to disk."""
     put_file(files, path, data, temporary=temporary, sync=True)
     files.sync_folder(path.parent)
 
 
 def take_lock(lock: Callable[[Path], File], path: Path, *, what: str) -> File:
-    """Takes a lock file; raises FolderLocked, which says ``what`` another process does, when that holds it."""
+    """Lock a file with the function ``lock``, and return the held lock.
+
+    Raises FolderLocked if another process holds it. ``activity`` completes the message "another process ...".
+    """
     try:
         return lock(path)
     except BlockingIOError as error:
@@ -217,27 +230,35 @@ def take_lock(lock: Callable[[Path], File], path: Path, *, what: str) -> File:
 
 
 def free_name(files: FileSystem, path: Path, why: str) -> Path:
-    """Returns where a file that is no use can be set aside: beside it, as ``NAME.WHY-1`` or the next that is free."""
+    """Return an unused path for setting a bad file aside: ``NAME.LABEL-N`` next to it, with the lowest free N."""
     taken = set(files.names(path.parent))
     number = next(n for n in range(1, len(taken) + 2) if f"{path.name}.{why}-{n}" not in taken)
     return path.with_name(f"{path.name}.{why}-{number}")
 
 
 class HeldFile:
-    """A file that this process has open for as long as it uses a folder, so that no other file can have its number."""
+    """Detects that the data directory was deleted, moved or replaced while the node runs.
+
+    It compares the device and inode number of the directory's lock file. The process must keep that file open, so that
+    no other file can reuse the number.
+    """
 
     def __init__(self, path: Path):
         self._path = path
         self._number = self._look()
 
     def check(self) -> None:
-        """Raises StorageFailed when the folder is another one now: what is written to the open files is lost."""
+        """Raise StorageFailed if the path now leads to a different file, or to none.
+
+        The node would otherwise keep writing to its open files, and that data would be lost.
+        """
         if self._look() != self._number:
             raise StorageFailed(
                 "was deleted, moved or replaced while the node ran", field="data_folder", value=self._path.parent.parent
             )
 
     def _look(self) -> tuple[int, int] | None:
+        """Return the device and inode number of the file, or None if it does not exist."""
         try:
             found = self._path.stat()
         except (FileNotFoundError, NotADirectoryError):

@@ -1,8 +1,17 @@
-"""Reader of the data folders of earlier releases, which have format 1, and the guard that keeps their programs out.
+"""Read data directories of format 1, which earlier releases wrote, and keep those releases out of newer ones.
 
-Such a folder has the blocks in a log, what the node has signed in a second log, blobs in packs or as files, and rows of
-blocks and receipts in an index. Logs and packs are files of records. Each record begins with a CRC and the random mark
-of its file, by which the next one is found behind damage.
+A format 1 directory contains:
+
+- ``log/``: the block log, a write-ahead log of committed blocks that is split into segment files;
+- ``votes/``: a second log, with the votes and proposals that the node has signed;
+- ``blobs/``: the blobs, in pack files or as one loose file each;
+- ``index.sqlite`` and ``pins.sqlite``: the rows of blocks and receipts, and the pins.
+
+Segments and packs are sequences of records. Each record starts with a CRC and a random marker that is unique to its
+file. After a damaged record, the reader searches for that marker to find the next one.
+
+The guard is a log segment whose header announces a newer format. An earlier release that finds it refuses to start.
+Without the guard, that release would take a migrated directory for an empty one.
 """
 
 from __future__ import annotations
@@ -28,11 +37,14 @@ from agentworld_node.storage.world_file import WORLD
 log = logging.getLogger(__name__)
 
 VOTE, COMMIT, PROPOSAL, REVOCATION, SNAPSHOT, VOTE_LOG, LOG_START, HISTORY, EVIDENCE = 1, 2, 3, 4, 5, 6, 7, 8, 70
-"""Kinds of log records: StoredVote, BlockBundle, ProposalBody, Revocation, SnapshotMark, empty, LogStart, BlockBundle,
-Equivocation."""
+"""The kinds of log records.
+
+Their payloads are, in order: StoredVote, BlockBundle, ProposalBody, Revocation, SnapshotMark, nothing, LogStart,
+BlockBundle and Equivocation.
+"""
 
 LOG, VOTES, BLOBS, INDEX, PINS = "log", "votes", "blobs", "index.sqlite", "pins.sqlite"
-"""What takes the place of all these but the votes."""
+"""The top-level names in a format 1 directory. The world database replaces all of them except the votes."""
 GUARD = f"{LOG}/{1:020d}.wal"
 _GUARD_MAGIC = b"AWWAL\x00\x00\x02"
 
@@ -49,11 +61,13 @@ _OWN_FILES = (
 )
 _OWN_DIRECTORIES = (_PACKS, BLOBS, VOTES)
 
-_CRC, _MARK = 4, 8  # bytes
-_LOG_HEADER, _PACK_HEADER = Struct("<I8s8sQ32s"), Struct("<I8s8s")  # CRC, magic, mark, and the record before
-# CRC of all, mark, length, sequence, up to which record the log had been synced, kind, hash of the record before.
+_CRC, _MARK = 4, 8  # sizes in bytes
+# File headers: CRC, magic and marker. A log's header also identifies the last record of the previous segment.
+_LOG_HEADER, _PACK_HEADER = Struct("<I8s8sQ32s"), Struct("<I8s8s")
+# Log record: CRC of header and payload, marker, length, sequence number, last synced sequence number, kind, and hash of
+# the previous record.
 _LOG_RECORD = Struct("<I8sIQQI32s")
-# CRC of the header, mark, whether the blob is stored or gone, size, when it was stored, content id.
+# Pack record: CRC of the header, marker, kind (stored or deleted), size, time of storage, and content id.
 _PACK_RECORD = Struct("<I8sBIQ32s")
 _STORED = 1
 _SECTOR_BYTES = 4096
@@ -61,7 +75,10 @@ _WINDOW_BYTES = 2**20
 
 
 class Record(NamedTuple):
-    """A record of a log; ``synced`` is the last one that was on the disk before this was written."""
+    """A record of a format 1 log.
+
+    ``synced`` is the sequence number of the last record that was on disk when this one was written.
+    """
 
     sequence: int
     synced: int
@@ -70,14 +87,14 @@ class Record(NamedTuple):
 
 
 class Blob(NamedTuple):
-    """What a store says of a blob: its bytes, None when it is gone."""
+    """A blob in a format 1 directory. ``data`` is None if the record marks the blob as deleted."""
 
     blob_hash: str
     data: bytes | None
 
 
 def is_former(folder: Path) -> bool:
-    """True when there are files of format 1 that hold something which the world file does not."""
+    """Return whether a data directory contains format 1 data that has not been migrated completely."""
     if _is_guarded(folder) and (folder / WORLD).exists():
         return False
     # An empty directory, such as a mount point, may be left over from a migration.
@@ -86,9 +103,9 @@ def is_former(folder: Path) -> bool:
 
 
 def check_readable(folder: Path) -> None:
-    """Raise StorageFailed if a part of a directory of format 1 is there but cannot be reached.
+    """Raise StorageFailed if a part of a format 1 directory exists but is inaccessible, such as a broken link.
 
-    The migration would otherwise take that part for empty, and then delete the rest.
+    The migration would otherwise treat that part as empty, and then delete the rest.
     """
     for path in (folder / name for name in (LOG, INDEX, PINS, *_OWN_DIRECTORIES)):
         with typed_errors("reading the data directory of format 1", path):
@@ -104,7 +121,7 @@ def check_readable(folder: Path) -> None:
 
 
 def migration_notice(folder: Path) -> str:
-    """Return the consequences of migrating a data directory of format 1, which the user should know beforehand."""
+    """Return the warning that tells the user the consequences of migrating a format 1 data directory."""
     notice = f"{folder} will be migrated to data format 2. This cannot be undone: earlier releases then refuse it"
     device = folder.stat().st_dev
     if any(place.stat().st_dev != device for place in blob_places(folder) if place.exists()):
@@ -117,9 +134,10 @@ def migration_notice(folder: Path) -> str:
 
 
 def guard(folder: Path, *, files: FileSystem) -> None:
-    """Makes programs of earlier releases refuse this folder, and removes their files: the world file has it all.
+    """Write the guard that makes earlier releases refuse the data directory, and delete the format 1 files.
 
-    To them the folder has a log of a newer format.
+    Call this only once the world database contains all of their data. To an earlier release, the guard looks like a log
+    of a newer format.
     """
     path, was_guarded = folder / GUARD, _is_guarded(folder)
     if not was_guarded:
@@ -137,9 +155,10 @@ def guard(folder: Path, *, files: FileSystem) -> None:
 
 
 def try_remove(path: Path, *, recursive: bool = True, quiet: bool = False) -> bool:
-    """Delete a migrated file, link or directory, and return whether that has worked.
+    """Delete a migrated file, link or directory, and return whether that succeeded.
 
-    A failure is only a warning, because the node no longer needs the data. A mount point can never be deleted.
+    A failure is only logged, because the node no longer needs the data. For example, a mount point can never be
+    deleted.
     """
     try:
         if path.is_symlink() or not path.is_dir():
@@ -156,7 +175,11 @@ def try_remove(path: Path, *, recursive: bool = True, quiet: bool = False) -> bo
 
 
 def lift_guard(folder: Path, *, files: FileSystem) -> None:
-    """Takes the guard away where a folder of format 1 has come back behind it, until all of that is taken over."""
+    """Delete the guard file, if there is one, until the format 1 data next to it has been migrated.
+
+    This is needed if format 1 files were restored into a migrated directory. With the guard in place, an interrupted
+    migration would look complete.
+    """
     if _is_guarded(folder):
         files.remove(folder / GUARD)
         files.sync_folder((folder / GUARD).parent)
@@ -171,30 +194,33 @@ def _is_guarded(folder: Path) -> bool:
 
 
 def segments(folder: Path, name: str) -> list[Path]:
-    """Returns the files of a log in order."""
+    """Return the segment files of the format 1 log ``name`` in order, excluding the guard file."""
     return [path for path in sorted((folder / name).glob("*.wal")) if path != folder / GUARD or not _is_guarded(folder)]
 
 
 def log_records(folder: Path, name: str) -> Iterator[Record]:
-    """Yields the whole records of a log in order."""
+    """Yield the intact records of the format 1 log ``name``, in order."""
     for path in segments(folder, name):
         yield from segment_records(path)
 
 
 def segment_records(path: Path) -> Iterator[Record]:
-    """Yield the intact records of one file of a log, in order."""
+    """Yield the intact records of one segment file of a format 1 log, in order."""
     for (_, _, _, sequence, synced, kind, _), payload in _records(path, _LOG_HEADER, _LOG_RECORD):
         yield Record(sequence, synced, kind, payload)
 
 
 def blob_places(folder: Path) -> list[Path]:
-    """Returns the packs, and the folders of blobs that are files; what a later one says of a blob holds."""
+    """Return the pack files of a format 1 directory, followed by its directories of loose blobs.
+
+    The order matters: a later record for a blob overrides an earlier one.
+    """
     packs, loose = (folder / _PACKS).glob("*.pack"), (folder / BLOBS).glob(_LOOSE_BLOBS)
     return [*sorted(packs), *sorted(loose)]
 
 
 def blobs_in(place: Path) -> Iterator[Blob]:
-    """Yields what a pack or a folder says of blobs, without those that are damaged."""
+    """Yield the blobs and deletion markers in a pack file or a directory of loose blobs, skipping damaged blobs."""
     if place.is_dir():
         for path in place.glob("*/*"):
             with path.open("rb") as file:
@@ -210,21 +236,22 @@ def blobs_in(place: Path) -> Iterator[Blob]:
 
 
 class Unreadable(Exception):
-    """An SQLite file is damaged, or there is none."""
+    """An SQLite file that is being migrated or salvaged is damaged or missing."""
 
 
 def rows(path: Path, query: str, *values: object) -> Iterator[Any]:
-    """Yields rows of an SQLite file that no other process uses; raises Unreadable.
+    """Run a query on an SQLite file without modifying the file, and yield the rows.
 
-    In the query, ``key`` turns the text of a hash into its bytes.
+    No other process may be using the file. The query can call ``key()`` to convert a hexadecimal hash to bytes. Raises
+    Unreadable if SQLite reports an error.
     """
-    path = path.resolve()  # SQLite keeps its log and its journal beside the target of a symbolic link
+    path = path.resolve()  # SQLite keeps the WAL and the journal next to the target of a symbolic link
     wal, journal = (path.with_name(path.name + suffix) for suffix in ("-wal", "-journal"))
     has_log = wal.exists() and wal.stat().st_size > 0
-    # Without locks SQLite keeps in memory what it else writes beside the file.
+    # Without locking, SQLite keeps the WAL index in memory instead of creating a -shm file.
     how = "mode=ro&vfs=unix-none" if has_log else "mode=ro&immutable=1"
     with ExitStack() as opened:
-        if journal.exists():  # a change that a crash has interrupted is undone in a copy
+        if journal.exists():  # a crash interrupted a transaction, so roll it back in a copy
             folder = opened.enter_context(TemporaryDirectory())
             shutil.copy(journal, folder)
             path, how = Path(shutil.copy(path, folder)), "mode=rw"
@@ -240,12 +267,16 @@ def rows(path: Path, query: str, *values: object) -> Iterator[Any]:
 
 
 def _records(path: Path, header: Struct, record: Struct) -> Iterator[tuple[tuple[Any, ...], bytes]]:
-    """Yields header and bytes of every whole record; what lies between them is damaged, or was never finished."""
+    """Yield the header fields and the payload of each intact record in a log segment or a pack file.
+
+    Damaged and partly written records are skipped.
+    """
     with path.open("rb") as file:
         yield from _scan(file, path.stat().st_size, header, record)
 
 
 def _scan(file: BinaryIO, size: int, header: Struct, record: Struct) -> Iterator[tuple[tuple[Any, ...], bytes]]:
+    """Yield the intact records of an open file of ``size`` bytes, reading it through a sliding window."""
     window, begin = _read(file, 0, _WINDOW_BYTES), 0
     is_right = int.from_bytes(window[:_CRC], "little") == crc32(window[_CRC : header.size])
     mark_at = _CRC + (_MARK if is_right else header.size)
@@ -256,7 +287,7 @@ def _scan(file: BinaryIO, size: int, header: Struct, record: Struct) -> Iterator
             window, begin = _read(file, at, _WINDOW_BYTES), at
         found = record.unpack_from(window, at - begin)
         if found[1] == mark:
-            # A pack says of a blob that is gone how long it was.
+            # A deletion marker in a pack has the size of the deleted blob, but no payload.
             length = found[2] if record is _LOG_RECORD else found[3] if found[2] == _STORED else 0
             if begin + len(window) < at + record.size + length <= size:
                 window, begin = _read(file, at, max(_WINDOW_BYTES, record.size + length)), at
@@ -267,7 +298,7 @@ def _scan(file: BinaryIO, size: int, header: Struct, record: Struct) -> Iterator
                 yield found, data
                 at += record.size + length
                 continue
-        # Its length cannot be trusted, so the next one is where the mark is.
+        # The record is damaged, so its length cannot be trusted. Search for the marker of the next record.
         while (next_mark := window.find(mark, at - begin + _CRC + 1)) < 0 and begin + len(window) < size:
             at = begin + len(window) - _CRC - _MARK
             window, begin = _read(file, at, _WINDOW_BYTES), at
@@ -277,7 +308,7 @@ def _scan(file: BinaryIO, size: int, header: Struct, record: Struct) -> Iterator
 
 
 def _read(file: BinaryIO, at: int, length: int) -> bytes:
-    """Returns the bytes there, with zeros for sectors that the disk cannot read."""
+    """Read ``length`` bytes at an offset, substituting zeros for sectors that the disk cannot read."""
     try:
         return os.pread(file.fileno(), length, at)
     except OSError as error:

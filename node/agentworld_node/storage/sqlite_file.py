@@ -1,4 +1,8 @@
-"""SQLite file of a store: one connection for all threads, whole transactions, and typed errors."""
+"""The base class of the node's SQLite databases: connection setup, transactions and error translation.
+
+All threads share one connection, which a lock protects. SQLite's errors are converted to the project's error classes,
+so that callers can tell a full disk, a lock conflict and corruption apart.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,7 @@ from agentworld_node.storage.errors import StorageFailed, StorageFull, is_no_roo
 from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
 from agentworld_node.util.interpreter import check_sqlite_version
 
-_ALWAYS = ("cell_size_check=ON", "fullfsync=ON")  # on macOS, a plain fsync ends in the cache of the disk
+_ALWAYS = ("cell_size_check=ON", "fullfsync=ON")  # on macOS, a plain fsync only reaches the drive's cache
 _PROBE_BYTES = 64 * 1024
 _NO_LOCKS = frozenset(
     {
@@ -28,32 +32,37 @@ _NO_LOCKS = frozenset(
         sqlite3.SQLITE_IOERR_SHMOPEN,
     }
 )
-"""What network disks without locks answer."""
+"""The errors that SQLite returns on network file systems that do not support locking or memory mapping."""
 
 # Python has a name for this code only if it was built with the headers of SQLite 3.34 or newer.
 _IOERR_CORRUPTFS = sqlite3.SQLITE_IOERR | 33 << 8
 _UNREADABLE = frozenset({sqlite3.SQLITE_IOERR_READ, sqlite3.SQLITE_IOERR_SHORT_READ, _IOERR_CORRUPTFS})
-"""What a disk answers for a bad sector."""
+"""The errors that SQLite returns for a bad sector."""
 
 
 class SqliteFile(ABC):
-    """An open SQLite file. Raises StorageFull, StorageFailed or Busy when the file does."""
+    """An open SQLite database that is safe to use from several threads.
+
+    Methods raise StorageFull if the disk is full, Busy if another process holds a lock for too long, and StorageFailed
+    for other errors.
+    """
 
     name: ClassVar[str]
-    """What messages call it."""
+    """The name of the database in error messages."""
     busy: ClassVar[str]
-    """What they say while another process has it."""
+    """The message of the Busy error."""
     patience_seconds: ClassVar[float]
-    """How long one waits for that process."""
+    """How long to wait for another process to release its lock."""
     settings: ClassVar[Sequence[str]]
 
     def __init__(self, path: Path, *, uri: str = "", settings: Sequence[str] = (), files: FileSystem = LOCAL_FILES):
-        """Opens the file, through a ``uri`` and with other settings where it is only read."""
+        """Open or create the database. Read-only and temporary databases pass their own ``uri`` and ``settings``."""
         check_sqlite_version()
         self._path = path
         self._uri = uri or path.absolute().as_uri()
         self._files = files
         self._lock = threading.RLock()
+        # The desired lock behavior, and the one that the connection's busy timeout currently implements.
         self._is_patient = self._was_patient = True
         with self._typed():
             self._connection = self._connect(timeout_seconds=self.patience_seconds, settings=settings or self.settings)
@@ -79,31 +88,35 @@ class SqliteFile(ABC):
 
     @classmethod
     def reading(cls, path: Path, *, alone: bool = False) -> Self:
-        """Opens a file that exists only to read it: also while its node runs, or a copy on read-only media.
+        """Open an existing database read-only. This works while its node runs, and on read-only media.
 
-        Whoever is ``alone``, as nobody writes into the file meanwhile, leaves nothing beside it.
+        Pass ``exclusive`` if no process can write to the database meanwhile. SQLite then creates no files next to it.
         """
         with typed_errors(f"opening the {cls.name}", path):
             log = path.with_name(path.name + "-wal")
             has_log = log.exists() and log.stat().st_size > 0
-        # Beside the file SQLite notes for other processes what it reads. Where it may not, there are none.
+        # SQLite coordinates readers and writers through a -shm file next to the database. If we cannot create files in
+        # that directory, we assume that there is no writer either.
         if alone or not os.access(path.parent, os.W_OK):
             how, setting = "mode=ro&vfs=unix-none" if has_log else "immutable=1", "locking_mode=EXCLUSIVE"
-        else:  # the node may start meanwhile; without a log, only who might write takes such notes away again
+        else:  # the node may start meanwhile; with mode=rw, SQLite deletes the -wal and -shm files that it creates
             how, setting = "mode=ro" if has_log else "mode=rw", "query_only=ON"
         return cls(path, uri=f"{path.absolute().as_uri()}?{how}", settings=(setting,))
 
     @classmethod
     def temporary(cls) -> Self:
-        """Returns an empty one in memory, or in a hidden file when it grows; it is gone when it is closed."""
+        """Create an empty database that is deleted on close. It stays in memory until it outgrows its cache."""
         return cls(Path("temporary"), uri="file:", settings=("journal_mode=MEMORY", "cache_size=-16384"))
 
     @abstractmethod
     def _prepare(self) -> None:
-        """Creates the tables in a new file, or checks those of an old one."""
+        """Create the tables in a new database, or validate an existing one."""
 
     def _create_or_check(self, tables: Sequence[str], *, application_id: int, version: int = 0) -> int:
-        """Creates the tables in a new file, or checks that an old one has these; returns the version of its format."""
+        """Create the tables if the database is empty, and return its format version.
+
+        Raises the subclass's damage error if an existing database has a different ``application_id``.
+        """
         (number,) = self._connection.execute("PRAGMA application_id").fetchone()
         (known,) = self._connection.execute("SELECT count(*) FROM sqlite_master").fetchone()
         if number == 0 and known == 0:
@@ -118,27 +131,30 @@ class SqliteFile(ABC):
 
     @abstractmethod
     def _damaged(self, reason: str) -> AgentWorldError:
-        """Returns the error for a file that is damaged, or is another one."""
+        """Return the error to raise if the file is corrupt, or is not the expected kind of database."""
 
     def _check_whole(self) -> None:
-        """Reads the whole file, and raises the error for damage anywhere in it."""
+        """Run SQLite's integrity check on the whole file, and raise the subclass's damage error if it fails."""
         verdict = self._connection.execute("PRAGMA integrity_check(1)").fetchone()[0]
         if verdict != "ok":
             raise self._damaged(verdict)
 
     def hold(self) -> None:
-        """Goes on to see what there is now, until it is closed, while others write."""
+        """Start a read transaction, so that all queries see the current content until the database is closed.
+
+        Other processes can keep writing meanwhile.
+        """
         with self._using() as connection:
             connection.execute("BEGIN")
             connection.execute("SELECT count(*) FROM sqlite_master").fetchone()
 
     def copy_to(self, path: Path) -> None:
-        """Writes what it sees into a new file, which is not synced."""
+        """Copy the database, as this connection sees it, to a new file. The caller must sync the copy."""
         with self._using() as connection, contextlib.closing(sqlite3.connect(path)) as copy:
             connection.backup(copy)
 
     def close(self) -> None:
-        """Closes the file; closing twice does nothing."""
+        """Close the database. This may be called more than once."""
         with self._lock:
             self._connection.close()
 
@@ -150,7 +166,7 @@ class SqliteFile(ABC):
 
     @contextmanager
     def _using(self) -> Iterator[sqlite3.Connection]:
-        """Yields the connection to one thread at a time."""
+        """Yield the connection while holding its lock, and translate SQLite's errors."""
         with self._lock, self._typed():
             if self._is_patient != self._was_patient:
                 self._connection.execute(f"PRAGMA busy_timeout={1000 * self.patience_seconds * self._is_patient:.0f}")
@@ -159,7 +175,7 @@ class SqliteFile(ABC):
 
     @contextmanager
     def impatient(self) -> Iterator[None]:
-        """Lets what is done inside raise Busy at once, and not wait for another process."""
+        """Make operations inside the block raise Busy immediately instead of waiting for another process's lock."""
         with self._lock:
             self._is_patient = False
             try:
@@ -169,7 +185,7 @@ class SqliteFile(ABC):
 
     @contextmanager
     def _transaction(self) -> Iterator[sqlite3.Connection]:
-        """Does what is done inside as a whole, or nothing of it; one inside of another is a part of that."""
+        """Run the block in a transaction, and roll back if it raises. A nested call joins the outer transaction."""
         with self._using() as connection:
             if connection.in_transaction:
                 yield connection
@@ -188,7 +204,7 @@ class SqliteFile(ABC):
 
     @contextmanager
     def _typed(self) -> Iterator[None]:
-        """Turns errors of SQLite into ours."""
+        """Convert SQLite's errors inside the block to StorageFull, Busy, StorageFailed or the damage error."""
         try:
             yield
         except OverflowError as error:
@@ -220,11 +236,14 @@ class SqliteFile(ABC):
             ) from error
 
     def _is_full(self) -> bool:
-        """True when the disk takes nothing more, which SQLite does not always tell from other refusals."""
+        """Return whether the disk is full, by writing a probe file.
+
+        SQLite sometimes reports a full disk as a generic I/O error.
+        """
         probe, log = (self._path.with_name(self._path.name + suffix) for suffix in (".room", "-wal"))
         try:
             with probe.open("wb") as file:
-                # As large as the file would be, as there may be a limit to that.
+                # Write beyond the size of the database and its WAL, because the cause may be a limit on the file size.
                 file.seek(max(path.stat().st_size for path in (self._path, log) if path.exists()))
                 file.write(bytes(_PROBE_BYTES))
         except OSError as error:
@@ -236,6 +255,6 @@ class SqliteFile(ABC):
 
 
 def _roll_back(connection: sqlite3.Connection) -> None:
-    """Undoes a transaction, unless SQLite has done that."""
+    """Roll back the current transaction, unless SQLite has already done so."""
     if connection.in_transaction:
         connection.execute("ROLLBACK")

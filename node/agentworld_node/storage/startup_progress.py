@@ -24,7 +24,7 @@ class StartupProgress:
         return time.monotonic() - self._reported_at
 
     def report(self, task: str, done: int = 0, total: int = 0) -> None:
-        """Record that a task is advancing, and log it now and then. A ``total`` of 0 means that it is unknown."""
+        """Record that a task is advancing, and log it at intervals. A ``total`` of 0 means that it is unknown."""
         self.description = f"{task}, {min(100, 100 * done // total)}%" if total > 0 else task
         self._reported_at = time.monotonic()
         if self._reported_at - self._logged_at >= LOG_INTERVAL_SECONDS:

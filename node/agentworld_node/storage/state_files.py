@@ -1,7 +1,7 @@
-"""States of earlier heights in files: shortcuts to the heights behind them.
+"""An on-disk cache of the world state at past heights, with one file for each cached height.
 
-Whoever reads one compares its root with that of the block, so nothing relies on what the files hold, nor on their being
-there.
+To answer a query about a past height, the node loads the nearest earlier state and replays the events from there. The
+caller compares the root of a loaded state with the block's state root, so a missing or damaged file only costs time.
 """
 
 from __future__ import annotations
@@ -19,38 +19,43 @@ from agentworld_node.storage.filesystem import FileSystem, put_file
 log = logging.getLogger(__name__)
 
 ROOM_BYTES = 64 * 1024 * 1024
-"""What all files may take. When it is full, they lie further apart from then on."""
+"""The size limit for all files together. At the limit, the cache is thinned out, so its heights are further apart."""
 LARGEST_STATE = 16 * 1024 * 1024
-"""That of some 20,000 agents. Larger ones would keep a processor busy for too long, and are left out."""
+"""The largest state that is cached, enough for about 20,000 agents. Encoding a larger one takes too much CPU time."""
 _PAGE_BYTES = 4096
-"""File systems give no file less, and most states are smaller."""
+"""The allocation unit of file systems. Sizes are rounded up to it, because most states are smaller than one unit."""
 _TEMPORARY = "new"
 
 
 class StateFiles:
-    """A folder with a file for each of some heights."""
+    """A size-limited directory of cached world states. Each file is named after its height."""
 
     def __init__(self, folder: Path, files: FileSystem):
         self._folder = folder
         self._files = files
-        # Replaced and never changed, as one thread reads it while another one writes.
+        # The disk usage by height. The dict is replaced, never mutated, because one thread reads it while another one
+        # writes files.
         self._sizes: dict[int, int] | None = None
 
     def nearest(self, height: int) -> int:
-        """Returns the newest height up to this one that has a file, 0 when there is none."""
+        """Return the greatest cached height that is at most ``height``, or 0 if there is none."""
         return max((one for one in self._known() if one <= height), default=0)
 
     def lacking(self, heights: Iterable[int]) -> list[int]:
-        """Returns those of some heights that have no file; there may be tens of thousands."""
+        """Return the heights that are not cached. The input may have tens of thousands of heights."""
         known = self._known()
         return [height for height in heights if height not in known]
 
     def takes(self, tree: Tree) -> bool:
-        """True when there is room for many states like this one."""
+        """Return whether the state is small enough to be cached, and the cache is less than half full."""
         return tree.weight <= LARGEST_STATE and 2 * sum(self._known().values()) < ROOM_BYTES
 
     def put(self, height: int, tree: Tree) -> None:
-        """Keeps a state, unless it is large or there is no room so near to others; where that fails, it is left out."""
+        """Cache the state of a height, and evict other heights if the cache gets too large.
+
+        The state is skipped if it is too large, or if it would be evicted immediately. A failed write is logged, not
+        raised.
+        """
         known = self._known()
         is_full = sum(known.values()) + max(known.values(), default=0) > ROOM_BYTES
         if tree.weight > LARGEST_STATE or height in known or (is_full and _crowded([*known, height]) == height):
@@ -66,7 +71,7 @@ class StateFiles:
             log.warning("the state of height %d is not kept: %s", height, error)
 
     def get(self, height: int) -> Tree | None:
-        """Returns the state in the file of a height, None where it cannot be read."""
+        """Return the cached state of a height, or None if its file is missing or cannot be decoded."""
         try:
             data = zlib.decompress(self._files.read(self._folder / str(height)))
             entries = decode(TreeLeaf, data, limit=2 * LARGEST_STATE)
@@ -77,7 +82,7 @@ class StateFiles:
             return None
 
     def remove(self, height: int) -> None:
-        """Removes a file, which is not read again in any case."""
+        """Delete the cached state of a height. Even if the deletion fails, the height counts as not cached."""
         self._sizes = {one: size for one, size in self._known().items() if one != height}
         try:
             self._files.remove(self._folder / str(height))
@@ -85,6 +90,7 @@ class StateFiles:
             log.warning("the file of the state of height %d cannot be removed: %s", height, error)
 
     def _known(self) -> dict[int, int]:
+        """Return the disk usage in bytes of each cached height. The first call scans the directory."""
         if self._sizes is None:
             names = [name for name in self._names() if name.isdecimal()]
             self._sizes = {int(name): _room_of(self._files.size(self._folder / name) or 0) for name in names}
@@ -102,10 +108,11 @@ class StateFiles:
 
 
 def _crowded(heights: Iterable[int]) -> int:
-    """Returns the one of several heights whose neighbours lie nearest to each other; it is never the newest."""
+    """Return the height to evict: the one whose neighbors are closest together. It is never the greatest height."""
     places = [0, *sorted(heights)]
     return places[min(range(1, len(places) - 1), key=lambda at: places[at + 1] - places[at - 1])]
 
 
 def _room_of(size: int) -> int:
+    """Return the space that a file of ``size`` bytes occupies on disk."""
     return -(-size // _PAGE_BYTES) * _PAGE_BYTES

@@ -1,7 +1,10 @@
-"""What a validator has signed, in an SQLite file of its own, so that damage to the world file does not touch it.
+"""The vote database (``votes.sqlite``): the votes and proposals that this validator has signed.
 
-A vote is sent only when it is here. It is needed until its height is committed, and the newest height for good: a node
-whose blocks end before it has lost some, and must not vote again on what it may have signed.
+A message is sent only after it is stored here, so that a validator that restarts never signs a conflicting one. The
+database is a separate file, so that damage to the world database does not affect it.
+
+A message is needed until its height is committed. The newest height is always kept: if the node's blocks end before it,
+the node has lost blocks, and must not vote again at heights at which it may already have signed.
 """
 
 from __future__ import annotations
@@ -24,13 +27,14 @@ VOTE, PROPOSAL = "vote", "proposal"
 _COMPLETE, _INCOMPLETE = "complete", "incomplete"
 """Kinds of the marker rows. They have height 0, so older releases ignore them."""
 
-_LOG_HEADER, _FRAME_HEADER = 32, 24  # bytes in a log of SQLite
+_LOG_HEADER, _FRAME_HEADER = 32, 24  # header sizes in SQLite's WAL format, in bytes
+# The last byte of the WAL's magic number, if the checksums use little-endian words.
 _LITTLE_ENDIAN = 0x82
 _SUMS = Struct(">II")
 
 
 class Signed(NamedTuple):
-    """A signed message about a height, of the kind ``vote`` or ``proposal``."""
+    """An encoded message that this validator has signed for a height. ``kind`` is ``vote`` or ``proposal``."""
 
     height: int
     kind: str
@@ -38,9 +42,9 @@ class Signed(NamedTuple):
 
 
 class VotesFile(SqliteFile):
-    """The file of one node, which is read whole when it is opened.
+    """The database of the votes and proposals that a validator has signed. Opening it checks the whole file.
 
-    Raises VotesMissing, StorageFull, StorageFailed or Busy when the file does.
+    Methods raise VotesMissing if the file is damaged, and otherwise StorageFull, StorageFailed or Busy.
     """
 
     name = "votes"
@@ -58,35 +62,37 @@ class VotesFile(SqliteFile):
         return VotesMissing(self._path, reason)
 
     def put(self, *signed: Signed) -> None:
-        """Makes signed messages durable, and forgets those about heights that are committed and not the newest."""
+        """Store signed messages durably, and delete the messages that are two or more heights older than the last
+        one.
+        """
         with self._transaction() as connection:
             connection.executemany("INSERT INTO signed (height, kind, message) VALUES (?, ?, ?)", signed)
-            # Whoever votes on a height has committed the one before it.
-            # The votes that it signs during its recovery do not make the record complete, so that marker stays.
+            # A validator that votes at a height has committed the previous one, so older messages are obsolete. Votes
+            # that it signs during vote recovery do not make the record complete, so that marker is kept.
             connection.execute(
                 "DELETE FROM signed WHERE height < ? AND kind != ?", (signed[-1].height - 1, _INCOMPLETE)
             )
 
     def mark(self, *, is_complete: bool, height: int) -> None:
-        """Store that the record is incomplete, or that it is complete from this height on."""
+        """Store a marker that the vote record is incomplete, or that it is complete from ``height`` on."""
         marker = Signed(0, _COMPLETE if is_complete else _INCOMPLETE, height.to_bytes(8, "big"))
         with self._transaction() as connection:
             connection.execute("DELETE FROM signed WHERE kind = ?", (_INCOMPLETE,))
             connection.execute("INSERT INTO signed (height, kind, message) VALUES (?, ?, ?)", marker)
 
     def above(self, height: int) -> list[Signed]:
-        """Returns what was signed about greater heights, in order."""
+        """Return the stored messages for heights above ``height``, in the order in which they were stored."""
         rows = self._rows("SELECT height, kind, message FROM signed WHERE height > ? ORDER BY number", height)
         return [Signed(*row) for row in rows]
 
     @property
     def highest(self) -> int:
-        """The greatest height about which anything was signed, 0 before the first."""
+        """The greatest height for which a message was signed, or 0 if there is none."""
         ((height,),) = self._rows("SELECT COALESCE(MAX(height), 0) FROM signed")
         return int(height)
 
     def record(self) -> VoteRecord:
-        """Return the extent of the record. It is incomplete if it is empty or marked so."""
+        """Return a summary of the stored votes. The record is incomplete if it is empty, or marked as incomplete."""
         ((lowest,),) = self._rows("SELECT COALESCE(MIN(height), 0) FROM signed WHERE height > 0")
         kinds = {kind for (kind,) in self._rows("SELECT DISTINCT kind FROM signed")}
         markers = self._rows("SELECT message FROM signed WHERE kind = ?", _COMPLETE)
@@ -99,28 +105,31 @@ class VotesFile(SqliteFile):
 
 
 def check_log(path: Path) -> None:
-    """Raises VotesMissing when the log of this file, which nobody writes into, is damaged before later transactions.
+    """Raise VotesMissing if the WAL of the vote database is damaged before its last transaction.
 
-    SQLite takes all behind the damage for what a power cut has left unfinished, and passes over it. But each of these
-    transactions was on the disk before the next one began, so only the last one can be unfinished.
+    SQLite treats everything after an invalid frame as a write that a power failure has interrupted, and silently drops
+    it. Here each transaction is synced before the next one starts, so only the last one can be torn. If SQLite would
+    drop more than one, it would drop votes that were already sent.
+
+    No process may write to the database during the check.
     """
     log = path.with_name(path.name + "-wal")
     data = log.read_bytes() if log.exists() else b""
     page_size, mark, known = int.from_bytes(data[8:12], "big"), data[16:24], data[24:_LOG_HEADER]
     words = Struct("<II" if data[3:4] == bytes([_LITTLE_ENDIAN]) else ">II")
     is_damaged, passed_over, length = False, 0, _FRAME_HEADER + page_size
-    for at in range(_LOG_HEADER, len(data) - length + 1, length):  # a part of a frame is the end of the last write
+    for at in range(_LOG_HEADER, len(data) - length + 1, length):  # a partial frame at the end is a torn write
         header, page = data[at : at + _FRAME_HEADER], data[at + _FRAME_HEADER : at + length]
-        is_ours = header[8:16] == mark  # else it is older than the beginning of the log
+        is_ours = header[8:16] == mark  # otherwise the frame is left over from before the WAL was reset
         is_damaged = is_damaged or not is_ours or _sum(header[:8] + page, known, words) != header[16:]
         known = header[16:]
-        passed_over += is_damaged and is_ours and any(header[4:8])  # the last page of a transaction
+        passed_over += is_damaged and is_ours and any(header[4:8])  # nonzero in the last frame of a transaction
     if passed_over > 1:
         raise VotesMissing(path, f"{log.name} is damaged")
 
 
 def _sum(data: bytes, before: bytes, words: Struct) -> bytes:
-    """Returns the checksum of a frame, which goes on from that of the one before."""
+    """Return SQLite's checksum of a WAL frame, which continues from the checksum of the previous frame."""
     first, second = _SUMS.unpack(before)
     for one, other in words.iter_unpack(data):
         first = (first + one + second) & 0xFFFFFFFF

@@ -1,8 +1,15 @@
-"""Everything that a node keeps of its world, in one SQLite file.
+"""The world database (``world.sqlite``): a node's blocks, receipts, snapshots and pins in one SQLite file.
 
-A block is committed when one transaction has brought its row, its receipts and its blobs to the disk. All content is
-stored under its content id, so whatever comes back is what was asked for, or an error. Another process may read
-meanwhile, and pin what must stay.
+The database is a content-addressed blob store with index tables on top. Blocks, batches, certificates, events and
+snapshot chunks are all blobs. Every read verifies a blob against its content id, so it returns the requested bytes or
+raises an error. Blobs that belong together, such as the parts of one block, are concatenated and compressed in one row
+of the ``content`` table. The key of that row is called a *place*.
+
+A block is committed once a single transaction has written its row, its receipts and its blobs to disk.
+
+The database runs in WAL mode. A second connection serves reads, so that they do not wait for a commit. Automatic
+checkpoints are off, and the owner calls ``checkpoint`` in the background. Other processes may read the database and add
+pins while the node runs.
 """
 
 from __future__ import annotations
@@ -42,27 +49,28 @@ else:
     from backports import zstd
 
 WORLD = "world.sqlite"
-"""Its name in a data folder."""
+"""The file name of the world database in a data directory."""
 FORMAT = 2
-"""Of the data folder: in the file's ``user_version``. Format 1 had no such file."""
+"""The format version of the data directory, stored in the database's ``user_version``. Format 1 had no such file."""
 _APPLICATION_ID = 0x61775732
 _NOTES = (
-    # By what the events of a block are found without reading it: ``mark_of`` each of their names and of their agents.
-    # These are tables of their own, as a long row would be read for the short one. Blocks may lack them.
+    # The event index, which finds blocks without reading them. For each block, it has a ``fingerprint`` of every event
+    # name (``kinds``) and of every agent (``agents``). The two tables are separate, so that a search of the short rows
+    # does not have to read the long ones. A block may have no entry.
     "CREATE TABLE IF NOT EXISTS kinds (height INTEGER PRIMARY KEY, marks BLOB NOT NULL)",
     "CREATE TABLE IF NOT EXISTS agents (height INTEGER PRIMARY KEY, marks BLOB NOT NULL)",
 )
 _TABLES = (
     *_NOTES,
     "CREATE TABLE facts (name TEXT PRIMARY KEY, value NOT NULL) WITHOUT ROWID",
-    # Where a blob is: ``size`` bytes from ``start`` on, of the plain content of a place.
+    # The location of each blob: ``size`` bytes at offset ``start`` in the uncompressed content of a place.
     """CREATE TABLE blobs (
         hash BLOB PRIMARY KEY, place INTEGER NOT NULL, start INTEGER NOT NULL, size INTEGER NOT NULL
     ) WITHOUT ROWID""",
-    # Blobs of one block are stored together, which takes half the room. ``sizes`` has the length of each, so that all
-    # other tables but the small ones can be had again from this one. Compressed with zstd where that is shorter.
+    # The blobs of a block share a row, which halves their size on disk. ``data`` is compressed with zstd if that makes
+    # it shorter. ``sizes`` lists the length of each blob, so that all other large tables can be rebuilt from this one.
     "CREATE TABLE content (place INTEGER PRIMARY KEY, sizes TEXT NOT NULL, data BLOB NOT NULL)",
-    # How many blobs a place still has; the last one takes the content with it.
+    # The reference count of each place. The trigger deletes the content together with its last blob.
     "CREATE TABLE shares (place INTEGER PRIMARY KEY, blobs INTEGER NOT NULL)",
     """CREATE TRIGGER removed AFTER DELETE ON blobs BEGIN
         UPDATE shares SET blobs = blobs - 1 WHERE place = OLD.place;
@@ -79,24 +87,24 @@ _TABLES = (
         actions INTEGER NOT NULL,
         refusals INTEGER NOT NULL
     )""",
-    # Where an action was executed first.
+    # The block and the position of each action's receipt; see _PUT_RECEIPT.
     "CREATE TABLE receipts (action BLOB PRIMARY KEY, height INTEGER NOT NULL, position INTEGER NOT NULL) WITHOUT ROWID",
     "CREATE TABLE directories (epoch INTEGER PRIMARY KEY, hash BLOB NOT NULL, effective_height INTEGER NOT NULL)",
-    # A node can start from a whole one; of others some blobs are gone already.
+    # A node can start from a snapshot with ``whole`` set. The other snapshots are being deleted, or miss blobs.
     "CREATE TABLE snapshots (height INTEGER PRIMARY KEY, whole INTEGER NOT NULL)",
-    # Revocations and proofs that a validator has signed twice, as they were signed.
+    # Revocations and equivocation evidence, in their signed encoding.
     "CREATE TABLE statements (kind TEXT NOT NULL, data BLOB NOT NULL, PRIMARY KEY (kind, data)) WITHOUT ROWID",
     """CREATE TABLE pins (
         hash BLOB PRIMARY KEY, kind TEXT NOT NULL, height INTEGER NOT NULL,
         note TEXT NOT NULL, added_ms INTEGER NOT NULL
     ) WITHOUT ROWID""",
-    # Every blob that a pin keeps, the pinned one among them.
+    # Every blob that a pin protects, including the pinned blob itself.
     """CREATE TABLE pinned (
         hash BLOB NOT NULL, pin BLOB NOT NULL, kind TEXT NOT NULL, height INTEGER NOT NULL, PRIMARY KEY (hash, pin)
     ) WITHOUT ROWID""",
     "CREATE INDEX pinned_by ON pinned (pin)",
 )
-# Places that one of the tables of blobs has otherwise than another one.
+# Queries for the places on which the tables ``blobs``, ``shares`` and ``content`` disagree.
 _AT_ODDS = (
     "SELECT place FROM (SELECT place, count(*) FROM blobs GROUP BY place EXCEPT SELECT place, blobs FROM shares)",
     "SELECT place FROM shares WHERE place NOT IN (SELECT place FROM blobs)",
@@ -104,29 +112,29 @@ _AT_ODDS = (
     "SELECT place FROM content WHERE place NOT IN (SELECT place FROM shares)",
 )
 _DELETE_BLOB = "DELETE FROM blobs WHERE hash = ? AND NOT EXISTS (SELECT 1 FROM pinned WHERE hash = blobs.hash)"
-# The first execution of an action counts, in whatever order the blocks are stored.
-# An action can be in several blocks, and its first receipt counts. The exception is a later success: a refused
-# action of an unregistered actor keeps its nonce, and clients must not be told that it failed once it has taken effect.
+# An action can be in several blocks. Its first receipt is the valid one, in whichever order the blocks are stored. The
+# exception is a later success: a refused action of an unregistered actor keeps its nonce, and clients must not be told
+# that it failed once it has taken effect.
 _PUT_RECEIPT = """
 INSERT INTO receipts VALUES (?, ?, ?) ON CONFLICT (action) DO UPDATE
 SET height = excluded.height, position = excluded.position
 WHERE ? OR (excluded.height, excluded.position) < (receipts.height, receipts.position)
 """
 COMPRESSED_BYTES = 160
-"""Shorter blobs are hashes, keys and signatures for the most part, which do not get shorter."""
+"""Shorter content is not compressed. It consists mostly of hashes, keys and signatures, which do not compress."""
 COMPRESSION = 1
-"""Level of zstd: higher ones take twice the time for a few bytes."""
+"""The zstd level. Higher levels take twice as long and save only a few bytes."""
 MAX_PINS = 10_000
 MAX_PINNED = 10_000_000
-_TOGETHER = 512  # keys in one statement; every SQLite takes 999
+_TOGETHER = 512  # keys or rows per statement; every SQLite version allows 999 parameters
 _CACHE_KIB = 16 * 1024
 _PAGE_BYTES = 4096
 _LOG_BYTES = 64 * 1024 * 1024
-_READ_MS = 100  # within which all have read that do so for a short time
+_READ_MS = 100  # how long a checkpoint waits for readers; enough for short queries
 
 
 class BlockRow(NamedTuple):
-    """The block of a height: content ids of block, batch and certificate, and how many actions it has and refused."""
+    """The index row of a block: the content ids of its parts, and the numbers of its actions and refused actions."""
 
     height: int
     block_hash: str
@@ -139,7 +147,7 @@ class BlockRow(NamedTuple):
 
 
 class DirectoryRow(NamedTuple):
-    """Which membership directory an epoch has, and from which height on it governs."""
+    """The content id of an epoch's membership directory, and the height at which it becomes active."""
 
     epoch: int
     hash: str
@@ -147,14 +155,14 @@ class DirectoryRow(NamedTuple):
 
 
 class BlobEntry(NamedTuple):
-    """A stored blob, and how many bytes it has."""
+    """The content id of a stored blob, and its uncompressed size in bytes."""
 
     blob_hash: str
     size: int
 
 
 class Link(NamedTuple):
-    """A blob that something needs: what it is of which block."""
+    """A reference to a required blob, with its role (such as ``batch`` or ``chunk``) and the height of its block."""
 
     blob_hash: str
     kind: str
@@ -162,7 +170,7 @@ class Link(NamedTuple):
 
 
 class Pin(NamedTuple):
-    """A blob that was pinned: what it is, of which block, and why it was pinned."""
+    """A blob that an administrator has protected from deletion, with its role, its block's height and a comment."""
 
     hash: str
     kind: str
@@ -172,7 +180,10 @@ class Pin(NamedTuple):
 
 
 class WorldFile(SqliteFile):
-    """The file of one node. Raises WorldFileDamaged, StorageFull, StorageFailed or Busy when the file does."""
+    """The SQLite database with a node's blobs, block index and pins. It is safe to use from several threads.
+
+    Methods raise WorldFileDamaged if the file is corrupt, and otherwise StorageFull, StorageFailed or Busy.
+    """
 
     name = "world file"
     busy = "another process writes into the world file"
@@ -181,32 +192,33 @@ class WorldFile(SqliteFile):
         f"page_size={_PAGE_BYTES}",
         "auto_vacuum=INCREMENTAL",
         "journal_mode=WAL",
-        "wal_autocheckpoint=0",  # no commit waits for what ``checkpoint`` does
-        f"journal_size_limit={_LOG_BYTES}",  # while another process reads for long, it may grow much larger
+        "wal_autocheckpoint=0",  # ``checkpoint`` runs in the background, so no commit has to wait for one
+        f"journal_size_limit={_LOG_BYTES}",  # the WAL can grow much larger during a long read by another process
         f"cache_size=-{_CACHE_KIB}",
     )
 
     def __init__(self, path: Path, *, uri: str = "", settings: Sequence[str] = (), files: FileSystem = LOCAL_FILES):
-        """Opens or creates the file, or with a ``uri`` and other settings what ``reading`` and ``temporary`` say."""
+        """Open or create the database. Read-only and temporary databases pass their own ``uri`` and ``settings``."""
         self._reader: sqlite3.Connection | None = None
         self._reading = threading.RLock()
-        self._writer = 0  # the thread that is in a transaction
+        self._writer = 0  # the id of the thread that is in a transaction, or 0
         self._synchronous = ""
         self.is_damaged = False
         self.on_damaged: Callable[[WorldFileDamaged], object] = lambda _error: None
-        """Called, in any thread, when a part of the file turns out to be unreadable."""
+        """Called, from any thread, when a part of the database turns out to be unreadable."""
         self.unsettled_bytes = 0
-        """About how much was written since the last checkpoint."""
-        self._checkpointing = threading.Lock()  # taken before the lock of the connection
+        """An estimate of the bytes that were written to the WAL since the last checkpoint."""
+        self._checkpointing = threading.Lock()  # acquired before the connection's lock
         self._checkpointed_version = 0  # the data version at the end of the last checkpoint
         self._is_checkpoint_complete = False
         super().__init__(path, uri=uri, settings=settings, files=files)
         if not uri:
-            if not self._rows("SELECT 1 FROM sqlite_master WHERE name = 'agents'"):  # the first files of this format
+            # early format 2 files have no event index
+            if not self._rows("SELECT 1 FROM sqlite_master WHERE name = 'agents'"):
                 with self.transaction() as connection:
                     for statement in _NOTES:
                         connection.execute(statement)
-            # So that nobody who reads waits for the disk while somebody else writes.
+            # With a connection of their own, reads do not wait while a write is being synced.
             with self._typed():
                 self._reader = self._connect(timeout_seconds=0)
             self._checkpointed_version = self._data_version()
@@ -218,16 +230,16 @@ class WorldFile(SqliteFile):
 
     @property
     def folder(self) -> Path:
-        """The data folder that it belongs to."""
+        """The data directory that contains the database."""
         return self._path.parent
 
     def examine(self) -> None:
-        """Reads the whole file and raises WorldFileDamaged for damage anywhere in it."""
+        """Check the structure of the whole database. Raises WorldFileDamaged if any part is corrupt."""
         for check in self.integrity_checks():
             check()
 
     def integrity_checks(self) -> list[Callable[[], None]]:
-        """Return the steps of ``examine``, so that a caller can report and resume them."""
+        """Return the steps of the full integrity check, so that a caller can report progress and resume."""
         return [self._check_structure, *(partial(self._check_places, query) for query in _AT_ODDS)]
 
     def _check_structure(self) -> None:
@@ -245,16 +257,17 @@ class WorldFile(SqliteFile):
         return error
 
     def close(self) -> None:
-        """Closes the file; closing twice does nothing."""
+        """Close both connections. This may be called more than once."""
         with self._reading:
             if self._reader is not None:
                 self._reader.close()
         super().close()
 
     def transaction(self, *, durable: bool = True) -> AbstractContextManager[sqlite3.Connection]:
-        """Writes what is done inside as a whole, or nothing of it; one inside of another is a part of that.
+        """Return a context manager that runs its block in one transaction. A nested call joins the outer one.
 
-        It is on the disk at the end. What need not be ``durable`` is there once a later one is.
+        The transaction is on disk when the block ends. With ``durable=False``, the commit is not synced, and only
+        becomes durable with the next durable transaction.
         """
         return nullcontext(self._connection) if self._writer == threading.get_ident() else self._whole(durable=durable)
 
@@ -268,7 +281,7 @@ class WorldFile(SqliteFile):
                     yield connection
                 finally:
                     self._writer = 0
-                    # Most keys are hashes, so each row is in another page.
+                    # Most keys are hashes, so each changed row is usually on a different page.
                     self.unsettled_bytes += (connection.total_changes - changed) * _PAGE_BYTES
 
     def _set_synchronous(self, level: str) -> None:
@@ -278,35 +291,36 @@ class WorldFile(SqliteFile):
             self._synchronous = level
 
     def _rows(self, query: str, *values: object) -> list[Any]:
+        """Run a query on the read connection. Inside a transaction, use the write connection, to see its changes."""
         if self._reader is None or self._writer == threading.get_ident():
             return super()._rows(query, *values)
         with self._reading, self._typed():
             return self._reader.execute(query, values).fetchall()
 
     def _write(self, statement: str, rows: Iterable[Sequence[object]]) -> int:
-        """Executes a statement for each of these rows, and returns how many of the file's rows it has changed."""
+        """Execute a statement once for each row of parameters, and return the number of changed rows."""
         with self.transaction() as connection:
             return connection.executemany(statement, rows).rowcount
 
     @contextmanager
     def tables(self) -> Iterator[sqlite3.Connection]:
-        """Yields the connection to who looks after the file, with temporary tables of his own beside these."""
+        """Yield the write connection with its lock held, for maintenance code that runs its own SQL."""
         with self._using() as connection:
             yield connection
 
-    # Room
+    # Checkpoints and disk space
 
     def checkpoint(self) -> None:
-        """Moves what was written from the log of SQLite into the file, for the most part while others write on.
+        """Copy the WAL into the database file, mostly without blocking writers.
 
-        The log begins anew then, unless another process reads what is in it.
+        The WAL is then reset, unless another process is still reading from it.
         """
         self.unsettled_bytes = 0
-        if self._reader is None:  # a temporary file has no log
+        if self._reader is None:  # a temporary database has no WAL
             return
-        # SQLite up to 3.51.2 can lose commits if a checkpoint starts on a log that is fully checkpointed already while
-        # another connection commits (the "WAL-reset bug"). Checkpoints therefore never overlap, and one runs beside
-        # the writer only if the log has new pages.
+        # SQLite up to 3.51.2 can lose commits if a checkpoint starts on a WAL that is already fully checkpointed while
+        # another connection commits (the "WAL-reset bug"). Checkpoints therefore never overlap, and one runs
+        # concurrently with the writer only if the WAL has new pages.
         with self._checkpointing, self._typed():
             has_new_pages = self._data_version() != self._checkpointed_version
             if self._is_checkpoint_complete and not has_new_pages:
@@ -315,8 +329,9 @@ class WorldFile(SqliteFile):
                 if has_new_pages:
                     self._checkpointed_version, self._is_checkpoint_complete = self._data_version(), False
                     connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
-                # Only when nothing is left and nobody is in it does the log begin anew, in the same room: so a full
-                # disk still lets blobs be removed. This part is short, and writers wait, or it would hardly ever end.
+                # SQLite reuses the WAL's space only once all of it is checkpointed and no connection is using it. That
+                # reuse lets us delete blobs even on a full disk. This second pass is short, and it blocks our writers,
+                # because under constant writes it would hardly ever catch up.
                 with self._lock:
                     self._checkpointed_version = self._data_version()
                     is_blocked, _, _ = connection.execute("PRAGMA wal_checkpoint(RESTART)").fetchone()
@@ -328,78 +343,82 @@ class WorldFile(SqliteFile):
 
     @property
     def used_bytes(self) -> int:
-        """How large the file is without what is free in it."""
+        """The size of the database in bytes, excluding its free pages."""
         pages, free = self._pages()
         return (pages - free) * _PAGE_BYTES
 
     @property
     def free_part(self) -> float:
-        """Which part of the file is free."""
+        """The fraction of the database's pages that are free, from 0 to 1."""
         pages, free = self._pages()
         return free / max(1, pages)
 
     def _pages(self) -> tuple[int, int]:
-        """Returns how many pages the file has, and how many of these are free."""
+        """Return the total number of pages in the database, and the number of free pages."""
         ((pages, free),) = self._rows("SELECT page_count, freelist_count FROM pragma_page_count, pragma_freelist_count")
         return pages, free
 
     def shrink(self, *, pages: int) -> None:
-        """Gives the disk back what is free in the file, at most so many pages."""
+        """Return up to ``pages`` free pages to the file system, with an incremental vacuum."""
         with self.transaction() as connection:
-            for _ in range(pages):  # Python would take but the first step of a pragma for them all
+            for _ in range(pages):  # Python runs only the first step of a pragma, which frees one page
                 connection.execute("PRAGMA incremental_vacuum(1)")
             self.unsettled_bytes += pages * _PAGE_BYTES
 
-    # Rows that come from other files, and may have gaps
+    # Rows that are copied from other databases, and may have gaps
 
     def insert(self, table: str, rows: Iterable[Sequence[object]]) -> None:
-        """Stores rows as they are, without those of which the key is here."""
+        """Insert raw rows into a table, skipping each row whose key exists already."""
         columns = self._rows("SELECT count(*) FROM pragma_table_info(?)", table)[0][0]
         self._write(f"INSERT OR IGNORE INTO {table} VALUES ({','.join('?' * columns)})", rows)  # noqa: S608
 
     def spans(self) -> list[tuple[int, int]]:
-        """Returns the first and the last height of each sequence of blocks without a gap, the highest first."""
+        """Return the first and last height of each contiguous range of stored blocks, highest range first."""
         query = "SELECT height FROM blocks WHERE height {} 1 NOT IN (SELECT height FROM blocks) ORDER BY height DESC"
         firsts, lasts = (self._rows(query.format(beside)) for beside in "-+")
         return [(first, last) for (first,), (last,) in zip(firsts, lasts, strict=True)]
 
     def forget_incomplete(self, first: int, last: int) -> None:
-        """Delete the rows of blocks in a range of heights whose block, batch or certificate is not stored."""
+        """Delete the rows of the blocks from ``first`` to ``last`` whose block, batch or certificate blob is
+        missing.
+        """
         for part in ("hash", "batch", "certificate"):
             is_missing = f"{part} NOT IN (SELECT hash FROM blobs)"  # noqa: S608
             self._write(f"DELETE FROM blocks WHERE height BETWEEN ? AND ? AND {is_missing}", [(first, last)])  # noqa: S608
 
     def forget_above(self, height: int) -> None:
-        """Forgets all blocks and snapshots above a height."""
+        """Delete the rows of all blocks, receipts and snapshots above a height. Their blobs are kept."""
         with self.transaction():
             for table in ("blocks", "receipts", "snapshots", "kinds", "agents"):
                 self._write(f"DELETE FROM {table} WHERE height > ?", [(height,)])  # noqa: S608
 
-    # Facts
+    # Facts (the node's own key-value metadata) and signed statements
 
     def fact(self, name: str) -> Any:
-        """Returns what is noted under a name, None when nothing is."""
+        """Return the value of a metadata key in the ``facts`` table, or None if it is not set."""
         rows = self._rows("SELECT value FROM facts WHERE name = ?", name)
         return rows[0][0] if rows else None
 
     def note(self, **facts: str | int) -> None:
-        """Notes facts in place of earlier ones of the same names."""
+        """Set metadata keys in the ``facts`` table, replacing their previous values."""
         self._write("INSERT OR REPLACE INTO facts VALUES (?, ?)", facts.items())
 
     def statements(self, kind: str) -> list[bytes]:
-        """Returns the signed statements of a kind."""
+        """Return the encoded signed statements of a kind: revocations or equivocation evidence."""
         return [data for (data,) in self._rows("SELECT data FROM statements WHERE kind = ?", kind)]
 
     def put_statement(self, kind: str, data: bytes) -> None:
-        """Stores a signed statement for good."""
+        """Store an encoded revocation or piece of evidence permanently. A duplicate is ignored."""
         self._write("INSERT OR IGNORE INTO statements VALUES (?, ?)", [(kind, data)])
 
     # Blobs
 
     def put(self, items: Iterable[bytes], *, together: bool = False, durable: bool = True) -> list[str]:
-        """Stores blobs, all or none, and returns their content ids in order; what is damaged of them is healed.
+        """Store blobs in one transaction, and return their content ids in order.
 
-        Those that will be read and removed together take less room ``together``.
+        A blob that is already stored is skipped, or replaced if it is corrupt. With ``together``, the new blobs are
+        compressed as one row, which saves space for blobs that are read and deleted together. Raises TooLarge if a blob
+        exceeds the size limit.
         """
         named = [(content_id(data), data) for data in items]
         given = dict(named)
@@ -415,7 +434,10 @@ class WorldFile(SqliteFile):
         return [blob_hash for blob_hash, _ in named]
 
     def put_groups(self, groups: Iterable[Sequence[str]], data: Mapping[str, bytes]) -> None:
-        """Stores blobs that are not here, by their content ids; those of a group together."""
+        """Store groups of blobs, each group in one content row. None of the blobs may be stored already.
+
+        ``groups`` lists content ids, and ``data`` maps them to their bytes.
+        """
         content, shares, blobs = [], [], []
         with self.transaction() as connection:
             ((last,),) = connection.execute("SELECT COALESCE(MAX(place), 0) FROM content")
@@ -431,11 +453,11 @@ class WorldFile(SqliteFile):
             self.unsettled_bytes += sum(len(stored) for _, _, stored in content)
             connection.executemany("INSERT INTO content VALUES (?, ?, ?)", content)
             connection.executemany("INSERT INTO shares VALUES (?, ?)", shares)
-            # In the order of their key, which is much quicker for many.
+            # Inserting many rows is much faster in key order.
             connection.executemany("INSERT INTO blobs VALUES (?, ?, ?, ?)", sorted(blobs))
 
     def get(self, blob_hash: str) -> bytes:
-        """Returns the bytes of a content id; raises BlobNotFound, and BlobCorrupt when they are others."""
+        """Return a blob. Raises BlobNotFound if it is missing, and BlobCorrupt if it does not match its content id."""
         query = "SELECT start, size, sizes, data FROM blobs JOIN content USING (place) WHERE hash = ?"
         for start, size, sizes, data in self._rows(query, _key(blob_hash)):
             found = (_plain(sizes, data) or b"")[start : start + size]
@@ -445,14 +467,14 @@ class WorldFile(SqliteFile):
         raise BlobNotFound(blob_hash)
 
     def get_all(self, blob_hashes: Sequence[str]) -> list[bytes]:
-        """Returns the bytes of content ids in order; raises as ``get`` does."""
+        """Return the blobs with these content ids, in order. Raises BlobNotFound or BlobCorrupt."""
         found = zip(blob_hashes, self.each(blob_hashes), strict=True)
         return [self.get(blob_hash) if data is None else data for blob_hash, data in found]
 
     def each(self, blob_hashes: Iterable[str]) -> Iterator[bytes | None]:
-        """Yields the bytes of any number of content ids in order, None for one that is not stored whole.
+        """Yield the blob for each content id in order, or None if it is missing or corrupt.
 
-        Of those that are stored together only the first one is read. So much is in memory at a time.
+        Consecutive blobs in the same content row share one read. Only one content row is in memory at a time.
         """
         wanted = list(blob_hashes)
         rows = self._found("SELECT hash, place, start, size FROM blobs WHERE hash", map(_key, wanted))
@@ -466,7 +488,7 @@ class WorldFile(SqliteFile):
             if place != here:
                 here, plain = place, self._content(place) or b""
             data = plain[start : start + size]
-            # It may have been stored anew in another place meanwhile.
+            # On a mismatch, read the blob again: another thread may have moved it to a different place meanwhile.
             yield data if content_id(data) == blob_hash else self._intact(blob_hash)
 
     def _intact(self, blob_hash: str) -> bytes | None:
@@ -476,17 +498,17 @@ class WorldFile(SqliteFile):
             return None
 
     def _content(self, place: int) -> bytes | None:
-        """Returns the plain content of a place, None when it is damaged."""
+        """Return the uncompressed data of a content row, or None if the row is missing or cannot be decompressed."""
         rows = self._rows("SELECT sizes, data FROM content WHERE place = ?", place)
         return _plain(*rows[0]) if rows else None
 
     def wrong(self, blob_hashes: Iterable[str]) -> list[str]:
-        """Returns those, each once, that are not stored whole: it reads all."""
+        """Read the given blobs, and return the content ids of the missing and corrupt ones, without duplicates."""
         wanted = list(dict.fromkeys(blob_hashes))
         return [item for item, data in zip(wanted, self.each(wanted), strict=True) if data is None]
 
     def damaged(self) -> Iterator[str]:
-        """Reads everything, in the order in which it lies, and yields the blobs whose bytes are others."""
+        """Read all blobs in storage order, and yield the content ids of the corrupt ones."""
         with self._typed():
             rows = self._connection.execute("SELECT place, hash, start, size FROM blobs ORDER BY place")
             for place, group in itertools.groupby(rows, key=itemgetter(0)):
@@ -496,33 +518,36 @@ class WorldFile(SqliteFile):
                         yield key.hex()
 
     def has(self, *blob_hashes: str) -> bool:
-        """True when all of these are stored; only ``get`` proves that they are intact."""
+        """Return whether all of these blobs are stored. This does not read them, so they may still be corrupt."""
         return not self.lacking(blob_hashes)
 
     def lacking(self, blob_hashes: Iterable[str]) -> list[str]:
-        """Returns those, each once, that are not stored."""
+        """Return the content ids that are not stored, without duplicates. This does not read any blob."""
         wanted = list(dict.fromkeys(blob_hashes))
         found = self._found("SELECT hash FROM blobs WHERE hash", map(_key, wanted))
         there = {key.hex() for (key,) in found}
         return [item for item in wanted if item not in there]
 
     def _found(self, query: str, keys: Iterable[bytes]) -> Iterator[tuple[Any, ...]]:
-        """Yields the rows of a query for any number of keys."""
+        """Yield the rows of ``query IN (keys)``, splitting the keys over as many statements as necessary."""
         wanted = list(keys)
         for start in range(0, len(wanted), _TOGETHER):
             part = wanted[start : start + _TOGETHER]
             yield from self._rows(f"{query} IN ({','.join('?' * len(part))})", *part)
 
     def delete(self, blob_hashes: Iterable[str]) -> int:
-        """Removes blobs that no pin keeps, and returns how many."""
+        """Delete the given blobs, except for pinned ones, and return the number of deleted blobs."""
         return self._write(_DELETE_BLOB, ((_key(item),) for item in blob_hashes))
 
     def forget(self, blob_hashes: Iterable[str]) -> None:
-        """Removes blobs that are stored again in the same transaction."""
+        """Delete blobs even if they are pinned. The caller must store them again in the same transaction."""
         self._write("DELETE FROM blobs WHERE hash = ?", ((_key(item),) for item in blob_hashes))
 
     def blobs(self) -> Iterator[BlobEntry]:
-        """Yields every blob without reading it, by content id; one stored or removed meanwhile may be among them."""
+        """Yield the content id and size of every blob, sorted by id.
+
+        A blob that is stored or deleted during the iteration may or may not be included.
+        """
         last = b""
         while rows := self._rows("SELECT hash, size FROM blobs WHERE hash > ? ORDER BY hash LIMIT ?", last, _TOGETHER):
             yield from (BlobEntry(key.hex(), size) for key, size in rows)
@@ -531,7 +556,7 @@ class WorldFile(SqliteFile):
     # Blocks
 
     def put_block(self, row: BlockRow, receipts: Iterable[Receipt]) -> None:
-        """Stores the row of a block, and where its actions were executed."""
+        """Store the index row of a block, and the height and position of each of its receipts."""
         with self.transaction():
             values = (row.height, *map(bytes.fromhex, row[1:4]), *row[4:])
             self._write("INSERT OR REPLACE INTO blocks VALUES (?, ?, ?, ?, ?, ?, ?, ?)", [values])
@@ -539,19 +564,19 @@ class WorldFile(SqliteFile):
             self._write(_PUT_RECEIPT, places)
 
     def block_at(self, height: int) -> BlockRow | None:
-        """Returns the block of a height."""
+        """Return the row of the block at a height, or None if it is not stored."""
         return self._block("WHERE height = ?", height)
 
     def lowest(self) -> BlockRow | None:
-        """Returns the lowest block."""
+        """Return the row of the lowest stored block, or None if there are no blocks."""
         return self._block("ORDER BY height LIMIT 1")
 
     def tip(self) -> BlockRow | None:
-        """Returns the highest block."""
+        """Return the row of the highest stored block, or None if there are no blocks."""
         return self._block("ORDER BY height DESC LIMIT 1")
 
     def blocks(self, start: int, end: int = sys.maxsize) -> Iterator[BlockRow]:
-        """Yields the blocks from a height to before another one."""
+        """Yield the rows of the blocks from height ``start`` up to ``end``, exclusive."""
         query = "SELECT * FROM blocks WHERE height >= ? AND height < ? ORDER BY height LIMIT ?"
         while start < end and (rows := self._rows(query, start, end, _TOGETHER)):
             yield from map(_block_row, rows)
@@ -562,7 +587,7 @@ class WorldFile(SqliteFile):
         return _block_row(rows[0]) if rows else None
 
     def count_actions(self, start: int, end: int) -> tuple[int, int]:
-        """Returns how many actions the blocks from a height to before another one have, and how many were refused."""
+        """Return the numbers of actions and of refused actions from height ``start`` up to ``end``, exclusive."""
         query = (
             "SELECT COALESCE(SUM(actions), 0), COALESCE(SUM(refusals), 0) FROM blocks WHERE height >= ? AND height < ?"
         )
@@ -570,7 +595,10 @@ class WorldFile(SqliteFile):
         return actions, refusals
 
     def remove_block(self, height: int, actions: Iterable[str]) -> None:
-        """Forgets the block of a height, and of its actions those that were executed in it."""
+        """Delete the index rows of the block at a height, but not its blobs.
+
+        ``action_ids`` lists the block's actions. Their receipt rows are deleted only if they point to this block.
+        """
         with self.transaction():
             gone = ((bytes.fromhex(item), height) for item in actions)
             self._write("DELETE FROM receipts WHERE action = ? AND height = ?", gone)
@@ -578,16 +606,18 @@ class WorldFile(SqliteFile):
                 self._write(f"DELETE FROM {table} WHERE height = ?", [(height,)])  # noqa: S608
 
     def note_events(self, notes: Iterable[tuple[int, EventKeys]]) -> None:
-        """Notes by which names and agents the events of blocks, each given by its height, are found."""
+        """Add blocks to the event index. Each entry is a height, with the event names and agents in that block."""
         rows = [(height, *(b"".join(set(map(mark_of, some))) for some in keys)) for height, keys in notes]
         with self.transaction(durable=False):
             self._write("INSERT OR IGNORE INTO kinds VALUES (?, ?)", [(height, kinds) for height, kinds, _ in rows])
             self._write("INSERT OR IGNORE INTO agents VALUES (?, ?)", [(height, agents) for height, _, agents in rows])
 
     def heights_with(self, keys: EventKeys, start: int, end: int, *, most: int) -> list[int]:
-        """Returns the first blocks from a height to before another one that may have such events.
+        """Return up to ``limit`` heights from ``start`` up to ``end``, exclusive, that may have events matching
+        ``keys``.
 
-        Those are a few others as well, and all of which nothing is noted.
+        The result can include false positives: fingerprints can collide, and a block without an index entry always
+        matches.
         """
         query, marks = "SELECT height FROM blocks", list[bytes]()
         for table, some in zip(("kinds", "agents"), keys, strict=True):
@@ -601,14 +631,14 @@ class WorldFile(SqliteFile):
         return [height for (height,) in self._rows(f"{query} ORDER BY height LIMIT ?", start, end, *marks, most)]
 
     def places_of(self, action_ids: Iterable[str]) -> dict[str, tuple[int, int]]:
-        """Returns height and position of those of the actions that were executed."""
+        """Return the height and batch position of each executed action, by action id. Unknown actions are omitted."""
         rows = self._found("SELECT action, height, position FROM receipts WHERE action", map(_key, action_ids))
         return {action.hex(): (height, position) for action, height, position in rows}
 
-    # Directories and snapshots
+    # Membership directories and snapshots
 
     def put_directory(self, row: DirectoryRow) -> None:
-        """Stores where the directory of an epoch is; raises StateMismatch when the epoch has another one."""
+        """Record the membership directory of an epoch. Raises StateMismatch if the epoch has a different one."""
         with self.transaction():
             known = next((item for item in self.directories() if item.epoch == row.epoch), row)
             if known != row:
@@ -616,30 +646,31 @@ class WorldFile(SqliteFile):
             self._write("INSERT OR IGNORE INTO directories VALUES (?, ?, ?)", [(row.epoch, _key(row.hash), row[2])])
 
     def directories(self) -> list[DirectoryRow]:
-        """Returns those that blocks have carried, by epoch."""
+        """Return the rows of the membership directories that blocks have carried, sorted by epoch."""
         rows = self._rows("SELECT * FROM directories ORDER BY epoch")
         return [DirectoryRow(epoch, key.hex(), height) for epoch, key, height in rows]
 
     def put_snapshot(self, height: int, *, whole: bool = True) -> None:
-        """Notes that the snapshot of a height is here, or that it is being removed."""
+        """Record that the snapshot at a height is complete, or with ``complete=False`` that it is being deleted."""
         self._write("INSERT OR REPLACE INTO snapshots VALUES (?, ?)", [(height, whole)])
 
     def snapshots(self, *, whole: bool = True) -> list[int]:
-        """Returns the heights whose snapshots are here whole, or those that are being removed."""
+        """Return the heights of the complete snapshots in ascending order, or the others with ``complete=False``."""
         return [
             height for (height,) in self._rows("SELECT height FROM snapshots WHERE whole = ? ORDER BY height", whole)
         ]
 
     def forget_snapshot(self, height: int) -> None:
-        """Forgets a snapshot that has been removed."""
+        """Delete the row of a snapshot. The caller deletes its blobs."""
         self._write("DELETE FROM snapshots WHERE height = ?", [(height,)])
 
     # Pins
 
     def pin(self, pin: Pin, links: Iterable[Link]) -> int:
-        """Keeps a blob with everything it needs, in place of an earlier pin of it; returns how many blobs that are.
+        """Store a pin that protects the blobs in ``links`` from deletion, and return the number of these blobs.
 
-        Raises TooManyPins when there are as many pins, or blobs that they keep, as there may be.
+        An earlier pin of the same blob is replaced. Raises TooManyPins if the number of pins or of protected blobs
+        would exceed its limit.
         """
         with self.transaction():
             self.unpin(pin.hash)
@@ -653,17 +684,17 @@ class WorldFile(SqliteFile):
             return self.count_pinned(pin.hash)
 
     def unpin(self, blob_hash: str) -> None:
-        """Removes a pin; what only it kept may then go."""
+        """Delete a pin. The blobs that no other pin protects can then be deleted."""
         with self.transaction():
             self._write("DELETE FROM pinned WHERE pin = ?", [(_key(blob_hash),)])
             self._write("DELETE FROM pins WHERE hash = ?", [(_key(blob_hash),)])
 
     def pins(self) -> list[Pin]:
-        """Returns all pins by id."""
+        """Return all pins, sorted by content id."""
         return [Pin(key.hex(), *rest) for key, *rest in self._rows("SELECT * FROM pins ORDER BY hash")]
 
     def pinned(self) -> Iterator[Link]:
-        """Yields every blob that a pin keeps, by id."""
+        """Yield every blob that a pin protects, once each, sorted by content id."""
         last = b""
         query = "SELECT hash, kind, height FROM pinned WHERE hash > ? GROUP BY hash ORDER BY hash LIMIT ?"
         while rows := self._rows(query, last, _TOGETHER):
@@ -671,7 +702,7 @@ class WorldFile(SqliteFile):
             last = rows[-1][0]
 
     def count_pinned(self, blob_hash: str) -> int:
-        """Returns how many blobs a pin keeps."""
+        """Return the number of blobs that a pin protects."""
         return int(self._rows("SELECT count(*) FROM pinned WHERE pin = ?", _key(blob_hash))[0][0])
 
 
@@ -681,11 +712,15 @@ def _block_row(row: Sequence[Any]) -> BlockRow:
 
 
 def mark_of(key: str) -> bytes:
-    """Returns what stands for a name or an agent in the notes of a block; two seldom have the same."""
+    """Return the three-byte hash that represents an event name or an agent id in the event index.
+
+    Collisions are rare, and only cause false positives.
+    """
     return crc32(key.encode()).to_bytes(4, "big")[1:]
 
 
 def _key(blob_hash: str) -> bytes:
+    """Convert a content id to its binary database key. Raises InvalidBlobHash if it is malformed."""
     if not is_hash(blob_hash):
         remedy = "use 64 lower-case hexadecimal digits"
         raise InvalidBlobHash("is not a content id", field="blob_hash", value=blob_hash, remedy=remedy)
@@ -693,13 +728,17 @@ def _key(blob_hash: str) -> bytes:
 
 
 def blobs_of(sizes: str, data: bytes) -> list[bytes]:
-    """Returns the blobs of a row of ``content``, none when it is damaged."""
+    """Split a row of the ``content`` table into its blobs. Return an empty list if it cannot be decompressed."""
     plain = _plain(sizes, data)
     ends = list(itertools.accumulate(map(int, sizes.split()))) if plain is not None else []
     return [(plain or b"")[begin:end] for begin, end in itertools.pairwise([0, *ends])]
 
 
 def _plain(sizes: str, data: bytes) -> bytes | None:
+    """Return the uncompressed data of a content row, or None if it is damaged.
+
+    The data is compressed exactly if its length differs from the sum of ``sizes``.
+    """
     try:
         return data if len(data) == sum(map(int, sizes.split())) else zstd.decompress(data)
     except (ValueError, zstd.ZstdError):
