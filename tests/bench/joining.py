@@ -75,7 +75,7 @@ def prepare_history(cache_dir: Path, height: int) -> Path:
     # This part is not measured, and syncing each block would only make it slower.
     with (
         mock.patch.object(File, "sync", _skip_sync),
-        mock.patch.object(FileSystem, "sync_folder", _skip_sync),
+        mock.patch.object(FileSystem, "sync_dir", _skip_sync),
         mock.patch.object(FileSystem, "synchronous", "OFF"),
     ):
         asyncio.run(_commit_blocks(history_dir / "data", decode(Genesis, genesis_file.read_bytes()), height))

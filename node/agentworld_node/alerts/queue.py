@@ -25,7 +25,7 @@ from agentworld_core.alerts.rules import MAX_REPEAT_INTERVAL_MS, Alert
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import Busy
 from agentworld_node.storage.errors import QueueDamaged, StorageFailed, StorageFull
-from agentworld_node.storage.filesystem import LOCAL_FILES, free_name
+from agentworld_node.storage.filesystem import LOCAL_FILES, unused_path
 from agentworld_node.storage.sqlite_file import SqliteFile
 
 log = logging.getLogger(__name__)
@@ -97,8 +97,8 @@ class AlertQueue(SqliteFile):
     """The queue of one node, for several threads. Raises QueueDamaged, StorageFull, StorageFailed or Busy."""
 
     name = "queue of alerts"
-    busy = "another process uses the queue of alerts"
-    patience_seconds = 1.0
+    busy_message = "another process uses the queue of alerts"
+    busy_timeout_seconds = 1.0
     settings = ("journal_mode=WAL",)
 
     @classmethod
@@ -107,7 +107,7 @@ class AlertQueue(SqliteFile):
         try:
             return cls(path)
         except QueueDamaged as error:
-            kept = free_name(LOCAL_FILES, path, "damaged")
+            kept = unused_path(LOCAL_FILES, path, "damaged")
             log.warning("%s; it is kept as %s, and an empty one takes its place", error, kept.name)
             os.replace(path, kept)
             for suffix in ("-wal", "-shm"):
@@ -129,7 +129,7 @@ class AlertQueue(SqliteFile):
                 *_, older = [connection.execute(statement).rowcount for statement in _ONE_FOR_EACH]
                 _count(connection, {"dropped_for_room": older})
 
-    def _damaged(self, reason: str) -> QueueDamaged:
+    def _damage_error(self, reason: str) -> QueueDamaged:
         return QueueDamaged(f"the queue of alerts cannot be read: {reason}", field="alerts", value=self._path)
 
     def note(self, name: str) -> Any:

@@ -163,7 +163,7 @@ def _read_local_blocks(
     # The index entry of each block is searched once for each kind, and a filter can have hundreds of kinds.
     searches = sum(map(len, event_filter.keys))
     end = min(end, start + max(1, SEARCH_BATCH_BLOCKS // max(1, searches // KINDS_PER_STEP)))
-    heights = ledger.heights_with(event_filter.keys, start, end, most=max_blocks)
+    heights = ledger.heights_with(event_filter.keys, start, end, limit=max_blocks)
     for count, height in enumerate(heights, 1):
         try:
             block = BlockRenderer(ledger.lazy_block_events(height))
@@ -178,7 +178,7 @@ def _read_local_blocks(
             matches.append((height, text))
             if len(text) > READ_BATCH_BYTES / READ_BATCH_BLOCKS:
                 return matches, height + 1, count  # a large block ends the batch
-    ledger.note_events(non_matches)
+    ledger.index_events(non_matches)
     return matches, end if len(heights) < max_blocks else heights[-1] + 1, len(heights)
 
 

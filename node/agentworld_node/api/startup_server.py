@@ -21,7 +21,7 @@ from agentworld_node.api.limits import create_server_logger
 from agentworld_node.api.requests import errors_as_json
 from agentworld_node.network.interface import hosts_to_listen_on
 from agentworld_node.storage.startup_progress import StartupProgress
-from agentworld_node.storage.world_file import WORLD
+from agentworld_node.storage.world_file import WORLD_DB
 
 log = logging.getLogger(__name__)
 
@@ -86,7 +86,7 @@ class StartupServer:
         """Return the current startup progress, marked as stalled if it has not advanced for too long."""
         limit_seconds, idle_seconds = STALL_SECONDS, self._progress.idle_seconds
         with contextlib.suppress(FileNotFoundError):
-            limit_seconds += Path(self._config.data_folder, WORLD).stat().st_size / SLOW_DISK_BYTES_PER_SECOND
+            limit_seconds += Path(self._config.data_folder, WORLD_DB).stat().st_size / SLOW_DISK_BYTES_PER_SECOND
         if idle_seconds <= limit_seconds:
             return Startup(self._progress.description)
         stall = f"no progress for over {limit_seconds // 60:.0f} minutes; check the disk, then restart the node"

@@ -6,7 +6,7 @@ import logging
 import logging.handlers
 from pathlib import Path
 
-from agentworld_node.storage.format_v1 import is_former, migration_notice
+from agentworld_node.storage.format_v1 import migration_notice, needs_migration
 from agentworld_node.supervisor.lockfile import Lock
 from agentworld_node.supervisor.world_dir import WorldFolder
 from agentworld_node.util.logs import LogFormatter
@@ -25,7 +25,7 @@ def log_to_file(path: Path) -> None:
 
 def migration_notices(world_dir: Path) -> list[str]:
     """Return a notice for each node whose data directory the next start will migrate."""
-    return [migration_notice(data) for data in sorted(world_dir.glob("nodes/*/data")) if is_former(data)]
+    return [migration_notice(data) for data in sorted(world_dir.glob("nodes/*/data")) if needs_migration(data)]
 
 
 def clear_world(world_dir: Path) -> list[str]:

@@ -19,7 +19,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, NewerFormat
 from agentworld_core.hashing import digest
 from agentworld_core.messages import ActionEnvelope
-from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem, free_name, put_durably
+from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem, unused_path, write_durably
 
 log = logging.getLogger(__name__)
 
@@ -160,20 +160,20 @@ class MempoolFile:
             "actions": [{**vars(saved), "action": encode(saved.action)} for saved in actions],
         }
         body = encode_value(document)
-        put_durably(self.files, self.path, digest(body) + body, temporary=self.path.with_suffix(".new"))
+        write_durably(self.files, self.path, digest(body) + body, temporary=self.path.with_suffix(".new"))
 
     def remove(self) -> None:
         """Delete the mempool file if it exists. If a power failure brings it back, restoring it again is harmless."""
         if self.files.size(self.path) is not None:
             self.files.remove(self.path)
-            self.files.sync_folder(self.path.parent)
+            self.files.sync_dir(self.path.parent)
 
     def _set_aside(self, reason: str) -> None:
         """Rename an unusable file to a free name that includes ``reason``, so that it can be inspected later."""
         try:
-            new_path = free_name(self.files, self.path, reason)
+            new_path = unused_path(self.files, self.path, reason)
             self.files.rename(self.path, new_path)
-            self.files.sync_folder(self.path.parent)
+            self.files.sync_dir(self.path.parent)
             log.warning("it has been set aside as %s", new_path)
         except OSError as error:
             log.warning("%s cannot be set aside: %s", self.path, error)

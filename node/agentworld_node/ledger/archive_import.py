@@ -25,8 +25,8 @@ from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.audit_log import AuditLog
 from agentworld_node.storage.errors import typed_errors
-from agentworld_node.storage.filesystem import LOCAL_FILES, ResumableFiles, make_folders, sync_tree, take_lock
-from agentworld_node.storage.world_file import WORLD
+from agentworld_node.storage.filesystem import LOCAL_FILES, ResumableFiles, create_dirs, sync_tree, take_lock
+from agentworld_node.storage.world_file import WORLD_DB
 
 log = logging.getLogger(__name__)
 
@@ -65,8 +65,8 @@ def _locked_work_folder(target: Path) -> Iterator[Path]:
     hidden = target.with_name(f".{target.name}.import")
     work_folder = hidden / "replayed"
     with typed_errors("creating the folder for the import", hidden):
-        make_folders(LOCAL_FILES, hidden)
-        lock = take_lock(LOCAL_FILES.lock, hidden / "lock", what="imports into this folder")
+        create_dirs(LOCAL_FILES, hidden)
+        lock = take_lock(LOCAL_FILES.lock, hidden / "lock", activity="imports into this folder")
     with closing(lock):
         try:
             yield work_folder
@@ -113,7 +113,7 @@ async def import_world(
             await _replay(source, verifier, ledger, up_to=up_to, progress=progress)
         final_check(verifier.chain)
         with typed_errors("creating the folder of the node", target.parent):
-            make_folders(LOCAL_FILES, target.parent)
+            create_dirs(LOCAL_FILES, target.parent)
         return await _finish(work_folder, target, verifier.report(), origin=about)
     except NotAvailable:
         raise
@@ -136,7 +136,7 @@ def _reopen(folder: Path, genesis: Genesis, sandbox: Sandbox | None) -> Ledger |
         log.warning("cannot resume the interrupted replay, so it starts at the genesis: %s", error)
         return None
     # A damaged world file has been rebuilt from its readable parts, and may have gaps.
-    if ledger.first_height != 1 or any(folder.glob(f"{WORLD}.damaged-*")):
+    if ledger.first_height != 1 or any(folder.glob(f"{WORLD_DB}.damaged-*")):
         ledger.close()
         return None
     return ledger
@@ -179,7 +179,7 @@ async def _finish(temporary: Path, target: Path, report: VerificationReport, *, 
         # What was made meanwhile is refused by the system: only an empty folder can be replaced.
         LOCAL_FILES.rename(temporary, target)
         try:
-            LOCAL_FILES.sync_folder(target.parent)
+            LOCAL_FILES.sync_dir(target.parent)
         except OSError:
             # Whether a crash would leave it is not known, so it must not look as if it were in place.
             LOCAL_FILES.rename(target, temporary)

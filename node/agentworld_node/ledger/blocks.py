@@ -15,7 +15,7 @@ from agentworld_core.ledger.block import Execution
 from agentworld_core.ledger.journal import receipts_blob
 from agentworld_core.ledger.snapshot import load_manifest
 from agentworld_core.messages import ActionBatch, BlockBundle, CommitCertificate, Receipt, ReceiptList, WorldBlock
-from agentworld_node.storage.world_file import BlockRow, DirectoryRow, Link, WorldFile
+from agentworld_node.storage.world_file import BlobRef, BlockRow, DirectoryRow, WorldFile
 
 log = logging.getLogger(__name__)
 
@@ -58,7 +58,7 @@ def put_bundle(world: WorldFile, bundle: BlockBundle, *, execution: Execution | 
         if execution is None:
             results = world.get_all(own)
             receipts = receipts_of(world, block) if block.receipts_root == NO_RECEIPTS else decode_receipts(results[-1])
-            world.forget(own)  # they move to the others of their block
+            world.delete_for_rewrite(own)  # they move to the others of their block
         else:
             results, receipts = [execution.blobs[item] for item in own], execution.receipts
             if snapshot := [data for name, data in execution.blobs.items() if name not in own]:
@@ -67,7 +67,7 @@ def put_bundle(world: WorldFile, bundle: BlockBundle, *, execution: Execution | 
         if execution is not None:  # else it is noted when somebody looks for events
             actors = {action.action_id: action.actor_id for action in bundle.batch.actions}
             events = index_of((event.kind, event.payload, actors.get(event.caused_by)) for event in execution.events)
-            world.note_events([(block.height, events)])
+            world.index_events([(block.height, events)])
 
 
 def put_parts(world: WorldFile, bundle: BlockBundle, results: Sequence[bytes], receipts: Sequence[Receipt]) -> None:
@@ -114,22 +114,22 @@ def decode_bundle(block: bytes, batch: bytes, certificate: bytes) -> BlockBundle
     )
 
 
-def parts_of(row: BlockRow, block: WorldBlock) -> list[Link]:
+def parts_of(row: BlockRow, block: WorldBlock) -> list[BlobRef]:
     """Returns the blobs that a block consists of, without its snapshot."""
     return [
-        Link(row.block_hash, "block", row.height),
-        Link(row.batch_hash, "batch", row.height),
-        Link(row.certificate_hash, "certificate", row.height),
+        BlobRef(row.block_hash, "block", row.height),
+        BlobRef(row.batch_hash, "batch", row.height),
+        BlobRef(row.certificate_hash, "certificate", row.height),
         *results_of(block),
     ]
 
 
-def results_of(block: WorldBlock) -> list[Link]:
+def results_of(block: WorldBlock) -> list[BlobRef]:
     """Returns those blobs of a block that its execution gave."""
     return [
-        Link(block.journal_ref, "journal", block.height),
-        *(Link(segment.content_hash, "segment", block.height) for segment in block.segments),
-        Link(block.receipts_root, "receipts", block.height),
+        BlobRef(block.journal_ref, "journal", block.height),
+        *(BlobRef(segment.content_hash, "segment", block.height) for segment in block.segments),
+        BlobRef(block.receipts_root, "receipts", block.height),
     ]
 
 

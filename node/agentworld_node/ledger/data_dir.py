@@ -19,11 +19,11 @@ from agentworld_node.ledger.blocks import GENESIS
 from agentworld_node.ledger.migration import fill, take_over, take_votes
 from agentworld_node.ledger.rebuild import IN_USE, VOTED, open_world_file, set_aside
 from agentworld_node.storage.errors import VotesMissing, typed_errors
-from agentworld_node.storage.filesystem import LOCAL_FILES, File, FileSystem, make_folders, take_lock
-from agentworld_node.storage.format_v1 import check_readable, guard, is_former, lift_guard
+from agentworld_node.storage.filesystem import LOCAL_FILES, File, FileSystem, create_dirs, take_lock
+from agentworld_node.storage.format_v1 import check_readable, install_guard, needs_migration, remove_guard
 from agentworld_node.storage.startup_progress import StartupProgress
-from agentworld_node.storage.votes_file import VotesFile, check_log
-from agentworld_node.storage.world_file import WORLD, WorldFile
+from agentworld_node.storage.votes_file import VotesFile, check_wal
+from agentworld_node.storage.world_file import WORLD_DB, WorldFile
 
 log = logging.getLogger(__name__)
 
@@ -61,30 +61,30 @@ class DataFolder:
         """
         progress = progress or StartupProgress()
         with typed_errors("opening the data folder", path):
-            make_folders(files, (path / LOCK).parent)
-            lock = take_lock(files.lock, path / LOCK, what="uses this data folder")
+            create_dirs(files, (path / LOCK).parent)
+            lock = take_lock(files.lock, path / LOCK, activity="uses this data folder")
         with contextlib.ExitStack() as opened:
             opened.callback(lock.close)
             place = files.identity(path / LOCK)
-            if is_former(path):
+            if needs_migration(path):
                 check_readable(path)
-                lift_guard(path, files=files)
-            world = open_world_file(path / WORLD, place, examine=examine, files=files, progress=progress)
+                remove_guard(path, files=files)
+            world = open_world_file(path / WORLD_DB, place, examine=examine, files=files, progress=progress)
             opened.enter_context(world)
             if new_votes:
                 set_aside(path / VOTES, files=files)
             else:
                 if world.fact(VOTED):
                     _check_there(path / VOTES)
-                check_log(path / VOTES)
+                check_wal(path / VOTES)
             votes = opened.enter_context(VotesFile(path / VOTES, files=files))
-            if is_former(path):
+            if needs_migration(path):
                 take_over(path, world, votes, new_votes=new_votes, progress=progress)
             found = world.fact(GENESIS)
             if genesis_hash is not None and found not in (None, genesis_hash):
                 raise other_world(path, found, genesis_hash)
             with typed_errors("writing into the data folder", path):
-                guard(path, files=files)
+                install_guard(path, files=files)
             world.note(**{VOTED: "yes", IN_USE: place})
             opened.pop_all()
         return cls(path, world, votes, lock)
@@ -112,8 +112,8 @@ class DataFolder:
 
 def read_world(path: Path, *, alone: bool = False) -> WorldFile:
     """Opens the world file of a folder only to read it, as ``reading`` does; a former one is read into memory."""
-    if (path / WORLD).exists() and not is_former(path):
-        return WorldFile.reading(path / WORLD, alone=alone)
+    if (path / WORLD_DB).exists() and not needs_migration(path):
+        return WorldFile.open_read_only(path / WORLD_DB, exclusive=alone)
     world = WorldFile.temporary()
     fill(path, world)
     return world
@@ -121,14 +121,14 @@ def read_world(path: Path, *, alone: bool = False) -> WorldFile:
 
 def read_votes(path: Path, *, alone: bool = False) -> VotesFile:
     """Opens what the node of a folder has signed in the same way; raises VotesMissing when that is not known."""
-    if is_former(path):
+    if needs_migration(path):
         votes = VotesFile.temporary()
         take_votes(path, votes)
         return votes
     _check_there(path / VOTES)
     if alone:
-        check_log(path / VOTES)
-    return VotesFile.reading(path / VOTES, alone=alone)
+        check_wal(path / VOTES)
+    return VotesFile.open_read_only(path / VOTES, exclusive=alone)
 
 
 @contextmanager
@@ -140,7 +140,7 @@ def resting_world(path: Path, *, files: FileSystem = LOCAL_FILES) -> Iterator[Wo
     check_data_folder(path)
     with contextlib.ExitStack() as opened:
         with typed_errors("opening the data folder", path), contextlib.suppress(FileNotFoundError):
-            lock = take_lock(files.lock_to_read, path / LOCK, what="uses this data folder")
+            lock = take_lock(files.lock_shared, path / LOCK, activity="uses this data folder")
             opened.callback(lock.close)
         yield opened.enter_context(read_world(path, alone=True))
 
@@ -148,7 +148,7 @@ def resting_world(path: Path, *, files: FileSystem = LOCAL_FILES) -> Iterator[Wo
 def data_folder(folder: Path) -> Path:
     """Returns the data folder that a path means: itself, that of a node in it, or of the world's node that is ahead."""
     places = (folder, folder / "data", *folder.glob("nodes/*/data"))
-    found = [place for place in places if (place / WORLD).exists() or is_former(place)]
+    found = [place for place in places if (place / WORLD_DB).exists() or needs_migration(place)]
     if not found:
         remedy = "name the folder of `agentworld up`, or the one that holds a node's world.sqlite"
         raise NotFound("is neither of a world nor of a node", field="source", value=folder, remedy=remedy)
@@ -162,7 +162,7 @@ def _bytes_of(folder: Path) -> int:
 
 def check_data_folder(path: Path) -> None:
     """Raises NotFound unless a node has worked in this folder, and names those of a world of ``agentworld up``."""
-    if (path / WORLD).exists() or is_former(path):
+    if (path / WORLD_DB).exists() or needs_migration(path):
         return
     nodes = sorted(item.parent for item in path.glob("nodes/*/data") if item.is_dir())
     remedy = "name the folder that holds a node's world.sqlite"

@@ -78,7 +78,7 @@ from agentworld_node.ledger.retention import Retention
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound
 from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
 from agentworld_node.storage.startup_progress import StartupProgress
-from agentworld_node.storage.votes_file import Signed
+from agentworld_node.storage.votes_file import SignedMessage
 from agentworld_node.storage.world_file import BlobEntry, BlockRow, DirectoryRow
 from agentworld_node.util.aio import start_shared_task
 
@@ -183,7 +183,7 @@ class Ledger:
             for bundle, execution in recovery.replay(chain) if executes else ():
                 progress.report("replaying the blocks after the snapshot", bundle.block.height - first, block_count)
                 # What a disk has lost of these is stored again.
-                if world.wrong(execution.blobs):
+                if world.missing_or_corrupt(execution.blobs):
                     put_bundle(world, bundle, execution=execution)
                 if has_snapshot(bundle.block, world):
                     world.put_snapshot(bundle.block.height)  # the node has ended before it had noted that
@@ -313,7 +313,7 @@ class Ledger:
         found: list[bytes] = []
         size = 0
         rows = list(self._world.blocks(start, min(start + limit, self.chain.height + 1)))
-        blobs = self._world.each(blob_hash for row in rows for blob_hash in row[1:4])
+        blobs = self._world.get_each(blob_hash for row in rows for blob_hash in row[1:4])
         for row, *parts in zip(rows, blobs, blobs, blobs, strict=True):
             bundle = b"".join(filter(None, parts) if all(parts) else self._own_blobs(row[1:4]))
             size += len(bundle)
@@ -358,7 +358,7 @@ class Ledger:
 
     def committed(self, action_ids: Sequence[str]) -> set[str]:
         """Returns those of the actions that are committed here, at a small part of what asking for each would cost."""
-        found = self._world.places_of(action_ids)
+        found = self._world.locate_actions(action_ids)
         # Rows below the first height are being deleted, and ``receipt`` no longer returns them either.
         first, last = self.first_height, self.chain.height
         return {action_id for action_id, (height, _) in found.items() if first <= height <= last}
@@ -372,7 +372,7 @@ class Ledger:
         recent = self._recent.get(action_id)
         if recent is not None:
             return recent
-        found = self._world.places_of([action_id]).get(action_id)
+        found = self._world.locate_actions([action_id]).get(action_id)
         if found is None or not self.first_height <= found[0] <= self.chain.height:
             return None
         height, position = found
@@ -413,7 +413,7 @@ class Ledger:
             except (BlobNotFound, BlobCorrupt):
                 return None
 
-        for content_hash, data in zip(content_ids, self._world.each(content_ids), strict=True):
+        for content_hash, data in zip(content_ids, self._world.get_each(content_ids), strict=True):
             yield one(content_hash) if data is None else data
 
     def module_code(self, content_hash: str) -> bytes | None:
@@ -429,7 +429,7 @@ class Ledger:
             raise
 
     def _own_blobs(self, content_ids: Sequence[str]) -> list[bytes]:
-        found = zip(content_ids, self._world.each(content_ids), strict=True)
+        found = zip(content_ids, self._world.get_each(content_ids), strict=True)
         return [self._own_blob(content_hash) if data is None else data for content_hash, data in found]
 
     def unreadable(self, heights: Iterable[int]) -> list[str]:
@@ -440,7 +440,7 @@ class Ledger:
         found = []
         for height in heights:
             needed = self._needed_at(height)
-            lost = self._world.wrong(needed)
+            lost = self._world.missing_or_corrupt(needed)
             # What was removed meanwhile is not lost.
             if lost and self._needed_at(height) == needed:
                 found += lost
@@ -453,7 +453,7 @@ class Ledger:
         hashes = [row.block_hash, row.batch_hash, row.certificate_hash]
         if height == self.first_height:
             hashes += [self.genesis_hash, *(item.hash for item in self._world.directories())]
-        if self._world.wrong(hashes[:1]):
+        if self._world.missing_or_corrupt(hashes[:1]):
             return hashes
         block = read_block(self._world, row)
         hashes += [link.blob_hash for link in results_of(block)]
@@ -463,7 +463,7 @@ class Ledger:
 
     def lacking(self, content_ids: Iterable[str]) -> list[str]:
         """Returns those of the blobs, each once, that are not here whole: it reads all."""
-        return self._world.wrong(content_ids)
+        return self._world.missing_or_corrupt(content_ids)
 
     def blobs(self) -> Iterator[BlobEntry]:
         """Yields what is known of every blob that is here, in the order of their content ids."""
@@ -508,17 +508,17 @@ class Ledger:
             receipts = decode_receipts(self._own_blob(bundle.block.receipts_root))
         return lazy_events_document(bundle, iter_events(bundle.block.segments, self._own_blob), receipts)
 
-    def heights_with(self, keys: EventKeys, start: int, end: int, *, most: int) -> list[int]:
+    def heights_with(self, keys: EventKeys, start: int, end: int, *, limit: int) -> list[int]:
         """Returns the first blocks of a span that may have such events, without reading any."""
-        found = self._world.heights_with(keys, start, end, most=most)
+        found = self._world.heights_with(keys, start, end, limit=limit)
         self._check_held(start)  # else some may have been removed meanwhile
         return found
 
-    def note_events(self, notes: Sequence[tuple[int, EventKeys]]) -> None:
+    def index_events(self, notes: Sequence[tuple[int, EventKeys]]) -> None:
         """Notes by what events are found in blocks that lack this, if the disk takes it."""
         if notes and not self.write_problem and self.failure is None:
-            with suppress(AgentWorldError), self._world.impatient():
-                self._world.note_events(notes)
+            with suppress(AgentWorldError), self._world.without_waiting():
+                self._world.index_events(notes)
 
     def timeline(self, first: int, last: int, *, buckets: int) -> list[dict[str, int]]:
         """Returns committed blocks in spans of equal length: the first height, its time, actions and refusals."""
@@ -691,7 +691,7 @@ class Ledger:
                 lambda: self._votes.mark(is_complete=is_complete, height=height), is_small=True
             )
 
-    async def _store_signed(self, signed: Signed) -> None:
+    async def _store_signed(self, signed: SignedMessage) -> None:
         # If a vote overtook the marker of an incomplete record, a crash between them would leave it looking complete.
         async with self._marking:
             pass

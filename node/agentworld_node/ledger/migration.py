@@ -40,15 +40,15 @@ from agentworld_node.storage import format_v1
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound, VotesMissing, typed_errors
 from agentworld_node.storage.filesystem import LOCAL_FILES
 from agentworld_node.storage.startup_progress import StartupProgress
-from agentworld_node.storage.votes_file import PROPOSAL, VOTE, Signed, VotesFile
-from agentworld_node.storage.world_file import WORLD, DirectoryRow, WorldFile, blobs_of
+from agentworld_node.storage.votes_file import PROPOSAL, VOTE, SignedMessage, VotesFile
+from agentworld_node.storage.world_file import WORLD_DB, DirectoryRow, WorldFile, split_content
 
 log = logging.getLogger(__name__)
 
 _Item = TypeVar("_Item", bound=tuple[Any, ...])
 
 _MIGRATING = "migrating to data format 2"
-_REBUILDING = f"rebuilding the damaged {WORLD}"
+_REBUILDING = f"rebuilding the damaged {WORLD_DB}"
 BATCH_ROWS = 20_000
 """The most rows in one transaction, and so the most work that a kill undoes."""
 _TOGETHER_BYTES = 32 * 2**20
@@ -121,7 +121,7 @@ def _legacy_identity(folder: Path) -> str:
 
 
 def _move_blobs(folder: Path, job: _Job) -> None:
-    places = format_v1.blob_places(folder)
+    places = format_v1.blob_locations(folder)
     names = [place.name for place in places]
     last_copied, total = job.position.get("blobs"), job.position.get("blob_places", len(places))
     copied = names.index(last_copied) + 1 if last_copied in names else 0
@@ -141,9 +141,9 @@ def _move_blobs(folder: Path, job: _Job) -> None:
 def fill(folder: Path, world: WorldFile) -> None:
     """Brings the same into an empty world file, and changes nothing in the folder."""
     job = _Job(_MIGRATING, world, ResumePoint(world, source=""), StartupProgress(log_level=logging.DEBUG))
-    if (folder / WORLD).exists():  # taking over was interrupted
-        _copy_blobs(folder / WORLD, job)
-    for place in format_v1.blob_places(folder):
+    if (folder / WORLD_DB).exists():  # taking over was interrupted
+        _copy_blobs(folder / WORLD_DB, job)
+    for place in format_v1.blob_locations(folder):
         _take_blobs(place, world)
     _take_blocks(folder, job)
 
@@ -181,7 +181,7 @@ def _copy_blobs(damaged: Path, job: _Job) -> None:
         with job.batch(content=part[-1][0]):
             for place, sizes, data in part:
                 job.report("copying blobs", place, last_place)
-                job.world.put(blobs_of(sizes, data), together=True)
+                job.world.put(split_content(sizes, data), together=True)
 
 
 def _copy_index(damaged: Path, job: _Job) -> bool:
@@ -209,7 +209,7 @@ def _derive_index(damaged: Path, job: _Job) -> None:
         with job.batch(indexed=part[-1][0]):
             for place, sizes, data in part:
                 job.report("indexing blocks", place, last_place)
-                _put_found(job.world, blobs_of(sizes, data))
+                _put_found(job.world, split_content(sizes, data))
 
 
 def _copy_blocks(source: Path, query: str, job: _Job) -> None:
@@ -236,7 +236,7 @@ def _forget_incomplete(job: _Job) -> None:
     for rows in _batches(job.world.blocks(job.position.get("checked", 0) + 1)):
         job.report("checking blocks", rows[0].height, 0 if tip is None else tip.height)
         with job.batch(checked=rows[-1].height):
-            job.world.forget_incomplete(rows[0].height, rows[-1].height)
+            job.world.delete_incomplete_blocks(rows[0].height, rows[-1].height)
 
 
 def _highest(source: Path, table: str, column: str) -> int:
@@ -288,7 +288,7 @@ def take_votes(folder: Path, votes: VotesFile) -> None:
     """Brings what a node has signed into this file; raises VotesMissing when that is not known."""
     found = format_v1.segments(folder, format_v1.VOTES)
     if not found:
-        has_log = format_v1.segments(folder, format_v1.LOG) or not format_v1.blob_places(folder)
+        has_log = format_v1.segments(folder, format_v1.LOG) or not format_v1.blob_locations(folder)
         if not has_log or any(
             record.kind == format_v1.VOTE_LOG for record in format_v1.log_records(folder, format_v1.LOG)
         ):
@@ -299,7 +299,7 @@ def take_votes(folder: Path, votes: VotesFile) -> None:
         if record.synced > last:  # else what is missing was never finished, and never sent
             raise VotesMissing(folder / format_v1.VOTES, f"record {last + 1} is damaged")
         last, height = record.sequence, int.from_bytes(record.data[:8], "big")
-        signed.append(Signed(height, PROPOSAL if record.kind == format_v1.PROPOSAL else VOTE, record.data[8:]))
+        signed.append(SignedMessage(height, PROPOSAL if record.kind == format_v1.PROPOSAL else VOTE, record.data[8:]))
     if new := [one for one in signed if one not in known]:
         votes.put(*new)
 
@@ -461,13 +461,13 @@ def settle(world: WorldFile, *, lowest: int, begun_at: Sequence[int]) -> None:
             row = world.block_at(height)
             block = None if row is None else read_block(world, row)
             if block is None or block.snapshot_ref is None or not world.has(block.snapshot_ref):
-                world.forget_snapshot(height)
+                world.delete_snapshot_row(height)
             elif not has_snapshot(block, world):
-                world.put_snapshot(height, whole=False)
+                world.put_snapshot(height, complete=False)
         spans, snapshots = world.spans() or [(1, 0)], world.snapshots()
         leading = (span for span in spans if span[0] == 1 or any(span[0] <= height <= span[1] for height in snapshots))
         first, last = next(leading, spans[0])
-        world.forget_above(last)
+        world.truncate_above(last)
         begun = max((height for height in begun_at if height <= last), default=1)
         world.note(**{FIRST: lowest if first <= lowest <= last else first, BEGUN_AT: begun})
         if first == 1 and (row := world.block_at(1)) is not None:

@@ -62,7 +62,7 @@ class FolderSource:
 
     async def height_of_action(self, action_id: str) -> int | None:
         """Returns the height of the block in which the action was executed first."""
-        place = self._world.places_of([check_hash(action_id, field="action_id")]).get(action_id)
+        place = self._world.locate_actions([check_hash(action_id, field="action_id")]).get(action_id)
         if place is None:
             raise NotFound("the folder has no such action", field="action_id", value=action_id)
         return place[0]

@@ -41,7 +41,7 @@ class Persistence:
         # would clear it while the world file is still locked.
         self._locked_files: dict[object, str] = {}
         self._folder = folder
-        self._quick_seconds = files.quick_seconds
+        self._quick_seconds = files.max_inline_write_seconds
         self._took_seconds = 0.0
         self._in_threads = 0
         self._broken = asyncio.Event()
@@ -86,7 +86,7 @@ class Persistence:
             if name := self._locked_files.pop(this_write, None):
                 log.info("no longer waiting for the lock on %s", name)
         self.found_room()
-        if self._folder.world.unsettled_bytes > CHECKPOINT_BYTES and (
+        if self._folder.world.uncheckpointed_bytes > CHECKPOINT_BYTES and (
             self._checkpoint is None or self._checkpoint.done()
         ):
             self._checkpoint = asyncio.ensure_future(self._settle())
@@ -121,7 +121,7 @@ class Persistence:
         # A quick disk that nobody uses answers sooner than another thread could.
         if is_small and self._took_seconds < self._quick_seconds and not self._in_threads:
             try:
-                with self._folder.world.impatient():
+                with self._folder.world.without_waiting():
                     work()
             except Busy:  # with another process, for which a thread may wait
                 await self._in_thread(work)

@@ -14,9 +14,9 @@ from pathlib import Path
 from agentworld_node.ledger.migration import has_gap, rescue
 from agentworld_node.ledger.resume_point import ResumePoint
 from agentworld_node.storage.errors import WorldFileDamaged, typed_errors
-from agentworld_node.storage.filesystem import FileSystem, free_name
+from agentworld_node.storage.filesystem import FileSystem, unused_path
 from agentworld_node.storage.startup_progress import StartupProgress
-from agentworld_node.storage.world_file import WORLD, WorldFile
+from agentworld_node.storage.world_file import WORLD_DB, WorldFile
 
 log = logging.getLogger(__name__)
 
@@ -53,13 +53,13 @@ def open_world_file(
     with typed_errors("replacing the damaged world file", path):
         _with_suffix(path, _CHECKED).unlink(missing_ok=True)
         os.replace(complete, target)
-        files.sync_folder(target.parent)
+        files.sync_dir(target.parent)
     return WorldFile(path, files=files)
 
 
 def set_aside(path: Path, *, files: FileSystem) -> Path:
     """Rename a damaged SQLite file, and return its new path."""
-    new_path = free_name(files, _follow_link(path), "damaged")
+    new_path = unused_path(files, _follow_link(path), "damaged")
     with typed_errors("setting a damaged file aside", path):
         for suffix in _SQLITE_SUFFIXES:
             with contextlib.suppress(FileNotFoundError):
@@ -106,7 +106,7 @@ def _check(world: WorldFile, path: Path, *, is_suspect: bool, files: FileSystem,
         saved_identity, _, count = saved.rpartition(" ")
         finished = int(count) if saved_identity == identity and count.isdecimal() else 0
         for number, step in enumerate(steps[finished:], finished + 1):
-            progress.report(f"checking the integrity of {WORLD}: step {number} of {len(steps)}")
+            progress.report(f"checking the integrity of {WORLD_DB}: step {number} of {len(steps)}")
             step()
             try:
                 position_file.write_text(f"{identity} {number}")

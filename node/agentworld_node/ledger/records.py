@@ -9,7 +9,7 @@ from agentworld_core.consensus.events import DurableVotes, LockedValue
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.chain import ChainLinks
 from agentworld_core.messages import MAX_MEMBERS, ProposalBody, Round, Vote
-from agentworld_node.storage.votes_file import PROPOSAL, VOTE, Signed, VotesFile
+from agentworld_node.storage.votes_file import PROPOSAL, VOTE, SignedMessage, VotesFile
 
 RECORD_LIMIT = 16 * 1024 * 1024
 EVIDENCE, REVOCATION = "evidence", "revocation"
@@ -60,15 +60,15 @@ def start_behind(chain: ChainLinks) -> LogStart:
     return LogStart(chain.genesis_hash, tuple(carried))
 
 
-def signed_vote(vote: Vote, lock: LockedValue | None) -> Signed:
+def signed_vote(vote: Vote, lock: LockedValue | None) -> SignedMessage:
     """Returns how a vote is stored."""
     stored = None if lock is None else StoredLock(lock.round.term, lock.round.attempt, lock.body, lock.polka)
-    return Signed(vote.height, VOTE, encode(StoredVote(vote, stored)))
+    return SignedMessage(vote.height, VOTE, encode(StoredVote(vote, stored)))
 
 
-def signed_proposal(body: ProposalBody) -> Signed:
+def signed_proposal(body: ProposalBody) -> SignedMessage:
     """Returns how a proposal is stored."""
-    return Signed(body.proposal.height, PROPOSAL, encode(body))
+    return SignedMessage(body.proposal.height, PROPOSAL, encode(body))
 
 
 def votes_above(votes: VotesFile, height: int) -> DurableVotes:

@@ -61,7 +61,7 @@ class Recovery:
             except AgentWorldError as error:
                 log.warning("the snapshot of height %d cannot be used: %s", height, error)
         if (first := self._world.fact(FIRST) or 1) > 1:
-            raise HistoryMissing(self._world.folder, first=first)
+            raise HistoryMissing(self._world.folder, first_height=first)
         return chain_from_genesis(self._genesis, sandbox=self._sandbox)
 
     def chain_without_state(self) -> ChainState:
@@ -124,7 +124,7 @@ class Recovery:
         if height <= (self._world.fact(FIRST) or 1):  # what is below does not count
             height = 1
             self._world.note(**{FIRST: 1, BEGUN_AT: 1})
-        self._world.forget_above(height - 1)
+        self._world.truncate_above(height - 1)
 
     def _row(self, height: int) -> BlockRow:
         row = self._world.block_at(height)

@@ -76,7 +76,7 @@ class Retention:
         if not whole or whole[-1] < 2 * self._interval:
             return 0  # until the second snapshot, a new node needs all blocks
         # The blobs of a half-deleted snapshot are found through its block, so that block has to stay as well.
-        return min([*whole, *self._world.snapshots(whole=False)])
+        return min([*whole, *self._world.snapshots(complete=False)])
 
     async def mark_archived(self, height: int) -> None:
         """Record durably that the blocks up to a height are verified to be in the bucket."""
@@ -125,7 +125,7 @@ class Retention:
             await self._persistence.write(partial(self._drop_block, lowest))
 
     async def _shrink(self) -> None:
-        while self._world.free_part > FREE_PART:
+        while self._world.free_fraction > FREE_PART:
             await self._persistence.write(lambda: self._world.shrink(pages=PAGES_AT_ONCE))
 
     def _drop_snapshots(self) -> None:
@@ -137,10 +137,10 @@ class Retention:
         # A node that catches up fast stores some snapshots without recording them. Their blobs would stay for ever.
         for height in range(max(whole[0], self.first + -self.first % self._interval), kept[0], self._interval):
             if height not in whole and self._has_manifest(height):
-                world.put_snapshot(height, whole=False)
+                world.put_snapshot(height, complete=False)
         for height in whole[: -self.snapshots]:
-            world.put_snapshot(height, whole=False)
-        if not (going := world.snapshots(whole=False)):
+            world.put_snapshot(height, complete=False)
+        if not (going := world.snapshots(complete=False)):
             return
         tip = world.tip()
         newer = range(kept[-1] + 1, 1 + (0 if tip is None else tip.height))
@@ -150,13 +150,13 @@ class Retention:
             old = [blob for blob in reversed(self._snapshot_at(height)) if blob not in needed]
             for start in range(0, len(old), BLOBS_AT_ONCE):
                 world.delete(old[start : start + BLOBS_AT_ONCE])
-                if world.unsettled_bytes > CHECKPOINT_BYTES:  # else it would take more room than it gives
+                if world.uncheckpointed_bytes > CHECKPOINT_BYTES:  # else it would take more room than it gives
                     world.checkpoint()
-            world.forget_snapshot(height)
+            world.delete_snapshot_row(height)
 
     def _has_manifest(self, height: int) -> bool:
         row = self._world.block_at(height)
-        if row is None or self._world.wrong([row.block_hash]):
+        if row is None or self._world.missing_or_corrupt([row.block_hash]):
             return False
         reference = read_block(self._world, row).snapshot_ref
         return reference is not None and self._world.has(reference)

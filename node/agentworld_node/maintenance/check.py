@@ -17,7 +17,7 @@ from agentworld_node.ledger.rebuild import VOTED
 from agentworld_node.maintenance.inventory import UNREFERENCED, Amount, Finding, Inventory, Problem
 from agentworld_node.storage.errors import StorageFailed, WorldFileDamaged
 from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
-from agentworld_node.storage.format_v1 import is_former
+from agentworld_node.storage.format_v1 import needs_migration
 from agentworld_node.storage.votes_file import VotesFile
 
 KEPT_FINDINGS, KEPT_PROBLEMS = 1_000, 100
@@ -81,7 +81,7 @@ def check(path: Path, *, files: FileSystem = LOCAL_FILES) -> CheckReport:
         with resting_world(path, files=files) as world:
             world.examine()
             report = _look_into(Inventory(world))
-            has_voted = is_former(path) or world.fact(VOTED)
+            has_voted = needs_migration(path) or world.fact(VOTED)
     except WorldFileDamaged as error:
         report, has_voted = CheckReport(log_problem=str(error)), False
     try:

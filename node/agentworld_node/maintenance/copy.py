@@ -11,9 +11,9 @@ from agentworld_node.alerts.queue import ALERTS, AlertQueue
 from agentworld_node.ledger.data_dir import VOTES, check_data_folder, read_votes, read_world
 from agentworld_node.ledger.rebuild import IN_USE
 from agentworld_node.storage.errors import typed_errors
-from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem, make_folders, sync_tree
-from agentworld_node.storage.format_v1 import guard
-from agentworld_node.storage.world_file import WORLD, WorldFile
+from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem, create_dirs, sync_tree
+from agentworld_node.storage.format_v1 import install_guard
+from agentworld_node.storage.world_file import WORLD_DB, WorldFile
 
 
 def copy_folder(path: Path, target: Path, *, files: FileSystem = LOCAL_FILES) -> int:
@@ -24,27 +24,27 @@ def copy_folder(path: Path, target: Path, *, files: FileSystem = LOCAL_FILES) ->
     check_data_folder(path)
     if target.exists() and any(target.iterdir()):
         raise InvalidField("is not empty", field="TARGET", value=target, remedy="name a new folder")
-    unfinished = target / f"{WORLD}.new"
+    unfinished = target / f"{WORLD_DB}.new"
     with typed_errors("copying the data folder", target):
-        make_folders(files, target)
+        create_dirs(files, target)
         with read_world(path) as world, read_votes(path) as votes:
             # The votes last: a node must never know less of these than of its blocks.
-            world.hold()
-            votes.hold()
+            world.begin_read()
+            votes.begin_read()
             world.copy_to(unfinished)
             votes.copy_to(target / VOTES)
         if (path / ALERTS).exists():
-            with AlertQueue.reading(path / ALERTS) as alerts:
+            with AlertQueue.open_read_only(path / ALERTS) as alerts:
                 alerts.copy_to(target / ALERTS)
         for item in path.iterdir():
             if item.is_file() and ".sqlite" not in item.name:
                 shutil.copy2(item, target)
-        guard(target, files=files)
+        install_guard(target, files=files)
         with WorldFile(unfinished, files=files) as copied:
             copied.note(**{IN_USE: ""})
             copied.checkpoint()
         sync_tree(target)
         # So that nobody takes a part for the whole.
-        os.replace(unfinished, target / WORLD)
-        files.sync_folder(target)
+        os.replace(unfinished, target / WORLD_DB)
+        files.sync_dir(target)
         return sum(item.stat().st_size for item in target.rglob("*") if item.is_file())

@@ -77,7 +77,7 @@ def collect(
 def _remove(world: WorldFile, inventory: Inventory) -> None:
     """Removes what was chosen, and gives the disk what is free in the file."""
     step, names = AT_ONCE, [""]
-    while names or world.free_part > 0:
+    while names or world.free_fraction > 0:
         try:
             with world.transaction(durable=False):
                 names = inventory.take(step)

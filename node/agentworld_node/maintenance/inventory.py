@@ -16,7 +16,7 @@ from agentworld_core.ledger.snapshot import load_manifest
 from agentworld_core.messages import WorldBlock
 from agentworld_node.ledger.blocks import BEGUN_AT, FIRST, GENESIS, parts_of, read_block, receipts_of
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound
-from agentworld_node.storage.world_file import BlockRow, Link, WorldFile
+from agentworld_node.storage.world_file import BlobRef, BlockRow, WorldFile
 
 UNREFERENCED = "unreferenced"
 _TABLES = """
@@ -82,7 +82,7 @@ class Inventory:
         self.unread: list[int] = []
         self.problems: list[str] = []
         self.right_rows: list[BlockRow] = []
-        with world.tables() as tables:
+        with world.raw_connection() as tables:
             tables.executescript(_TABLES)
             tables.execute("BEGIN")
             # The first reason stays.
@@ -91,10 +91,10 @@ class Inventory:
             tables.execute("INSERT OR IGNORE INTO temp.needed SELECT hash, kind, height FROM pinned")
             tables.execute("COMMIT")
 
-    def _needed(self) -> Iterator[Link]:
+    def _needed(self) -> Iterator[BlobRef]:
         """Yields all that is needed but for pins, and looks at the rows."""
         if (genesis := self.world.fact(GENESIS)) is not None:
-            yield Link(genesis, "genesis", 0)
+            yield BlobRef(genesis, "genesis", 0)
         parent = ""
         for row in self.world.blocks(self.first):
             if row.height != self.height + 1:
@@ -106,7 +106,7 @@ class Inventory:
             except AgentWorldError:
                 # Told with all other blobs that are damaged or missing.
                 parts = ((row.block_hash, "block"), (row.batch_hash, "batch"), (row.certificate_hash, "certificate"))
-                yield from (Link(name, kind, row.height) for name, kind in parts)
+                yield from (BlobRef(name, kind, row.height) for name, kind in parts)
             else:
                 if parent not in ("", block.prev_block_hash):
                     self.problems.append(f"block {row.height} does not follow the one before it")
@@ -117,7 +117,7 @@ class Inventory:
             if not self.first <= height <= self.height:
                 self.problems.append(f"there is a snapshot of height {height}, and no such block")
         # Those that earlier blocks have carried, too.
-        yield from (Link(row.hash, "directory", row.effective_height) for row in self.world.directories())
+        yield from (BlobRef(row.hash, "directory", row.effective_height) for row in self.world.directories())
 
     def _right_row(self, row: BlockRow, block: WorldBlock) -> BlockRow:
         """Returns the row that a block should have, and notes when it, or what goes with it, is not so."""
@@ -125,7 +125,7 @@ class Inventory:
         with contextlib.suppress(BlobNotFound, BlobCorrupt):
             receipts = receipts_of(self.world, block)
             right = right._replace(actions=len(receipts), refusals=sum(not item.ok for item in receipts))
-            places = self.world.places_of(item.action_id for item in receipts)
+            places = self.world.locate_actions(item.action_id for item in receipts)
             # An action that came again was executed before.
             late = (row.height, len(receipts))
             whole = all(places.get(item.action_id, late) <= (row.height, item.position) for item in receipts)
@@ -137,17 +137,17 @@ class Inventory:
             self.right_rows.append(right)
         return right
 
-    def _snapshot(self, block: WorldBlock) -> Iterator[Link]:
+    def _snapshot(self, block: WorldBlock) -> Iterator[BlobRef]:
         """Yields what the snapshot of a block needs, if it is retained."""
         reference, height = block.snapshot_ref, block.height
         # A newer one may still be made: what there is of it stays, and what is not there is not missing.
         is_newer = height > max(self.snapshots, default=0)
         if reference is None or not (is_newer or height in self.snapshots):
             return
-        links = [Link(reference, "manifest", height)]
+        links = [BlobRef(reference, "manifest", height)]
         try:
             manifest = load_manifest(reference, self.world.get)
-            links += [Link(chunk.content_hash, "chunk", height) for chunk in manifest.chunks]
+            links += [BlobRef(chunk.content_hash, "chunk", height) for chunk in manifest.chunks]
         except AgentWorldError:
             self.unread += [] if is_newer else [height]
         yield from (link for link in links if not is_newer or self.world.has(link.blob_hash))
@@ -169,7 +169,7 @@ class Inventory:
     def mend(self, blobs: Mapping[str, bytes]) -> int:
         """Stores those blobs that are damaged or missing, and returns how many that are."""
         query = "DELETE FROM temp.wrong WHERE hash = ?"
-        with self.world.tables() as tables:
+        with self.world.raw_connection() as tables:
             wrong = [data for name, data in blobs.items() if tables.execute(query, (bytes.fromhex(name),)).rowcount]
         self.world.put(wrong)
         return len(wrong)
@@ -194,5 +194,5 @@ class Inventory:
         return Amount(*self._execute(f"SELECT count(*), coalesce(sum(size), 0) FROM blobs {which}")[0])  # noqa: S608
 
     def _execute(self, query: str, *values: object) -> list[Any]:
-        with self.world.tables() as tables:
+        with self.world.raw_connection() as tables:
             return tables.execute(query, values).fetchall()

@@ -17,8 +17,8 @@ from agentworld_core.messages import SnapshotManifest
 from agentworld_node.ledger.blocks import FIRST, parts_of, read_block, row_of
 from agentworld_node.ledger.data_dir import DataFolder, check_data_folder, read_world
 from agentworld_node.storage.errors import BlobNotFound
-from agentworld_node.storage.format_v1 import is_former
-from agentworld_node.storage.world_file import WORLD, Link, Pin, WorldFile
+from agentworld_node.storage.format_v1 import needs_migration
+from agentworld_node.storage.world_file import WORLD_DB, BlobRef, Pin, WorldFile
 
 MAX_NOTE = 200
 
@@ -47,7 +47,7 @@ def add_pin(path: Path, target: str, *, note: str = "") -> Pinned:
     with _opened(path) as world:
         links, without_snapshot = _needed_by(world, target)
         names = [link.blob_hash for link in links]
-        for damaged in world.wrong(names)[:1]:
+        for damaged in world.missing_or_corrupt(names)[:1]:
             world.get(damaged)
         root = links[0]
         pin = Pin(root.blob_hash, root.kind, root.height, note, unix_ms())
@@ -80,13 +80,13 @@ def list_pins(path: Path) -> list[Pinned]:
 def _opened(path: Path) -> Iterator[WorldFile]:
     """Opens the world file to write into it, also while a node does."""
     check_data_folder(path)
-    if is_former(path):
+    if needs_migration(path):
         DataFolder.open(path).close()
-    with WorldFile(path / WORLD) as world:
+    with WorldFile(path / WORLD_DB) as world:
         yield world
 
 
-def _needed_by(world: WorldFile, target: str) -> tuple[list[Link], bool]:
+def _needed_by(world: WorldFile, target: str) -> tuple[list[BlobRef], bool]:
     """Returns a block, a snapshot or another blob with all that it needs; True when the block's snapshot is gone."""
     if is_hash(target):
         row = row_of(world, target)
@@ -111,12 +111,12 @@ def _needed_by(world: WorldFile, target: str) -> tuple[list[Link], bool]:
     return _with_parts(world, target), False
 
 
-def _with_parts(world: WorldFile, blob_hash: str) -> list[Link]:
+def _with_parts(world: WorldFile, blob_hash: str) -> list[BlobRef]:
     """Returns a blob, and if it is the manifest of a snapshot the chunks that this names."""
     data = world.get(blob_hash)
     try:
         manifest = decode(SnapshotManifest, data, limit=MANIFEST_LIMIT)
     except AgentWorldError:  # it is something else
-        return [Link(blob_hash, "blob", 0)]
-    chunks = (Link(chunk.content_hash, "chunk", manifest.epoch) for chunk in manifest.chunks)
-    return [Link(blob_hash, "manifest", manifest.epoch), *chunks]
+        return [BlobRef(blob_hash, "blob", 0)]
+    chunks = (BlobRef(chunk.content_hash, "chunk", manifest.epoch) for chunk in manifest.chunks)
+    return [BlobRef(blob_hash, "manifest", manifest.epoch), *chunks]

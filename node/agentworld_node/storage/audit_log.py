@@ -20,15 +20,15 @@ from agentworld_core.errors import AgentWorldError
 from agentworld_core.membership.audit import APPLIED, LOG, REFUSED, AuditChain, is_entry, to_line
 from agentworld_core.ordering.rate import RateLimit, RateLimiter
 from agentworld_node.storage.errors import typed_errors
-from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem, free_name, put_durably
+from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem, unused_path, write_durably
 
 log = logging.getLogger(__name__)
 
 AUDIT = "audit.jsonl"
 MAX_BYTES = 4 * 1024 * 1024
 """When the file would exceed this size, the older half of the entries is dropped. About 5,000 entries remain."""
-MAX_WAITING = 1024
-MAX_REASON = 300
+MAX_QUEUED_ENTRIES = 1024
+MAX_REASON_LENGTH = 300
 RETRY_SECONDS = 5.0
 BURST = 512
 REFILL_MS = 600_000
@@ -44,43 +44,45 @@ class AuditLog:
     ``add`` queues an entry, and never blocks or fails. The ``run`` task writes the queue to disk.
     """
 
-    def __init__(self, folder: Path, *, node_id: str, genesis_hash: str, files: FileSystem = LOCAL_FILES):
+    def __init__(self, data_dir: Path, *, node_id: str, genesis_hash: str, files: FileSystem = LOCAL_FILES):
         """Load the existing log. Nothing is written before ``run`` starts.
 
         Raises StorageFailed if the file cannot be read.
         """
-        self._path = folder / AUDIT
+        self._path = data_dir / AUDIT
         self._node_id = node_id
         self._files = files
         self._lines: list[bytes] = []  # the entries that are on disk
         self._waiting: list[bytes] = []
         # The latest outcome for each subject, oldest first. It is used to drop repeated entries.
-        self._said: dict[tuple[str, str], str] = {}
+        self._last_outcomes: dict[tuple[str, str], str] = {}
         self._chain = AuditChain(genesis_hash)
         # The limiter allows one entry per "second". ``add`` slows its clock, so that such a second lasts REFILL_MS.
         self._limiter = RateLimiter(RateLimit(per_second=1, burst=BURST))
         self._left_out: dict[str, int] = {}
-        self._news = asyncio.Event()
-        self._writing = threading.Lock()  # held by the writing thread, so that ``close`` waits for a write in progress
+        self._has_queued = asyncio.Event()
+        self._write_lock = (
+            threading.Lock()
+        )  # held by the writing thread, so that ``close`` waits for a write in progress
         self._size = 0
-        self._damaged = b""
+        self._damaged_content = b""
         with typed_errors("reading the audit log", self._path):
             data = b"" if files.size(self._path) is None else files.read(self._path)
-        self._take(data)
+        self._load(data)
 
     @property
     def last_sequence(self) -> int:
         """The sequence number of the newest entry on disk, or 0 if there is none."""
-        return self._first + len(self._lines) - 1
+        return self._first_sequence + len(self._lines) - 1
 
     @property
-    def _first(self) -> int:
+    def _first_sequence(self) -> int:
         """The sequence number of the oldest retained entry."""
         return self._chain.sequence - len(self._waiting) - len(self._lines) + 1
 
     def lines(self, after: int, limit: int) -> list[bytes]:
         """Return up to ``limit`` entries with a sequence number above ``after``, each as its encoded line."""
-        start = max(0, after + 1 - self._first)
+        start = max(0, after + 1 - self._first_sequence)
         return self._lines[start : start + limit]
 
     def add(
@@ -91,16 +93,16 @@ class AuditLog:
         Refusals count as the same only if they have the same reason code. An entry that exceeds the rate limit or the
         size of the queue is dropped, and counted in the ``left_out`` field of the next entry of its kind.
         """
-        subject, result = _subject(kind, about), _result(outcome, reason)
-        if self._said.get(subject) == result:
+        subject, outcome_key = _subject_key(kind, about), _outcome_key(outcome, reason)
+        if self._last_outcomes.get(subject) == outcome_key:
             return
         # Applied changes are signed by governance and are rare. Peers can cause all other entries as often as they
         # like, so those are rate-limited.
-        taken = outcome == APPLIED or self._limiter.take(kind, now_ms=unix_ms() * 1000 // REFILL_MS) > 0
-        if not taken or len(self._waiting) >= MAX_WAITING:
+        is_allowed = outcome == APPLIED or self._limiter.take(kind, now_ms=unix_ms() * 1000 // REFILL_MS) > 0
+        if not is_allowed or len(self._waiting) >= MAX_QUEUED_ENTRIES:
             self._left_out[kind] = self._left_out.get(kind, 0) + 1
             return
-        self._note(subject, result)
+        self._remember_outcome(subject, outcome_key)
         entry = self._chain.add(
             {
                 "time_ms": unix_ms(),
@@ -109,37 +111,37 @@ class AuditLog:
                 "about": dict(about),
                 "asked_by": asked_by,
                 "outcome": outcome,
-                "reason": reason[:MAX_REASON],
+                "reason": reason[:MAX_REASON_LENGTH],
                 "left_out": self._left_out.pop(kind, 0),
             }
         )
         self._waiting.append(to_line(entry))
-        self._news.set()
+        self._has_queued.set()
 
     async def run(self) -> None:
         """Write queued entries to disk until the task is canceled. A failed write is retried after a delay."""
         reported = False
         while True:
-            await self._news.wait()
-            self._news.clear()
+            await self._has_queued.wait()
+            self._has_queued.clear()
             try:
-                self._written(*await asyncio.to_thread(self._write, list(self._waiting)))
+                self._finish_write(*await asyncio.to_thread(self._write, list(self._waiting)))
                 reported = False
             except OSError as error:
                 level = logging.DEBUG if reported else logging.ERROR
                 log.log(level, "the audit log cannot be written, waiting: %s", error)
                 reported = True
-                self._news.set()
+                self._has_queued.set()
                 await asyncio.sleep(RETRY_SECONDS)
 
     def close(self) -> None:
         """Write the entries that are still queued. A failure is logged, not raised."""
         try:
-            self._written(*self._write(list(self._waiting)))
+            self._finish_write(*self._write(list(self._waiting)))
         except OSError as error:
             log.warning("%d entries of the audit log could not be written: %s", len(self._waiting), error)
 
-    def _take(self, data: bytes) -> None:
+    def _load(self, data: bytes) -> None:
         """Load the file's entries up to the first one that breaks the hash chain.
 
         The next write truncates the rest. If the rest contains complete entries, a copy of the whole file is saved
@@ -154,7 +156,9 @@ class AuditLog:
                 break
             self._lines.append(line)
             self._size += len(line) + 1
-            self._note(_subject(entry["kind"], entry["about"]), _result(entry["outcome"], entry["reason"]))
+            self._remember_outcome(
+                _subject_key(entry["kind"], entry["about"]), _outcome_key(entry["outcome"], entry["reason"])
+            )
         rest = data[self._size :]
         if not rest:
             return
@@ -162,15 +166,15 @@ class AuditLog:
         if any(map(is_entry, rest.split(b"\n"))):
             # A crash can only tear the last write. Complete entries after the invalid one mean that the file was
             # damaged or edited, so it is kept as evidence.
-            self._damaged = data
+            self._damaged_content = data
             reason = f"the next entry does not fit, and the file is kept as {AUDIT}.damaged-N: {problem}"
         log.warning("%s, after entry %d: %s", self._path, self._chain.sequence, reason)
         self.add(LOG, {"sequence": self._chain.sequence}, "cut", reason=reason)
 
-    def _note(self, subject: tuple[str, str], result: str) -> None:
+    def _remember_outcome(self, subject: tuple[str, str], outcome_key: str) -> None:
         """Record the latest outcome for a subject, and make that subject the last one to be evicted."""
-        self._said.pop(subject, None)
-        self._said[subject] = result
+        self._last_outcomes.pop(subject, None)
+        self._last_outcomes[subject] = outcome_key
 
     def _write(self, waiting: list[bytes]) -> tuple[list[bytes], int, int]:
         """Write entries to disk, and return the file's lines, its size in bytes, and the number of new entries.
@@ -178,19 +182,19 @@ class AuditLog:
         This is idempotent, because the in-memory log only advances when the caller passes the result to
         ``_finish_write``.
         """
-        with self._writing:
-            if self._damaged:
-                self._put(free_name(self._files, self._path, "damaged"), self._damaged)
-                self._damaged = b""
+        with self._write_lock:
+            if self._damaged_content:
+                self._replace_file(unused_path(self._files, self._path, "damaged"), self._damaged_content)
+                self._damaged_content = b""
             if not waiting:
                 return self._lines, self._size, 0
-            lines, data = self._lines + waiting, _joined(waiting)
+            lines, data = self._lines + waiting, _join_lines(waiting)
             too_long = self._size + len(data) > MAX_BYTES
             if too_long:
                 lines = lines[len(lines) // 2 :]
             if too_long or self._size == 0:
-                data = _joined(lines)
-                self._put(self._path, data)
+                data = _join_lines(lines)
+                self._replace_file(self._path, data)
                 return lines, len(data), len(waiting)
             file = self._files.open(self._path)
             try:
@@ -201,22 +205,22 @@ class AuditLog:
                 file.close()
             return lines, self._size + len(data), len(waiting)
 
-    def _written(self, lines: list[bytes], size: int, count: int) -> None:
+    def _finish_write(self, lines: list[bytes], size: int, count: int) -> None:
         """Update the in-memory log after ``count`` queued entries have reached the disk."""
         self._lines, self._size = lines, size
         del self._waiting[:count]
-        self._said = dict(list(self._said.items())[-len(lines) - len(self._waiting) :])
+        self._last_outcomes = dict(list(self._last_outcomes.items())[-len(lines) - len(self._waiting) :])
 
-    def _put(self, path: Path, data: bytes) -> None:
-        put_durably(self._files, path, data, temporary=self._path.with_name(f"{AUDIT}.new"))
+    def _replace_file(self, path: Path, data: bytes) -> None:
+        write_durably(self._files, path, data, temporary=self._path.with_name(f"{AUDIT}.new"))
 
 
-def _subject(kind: str, about: Mapping[str, Any]) -> tuple[str, str]:
+def _subject_key(kind: str, about: Mapping[str, Any]) -> tuple[str, str]:
     """Return the key under which audit entries about the same subject are deduplicated."""
     return kind, json.dumps(about, sort_keys=True)
 
 
-def _result(outcome: str, reason: str) -> str:
+def _outcome_key(outcome: str, reason: str) -> str:
     """Return the outcome that is compared to detect a repeated entry. For a refusal, it includes the reason code.
 
     The code is the part of ``reason`` before the first colon. Without it, an attacker could first send a document
@@ -225,5 +229,5 @@ def _result(outcome: str, reason: str) -> str:
     return f"{outcome} {reason.partition(':')[0]}" if outcome == REFUSED else outcome
 
 
-def _joined(lines: list[bytes]) -> bytes:
+def _join_lines(lines: list[bytes]) -> bytes:
     return b"".join(line + b"\n" for line in lines)

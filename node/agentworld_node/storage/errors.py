@@ -17,7 +17,7 @@ from agentworld_core.errors import (
 
 # EFBIG means that the file has reached a size limit of the process or the file system. The caller handles that like a
 # full disk.
-_FULL = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
+_DISK_FULL_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 
 
 class StorageFailed(AgentWorldError):
@@ -66,14 +66,14 @@ class HistoryMissing(StorageFailed):
 
     code = "history_missing"
 
-    def __init__(self, folder: Path, *, first: int):
+    def __init__(self, data_dir: Path, *, first_height: int):
         super().__init__(
-            f"the blocks here begin with {first}, and there is no whole snapshot to start from",
+            f"the blocks here begin with {first_height}, and there is no whole snapshot to start from",
             field="data_folder",
-            value=folder,
+            value=data_dir,
             remedy=(
                 "keep the folder, and start the node while its peers run: it takes one from them; or "
-                f"`agentworld store repair --node-data {shlex.quote(str(folder))} --from URL` takes it from that node"
+                f"`agentworld store repair --node-data {shlex.quote(str(data_dir))} --from URL` takes it from that node"
             ),
         )
 
@@ -139,27 +139,27 @@ class TooManyPins(Busy):
     code = "too_many_pins"
 
 
-def is_no_room(error: OSError) -> bool:
+def is_disk_full(error: OSError) -> bool:
     """Return whether an OSError means that the disk is full, or that a quota or a file size limit is reached."""
-    return error.errno in _FULL
+    return error.errno in _DISK_FULL_ERRNOS
 
 
-def storage_error(error: OSError, *, doing: str, path: Path) -> StorageFailed:
+def storage_error(error: OSError, *, operation: str, path: Path) -> StorageFailed:
     """Convert an OSError to StorageFull or StorageFailed. ``operation`` describes the failed step in the message."""
     reason = error.strerror or str(error)
-    if is_no_room(error):
+    if is_disk_full(error):
         return StorageFull(
-            f"no room for {doing}: {reason}", field="path", value=path, remedy="free space or enlarge the volume"
+            f"no room for {operation}: {reason}", field="path", value=path, remedy="free space or enlarge the volume"
         )
     remedy = remedy_of(error) or "check the disk and its mount"
-    return StorageFailed(f"{doing} failed: {reason}", field="path", value=path, remedy=remedy)
+    return StorageFailed(f"{operation} failed: {reason}", field="path", value=path, remedy=remedy)
 
 
 class typed_errors:  # noqa: N801 - used like a function; @contextmanager would be slower
     """A context manager that converts an OSError to StorageFull or StorageFailed."""
 
-    def __init__(self, doing: str, path: Path):
-        self._doing = doing
+    def __init__(self, operation: str, path: Path):
+        self._operation = operation
         self._path = path
 
     def __enter__(self) -> None:
@@ -167,4 +167,4 @@ class typed_errors:  # noqa: N801 - used like a function; @contextmanager would 
 
     def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
         if isinstance(error, OSError):
-            raise storage_error(error, doing=self._doing, path=self._path) from error
+            raise storage_error(error, operation=self._operation, path=self._path) from error

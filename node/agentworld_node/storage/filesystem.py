@@ -54,10 +54,10 @@ class FileSystem:
 
     synchronous = "FULL"
     """The value of SQLite's ``PRAGMA synchronous``. With FULL, a transaction is on disk when its commit returns."""
-    quick_seconds = 0.01
+    max_inline_write_seconds = 0.01
     """While writes take less time than this, small ones run on the event loop, which is cheaper than using a thread."""
 
-    def make_folder(self, path: Path) -> bool:
+    def create_dir(self, path: Path) -> bool:
         """Create a directory whose parent exists. Return False if the directory existed already."""
         try:
             os.mkdir(path, 0o750)
@@ -74,15 +74,15 @@ class FileSystem:
     def size(self, path: Path) -> int | None:
         """Return the size of a regular file in bytes, or None if there is no regular file at the path."""
         try:
-            facts = path.stat()
+            status = path.stat()
         except (FileNotFoundError, NotADirectoryError):
             return None
-        return facts.st_size if stat.S_ISREG(facts.st_mode) else None
+        return status.st_size if stat.S_ISREG(status.st_mode) else None
 
     def identity(self, path: Path) -> str:
         """Return a string that distinguishes an unmodified file from any copy of it: its inode number and ctime."""
-        facts = path.stat()
-        return f"{facts.st_ino}:{facts.st_ctime_ns}"
+        status = path.stat()
+        return f"{status.st_ino}:{status.st_ctime_ns}"
 
     def read(self, path: Path) -> bytes:
         """Return the content of a file."""
@@ -104,7 +104,7 @@ class FileSystem:
         """Delete a file."""
         os.unlink(path)
 
-    def sync_folder(self, path: Path) -> None:
+    def sync_dir(self, path: Path) -> None:
         """Flush a directory's entries to disk, so that created, renamed and deleted files survive a power failure."""
         sync_directory(path)
 
@@ -117,19 +117,19 @@ class FileSystem:
 
         Raises BlockingIOError if the file is locked already.
         """
-        return _locked(os.open(path, os.O_RDWR | os.O_CREAT, 0o640), fcntl.LOCK_EX)
+        return _flock(os.open(path, os.O_RDWR | os.O_CREAT, 0o640), fcntl.LOCK_EX)
 
-    def lock_to_read(self, path: Path) -> File:
+    def lock_shared(self, path: Path) -> File:
         """Take a shared lock on a file without modifying it, which prevents others from taking the exclusive lock.
 
         Raises FileNotFoundError if the file does not exist, and BlockingIOError if it is locked exclusively.
         """
-        return _locked(os.open(path, os.O_RDONLY | os.O_CLOEXEC), fcntl.LOCK_SH)
+        return _flock(os.open(path, os.O_RDONLY | os.O_CLOEXEC), fcntl.LOCK_SH)
 
 
-def _locked(descriptor: int, kind: int) -> File:
+def _flock(descriptor: int, lock_type: int) -> File:
     try:
-        fcntl.flock(descriptor, kind | fcntl.LOCK_NB)
+        fcntl.flock(descriptor, lock_type | fcntl.LOCK_NB)
     except OSError:
         os.close(descriptor)
         raise
@@ -152,7 +152,7 @@ class UnsyncedFiles(FileSystem):
     def open(self, path: Path) -> File:
         return _UnsyncedFile(os.open(path, os.O_RDWR))
 
-    def sync_folder(self, path: Path) -> None:
+    def sync_dir(self, path: Path) -> None:
         """Do nothing; ``sync_tree`` flushes the directory later."""
 
 
@@ -169,13 +169,13 @@ class ResumableFiles(FileSystem):
 LOCAL_FILES = FileSystem()
 
 
-def sync_tree(folder: Path) -> None:
+def sync_tree(root: Path) -> None:
     """Flush all files and directories under ``root`` to disk. Raises OSError if any of them fails."""
     # One global sync is much faster than syncing file by file, but it reports no errors. The syncs that follow find
     # little left to write, and do report errors.
     os.sync()
-    for place, _, names in os.walk(folder, topdown=False):
-        for path in (*(os.path.join(place, name) for name in names), place):
+    for parent, _, names in os.walk(root, topdown=False):
+        for path in (*(os.path.join(parent, name) for name in names), parent):
             descriptor = os.open(path, os.O_RDONLY)
             try:
                 sync_file(descriptor)
@@ -183,18 +183,18 @@ def sync_tree(folder: Path) -> None:
                 os.close(descriptor)
 
 
-def make_folders(files: FileSystem, path: Path) -> None:
+def create_dirs(files: FileSystem, path: Path) -> None:
     """Create a directory and its missing parents, and flush their directory entries to disk."""
     try:
-        files.make_folder(path)
+        files.create_dir(path)
     except FileNotFoundError:
-        make_folders(files, path.parent)
-        files.make_folder(path)
+        create_dirs(files, path.parent)
+        files.create_dir(path)
     # Sync even if the directory existed: the process that created it may have been killed before its own sync.
-    files.sync_folder(path.parent)
+    files.sync_dir(path.parent)
 
 
-def put_file(files: FileSystem, path: Path, data: bytes, *, temporary: Path, sync: bool = False) -> None:
+def write_atomically(files: FileSystem, path: Path, data: bytes, *, temporary: Path, sync: bool = False) -> None:
     """Write a file atomically, by writing ``temporary`` and renaming it. With ``sync``, flush the content first.
 
     A temporary file that an interrupted run has left behind is replaced.
@@ -211,13 +211,13 @@ def put_file(files: FileSystem, path: Path, data: bytes, *, temporary: Path, syn
     files.rename(temporary, path)
 
 
-def put_durably(files: FileSystem, path: Path, data: bytes, *, temporary: Path) -> None:
+def write_durably(files: FileSystem, path: Path, data: bytes, *, temporary: Path) -> None:
     """Write a file atomically via ``temporary``, and flush both its content and its directory entry to disk."""
-    put_file(files, path, data, temporary=temporary, sync=True)
-    files.sync_folder(path.parent)
+    write_atomically(files, path, data, temporary=temporary, sync=True)
+    files.sync_dir(path.parent)
 
 
-def take_lock(lock: Callable[[Path], File], path: Path, *, what: str) -> File:
+def take_lock(lock: Callable[[Path], File], path: Path, *, activity: str) -> File:
     """Lock a file with the function ``lock``, and return the held lock.
 
     Raises FolderLocked if another process holds it. ``activity`` completes the message "another process ...".
@@ -226,17 +226,17 @@ def take_lock(lock: Callable[[Path], File], path: Path, *, what: str) -> File:
         return lock(path)
     except BlockingIOError as error:
         remedy = f"stop it first (`fuser {path}` names it)"
-        raise FolderLocked(f"another process {what}", field="path", value=path.parent, remedy=remedy) from error
+        raise FolderLocked(f"another process {activity}", field="path", value=path.parent, remedy=remedy) from error
 
 
-def free_name(files: FileSystem, path: Path, why: str) -> Path:
+def unused_path(files: FileSystem, path: Path, label: str) -> Path:
     """Return an unused path for setting a bad file aside: ``NAME.LABEL-N`` next to it, with the lowest free N."""
-    taken = set(files.names(path.parent))
-    number = next(n for n in range(1, len(taken) + 2) if f"{path.name}.{why}-{n}" not in taken)
-    return path.with_name(f"{path.name}.{why}-{number}")
+    used_names = set(files.names(path.parent))
+    number = next(n for n in range(1, len(used_names) + 2) if f"{path.name}.{label}-{n}" not in used_names)
+    return path.with_name(f"{path.name}.{label}-{number}")
 
 
-class HeldFile:
+class DataDirWatch:
     """Detects that the data directory was deleted, moved or replaced while the node runs.
 
     It compares the device and inode number of the directory's lock file. The process must keep that file open, so that
@@ -245,22 +245,22 @@ class HeldFile:
 
     def __init__(self, path: Path):
         self._path = path
-        self._number = self._look()
+        self._inode = self._read_inode()
 
     def check(self) -> None:
         """Raise StorageFailed if the path now leads to a different file, or to none.
 
         The node would otherwise keep writing to its open files, and that data would be lost.
         """
-        if self._look() != self._number:
+        if self._read_inode() != self._inode:
             raise StorageFailed(
                 "was deleted, moved or replaced while the node ran", field="data_folder", value=self._path.parent.parent
             )
 
-    def _look(self) -> tuple[int, int] | None:
+    def _read_inode(self) -> tuple[int, int] | None:
         """Return the device and inode number of the file, or None if it does not exist."""
         try:
-            found = self._path.stat()
+            status = self._path.stat()
         except (FileNotFoundError, NotADirectoryError):
             return None
-        return found.st_dev, found.st_ino
+        return status.st_dev, status.st_ino

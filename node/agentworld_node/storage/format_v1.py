@@ -31,8 +31,8 @@ from zlib import crc32
 
 from agentworld_core.hashing import content_id
 from agentworld_node.storage.errors import StorageFailed, typed_errors
-from agentworld_node.storage.filesystem import FileSystem, make_folders, put_durably
-from agentworld_node.storage.world_file import WORLD
+from agentworld_node.storage.filesystem import FileSystem, create_dirs, write_durably
+from agentworld_node.storage.world_file import WORLD_DB
 
 log = logging.getLogger(__name__)
 
@@ -51,7 +51,7 @@ _GUARD_MAGIC = b"AWWAL\x00\x00\x02"
 _PACKS = f"{BLOBS}/packs"
 _LOOSE_BLOBS = "[0-9a-f][0-9a-f]"
 # The names that format 1 uses. An administrator may keep other files among them, such as index.sqlite.bak.
-_OWN_FILES = (
+_V1_FILE_PATTERNS = (
     *(f"{name}/{'[0-9]' * 20}.*" for name in (LOG, VOTES)),
     f"{VOTES}/lock",
     f"{_PACKS}/{'[0-9]' * 10}.*",
@@ -59,9 +59,9 @@ _OWN_FILES = (
     *(f"{BLOBS}/{name}" for name in (_LOOSE_BLOBS, "tmp", "quarantine")),
     *(f"{name}{suffix}" for name in (INDEX, PINS) for suffix in ("", "-wal", "-shm", "-journal", ".damaged")),
 )
-_OWN_DIRECTORIES = (_PACKS, BLOBS, VOTES)
+_V1_DIRECTORIES = (_PACKS, BLOBS, VOTES)
 
-_CRC, _MARK = 4, 8  # sizes in bytes
+_CRC_BYTES, _MARKER_BYTES = 4, 8  # sizes in bytes
 # File headers: CRC, magic and marker. A log's header also identifies the last record of the previous segment.
 _LOG_HEADER, _PACK_HEADER = Struct("<I8s8sQ32s"), Struct("<I8s8s")
 # Log record: CRC of header and payload, marker, length, sequence number, last synced sequence number, kind, and hash of
@@ -93,21 +93,21 @@ class Blob(NamedTuple):
     data: bytes | None
 
 
-def is_former(folder: Path) -> bool:
+def needs_migration(data_dir: Path) -> bool:
     """Return whether a data directory contains format 1 data that has not been migrated completely."""
-    if _is_guarded(folder) and (folder / WORLD).exists():
+    if _is_guarded(data_dir) and (data_dir / WORLD_DB).exists():
         return False
     # An empty directory, such as a mount point, may be left over from a migration.
-    has_records = bool(segments(folder, LOG) or segments(folder, VOTES) or blob_places(folder))
-    return has_records or any((folder / name).exists() for name in (INDEX, PINS))
+    has_records = bool(segments(data_dir, LOG) or segments(data_dir, VOTES) or blob_locations(data_dir))
+    return has_records or any((data_dir / name).exists() for name in (INDEX, PINS))
 
 
-def check_readable(folder: Path) -> None:
+def check_readable(data_dir: Path) -> None:
     """Raise StorageFailed if a part of a format 1 directory exists but is inaccessible, such as a broken link.
 
     The migration would otherwise treat that part as empty, and then delete the rest.
     """
-    for path in (folder / name for name in (LOG, INDEX, PINS, *_OWN_DIRECTORIES)):
+    for path in (data_dir / name for name in (LOG, INDEX, PINS, *_V1_DIRECTORIES)):
         with typed_errors("reading the data directory of format 1", path):
             if path.is_symlink() and not path.exists():
                 raise StorageFailed(
@@ -120,38 +120,40 @@ def check_readable(folder: Path) -> None:
                 os.listdir(path)
 
 
-def migration_notice(folder: Path) -> str:
+def migration_notice(data_dir: Path) -> str:
     """Return the warning that tells the user the consequences of migrating a format 1 data directory."""
-    notice = f"{folder} will be migrated to data format 2. This cannot be undone: earlier releases then refuse it"
-    device = folder.stat().st_dev
-    if any(place.stat().st_dev != device for place in blob_places(folder) if place.exists()):
-        free_mib = shutil.disk_usage(folder).free // 2**20
+    notice = f"{data_dir} will be migrated to data format 2. This cannot be undone: earlier releases then refuse it"
+    device = data_dir.stat().st_dev
+    if any(location.stat().st_dev != device for location in blob_locations(data_dir) if location.exists()):
+        free_mib = shutil.disk_usage(data_dir).free // 2**20
         notice += (
-            f". Its blobs are on another disk ({(folder / BLOBS).resolve()}) and will move into {WORLD} on this one,"
+            f". Its blobs are on another disk ({(data_dir / BLOBS).resolve()}) and will move into {WORLD_DB} on this one,"
             f" which has {free_mib} MiB free"
         )
     return notice
 
 
-def guard(folder: Path, *, files: FileSystem) -> None:
+def install_guard(data_dir: Path, *, files: FileSystem) -> None:
     """Write the guard that makes earlier releases refuse the data directory, and delete the format 1 files.
 
     Call this only once the world database contains all of their data. To an earlier release, the guard looks like a log
     of a newer format.
     """
-    path, was_guarded = folder / GUARD, _is_guarded(folder)
+    path, was_guarded = data_dir / GUARD, _is_guarded(data_dir)
     if not was_guarded:
-        header = _LOG_HEADER.pack(0, _GUARD_MAGIC, bytes(_MARK), 0, bytes(32))[_CRC:]
-        make_folders(files, path.parent)
-        put_durably(files, path, crc32(header).to_bytes(_CRC, "little") + header, temporary=path.with_suffix(".new"))
-    for pattern in _OWN_FILES:
-        for old in folder.glob(pattern):
-            if old != path:
-                try_remove(old)
-    for name in _OWN_DIRECTORIES:
-        if os.path.lexists(folder / name):
+        header = _LOG_HEADER.pack(0, _GUARD_MAGIC, bytes(_MARKER_BYTES), 0, bytes(32))[_CRC_BYTES:]
+        create_dirs(files, path.parent)
+        write_durably(
+            files, path, crc32(header).to_bytes(_CRC_BYTES, "little") + header, temporary=path.with_suffix(".new")
+        )
+    for pattern in _V1_FILE_PATTERNS:
+        for old_file in data_dir.glob(pattern):
+            if old_file != path:
+                try_remove(old_file)
+    for name in _V1_DIRECTORIES:
+        if os.path.lexists(data_dir / name):
             # A mount point, or a directory with other files in it, can never be deleted, so we warn only once.
-            try_remove(folder / name, recursive=False, quiet=was_guarded)
+            try_remove(data_dir / name, recursive=False, quiet=was_guarded)
 
 
 def try_remove(path: Path, *, recursive: bool = True, quiet: bool = False) -> bool:
@@ -174,33 +176,37 @@ def try_remove(path: Path, *, recursive: bool = True, quiet: bool = False) -> bo
     return True
 
 
-def lift_guard(folder: Path, *, files: FileSystem) -> None:
+def remove_guard(data_dir: Path, *, files: FileSystem) -> None:
     """Delete the guard file, if there is one, until the format 1 data next to it has been migrated.
 
     This is needed if format 1 files were restored into a migrated directory. With the guard in place, an interrupted
     migration would look complete.
     """
-    if _is_guarded(folder):
-        files.remove(folder / GUARD)
-        files.sync_folder((folder / GUARD).parent)
+    if _is_guarded(data_dir):
+        files.remove(data_dir / GUARD)
+        files.sync_dir((data_dir / GUARD).parent)
 
 
-def _is_guarded(folder: Path) -> bool:
+def _is_guarded(data_dir: Path) -> bool:
     try:
-        with (folder / GUARD).open("rb") as file:
-            return file.read(_CRC + len(_GUARD_MAGIC))[_CRC:] == _GUARD_MAGIC
+        with (data_dir / GUARD).open("rb") as file:
+            return file.read(_CRC_BYTES + len(_GUARD_MAGIC))[_CRC_BYTES:] == _GUARD_MAGIC
     except FileNotFoundError:
         return False
 
 
-def segments(folder: Path, name: str) -> list[Path]:
+def segments(data_dir: Path, name: str) -> list[Path]:
     """Return the segment files of the format 1 log ``name`` in order, excluding the guard file."""
-    return [path for path in sorted((folder / name).glob("*.wal")) if path != folder / GUARD or not _is_guarded(folder)]
+    return [
+        path
+        for path in sorted((data_dir / name).glob("*.wal"))
+        if path != data_dir / GUARD or not _is_guarded(data_dir)
+    ]
 
 
-def log_records(folder: Path, name: str) -> Iterator[Record]:
+def log_records(data_dir: Path, name: str) -> Iterator[Record]:
     """Yield the intact records of the format 1 log ``name``, in order."""
-    for path in segments(folder, name):
+    for path in segments(data_dir, name):
         yield from segment_records(path)
 
 
@@ -210,25 +216,25 @@ def segment_records(path: Path) -> Iterator[Record]:
         yield Record(sequence, synced, kind, payload)
 
 
-def blob_places(folder: Path) -> list[Path]:
+def blob_locations(data_dir: Path) -> list[Path]:
     """Return the pack files of a format 1 directory, followed by its directories of loose blobs.
 
     The order matters: a later record for a blob overrides an earlier one.
     """
-    packs, loose = (folder / _PACKS).glob("*.pack"), (folder / BLOBS).glob(_LOOSE_BLOBS)
+    packs, loose = (data_dir / _PACKS).glob("*.pack"), (data_dir / BLOBS).glob(_LOOSE_BLOBS)
     return [*sorted(packs), *sorted(loose)]
 
 
-def blobs_in(place: Path) -> Iterator[Blob]:
+def blobs_in(location: Path) -> Iterator[Blob]:
     """Yield the blobs and deletion markers in a pack file or a directory of loose blobs, skipping damaged blobs."""
-    if place.is_dir():
-        for path in place.glob("*/*"):
+    if location.is_dir():
+        for path in location.glob("*/*"):
             with path.open("rb") as file:
                 data = _read(file, 0, path.stat().st_size)
             if content_id(data) == path.name:
                 yield Blob(path.name, data)
         return
-    for (_, _, kind, _, _, key), data in _records(place, _PACK_HEADER, _PACK_RECORD):
+    for (_, _, kind, _, _, key), data in _records(location, _PACK_HEADER, _PACK_RECORD):
         if kind != _STORED:
             yield Blob(key.hex(), None)
         elif content_id(data) == key.hex():
@@ -247,17 +253,17 @@ def rows(path: Path, query: str, *values: object) -> Iterator[Any]:
     """
     path = path.resolve()  # SQLite keeps the WAL and the journal next to the target of a symbolic link
     wal, journal = (path.with_name(path.name + suffix) for suffix in ("-wal", "-journal"))
-    has_log = wal.exists() and wal.stat().st_size > 0
+    has_wal = wal.exists() and wal.stat().st_size > 0
     # Without locking, SQLite keeps the WAL index in memory instead of creating a -shm file.
-    how = "mode=ro&vfs=unix-none" if has_log else "mode=ro&immutable=1"
-    with ExitStack() as opened:
+    uri_options = "mode=ro&vfs=unix-none" if has_wal else "mode=ro&immutable=1"
+    with ExitStack() as stack:
         if journal.exists():  # a crash interrupted a transaction, so roll it back in a copy
-            folder = opened.enter_context(TemporaryDirectory())
-            shutil.copy(journal, folder)
-            path, how = Path(shutil.copy(path, folder)), "mode=rw"
+            temporary_dir = stack.enter_context(TemporaryDirectory())
+            shutil.copy(journal, temporary_dir)
+            path, uri_options = Path(shutil.copy(path, temporary_dir)), "mode=rw"
         try:
-            connection = sqlite3.connect(f"{path.absolute().as_uri()}?{how}", uri=True)
-            opened.enter_context(closing(connection))
+            connection = sqlite3.connect(f"{path.absolute().as_uri()}?{uri_options}", uri=True)
+            stack.enter_context(closing(connection))
             connection.execute("PRAGMA locking_mode=EXCLUSIVE")
             connection.execute("PRAGMA cell_size_check=ON")
             connection.create_function("key", 1, bytes.fromhex, deterministic=True)
@@ -277,44 +283,46 @@ def _records(path: Path, header: Struct, record: Struct) -> Iterator[tuple[tuple
 
 def _scan(file: BinaryIO, size: int, header: Struct, record: Struct) -> Iterator[tuple[tuple[Any, ...], bytes]]:
     """Yield the intact records of an open file of ``size`` bytes, reading it through a sliding window."""
-    window, begin = _read(file, 0, _WINDOW_BYTES), 0
-    is_right = int.from_bytes(window[:_CRC], "little") == crc32(window[_CRC : header.size])
-    mark_at = _CRC + (_MARK if is_right else header.size)
-    mark = window[mark_at : mark_at + _MARK]
-    at = header.size
-    while at + record.size <= size:
-        if at + record.size > begin + len(window):
-            window, begin = _read(file, at, _WINDOW_BYTES), at
-        found = record.unpack_from(window, at - begin)
-        if found[1] == mark:
+    window, window_start = _read(file, 0, _WINDOW_BYTES), 0
+    is_header_intact = int.from_bytes(window[:_CRC_BYTES], "little") == crc32(window[_CRC_BYTES : header.size])
+    marker_offset = _CRC_BYTES + (_MARKER_BYTES if is_header_intact else header.size)
+    marker = window[marker_offset : marker_offset + _MARKER_BYTES]
+    offset = header.size
+    while offset + record.size <= size:
+        if offset + record.size > window_start + len(window):
+            window, window_start = _read(file, offset, _WINDOW_BYTES), offset
+        fields = record.unpack_from(window, offset - window_start)
+        if fields[1] == marker:
             # A deletion marker in a pack has the size of the deleted blob, but no payload.
-            length = found[2] if record is _LOG_RECORD else found[3] if found[2] == _STORED else 0
-            if begin + len(window) < at + record.size + length <= size:
-                window, begin = _read(file, at, max(_WINDOW_BYTES, record.size + length)), at
-            body = at - begin + record.size
-            data = window[body : body + length]
-            crc = crc32(window[at - begin + _CRC : body])
-            if len(data) == length and found[0] == (crc32(data, crc) if record is _LOG_RECORD else crc):
-                yield found, data
-                at += record.size + length
+            length = fields[2] if record is _LOG_RECORD else fields[3] if fields[2] == _STORED else 0
+            if window_start + len(window) < offset + record.size + length <= size:
+                window, window_start = _read(file, offset, max(_WINDOW_BYTES, record.size + length)), offset
+            payload_start = offset - window_start + record.size
+            data = window[payload_start : payload_start + length]
+            crc = crc32(window[offset - window_start + _CRC_BYTES : payload_start])
+            if len(data) == length and fields[0] == (crc32(data, crc) if record is _LOG_RECORD else crc):
+                yield fields, data
+                offset += record.size + length
                 continue
         # The record is damaged, so its length cannot be trusted. Search for the marker of the next record.
-        while (next_mark := window.find(mark, at - begin + _CRC + 1)) < 0 and begin + len(window) < size:
-            at = begin + len(window) - _CRC - _MARK
-            window, begin = _read(file, at, _WINDOW_BYTES), at
-        if next_mark < 0:
+        while (next_marker := window.find(marker, offset - window_start + _CRC_BYTES + 1)) < 0 and window_start + len(
+            window
+        ) < size:
+            offset = window_start + len(window) - _CRC_BYTES - _MARKER_BYTES
+            window, window_start = _read(file, offset, _WINDOW_BYTES), offset
+        if next_marker < 0:
             return
-        at = begin + next_mark - _CRC
+        offset = window_start + next_marker - _CRC_BYTES
 
 
-def _read(file: BinaryIO, at: int, length: int) -> bytes:
+def _read(file: BinaryIO, offset: int, length: int) -> bytes:
     """Read ``length`` bytes at an offset, substituting zeros for sectors that the disk cannot read."""
     try:
-        return os.pread(file.fileno(), length, at)
+        return os.pread(file.fileno(), length, offset)
     except OSError as error:
         if error.errno != errno.EIO:
             raise
         if length <= _SECTOR_BYTES:
             return bytes(length)
     half = length // 2
-    return _read(file, at, half) + _read(file, at + half, length - half)
+    return _read(file, offset, half) + _read(file, offset + half, length - half)

@@ -17,13 +17,13 @@ from pathlib import Path
 from typing import Any, ClassVar, Self
 
 from agentworld_core.errors import AgentWorldError, Busy, InvalidField
-from agentworld_node.storage.errors import StorageFailed, StorageFull, is_no_room, typed_errors
+from agentworld_node.storage.errors import StorageFailed, StorageFull, is_disk_full, typed_errors
 from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
 from agentworld_node.util.interpreter import check_sqlite_version
 
-_ALWAYS = ("cell_size_check=ON", "fullfsync=ON")  # on macOS, a plain fsync only reaches the drive's cache
+_COMMON_PRAGMAS = ("cell_size_check=ON", "fullfsync=ON")  # on macOS, a plain fsync only reaches the drive's cache
 _PROBE_BYTES = 64 * 1024
-_NO_LOCKS = frozenset(
+_LOCKING_ERRORS = frozenset(
     {
         sqlite3.SQLITE_PROTOCOL,
         sqlite3.SQLITE_IOERR_LOCK,
@@ -36,7 +36,7 @@ _NO_LOCKS = frozenset(
 
 # Python has a name for this code only if it was built with the headers of SQLite 3.34 or newer.
 _IOERR_CORRUPTFS = sqlite3.SQLITE_IOERR | 33 << 8
-_UNREADABLE = frozenset({sqlite3.SQLITE_IOERR_READ, sqlite3.SQLITE_IOERR_SHORT_READ, _IOERR_CORRUPTFS})
+_READ_ERRORS = frozenset({sqlite3.SQLITE_IOERR_READ, sqlite3.SQLITE_IOERR_SHORT_READ, _IOERR_CORRUPTFS})
 """The errors that SQLite returns for a bad sector."""
 
 
@@ -49,9 +49,9 @@ class SqliteFile(ABC):
 
     name: ClassVar[str]
     """The name of the database in error messages."""
-    busy: ClassVar[str]
+    busy_message: ClassVar[str]
     """The message of the Busy error."""
-    patience_seconds: ClassVar[float]
+    busy_timeout_seconds: ClassVar[float]
     """How long to wait for another process to release its lock."""
     settings: ClassVar[Sequence[str]]
 
@@ -63,9 +63,11 @@ class SqliteFile(ABC):
         self._files = files
         self._lock = threading.RLock()
         # The desired lock behavior, and the one that the connection's busy timeout currently implements.
-        self._is_patient = self._was_patient = True
-        with self._typed():
-            self._connection = self._connect(timeout_seconds=self.patience_seconds, settings=settings or self.settings)
+        self._waits_for_locks = self._has_busy_timeout = True
+        with self._translate_errors():
+            self._connection = self._connect(
+                timeout_seconds=self.busy_timeout_seconds, settings=settings or self.settings
+            )
             try:
                 self._prepare()
             except BaseException:
@@ -75,10 +77,10 @@ class SqliteFile(ABC):
     def _connect(self, *, timeout_seconds: float, settings: Sequence[str] = ()) -> sqlite3.Connection:
         """Open a connection. All connections to a file need the same durability: any of them may run a checkpoint."""
         connection = sqlite3.connect(
-            self._uri, uri=True, timeout=self.patience_seconds, isolation_level=None, check_same_thread=False
+            self._uri, uri=True, timeout=self.busy_timeout_seconds, isolation_level=None, check_same_thread=False
         )
         try:
-            for setting in (*settings, f"synchronous={self._files.synchronous}", *_ALWAYS):
+            for setting in (*settings, f"synchronous={self._files.synchronous}", *_COMMON_PRAGMAS):
                 connection.execute(f"PRAGMA {setting}")
             connection.execute(f"PRAGMA busy_timeout={1000 * timeout_seconds:.0f}")
         except BaseException:
@@ -87,21 +89,21 @@ class SqliteFile(ABC):
         return connection
 
     @classmethod
-    def reading(cls, path: Path, *, alone: bool = False) -> Self:
+    def open_read_only(cls, path: Path, *, exclusive: bool = False) -> Self:
         """Open an existing database read-only. This works while its node runs, and on read-only media.
 
         Pass ``exclusive`` if no process can write to the database meanwhile. SQLite then creates no files next to it.
         """
         with typed_errors(f"opening the {cls.name}", path):
-            log = path.with_name(path.name + "-wal")
-            has_log = log.exists() and log.stat().st_size > 0
+            wal = path.with_name(path.name + "-wal")
+            has_wal = wal.exists() and wal.stat().st_size > 0
         # SQLite coordinates readers and writers through a -shm file next to the database. If we cannot create files in
         # that directory, we assume that there is no writer either.
-        if alone or not os.access(path.parent, os.W_OK):
-            how, setting = "mode=ro&vfs=unix-none" if has_log else "immutable=1", "locking_mode=EXCLUSIVE"
+        if exclusive or not os.access(path.parent, os.W_OK):
+            uri_options, setting = "mode=ro&vfs=unix-none" if has_wal else "immutable=1", "locking_mode=EXCLUSIVE"
         else:  # the node may start meanwhile; with mode=rw, SQLite deletes the -wal and -shm files that it creates
-            how, setting = "mode=ro" if has_log else "mode=rw", "query_only=ON"
-        return cls(path, uri=f"{path.absolute().as_uri()}?{how}", settings=(setting,))
+            uri_options, setting = "mode=ro" if has_wal else "mode=rw", "query_only=ON"
+        return cls(path, uri=f"{path.absolute().as_uri()}?{uri_options}", settings=(setting,))
 
     @classmethod
     def temporary(cls) -> Self:
@@ -117,40 +119,40 @@ class SqliteFile(ABC):
 
         Raises the subclass's damage error if an existing database has a different ``application_id``.
         """
-        (number,) = self._connection.execute("PRAGMA application_id").fetchone()
-        (known,) = self._connection.execute("SELECT count(*) FROM sqlite_master").fetchone()
-        if number == 0 and known == 0:
+        (stored_id,) = self._connection.execute("PRAGMA application_id").fetchone()
+        (table_count,) = self._connection.execute("SELECT count(*) FROM sqlite_master").fetchone()
+        if stored_id == 0 and table_count == 0:
             with self._transaction() as connection:
                 for statement in tables:
                     connection.execute(statement)
                 connection.execute(f"PRAGMA application_id={application_id}")
                 connection.execute(f"PRAGMA user_version={version}")
-        elif number != application_id:
-            raise self._damaged("it holds something else")
+        elif stored_id != application_id:
+            raise self._damage_error("it holds something else")
         return int(self._connection.execute("PRAGMA user_version").fetchone()[0])
 
     @abstractmethod
-    def _damaged(self, reason: str) -> AgentWorldError:
+    def _damage_error(self, reason: str) -> AgentWorldError:
         """Return the error to raise if the file is corrupt, or is not the expected kind of database."""
 
-    def _check_whole(self) -> None:
+    def _run_integrity_check(self) -> None:
         """Run SQLite's integrity check on the whole file, and raise the subclass's damage error if it fails."""
         verdict = self._connection.execute("PRAGMA integrity_check(1)").fetchone()[0]
         if verdict != "ok":
-            raise self._damaged(verdict)
+            raise self._damage_error(verdict)
 
-    def hold(self) -> None:
+    def begin_read(self) -> None:
         """Start a read transaction, so that all queries see the current content until the database is closed.
 
         Other processes can keep writing meanwhile.
         """
-        with self._using() as connection:
+        with self._use_connection() as connection:
             connection.execute("BEGIN")
             connection.execute("SELECT count(*) FROM sqlite_master").fetchone()
 
     def copy_to(self, path: Path) -> None:
         """Copy the database, as this connection sees it, to a new file. The caller must sync the copy."""
-        with self._using() as connection, contextlib.closing(sqlite3.connect(path)) as copy:
+        with self._use_connection() as connection, contextlib.closing(sqlite3.connect(path)) as copy:
             connection.backup(copy)
 
     def close(self) -> None:
@@ -165,28 +167,30 @@ class SqliteFile(ABC):
         self.close()
 
     @contextmanager
-    def _using(self) -> Iterator[sqlite3.Connection]:
+    def _use_connection(self) -> Iterator[sqlite3.Connection]:
         """Yield the connection while holding its lock, and translate SQLite's errors."""
-        with self._lock, self._typed():
-            if self._is_patient != self._was_patient:
-                self._connection.execute(f"PRAGMA busy_timeout={1000 * self.patience_seconds * self._is_patient:.0f}")
-                self._was_patient = self._is_patient
+        with self._lock, self._translate_errors():
+            if self._waits_for_locks != self._has_busy_timeout:
+                self._connection.execute(
+                    f"PRAGMA busy_timeout={1000 * self.busy_timeout_seconds * self._waits_for_locks:.0f}"
+                )
+                self._has_busy_timeout = self._waits_for_locks
             yield self._connection
 
     @contextmanager
-    def impatient(self) -> Iterator[None]:
+    def without_waiting(self) -> Iterator[None]:
         """Make operations inside the block raise Busy immediately instead of waiting for another process's lock."""
         with self._lock:
-            self._is_patient = False
+            self._waits_for_locks = False
             try:
                 yield
             finally:
-                self._is_patient = True
+                self._waits_for_locks = True
 
     @contextmanager
     def _transaction(self) -> Iterator[sqlite3.Connection]:
         """Run the block in a transaction, and roll back if it raises. A nested call joins the outer transaction."""
-        with self._using() as connection:
+        with self._use_connection() as connection:
             if connection.in_transaction:
                 yield connection
                 return
@@ -199,11 +203,11 @@ class SqliteFile(ABC):
                 raise
 
     def _rows(self, query: str, *values: object) -> list[Any]:
-        with self._using() as connection:
+        with self._use_connection() as connection:
             return connection.execute(query, values).fetchall()
 
     @contextmanager
-    def _typed(self) -> Iterator[None]:
+    def _translate_errors(self) -> Iterator[None]:
         """Convert SQLite's errors inside the block to StorageFull, Busy, StorageFailed or the damage error."""
         try:
             yield
@@ -212,9 +216,9 @@ class SqliteFile(ABC):
         except sqlite3.Error as error:
             code = getattr(error, "sqlite_errorcode", None)
             primary = None if code is None else code & 0xFF
-            if primary in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB) or code in _UNREADABLE:
-                raise self._damaged(str(error)) from error
-            if primary == sqlite3.SQLITE_FULL or (primary == sqlite3.SQLITE_IOERR and self._is_full()):
+            if primary in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB) or code in _READ_ERRORS:
+                raise self._damage_error(str(error)) from error
+            if primary == sqlite3.SQLITE_FULL or (primary == sqlite3.SQLITE_IOERR and self._is_disk_full()):
                 raise StorageFull(
                     f"no room for the {self.name}",
                     field=self.name,
@@ -222,9 +226,9 @@ class SqliteFile(ABC):
                     remedy="free space or enlarge the volume",
                 ) from error
             if primary in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
-                raise Busy(self.busy, field=self.name, value=self._path) from error
+                raise Busy(self.busy_message, field=self.name, value=self._path) from error
             remedy = "check the disk and its mount, then start the node again"
-            if code in _NO_LOCKS:
+            if code in _LOCKING_ERRORS:
                 remedy = "use a disk on which files can be locked and mapped, such as a local one or a block device"
             elif primary == sqlite3.SQLITE_ERROR:
                 remedy = (
@@ -235,19 +239,19 @@ class SqliteFile(ABC):
                 f"the {self.name} failed: {error}", field=self.name, value=self._path, remedy=remedy
             ) from error
 
-    def _is_full(self) -> bool:
+    def _is_disk_full(self) -> bool:
         """Return whether the disk is full, by writing a probe file.
 
         SQLite sometimes reports a full disk as a generic I/O error.
         """
-        probe, log = (self._path.with_name(self._path.name + suffix) for suffix in (".room", "-wal"))
+        probe, wal = (self._path.with_name(self._path.name + suffix) for suffix in (".room", "-wal"))
         try:
             with probe.open("wb") as file:
                 # Write beyond the size of the database and its WAL, because the cause may be a limit on the file size.
-                file.seek(max(path.stat().st_size for path in (self._path, log) if path.exists()))
+                file.seek(max(path.stat().st_size for path in (self._path, wal) if path.exists()))
                 file.write(bytes(_PROBE_BYTES))
         except OSError as error:
-            return is_no_room(error)
+            return is_disk_full(error)
         finally:
             with contextlib.suppress(OSError):
                 probe.unlink(missing_ok=True)

@@ -14,24 +14,24 @@ from pathlib import Path
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.world.tree import Tree, TreeLeaf, tree_from_sorted
-from agentworld_node.storage.filesystem import FileSystem, put_file
+from agentworld_node.storage.filesystem import FileSystem, write_atomically
 
 log = logging.getLogger(__name__)
 
-ROOM_BYTES = 64 * 1024 * 1024
+MAX_CACHE_BYTES = 64 * 1024 * 1024
 """The size limit for all files together. At the limit, the cache is thinned out, so its heights are further apart."""
-LARGEST_STATE = 16 * 1024 * 1024
+MAX_STATE_BYTES = 16 * 1024 * 1024
 """The largest state that is cached, enough for about 20,000 agents. Encoding a larger one takes too much CPU time."""
 _PAGE_BYTES = 4096
 """The allocation unit of file systems. Sizes are rounded up to it, because most states are smaller than one unit."""
-_TEMPORARY = "new"
+_TEMPORARY_NAME = "new"
 
 
 class StateFiles:
     """A size-limited directory of cached world states. Each file is named after its height."""
 
-    def __init__(self, folder: Path, files: FileSystem):
-        self._folder = folder
+    def __init__(self, cache_dir: Path, files: FileSystem):
+        self._cache_dir = cache_dir
         self._files = files
         # The disk usage by height. The dict is replaced, never mutated, because one thread reads it while another one
         # writes files.
@@ -39,16 +39,16 @@ class StateFiles:
 
     def nearest(self, height: int) -> int:
         """Return the greatest cached height that is at most ``height``, or 0 if there is none."""
-        return max((one for one in self._known() if one <= height), default=0)
+        return max((cached for cached in self._cached_sizes() if cached <= height), default=0)
 
     def lacking(self, heights: Iterable[int]) -> list[int]:
         """Return the heights that are not cached. The input may have tens of thousands of heights."""
-        known = self._known()
-        return [height for height in heights if height not in known]
+        cached = self._cached_sizes()
+        return [height for height in heights if height not in cached]
 
-    def takes(self, tree: Tree) -> bool:
+    def has_space_for(self, tree: Tree) -> bool:
         """Return whether the state is small enough to be cached, and the cache is less than half full."""
-        return tree.weight <= LARGEST_STATE and 2 * sum(self._known().values()) < ROOM_BYTES
+        return tree.weight <= MAX_STATE_BYTES and 2 * sum(self._cached_sizes().values()) < MAX_CACHE_BYTES
 
     def put(self, height: int, tree: Tree) -> None:
         """Cache the state of a height, and evict other heights if the cache gets too large.
@@ -56,25 +56,31 @@ class StateFiles:
         The state is skipped if it is too large, or if it would be evicted immediately. A failed write is logged, not
         raised.
         """
-        known = self._known()
-        is_full = sum(known.values()) + max(known.values(), default=0) > ROOM_BYTES
-        if tree.weight > LARGEST_STATE or height in known or (is_full and _crowded([*known, height]) == height):
+        sizes = self._cached_sizes()
+        is_full = sum(sizes.values()) + max(sizes.values(), default=0) > MAX_CACHE_BYTES
+        if (
+            tree.weight > MAX_STATE_BYTES
+            or height in sizes
+            or (is_full and _height_to_evict([*sizes, height]) == height)
+        ):
             return
         keys, values = zip(*tree.items(), strict=True)
         data = zlib.compress(encode(TreeLeaf(keys=keys, values=values)), 1)
         try:
-            self._files.make_folder(self._folder)
-            put_file(self._files, self._folder / str(height), data, temporary=self._folder / _TEMPORARY)
-            self._sizes = {**self._known(), height: _room_of(len(data))}
-            self._make_room()
+            self._files.create_dir(self._cache_dir)
+            write_atomically(
+                self._files, self._cache_dir / str(height), data, temporary=self._cache_dir / _TEMPORARY_NAME
+            )
+            self._sizes = {**self._cached_sizes(), height: _disk_usage(len(data))}
+            self._evict()
         except (OSError, AgentWorldError) as error:
             log.warning("the state of height %d is not kept: %s", height, error)
 
     def get(self, height: int) -> Tree | None:
         """Return the cached state of a height, or None if its file is missing or cannot be decoded."""
         try:
-            data = zlib.decompress(self._files.read(self._folder / str(height)))
-            entries = decode(TreeLeaf, data, limit=2 * LARGEST_STATE)
+            data = zlib.decompress(self._files.read(self._cache_dir / str(height)))
+            entries = decode(TreeLeaf, data, limit=2 * MAX_STATE_BYTES)
             del data  # the tree in Rust copies the entries, and three copies of a state would exceed its budget
             return tree_from_sorted(list(zip(entries.keys, entries.values, strict=True)))
         except (OSError, ValueError, zlib.error, AgentWorldError) as error:
@@ -83,36 +89,36 @@ class StateFiles:
 
     def remove(self, height: int) -> None:
         """Delete the cached state of a height. Even if the deletion fails, the height counts as not cached."""
-        self._sizes = {one: size for one, size in self._known().items() if one != height}
+        self._sizes = {cached: size for cached, size in self._cached_sizes().items() if cached != height}
         try:
-            self._files.remove(self._folder / str(height))
+            self._files.remove(self._cache_dir / str(height))
         except OSError as error:
             log.warning("the file of the state of height %d cannot be removed: %s", height, error)
 
-    def _known(self) -> dict[int, int]:
+    def _cached_sizes(self) -> dict[int, int]:
         """Return the disk usage in bytes of each cached height. The first call scans the directory."""
         if self._sizes is None:
             names = [name for name in self._names() if name.isdecimal()]
-            self._sizes = {int(name): _room_of(self._files.size(self._folder / name) or 0) for name in names}
+            self._sizes = {int(name): _disk_usage(self._files.size(self._cache_dir / name) or 0) for name in names}
         return self._sizes
 
     def _names(self) -> list[str]:
         try:
-            return self._files.names(self._folder)
+            return self._files.names(self._cache_dir)
         except OSError:
             return []
 
-    def _make_room(self) -> None:
-        while sum(self._known().values()) > ROOM_BYTES and len(self._known()) > 1:
-            self.remove(_crowded(self._known()))
+    def _evict(self) -> None:
+        while sum(self._cached_sizes().values()) > MAX_CACHE_BYTES and len(self._cached_sizes()) > 1:
+            self.remove(_height_to_evict(self._cached_sizes()))
 
 
-def _crowded(heights: Iterable[int]) -> int:
+def _height_to_evict(heights: Iterable[int]) -> int:
     """Return the height to evict: the one whose neighbors are closest together. It is never the greatest height."""
-    places = [0, *sorted(heights)]
-    return places[min(range(1, len(places) - 1), key=lambda at: places[at + 1] - places[at - 1])]
+    ordered = [0, *sorted(heights)]
+    return ordered[min(range(1, len(ordered) - 1), key=lambda index: ordered[index + 1] - ordered[index - 1])]
 
 
-def _room_of(size: int) -> int:
+def _disk_usage(size: int) -> int:
     """Return the space that a file of ``size`` bytes occupies on disk."""
     return -(-size // _PAGE_BYTES) * _PAGE_BYTES

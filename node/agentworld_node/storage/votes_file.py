@@ -27,13 +27,13 @@ VOTE, PROPOSAL = "vote", "proposal"
 _COMPLETE, _INCOMPLETE = "complete", "incomplete"
 """Kinds of the marker rows. They have height 0, so older releases ignore them."""
 
-_LOG_HEADER, _FRAME_HEADER = 32, 24  # header sizes in SQLite's WAL format, in bytes
+_WAL_HEADER_BYTES, _FRAME_HEADER_BYTES = 32, 24  # header sizes in SQLite's WAL format, in bytes
 # The last byte of the WAL's magic number, if the checksums use little-endian words.
 _LITTLE_ENDIAN = 0x82
-_SUMS = Struct(">II")
+_CHECKSUM = Struct(">II")
 
 
-class Signed(NamedTuple):
+class SignedMessage(NamedTuple):
     """An encoded message that this validator has signed for a height. ``kind`` is ``vote`` or ``proposal``."""
 
     height: int
@@ -48,20 +48,20 @@ class VotesFile(SqliteFile):
     """
 
     name = "votes"
-    busy = "another process uses the votes"
-    patience_seconds = 5.0
+    busy_message = "another process uses the votes"
+    busy_timeout_seconds = 5.0
     settings = ("journal_mode=WAL",)
 
     def _prepare(self) -> None:
         version = self._create_or_check([_TABLE], application_id=_APPLICATION_ID, version=FORMAT)
         if version > FORMAT:
             raise NewerFormat("the file of votes", version, known=FORMAT, field=str(self._path))
-        self._check_whole()
+        self._run_integrity_check()
 
-    def _damaged(self, reason: str) -> VotesMissing:
+    def _damage_error(self, reason: str) -> VotesMissing:
         return VotesMissing(self._path, reason)
 
-    def put(self, *signed: Signed) -> None:
+    def put(self, *signed: SignedMessage) -> None:
         """Store signed messages durably, and delete the messages that are two or more heights older than the last
         one.
         """
@@ -75,15 +75,15 @@ class VotesFile(SqliteFile):
 
     def mark(self, *, is_complete: bool, height: int) -> None:
         """Store a marker that the vote record is incomplete, or that it is complete from ``height`` on."""
-        marker = Signed(0, _COMPLETE if is_complete else _INCOMPLETE, height.to_bytes(8, "big"))
+        marker = SignedMessage(0, _COMPLETE if is_complete else _INCOMPLETE, height.to_bytes(8, "big"))
         with self._transaction() as connection:
             connection.execute("DELETE FROM signed WHERE kind = ?", (_INCOMPLETE,))
             connection.execute("INSERT INTO signed (height, kind, message) VALUES (?, ?, ?)", marker)
 
-    def above(self, height: int) -> list[Signed]:
+    def above(self, height: int) -> list[SignedMessage]:
         """Return the stored messages for heights above ``height``, in the order in which they were stored."""
         rows = self._rows("SELECT height, kind, message FROM signed WHERE height > ? ORDER BY number", height)
-        return [Signed(*row) for row in rows]
+        return [SignedMessage(*row) for row in rows]
 
     @property
     def highest(self) -> int:
@@ -104,7 +104,7 @@ class VotesFile(SqliteFile):
         )
 
 
-def check_log(path: Path) -> None:
+def check_wal(path: Path) -> None:
     """Raise VotesMissing if the WAL of the vote database is damaged before its last transaction.
 
     SQLite treats everything after an invalid frame as a write that a power failure has interrupted, and silently drops
@@ -113,25 +113,32 @@ def check_log(path: Path) -> None:
 
     No process may write to the database during the check.
     """
-    log = path.with_name(path.name + "-wal")
-    data = log.read_bytes() if log.exists() else b""
-    page_size, mark, known = int.from_bytes(data[8:12], "big"), data[16:24], data[24:_LOG_HEADER]
+    wal = path.with_name(path.name + "-wal")
+    data = wal.read_bytes() if wal.exists() else b""
+    page_size, salt, previous_checksum = int.from_bytes(data[8:12], "big"), data[16:24], data[24:_WAL_HEADER_BYTES]
     words = Struct("<II" if data[3:4] == bytes([_LITTLE_ENDIAN]) else ">II")
-    is_damaged, passed_over, length = False, 0, _FRAME_HEADER + page_size
-    for at in range(_LOG_HEADER, len(data) - length + 1, length):  # a partial frame at the end is a torn write
-        header, page = data[at : at + _FRAME_HEADER], data[at + _FRAME_HEADER : at + length]
-        is_ours = header[8:16] == mark  # otherwise the frame is left over from before the WAL was reset
-        is_damaged = is_damaged or not is_ours or _sum(header[:8] + page, known, words) != header[16:]
-        known = header[16:]
-        passed_over += is_damaged and is_ours and any(header[4:8])  # nonzero in the last frame of a transaction
-    if passed_over > 1:
-        raise VotesMissing(path, f"{log.name} is damaged")
+    is_damaged, dropped_commits, frame_bytes = False, 0, _FRAME_HEADER_BYTES + page_size
+    for offset in range(
+        _WAL_HEADER_BYTES, len(data) - frame_bytes + 1, frame_bytes
+    ):  # a partial frame at the end is a torn write
+        header, page = (
+            data[offset : offset + _FRAME_HEADER_BYTES],
+            data[offset + _FRAME_HEADER_BYTES : offset + frame_bytes],
+        )
+        is_current = header[8:16] == salt  # otherwise the frame is left over from before the WAL was reset
+        is_damaged = (
+            is_damaged or not is_current or _frame_checksum(header[:8] + page, previous_checksum, words) != header[16:]
+        )
+        previous_checksum = header[16:]
+        dropped_commits += is_damaged and is_current and any(header[4:8])  # nonzero in the last frame of a transaction
+    if dropped_commits > 1:
+        raise VotesMissing(path, f"{wal.name} is damaged")
 
 
-def _sum(data: bytes, before: bytes, words: Struct) -> bytes:
+def _frame_checksum(data: bytes, previous_checksum: bytes, words: Struct) -> bytes:
     """Return SQLite's checksum of a WAL frame, which continues from the checksum of the previous frame."""
-    first, second = _SUMS.unpack(before)
-    for one, other in words.iter_unpack(data):
-        first = (first + one + second) & 0xFFFFFFFF
-        second = (second + other + first) & 0xFFFFFFFF
-    return _SUMS.pack(first, second)
+    first, second = _CHECKSUM.unpack(previous_checksum)
+    for even_word, odd_word in words.iter_unpack(data):
+        first = (first + even_word + second) & 0xFFFFFFFF
+        second = (second + odd_word + first) & 0xFFFFFFFF
+    return _CHECKSUM.pack(first, second)

@@ -48,12 +48,12 @@ if sys.version_info >= (3, 14):
 else:
     from backports import zstd
 
-WORLD = "world.sqlite"
+WORLD_DB = "world.sqlite"
 """The file name of the world database in a data directory."""
 FORMAT = 2
 """The format version of the data directory, stored in the database's ``user_version``. Format 1 had no such file."""
 _APPLICATION_ID = 0x61775732
-_NOTES = (
+_EVENT_INDEX_TABLES = (
     # The event index, which finds blocks without reading them. For each block, it has a ``fingerprint`` of every event
     # name (``kinds``) and of every agent (``agents``). The two tables are separate, so that a search of the short rows
     # does not have to read the long ones. A block may have no entry.
@@ -61,7 +61,7 @@ _NOTES = (
     "CREATE TABLE IF NOT EXISTS agents (height INTEGER PRIMARY KEY, marks BLOB NOT NULL)",
 )
 _TABLES = (
-    *_NOTES,
+    *_EVENT_INDEX_TABLES,
     "CREATE TABLE facts (name TEXT PRIMARY KEY, value NOT NULL) WITHOUT ROWID",
     # The location of each blob: ``size`` bytes at offset ``start`` in the uncompressed content of a place.
     """CREATE TABLE blobs (
@@ -105,7 +105,7 @@ _TABLES = (
     "CREATE INDEX pinned_by ON pinned (pin)",
 )
 # Queries for the places on which the tables ``blobs``, ``shares`` and ``content`` disagree.
-_AT_ODDS = (
+_INCONSISTENT_PLACES = (
     "SELECT place FROM (SELECT place, count(*) FROM blobs GROUP BY place EXCEPT SELECT place, blobs FROM shares)",
     "SELECT place FROM shares WHERE place NOT IN (SELECT place FROM blobs)",
     "SELECT place FROM shares WHERE place NOT IN (SELECT place FROM content)",
@@ -120,17 +120,17 @@ INSERT INTO receipts VALUES (?, ?, ?) ON CONFLICT (action) DO UPDATE
 SET height = excluded.height, position = excluded.position
 WHERE ? OR (excluded.height, excluded.position) < (receipts.height, receipts.position)
 """
-COMPRESSED_BYTES = 160
+MIN_COMPRESSED_BYTES = 160
 """Shorter content is not compressed. It consists mostly of hashes, keys and signatures, which do not compress."""
-COMPRESSION = 1
+COMPRESSION_LEVEL = 1
 """The zstd level. Higher levels take twice as long and save only a few bytes."""
 MAX_PINS = 10_000
-MAX_PINNED = 10_000_000
-_TOGETHER = 512  # keys or rows per statement; every SQLite version allows 999 parameters
+MAX_PINNED_BLOBS = 10_000_000
+_QUERY_BATCH_SIZE = 512  # keys or rows per statement; every SQLite version allows 999 parameters
 _CACHE_KIB = 16 * 1024
 _PAGE_BYTES = 4096
-_LOG_BYTES = 64 * 1024 * 1024
-_READ_MS = 100  # how long a checkpoint waits for readers; enough for short queries
+_WAL_LIMIT_BYTES = 64 * 1024 * 1024
+_READER_WAIT_MS = 100  # how long a checkpoint waits for readers; enough for short queries
 
 
 class BlockRow(NamedTuple):
@@ -161,7 +161,7 @@ class BlobEntry(NamedTuple):
     size: int
 
 
-class Link(NamedTuple):
+class BlobRef(NamedTuple):
     """A reference to a required blob, with its role (such as ``batch`` or ``chunk``) and the height of its block."""
 
     blob_hash: str
@@ -186,29 +186,29 @@ class WorldFile(SqliteFile):
     """
 
     name = "world file"
-    busy = "another process writes into the world file"
-    patience_seconds = 10.0
+    busy_message = "another process writes into the world file"
+    busy_timeout_seconds = 10.0
     settings = (
         f"page_size={_PAGE_BYTES}",
         "auto_vacuum=INCREMENTAL",
         "journal_mode=WAL",
         "wal_autocheckpoint=0",  # ``checkpoint`` runs in the background, so no commit has to wait for one
-        f"journal_size_limit={_LOG_BYTES}",  # the WAL can grow much larger during a long read by another process
+        f"journal_size_limit={_WAL_LIMIT_BYTES}",  # the WAL can grow much larger during a long read by another process
         f"cache_size=-{_CACHE_KIB}",
     )
 
     def __init__(self, path: Path, *, uri: str = "", settings: Sequence[str] = (), files: FileSystem = LOCAL_FILES):
         """Open or create the database. Read-only and temporary databases pass their own ``uri`` and ``settings``."""
         self._reader: sqlite3.Connection | None = None
-        self._reading = threading.RLock()
-        self._writer = 0  # the id of the thread that is in a transaction, or 0
+        self._reader_lock = threading.RLock()
+        self._writer_thread = 0  # the id of the thread that is in a transaction, or 0
         self._synchronous = ""
         self.is_damaged = False
         self.on_damaged: Callable[[WorldFileDamaged], object] = lambda _error: None
         """Called, from any thread, when a part of the database turns out to be unreadable."""
-        self.unsettled_bytes = 0
+        self.uncheckpointed_bytes = 0
         """An estimate of the bytes that were written to the WAL since the last checkpoint."""
-        self._checkpointing = threading.Lock()  # acquired before the connection's lock
+        self._checkpoint_lock = threading.Lock()  # acquired before the connection's lock
         self._checkpointed_version = 0  # the data version at the end of the last checkpoint
         self._is_checkpoint_complete = False
         super().__init__(path, uri=uri, settings=settings, files=files)
@@ -216,10 +216,10 @@ class WorldFile(SqliteFile):
             # early format 2 files have no event index
             if not self._rows("SELECT 1 FROM sqlite_master WHERE name = 'agents'"):
                 with self.transaction() as connection:
-                    for statement in _NOTES:
+                    for statement in _EVENT_INDEX_TABLES:
                         connection.execute(statement)
             # With a connection of their own, reads do not wait while a write is being synced.
-            with self._typed():
+            with self._translate_errors():
                 self._reader = self._connect(timeout_seconds=0)
             self._checkpointed_version = self._data_version()
 
@@ -240,25 +240,25 @@ class WorldFile(SqliteFile):
 
     def integrity_checks(self) -> list[Callable[[], None]]:
         """Return the steps of the full integrity check, so that a caller can report progress and resume."""
-        return [self._check_structure, *(partial(self._check_places, query) for query in _AT_ODDS)]
+        return [self._check_structure, *(partial(self._check_places, query) for query in _INCONSISTENT_PLACES)]
 
     def _check_structure(self) -> None:
-        with self._using():
-            self._check_whole()
+        with self._use_connection():
+            self._run_integrity_check()
 
     def _check_places(self, query: str) -> None:
-        with self._using() as connection:
+        with self._use_connection() as connection:
             if row := connection.execute(f"{query} LIMIT 1").fetchone():
-                raise self._damaged(f"its tables do not agree on the blobs at place {row[0]}")
+                raise self._damage_error(f"its tables do not agree on the blobs at place {row[0]}")
 
-    def _damaged(self, reason: str) -> WorldFileDamaged:
+    def _damage_error(self, reason: str) -> WorldFileDamaged:
         self.is_damaged, error = True, WorldFileDamaged(reason, file=self._path)
         self.on_damaged(error)
         return error
 
     def close(self) -> None:
         """Close both connections. This may be called more than once."""
-        with self._reading:
+        with self._reader_lock:
             if self._reader is not None:
                 self._reader.close()
         super().close()
@@ -269,32 +269,36 @@ class WorldFile(SqliteFile):
         The transaction is on disk when the block ends. With ``durable=False``, the commit is not synced, and only
         becomes durable with the next durable transaction.
         """
-        return nullcontext(self._connection) if self._writer == threading.get_ident() else self._whole(durable=durable)
+        return (
+            nullcontext(self._connection)
+            if self._writer_thread == threading.get_ident()
+            else self._outer_transaction(durable=durable)
+        )
 
     @contextmanager
-    def _whole(self, *, durable: bool) -> Iterator[sqlite3.Connection]:
+    def _outer_transaction(self, *, durable: bool) -> Iterator[sqlite3.Connection]:
         with self._lock:
             self._set_synchronous(self._files.synchronous if durable else "NORMAL")
             with self._transaction() as connection:
-                self._writer, changed = threading.get_ident(), connection.total_changes
+                self._writer_thread, changes_before = threading.get_ident(), connection.total_changes
                 try:
                     yield connection
                 finally:
-                    self._writer = 0
+                    self._writer_thread = 0
                     # Most keys are hashes, so each changed row is usually on a different page.
-                    self.unsettled_bytes += (connection.total_changes - changed) * _PAGE_BYTES
+                    self.uncheckpointed_bytes += (connection.total_changes - changes_before) * _PAGE_BYTES
 
     def _set_synchronous(self, level: str) -> None:
         if self._synchronous != level:
-            with self._using() as connection:
+            with self._use_connection() as connection:
                 connection.execute(f"PRAGMA synchronous={level}")
             self._synchronous = level
 
     def _rows(self, query: str, *values: object) -> list[Any]:
         """Run a query on the read connection. Inside a transaction, use the write connection, to see its changes."""
-        if self._reader is None or self._writer == threading.get_ident():
+        if self._reader is None or self._writer_thread == threading.get_ident():
             return super()._rows(query, *values)
-        with self._reading, self._typed():
+        with self._reader_lock, self._translate_errors():
             return self._reader.execute(query, values).fetchall()
 
     def _write(self, statement: str, rows: Iterable[Sequence[object]]) -> int:
@@ -303,9 +307,9 @@ class WorldFile(SqliteFile):
             return connection.executemany(statement, rows).rowcount
 
     @contextmanager
-    def tables(self) -> Iterator[sqlite3.Connection]:
+    def raw_connection(self) -> Iterator[sqlite3.Connection]:
         """Yield the write connection with its lock held, for maintenance code that runs its own SQL."""
-        with self._using() as connection:
+        with self._use_connection() as connection:
             yield connection
 
     # Checkpoints and disk space
@@ -315,17 +319,17 @@ class WorldFile(SqliteFile):
 
         The WAL is then reset, unless another process is still reading from it.
         """
-        self.unsettled_bytes = 0
+        self.uncheckpointed_bytes = 0
         if self._reader is None:  # a temporary database has no WAL
             return
         # SQLite up to 3.51.2 can lose commits if a checkpoint starts on a WAL that is already fully checkpointed while
         # another connection commits (the "WAL-reset bug"). Checkpoints therefore never overlap, and one runs
         # concurrently with the writer only if the WAL has new pages.
-        with self._checkpointing, self._typed():
+        with self._checkpoint_lock, self._translate_errors():
             has_new_pages = self._data_version() != self._checkpointed_version
             if self._is_checkpoint_complete and not has_new_pages:
                 return
-            with contextlib.closing(self._connect(timeout_seconds=_READ_MS / 1000)) as connection:
+            with contextlib.closing(self._connect(timeout_seconds=_READER_WAIT_MS / 1000)) as connection:
                 if has_new_pages:
                     self._checkpointed_version, self._is_checkpoint_complete = self._data_version(), False
                     connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
@@ -348,7 +352,7 @@ class WorldFile(SqliteFile):
         return (pages - free) * _PAGE_BYTES
 
     @property
-    def free_part(self) -> float:
+    def free_fraction(self) -> float:
         """The fraction of the database's pages that are free, from 0 to 1."""
         pages, free = self._pages()
         return free / max(1, pages)
@@ -363,7 +367,7 @@ class WorldFile(SqliteFile):
         with self.transaction() as connection:
             for _ in range(pages):  # Python runs only the first step of a pragma, which frees one page
                 connection.execute("PRAGMA incremental_vacuum(1)")
-            self.unsettled_bytes += pages * _PAGE_BYTES
+            self.uncheckpointed_bytes += pages * _PAGE_BYTES
 
     # Rows that are copied from other databases, and may have gaps
 
@@ -375,10 +379,10 @@ class WorldFile(SqliteFile):
     def spans(self) -> list[tuple[int, int]]:
         """Return the first and last height of each contiguous range of stored blocks, highest range first."""
         query = "SELECT height FROM blocks WHERE height {} 1 NOT IN (SELECT height FROM blocks) ORDER BY height DESC"
-        firsts, lasts = (self._rows(query.format(beside)) for beside in "-+")
+        firsts, lasts = (self._rows(query.format(sign)) for sign in "-+")
         return [(first, last) for (first,), (last,) in zip(firsts, lasts, strict=True)]
 
-    def forget_incomplete(self, first: int, last: int) -> None:
+    def delete_incomplete_blocks(self, first: int, last: int) -> None:
         """Delete the rows of the blocks from ``first`` to ``last`` whose block, batch or certificate blob is
         missing.
         """
@@ -386,7 +390,7 @@ class WorldFile(SqliteFile):
             is_missing = f"{part} NOT IN (SELECT hash FROM blobs)"  # noqa: S608
             self._write(f"DELETE FROM blocks WHERE height BETWEEN ? AND ? AND {is_missing}", [(first, last)])  # noqa: S608
 
-    def forget_above(self, height: int) -> None:
+    def truncate_above(self, height: int) -> None:
         """Delete the rows of all blocks, receipts and snapshots above a height. Their blobs are kept."""
         with self.transaction():
             for table in ("blocks", "receipts", "snapshots", "kinds", "agents"):
@@ -420,18 +424,18 @@ class WorldFile(SqliteFile):
         compressed as one row, which saves space for blobs that are read and deleted together. Raises TooLarge if a blob
         exceeds the size limit.
         """
-        named = [(content_id(data), data) for data in items]
-        given = dict(named)
-        if (large := max(map(len, given.values()), default=0)) > MAX_BLOB_BYTES:
-            raise TooLarge(f"a blob may have {MAX_BLOB_BYTES} bytes", field="blob", value=large)
+        identified = [(content_id(data), data) for data in items]
+        blobs = dict(identified)
+        if (largest := max(map(len, blobs.values()), default=0)) > MAX_BLOB_BYTES:
+            raise TooLarge(f"a blob may have {MAX_BLOB_BYTES} bytes", field="blob", value=largest)
         with self.transaction(durable=durable):
-            new = self.lacking(given)
-            if len(new) < len(given) and (damaged := self.wrong(given.keys() - new)):
-                self.forget(damaged)
-                new += damaged
-            if new:
-                self.put_groups([new] if together else [[item] for item in new], given)
-        return [blob_hash for blob_hash, _ in named]
+            new_ids = self.lacking(blobs)
+            if len(new_ids) < len(blobs) and (damaged := self.missing_or_corrupt(blobs.keys() - new_ids)):
+                self.delete_for_rewrite(damaged)
+                new_ids += damaged
+            if new_ids:
+                self.put_groups([new_ids] if together else [[item] for item in new_ids], blobs)
+        return [blob_hash for blob_hash, _ in identified]
 
     def put_groups(self, groups: Iterable[Sequence[str]], data: Mapping[str, bytes]) -> None:
         """Store groups of blobs, each group in one content row. None of the blobs may be stored already.
@@ -440,17 +444,19 @@ class WorldFile(SqliteFile):
         """
         content, shares, blobs = [], [], []
         with self.transaction() as connection:
-            ((last,),) = connection.execute("SELECT COALESCE(MAX(place), 0) FROM content")
-            for place, group in enumerate(filter(None, groups), last + 1):
-                plain = b"".join(data[item] for item in group)
-                packed = zstd.compress(plain, COMPRESSION) if len(plain) >= COMPRESSED_BYTES else plain
-                content.append((place, " ".join(str(len(data[item])) for item in group), min(plain, packed, key=len)))
+            ((last_place,),) = connection.execute("SELECT COALESCE(MAX(place), 0) FROM content")
+            for place, group in enumerate(filter(None, groups), last_place + 1):
+                plain = b"".join(data[blob_hash] for blob_hash in group)
+                compressed = zstd.compress(plain, COMPRESSION_LEVEL) if len(plain) >= MIN_COMPRESSED_BYTES else plain
+                content.append(
+                    (place, " ".join(str(len(data[blob_hash])) for blob_hash in group), min(plain, compressed, key=len))
+                )
                 shares.append((place, len(group)))
                 start = 0
-                for item in group:
-                    blobs.append((bytes.fromhex(item), place, start, len(data[item])))
-                    start += len(data[item])
-            self.unsettled_bytes += sum(len(stored) for _, _, stored in content)
+                for blob_hash in group:
+                    blobs.append((bytes.fromhex(blob_hash), place, start, len(data[blob_hash])))
+                    start += len(data[blob_hash])
+            self.uncheckpointed_bytes += sum(len(stored) for _, _, stored in content)
             connection.executemany("INSERT INTO content VALUES (?, ?, ?)", content)
             connection.executemany("INSERT INTO shares VALUES (?, ?)", shares)
             # Inserting many rows is much faster in key order.
@@ -460,38 +466,38 @@ class WorldFile(SqliteFile):
         """Return a blob. Raises BlobNotFound if it is missing, and BlobCorrupt if it does not match its content id."""
         query = "SELECT start, size, sizes, data FROM blobs JOIN content USING (place) WHERE hash = ?"
         for start, size, sizes, data in self._rows(query, _key(blob_hash)):
-            found = (_plain(sizes, data) or b"")[start : start + size]
-            if content_id(found) != blob_hash:
+            blob = (_decompress(sizes, data) or b"")[start : start + size]
+            if content_id(blob) != blob_hash:
                 raise BlobCorrupt(blob_hash)
-            return found
+            return blob
         raise BlobNotFound(blob_hash)
 
     def get_all(self, blob_hashes: Sequence[str]) -> list[bytes]:
         """Return the blobs with these content ids, in order. Raises BlobNotFound or BlobCorrupt."""
-        found = zip(blob_hashes, self.each(blob_hashes), strict=True)
-        return [self.get(blob_hash) if data is None else data for blob_hash, data in found]
+        results = zip(blob_hashes, self.get_each(blob_hashes), strict=True)
+        return [self.get(blob_hash) if data is None else data for blob_hash, data in results]
 
-    def each(self, blob_hashes: Iterable[str]) -> Iterator[bytes | None]:
+    def get_each(self, blob_hashes: Iterable[str]) -> Iterator[bytes | None]:
         """Yield the blob for each content id in order, or None if it is missing or corrupt.
 
         Consecutive blobs in the same content row share one read. Only one content row is in memory at a time.
         """
         wanted = list(blob_hashes)
-        rows = self._found("SELECT hash, place, start, size FROM blobs WHERE hash", map(_key, wanted))
-        places = {key.hex(): where for key, *where in rows}
-        here, plain = 0, b""
+        rows = self._rows_for_keys("SELECT hash, place, start, size FROM blobs WHERE hash", map(_key, wanted))
+        places = {key.hex(): location for key, *location in rows}
+        loaded_place, plain = 0, b""
         for blob_hash in wanted:
             if blob_hash not in places:
                 yield None
                 continue
             place, start, size = places[blob_hash]
-            if place != here:
-                here, plain = place, self._content(place) or b""
+            if place != loaded_place:
+                loaded_place, plain = place, self._content(place) or b""
             data = plain[start : start + size]
             # On a mismatch, read the blob again: another thread may have moved it to a different place meanwhile.
-            yield data if content_id(data) == blob_hash else self._intact(blob_hash)
+            yield data if content_id(data) == blob_hash else self._get_or_none(blob_hash)
 
-    def _intact(self, blob_hash: str) -> bytes | None:
+    def _get_or_none(self, blob_hash: str) -> bytes | None:
         try:
             return self.get(blob_hash)
         except (BlobNotFound, BlobCorrupt):
@@ -500,16 +506,16 @@ class WorldFile(SqliteFile):
     def _content(self, place: int) -> bytes | None:
         """Return the uncompressed data of a content row, or None if the row is missing or cannot be decompressed."""
         rows = self._rows("SELECT sizes, data FROM content WHERE place = ?", place)
-        return _plain(*rows[0]) if rows else None
+        return _decompress(*rows[0]) if rows else None
 
-    def wrong(self, blob_hashes: Iterable[str]) -> list[str]:
+    def missing_or_corrupt(self, blob_hashes: Iterable[str]) -> list[str]:
         """Read the given blobs, and return the content ids of the missing and corrupt ones, without duplicates."""
         wanted = list(dict.fromkeys(blob_hashes))
-        return [item for item, data in zip(wanted, self.each(wanted), strict=True) if data is None]
+        return [item for item, data in zip(wanted, self.get_each(wanted), strict=True) if data is None]
 
     def damaged(self) -> Iterator[str]:
         """Read all blobs in storage order, and yield the content ids of the corrupt ones."""
-        with self._typed():
+        with self._translate_errors():
             rows = self._connection.execute("SELECT place, hash, start, size FROM blobs ORDER BY place")
             for place, group in itertools.groupby(rows, key=itemgetter(0)):
                 plain = self._content(place) or b""
@@ -524,22 +530,22 @@ class WorldFile(SqliteFile):
     def lacking(self, blob_hashes: Iterable[str]) -> list[str]:
         """Return the content ids that are not stored, without duplicates. This does not read any blob."""
         wanted = list(dict.fromkeys(blob_hashes))
-        found = self._found("SELECT hash FROM blobs WHERE hash", map(_key, wanted))
-        there = {key.hex() for (key,) in found}
-        return [item for item in wanted if item not in there]
+        rows = self._rows_for_keys("SELECT hash FROM blobs WHERE hash", map(_key, wanted))
+        stored = {key.hex() for (key,) in rows}
+        return [item for item in wanted if item not in stored]
 
-    def _found(self, query: str, keys: Iterable[bytes]) -> Iterator[tuple[Any, ...]]:
+    def _rows_for_keys(self, query: str, keys: Iterable[bytes]) -> Iterator[tuple[Any, ...]]:
         """Yield the rows of ``query IN (keys)``, splitting the keys over as many statements as necessary."""
         wanted = list(keys)
-        for start in range(0, len(wanted), _TOGETHER):
-            part = wanted[start : start + _TOGETHER]
-            yield from self._rows(f"{query} IN ({','.join('?' * len(part))})", *part)
+        for start in range(0, len(wanted), _QUERY_BATCH_SIZE):
+            batch = wanted[start : start + _QUERY_BATCH_SIZE]
+            yield from self._rows(f"{query} IN ({','.join('?' * len(batch))})", *batch)
 
     def delete(self, blob_hashes: Iterable[str]) -> int:
         """Delete the given blobs, except for pinned ones, and return the number of deleted blobs."""
         return self._write(_DELETE_BLOB, ((_key(item),) for item in blob_hashes))
 
-    def forget(self, blob_hashes: Iterable[str]) -> None:
+    def delete_for_rewrite(self, blob_hashes: Iterable[str]) -> None:
         """Delete blobs even if they are pinned. The caller must store them again in the same transaction."""
         self._write("DELETE FROM blobs WHERE hash = ?", ((_key(item),) for item in blob_hashes))
 
@@ -549,7 +555,9 @@ class WorldFile(SqliteFile):
         A blob that is stored or deleted during the iteration may or may not be included.
         """
         last = b""
-        while rows := self._rows("SELECT hash, size FROM blobs WHERE hash > ? ORDER BY hash LIMIT ?", last, _TOGETHER):
+        while rows := self._rows(
+            "SELECT hash, size FROM blobs WHERE hash > ? ORDER BY hash LIMIT ?", last, _QUERY_BATCH_SIZE
+        ):
             yield from (BlobEntry(key.hex(), size) for key, size in rows)
             last = rows[-1][0]
 
@@ -560,8 +568,8 @@ class WorldFile(SqliteFile):
         with self.transaction():
             values = (row.height, *map(bytes.fromhex, row[1:4]), *row[4:])
             self._write("INSERT OR REPLACE INTO blocks VALUES (?, ?, ?, ?, ?, ?, ?, ?)", [values])
-            places = ((bytes.fromhex(item.action_id), row.height, item.position, item.ok) for item in receipts)
-            self._write(_PUT_RECEIPT, places)
+            locations = ((bytes.fromhex(item.action_id), row.height, item.position, item.ok) for item in receipts)
+            self._write(_PUT_RECEIPT, locations)
 
     def block_at(self, height: int) -> BlockRow | None:
         """Return the row of the block at a height, or None if it is not stored."""
@@ -578,12 +586,12 @@ class WorldFile(SqliteFile):
     def blocks(self, start: int, end: int = sys.maxsize) -> Iterator[BlockRow]:
         """Yield the rows of the blocks from height ``start`` up to ``end``, exclusive."""
         query = "SELECT * FROM blocks WHERE height >= ? AND height < ? ORDER BY height LIMIT ?"
-        while start < end and (rows := self._rows(query, start, end, _TOGETHER)):
+        while start < end and (rows := self._rows(query, start, end, _QUERY_BATCH_SIZE)):
             yield from map(_block_row, rows)
             start = rows[-1][0] + 1
 
-    def _block(self, which: str, *values: object) -> BlockRow | None:
-        rows = self._rows(f"SELECT * FROM blocks {which}", *values)  # noqa: S608
+    def _block(self, clause: str, *values: object) -> BlockRow | None:
+        rows = self._rows(f"SELECT * FROM blocks {clause}", *values)  # noqa: S608
         return _block_row(rows[0]) if rows else None
 
     def count_actions(self, start: int, end: int) -> tuple[int, int]:
@@ -594,45 +602,47 @@ class WorldFile(SqliteFile):
         ((actions, refusals),) = self._rows(query, start, end)
         return actions, refusals
 
-    def remove_block(self, height: int, actions: Iterable[str]) -> None:
+    def remove_block(self, height: int, action_ids: Iterable[str]) -> None:
         """Delete the index rows of the block at a height, but not its blobs.
 
         ``action_ids`` lists the block's actions. Their receipt rows are deleted only if they point to this block.
         """
         with self.transaction():
-            gone = ((bytes.fromhex(item), height) for item in actions)
-            self._write("DELETE FROM receipts WHERE action = ? AND height = ?", gone)
+            rows = ((bytes.fromhex(action_id), height) for action_id in action_ids)
+            self._write("DELETE FROM receipts WHERE action = ? AND height = ?", rows)
             for table in ("blocks", "kinds", "agents"):
                 self._write(f"DELETE FROM {table} WHERE height = ?", [(height,)])  # noqa: S608
 
-    def note_events(self, notes: Iterable[tuple[int, EventKeys]]) -> None:
+    def index_events(self, entries: Iterable[tuple[int, EventKeys]]) -> None:
         """Add blocks to the event index. Each entry is a height, with the event names and agents in that block."""
-        rows = [(height, *(b"".join(set(map(mark_of, some))) for some in keys)) for height, keys in notes]
+        rows = [(height, *(b"".join(set(map(fingerprint, names))) for names in keys)) for height, keys in entries]
         with self.transaction(durable=False):
             self._write("INSERT OR IGNORE INTO kinds VALUES (?, ?)", [(height, kinds) for height, kinds, _ in rows])
             self._write("INSERT OR IGNORE INTO agents VALUES (?, ?)", [(height, agents) for height, _, agents in rows])
 
-    def heights_with(self, keys: EventKeys, start: int, end: int, *, most: int) -> list[int]:
+    def heights_with(self, keys: EventKeys, start: int, end: int, *, limit: int) -> list[int]:
         """Return up to ``limit`` heights from ``start`` up to ``end``, exclusive, that may have events matching
         ``keys``.
 
         The result can include false positives: fingerprints can collide, and a block without an index entry always
         matches.
         """
-        query, marks = "SELECT height FROM blocks", list[bytes]()
-        for table, some in zip(("kinds", "agents"), keys, strict=True):
-            query += f" LEFT JOIN {table} USING (height)" if some else ""
+        query, fingerprints = "SELECT height FROM blocks", list[bytes]()
+        for table, names in zip(("kinds", "agents"), keys, strict=True):
+            query += f" LEFT JOIN {table} USING (height)" if names else ""
         query += " WHERE height >= ? AND height < ?"
-        for table, some in zip(("kinds", "agents"), keys, strict=True):
-            if some:
-                found = " OR ".join([f"instr({table}.marks, ?)"] * len(some))
-                query += f" AND ({table}.marks IS NULL OR {found})"
-                marks += map(mark_of, some)
-        return [height for (height,) in self._rows(f"{query} ORDER BY height LIMIT ?", start, end, *marks, most)]
+        for table, names in zip(("kinds", "agents"), keys, strict=True):
+            if names:
+                matches = " OR ".join([f"instr({table}.marks, ?)"] * len(names))
+                query += f" AND ({table}.marks IS NULL OR {matches})"
+                fingerprints += map(fingerprint, names)
+        return [
+            height for (height,) in self._rows(f"{query} ORDER BY height LIMIT ?", start, end, *fingerprints, limit)
+        ]
 
-    def places_of(self, action_ids: Iterable[str]) -> dict[str, tuple[int, int]]:
+    def locate_actions(self, action_ids: Iterable[str]) -> dict[str, tuple[int, int]]:
         """Return the height and batch position of each executed action, by action id. Unknown actions are omitted."""
-        rows = self._found("SELECT action, height, position FROM receipts WHERE action", map(_key, action_ids))
+        rows = self._rows_for_keys("SELECT action, height, position FROM receipts WHERE action", map(_key, action_ids))
         return {action.hex(): (height, position) for action, height, position in rows}
 
     # Membership directories and snapshots
@@ -640,8 +650,8 @@ class WorldFile(SqliteFile):
     def put_directory(self, row: DirectoryRow) -> None:
         """Record the membership directory of an epoch. Raises StateMismatch if the epoch has a different one."""
         with self.transaction():
-            known = next((item for item in self.directories() if item.epoch == row.epoch), row)
-            if known != row:
+            existing = next((item for item in self.directories() if item.epoch == row.epoch), row)
+            if existing != row:
                 raise StateMismatch(f"epoch {row.epoch} has another directory here", field="directory", value=row.hash)
             self._write("INSERT OR IGNORE INTO directories VALUES (?, ?, ?)", [(row.epoch, _key(row.hash), row[2])])
 
@@ -650,23 +660,23 @@ class WorldFile(SqliteFile):
         rows = self._rows("SELECT * FROM directories ORDER BY epoch")
         return [DirectoryRow(epoch, key.hex(), height) for epoch, key, height in rows]
 
-    def put_snapshot(self, height: int, *, whole: bool = True) -> None:
+    def put_snapshot(self, height: int, *, complete: bool = True) -> None:
         """Record that the snapshot at a height is complete, or with ``complete=False`` that it is being deleted."""
-        self._write("INSERT OR REPLACE INTO snapshots VALUES (?, ?)", [(height, whole)])
+        self._write("INSERT OR REPLACE INTO snapshots VALUES (?, ?)", [(height, complete)])
 
-    def snapshots(self, *, whole: bool = True) -> list[int]:
+    def snapshots(self, *, complete: bool = True) -> list[int]:
         """Return the heights of the complete snapshots in ascending order, or the others with ``complete=False``."""
         return [
-            height for (height,) in self._rows("SELECT height FROM snapshots WHERE whole = ? ORDER BY height", whole)
+            height for (height,) in self._rows("SELECT height FROM snapshots WHERE whole = ? ORDER BY height", complete)
         ]
 
-    def forget_snapshot(self, height: int) -> None:
+    def delete_snapshot_row(self, height: int) -> None:
         """Delete the row of a snapshot. The caller deletes its blobs."""
         self._write("DELETE FROM snapshots WHERE height = ?", [(height,)])
 
     # Pins
 
-    def pin(self, pin: Pin, links: Iterable[Link]) -> int:
+    def pin(self, pin: Pin, links: Iterable[BlobRef]) -> int:
         """Store a pin that protects the blobs in ``links`` from deletion, and return the number of these blobs.
 
         An earlier pin of the same blob is replaced. Raises TooManyPins if the number of pins or of protected blobs
@@ -678,7 +688,7 @@ class WorldFile(SqliteFile):
             self._write("INSERT INTO pins VALUES (?, ?, ?, ?, ?)", [(key, *pin[1:])])
             rows = ((_key(link.blob_hash), key, link.kind, link.height) for link in links)
             self._write("INSERT OR IGNORE INTO pinned VALUES (?, ?, ?, ?)", rows)
-            for table, limit in (("pins", MAX_PINS), ("pinned", MAX_PINNED)):
+            for table, limit in (("pins", MAX_PINS), ("pinned", MAX_PINNED_BLOBS)):
                 if self._rows(f"SELECT count(*) FROM {table}")[0][0] > limit:  # noqa: S608
                     raise TooManyPins(f"there may be {limit} {table}", field="pins", remedy="remove a pin first")
             return self.count_pinned(pin.hash)
@@ -693,12 +703,12 @@ class WorldFile(SqliteFile):
         """Return all pins, sorted by content id."""
         return [Pin(key.hex(), *rest) for key, *rest in self._rows("SELECT * FROM pins ORDER BY hash")]
 
-    def pinned(self) -> Iterator[Link]:
+    def pinned(self) -> Iterator[BlobRef]:
         """Yield every blob that a pin protects, once each, sorted by content id."""
         last = b""
         query = "SELECT hash, kind, height FROM pinned WHERE hash > ? GROUP BY hash ORDER BY hash LIMIT ?"
-        while rows := self._rows(query, last, _TOGETHER):
-            yield from (Link(key.hex(), kind, height) for key, kind, height in rows)
+        while rows := self._rows(query, last, _QUERY_BATCH_SIZE):
+            yield from (BlobRef(key.hex(), kind, height) for key, kind, height in rows)
             last = rows[-1][0]
 
     def count_pinned(self, blob_hash: str) -> int:
@@ -711,7 +721,7 @@ def _block_row(row: Sequence[Any]) -> BlockRow:
     return BlockRow(height, block.hex(), batch.hex(), certificate.hex(), *rest)
 
 
-def mark_of(key: str) -> bytes:
+def fingerprint(key: str) -> bytes:
     """Return the three-byte hash that represents an event name or an agent id in the event index.
 
     Collisions are rare, and only cause false positives.
@@ -727,14 +737,14 @@ def _key(blob_hash: str) -> bytes:
     return bytes.fromhex(blob_hash)
 
 
-def blobs_of(sizes: str, data: bytes) -> list[bytes]:
+def split_content(sizes: str, data: bytes) -> list[bytes]:
     """Split a row of the ``content`` table into its blobs. Return an empty list if it cannot be decompressed."""
-    plain = _plain(sizes, data)
+    plain = _decompress(sizes, data)
     ends = list(itertools.accumulate(map(int, sizes.split()))) if plain is not None else []
     return [(plain or b"")[begin:end] for begin, end in itertools.pairwise([0, *ends])]
 
 
-def _plain(sizes: str, data: bytes) -> bytes | None:
+def _decompress(sizes: str, data: bytes) -> bytes | None:
     """Return the uncompressed data of a content row, or None if it is damaged.
 
     The data is compressed exactly if its length differs from the sum of ``sizes``.

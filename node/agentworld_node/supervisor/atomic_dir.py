@@ -27,7 +27,7 @@ def new_folder(folder: Path, *, keep: str = "") -> Iterator[Path]:
     temporary = target.with_name(f".{target.name}.new")
     with typed_errors("making the folder of the world", temporary):
         temporary.mkdir(parents=True, exist_ok=True, mode=0o700)
-        lock = take_lock(LOCAL_FILES.lock, temporary / "lock", what="makes a world in this folder")
+        lock = take_lock(LOCAL_FILES.lock, temporary / "lock", activity="makes a world in this folder")
     try:
         with typed_errors("removing what was left of a world that was not finished", temporary):
             _clear(temporary, keep)
@@ -35,7 +35,7 @@ def new_folder(folder: Path, *, keep: str = "") -> Iterator[Path]:
         with typed_errors("putting the world in place", target):
             sync_tree(temporary)
             LOCAL_FILES.rename(temporary, target)
-            LOCAL_FILES.sync_folder(target.parent)
+            LOCAL_FILES.sync_dir(target.parent)
     except BaseException:
         if keep and (temporary / keep).exists():
             with suppress(OSError):  # the original error matters more, and the next attempt clears the folder again

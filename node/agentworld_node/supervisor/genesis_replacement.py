@@ -10,11 +10,11 @@ from agentworld_client.util.os_errors import system_refused
 from agentworld_core.errors import InvalidField
 from agentworld_node.ledger.data_dir import read_world
 from agentworld_node.storage.audit_log import AUDIT
-from agentworld_node.storage.world_file import WORLD
+from agentworld_node.storage.world_file import WORLD_DB
 
 # These files contain the genesis hash. The record of votes must stay in place: a vote does not name its genesis, so a
 # validator that forgot its votes for block 1 would sign that height a second time, which counts as equivocation.
-_GENESIS_FILES = (f"{WORLD}-wal", f"{WORLD}-shm", WORLD, AUDIT)
+_GENESIS_FILES = (f"{WORLD_DB}-wal", f"{WORLD_DB}-shm", WORLD_DB, AUDIT)
 
 
 def set_aside_genesis_data(data_dirs: Sequence[Path], backup_dir: Path) -> None:

@@ -81,7 +81,11 @@ class PastStates:
         """Computes the states that no file has, as in a copy of a world, without haste: it happens once."""
         heights = range(self._interval, self.ledger.height, self._interval)
         for height in await asyncio.to_thread(self.files.lacking, heights):
-            if self.ledger.first_height > 1 or not self.ledger.executes or not self.files.takes(self.ledger.chain.tree):
+            if (
+                self.ledger.first_height > 1
+                or not self.ledger.executes
+                or not self.files.has_space_for(self.ledger.chain.tree)
+            ):
                 return
             try:
                 self._write(await self._rebuilt(height))

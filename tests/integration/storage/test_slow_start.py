@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_node.storage.world_file import WORLD, WorldFile
+from agentworld_node.storage.world_file import WORLD_DB, WorldFile
 from tests.integration.node.cluster_of_nodes import NodeProcess, cluster, until
 from tests.unit.node.material import Material, registrations
 from tests.unit.node.storage.damage import flip_page
@@ -72,7 +72,7 @@ async def test_a_rebuild_answers_the_probes_and_resumes_after_a_kill(tmp_path: P
         await world.commit("v0", registrations(3)[1])
         head = await world.same_head()
         await node.stop()
-        await asyncio.to_thread(pad_and_damage, Path(material.config("v0").data_folder, WORLD))
+        await asyncio.to_thread(pad_and_damage, Path(material.config("v0").data_folder, WORLD_DB))
 
         arguments = node.command()[3:]
         with pytest.MonkeyPatch.context() as patched:

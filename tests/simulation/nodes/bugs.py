@@ -41,7 +41,7 @@ from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.membership.draft_exchange import DraftExchange
 from agentworld_node.membership.revocation_sync import RevocationComparer
 from agentworld_node.membership.service import MembershipRole, SharedRevocations
-from agentworld_node.storage.votes_file import Signed, VotesFile
+from agentworld_node.storage.votes_file import SignedMessage, VotesFile
 from agentworld_node.sync import peer_discovery
 from agentworld_node.sync.block_sync import Synchronizer
 from agentworld_node.sync.signed_set import SharedEvidence, SignedSet, SignedSetExchange
@@ -116,7 +116,7 @@ def forget_votes_in_use(patch: pytest.MonkeyPatch) -> None:
     """Removes everything, whatever is decided, whenever a vote is stored."""
     put = VotesFile.put
 
-    def forgetting(self: VotesFile, *signed: Signed) -> None:
+    def forgetting(self: VotesFile, *signed: SignedMessage) -> None:
         put(self, *signed)
         with self._transaction() as connection:
             connection.execute("DELETE FROM signed")

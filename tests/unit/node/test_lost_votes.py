@@ -23,7 +23,7 @@ from agentworld_core.messages import PREVOTE, Round, Vote
 from agentworld_core.signing import sign
 from agentworld_node.cli.commands.store import store_app
 from agentworld_node.ledger.ledger import Ledger
-from agentworld_node.storage.votes_file import VOTE, Signed, VotesFile
+from agentworld_node.storage.votes_file import VOTE, SignedMessage, VotesFile
 from tests.unit.core.consensus.bench import make_block
 from tests.unit.core.consensus.bench import vote as bench_vote
 from tests.unit.core.ledger.chains import Chain
@@ -252,11 +252,11 @@ async def test_a_report_contains_the_proposal_that_waits_for_the_next_height(tmp
 def test_new_votes_do_not_complete_a_record_that_is_marked_incomplete(tmp_path: Path) -> None:
     with VotesFile(tmp_path / "votes.sqlite") as votes:
         votes.mark(is_complete=False, height=5)
-        votes.put(Signed(5, VOTE, b"signed during the replay"))
+        votes.put(SignedMessage(5, VOTE, b"signed during the replay"))
         assert not votes.record().is_complete
         votes.mark(is_complete=True, height=6)
         assert votes.record().is_complete
-        votes.put(Signed(6, VOTE, b"signed after the recovery"))
+        votes.put(SignedMessage(6, VOTE, b"signed after the recovery"))
         assert votes.record().is_complete
 
 

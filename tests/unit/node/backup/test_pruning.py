@@ -188,7 +188,7 @@ async def test_no_table_grows_with_the_history(pruned: PruningWorld) -> None:
         await pruned.pruned_through(height - 2)
         ledger = pruned.validator.node.ledger
         await ledger.retention.delete_archived()
-        with ledger._world.tables() as connection:
+        with ledger._world.raw_connection() as connection:
             tables = [name for (name,) in connection.execute("SELECT name FROM sqlite_schema WHERE type = 'table'")]
             return {name: connection.execute(f"SELECT count(*) FROM {name}").fetchone()[0] for name in tables}
 

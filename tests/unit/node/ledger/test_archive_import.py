@@ -25,7 +25,7 @@ from agentworld_node.ledger.archive_import import import_archive
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.offline import FolderSource
 from agentworld_node.storage.errors import FolderLocked, StorageFailed, StorageFull
-from agentworld_node.storage.filesystem import LOCAL_FILES, make_folders, sync_tree
+from agentworld_node.storage.filesystem import LOCAL_FILES, create_dirs, sync_tree
 from agentworld_node.storage.world_file import WorldFile
 from tests.unit.client.chain_source import ChainSource, a_chain
 from tests.unit.core.ledger.chains import Chain
@@ -159,14 +159,14 @@ class TestWhatIsRefused:
         if what == "file":
             place.write_text("mine")
         else:
-            make_folders(LOCAL_FILES, place / "mine")
+            create_dirs(LOCAL_FILES, place / "mine")
         before = names_in(tmp_path)
         with pytest.raises(InvalidField, match="not an empty folder"):
             await import_archive(archive, place)
         assert names_in(tmp_path) == before
 
     async def test_another_import_into_the_same_place(self, archive: Path, tmp_path: Path) -> None:
-        make_folders(LOCAL_FILES, tmp_path / ".data.import")
+        create_dirs(LOCAL_FILES, tmp_path / ".data.import")
         lock = LOCAL_FILES.lock(tmp_path / ".data.import" / "lock")
         with pytest.raises(FolderLocked):
             await import_archive(archive, tmp_path / "data")
@@ -253,14 +253,14 @@ async def test_the_folder_gets_its_name_only_when_all_of_it_is_on_the_disk(
 async def test_a_folder_whose_name_may_not_survive_a_crash_is_taken_away_again(
     archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    sync_folder = LOCAL_FILES.sync_folder
+    sync_folder = LOCAL_FILES.sync_dir
 
     def fail(folder: Path) -> None:
         if (tmp_path / "data").exists():
             raise OSError(5, "Input/output error")
         sync_folder(folder)
 
-    monkeypatch.setattr(LOCAL_FILES, "sync_folder", fail)
+    monkeypatch.setattr(LOCAL_FILES, "sync_dir", fail)
     with pytest.raises(StorageFailed):
         await import_archive(archive, tmp_path / "data")
     assert names_in(tmp_path) == ["world.tar"]

@@ -569,10 +569,10 @@ class TestFailingDisk:
             await ledger.persistence.write(lambda: threads.append(threading.get_ident()), is_small=True)
 
         await write()
-        ledger._world.unsettled_bytes = CHECKPOINT_BYTES + 1
+        ledger._world.uncheckpointed_bytes = CHECKPOINT_BYTES + 1
         await write()
         await asyncio.sleep(0)  # in which the checkpoint begins
-        ledger._world.unsettled_bytes = 0
+        ledger._world.uncheckpointed_bytes = 0
         await write()
         settled.set()
         assert [thread == threading.get_ident() for thread in threads] == [True, True, False]

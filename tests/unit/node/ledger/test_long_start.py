@@ -21,7 +21,7 @@ from agentworld_node.ledger import migration, recovery
 from agentworld_node.ledger.data_dir import DataFolder, read_world
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage import format_v1
-from agentworld_node.storage.world_file import WORLD, WorldFile
+from agentworld_node.storage.world_file import WORLD_DB, WorldFile
 from tests.unit.node.ledger.test_migration import Killed, Life, contents
 from tests.unit.node.maintenance.folders import change, fill, long_chain
 from tests.unit.node.storage.damage import flip_page
@@ -63,9 +63,9 @@ def intact(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def damaged_copy(intact: Path, folder: Path, table: str) -> Path:
     shutil.copytree(intact, folder)
     change(folder, "UPDATE facts SET value = 'damaged' WHERE name = 'in_use'")
-    with contextlib.closing(sqlite3.connect(folder / WORLD)) as connection:
+    with contextlib.closing(sqlite3.connect(folder / WORLD_DB)) as connection:
         (page,) = connection.execute("SELECT rootpage FROM sqlite_master WHERE name = ?", (table,)).fetchone()
-    flip_page(folder / WORLD, page=page)
+    flip_page(folder / WORLD_DB, page=page)
     return folder
 
 
@@ -91,7 +91,7 @@ def test_a_rebuild_finishes_although_every_start_is_killed(intact: Path, tmp_pat
     folder = damaged_copy(intact, tmp_path / "data", table)
     assert any(not open_until_killed(folder, writes=12) for _ in range(40))
     assert contents_of(folder) == contents_of(intact)
-    assert sorted(path.name for path in folder.glob(f"{WORLD}*")) == [WORLD, f"{WORLD}.damaged-1"]
+    assert sorted(path.name for path in folder.glob(f"{WORLD_DB}*")) == [WORLD_DB, f"{WORLD_DB}.damaged-1"]
 
 
 @pytest.mark.slow
@@ -109,27 +109,27 @@ def test_a_rebuild_gives_the_same_result_wherever_it_is_killed(intact: Path, tmp
 def test_a_backup_that_replaces_the_damaged_file_ends_the_rebuild(intact: Path, tmp_path: Path) -> None:
     folder = damaged_copy(intact, tmp_path / "data", "kinds")
     assert open_until_killed(folder, writes=12)
-    shutil.copy2(intact / WORLD, folder)
+    shutil.copy2(intact / WORLD_DB, folder)
     DataFolder.open(folder).close()
-    assert [path.name for path in folder.glob(f"{WORLD}*")] == [WORLD]
+    assert [path.name for path in folder.glob(f"{WORLD_DB}*")] == [WORLD_DB]
     assert contents_of(folder) == contents_of(intact)
 
 
 def test_a_rebuild_starts_again_if_its_own_file_is_damaged(intact: Path, tmp_path: Path) -> None:
     folder = damaged_copy(intact, tmp_path / "data", "kinds")
     assert open_until_killed(folder, writes=12)
-    flip_page(folder / f"{WORLD}.new", page=1)
+    flip_page(folder / f"{WORLD_DB}.new", page=1)
     DataFolder.open(folder).close()
     assert contents_of(folder) == contents_of(intact)
 
 
 def test_a_linked_file_is_rebuilt_on_its_own_disk(intact: Path, tmp_path: Path) -> None:
-    folder, target = damaged_copy(intact, tmp_path / "data", "kinds"), tmp_path / "large" / WORLD
+    folder, target = damaged_copy(intact, tmp_path / "data", "kinds"), tmp_path / "large" / WORLD_DB
     target.parent.mkdir()
-    (folder / WORLD).rename(target)
-    (folder / WORLD).symlink_to(target)
+    (folder / WORLD_DB).rename(target)
+    (folder / WORLD_DB).symlink_to(target)
     DataFolder.open(folder).close()
-    assert (folder / WORLD).resolve() == target.resolve()
+    assert (folder / WORLD_DB).resolve() == target.resolve()
     assert contents_of(folder) == contents_of(intact)
 
 
@@ -139,12 +139,12 @@ def test_an_integrity_check_does_not_repeat_finished_steps(
     folder = shutil.copytree(intact, tmp_path / "data")
     change(folder, "UPDATE facts SET value = 'another place' WHERE name = 'in_use'")
     full_scans = []
-    monkeypatch.setattr(WorldFile, "_check_whole", lambda world: full_scans.append(world.folder))
+    monkeypatch.setattr(WorldFile, "_run_integrity_check", lambda world: full_scans.append(world.folder))
 
     def kill(_world: WorldFile) -> None:
         raise Killed
 
-    with contextlib.closing(sqlite3.connect(folder / WORLD)) as other, pytest.MonkeyPatch.context() as patched:
+    with contextlib.closing(sqlite3.connect(folder / WORLD_DB)) as other, pytest.MonkeyPatch.context() as patched:
         # The last connection that closes writes to the file, which a killed process does not do.
         other.execute("SELECT * FROM facts").fetchall()
         patched.setattr(WorldFile, "spans", kill)
@@ -153,7 +153,7 @@ def test_an_integrity_check_does_not_repeat_finished_steps(
         patched.undo()
         DataFolder.open(folder).close()
     assert full_scans == [folder]
-    assert [path.name for path in folder.glob(f"{WORLD}*")] == [WORLD]
+    assert [path.name for path in folder.glob(f"{WORLD_DB}*")] == [WORLD_DB]
 
 
 @pytest.mark.slow

@@ -24,7 +24,7 @@ from agentworld_node.ledger.records import EVIDENCE, REVOCATION, votes_above
 from agentworld_node.storage import format_v1
 from agentworld_node.storage.errors import StorageFull, VotesMissing
 from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
-from agentworld_node.storage.world_file import WORLD, WorldFile
+from agentworld_node.storage.world_file import WORLD_DB, WorldFile
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.world.agents import action
 from tests.unit.node.maintenance.folders import files_below, fill, long_chain
@@ -108,7 +108,7 @@ def test_what_people_and_the_node_have_signed_comes_along(copied: Callable[[str]
         assert ([vote.phase for vote in signed.votes], len(signed.proposals)) == ([PREVOTE, PRECOMMIT], 1)
         assert data.votes.highest == LAST + 1
         assert [(pin.height, pin.note) for pin in data.world.pins()] == [(9, "kept")]
-        assert data.world.wrong(link.blob_hash for link in data.world.pinned()) == []
+        assert data.world.missing_or_corrupt(link.blob_hash for link in data.world.pinned()) == []
 
 
 @pytest.mark.parametrize("name", NAMES)
@@ -179,7 +179,7 @@ def test_it_goes_on_wherever_it_was_killed(copied: Callable[[str], Path], kept: 
     for writes in itertools.count():
         shutil.rmtree(folder)
         if name == "pruned":  # somebody went back to the earlier release by a copy, beside what the later one had left
-            format_v1.guard(folder, files=LOCAL_FILES)
+            format_v1.install_guard(folder, files=LOCAL_FILES)
         shutil.copytree(kept[name], folder, dirs_exist_ok=True)
         with pytest.MonkeyPatch.context() as patched:
             Life(patched, writes)
@@ -201,7 +201,7 @@ def test_it_goes_on_wherever_it_was_killed(copied: Callable[[str], Path], kept: 
 def test_results_that_a_crash_has_taken_come_from_executing_again(copied: Callable[[str], Path]) -> None:
     folder = copied("whole")
     genesis, block = genesis_of(folder), encode(logged(folder)[LAST].block)
-    last = next(path for path in format_v1.blob_places(folder) if path.is_file() and block in path.read_bytes())
+    last = next(path for path in format_v1.blob_locations(folder) if path.is_file() and block in path.read_bytes())
     os.truncate(last, last.read_bytes().index(block))
     (folder / "index.sqlite").unlink()
     with DataFolder.open(folder) as data:
@@ -270,7 +270,7 @@ def test_without_any_log_it_is_not_known_either(copied: Callable[[str], Path]) -
 def world_file(tmp_path: Path) -> Path:
     """A closed one, with all in it in the file itself."""
     asyncio.run(fill(tmp_path, long_chain(LAST)))
-    return tmp_path / WORLD
+    return tmp_path / WORLD_DB
 
 
 def rescued(path: Path) -> dict[str, object]:
@@ -282,7 +282,7 @@ def rescued(path: Path) -> dict[str, object]:
 @pytest.mark.slow
 def test_a_lost_page_costs_what_was_stored_in_it(world_file: Path) -> None:
     """Rows of blocks and receipts, and where blobs are, follow from the blobs."""
-    with WorldFile.reading(world_file) as world:
+    with WorldFile.open_read_only(world_file) as world:
         before = contents(world)
     assert rescued(world_file) == before
     whole, pages = world_file.read_bytes(), world_file.stat().st_size // 4096
@@ -319,5 +319,5 @@ def test_a_disk_without_room_for_the_new_file_costs_nothing(world_file: Path) ->
             pass
         finally:
             resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
-    with WorldFile.reading(world_file) as world:
+    with WorldFile.open_read_only(world_file) as world:
         assert contents(world) == before

@@ -12,7 +12,7 @@ from agentworld_node.ledger.data_dir import DataFolder
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.maintenance.check import check
 from agentworld_node.storage.errors import FolderLocked, VotesMissing
-from agentworld_node.storage.votes_file import VOTE, Signed, VotesFile
+from agentworld_node.storage.votes_file import VOTE, SignedMessage, VotesFile
 from agentworld_node.storage.world_file import WorldFile
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.node.maintenance.folders import change, files_below, needed_blobs, sign_for
@@ -105,7 +105,7 @@ def test_votes_that_are_lost_are_told(folder: Path, how: str) -> None:
 def test_votes_that_are_lost_with_a_part_of_their_log_are_told(folder: Path, tmp_path: Path) -> None:
     with VotesFile(folder / "votes.sqlite") as votes:
         for number in range(5):
-            votes.put(Signed(14, VOTE, b"signed %d" % number))
+            votes.put(SignedMessage(14, VOTE, b"signed %d" % number))
         copy = shutil.copytree(folder, tmp_path / "copy", ignore=shutil.ignore_patterns("*-shm"))
     log = copy / "votes.sqlite-wal"
     log.write_bytes(log.read_bytes().replace(b"signed 1", b"signed 7"))
@@ -116,7 +116,7 @@ def test_votes_that_are_lost_with_a_part_of_their_log_are_told(folder: Path, tmp
 
 @pytest.mark.slow
 def test_a_newer_folder_is_not_taken_for_a_damaged_one(folder: Path) -> None:
-    with WorldFile(folder / "world.sqlite") as world, world.tables() as tables:
+    with WorldFile(folder / "world.sqlite") as world, world.raw_connection() as tables:
         tables.execute("PRAGMA user_version=3")
     with pytest.raises(NewerFormat):
         check(folder)

@@ -66,10 +66,10 @@ async def test_a_node_may_start_while_what_it_had_is_read(tmp_path: Path, chain:
     data, copy = tmp_path / "data", tmp_path / "copy.sqlite"
     await fill(data, chain, upto=3)
     with read_world(data) as world:
-        world.hold()
+        world.begin_read()
         await fill(data, chain, retain=1)
         assert world.tip().height == 3
         world.copy_to(copy)
-    with WorldFile.reading(copy) as copied:
+    with WorldFile.open_read_only(copy) as copied:
         copied.examine()
         assert copied.tip().height == 3

@@ -39,7 +39,7 @@ LEAKED = signer("leaked").key_id
 
 
 def records(folder: Path, kind: str) -> int:
-    with WorldFile.reading(folder / "world.sqlite") as world:
+    with WorldFile.open_read_only(folder / "world.sqlite") as world:
         return len(world.statements(kind))
 
 

@@ -1,6 +1,6 @@
 """A disk in memory that loses, tears, refuses and lies the way disks do; every loss is drawn from a seeded generator.
 
-Contents and names are durable only after ``sync`` and ``sync_folder``. At a crash every write that was not synced
+Contents and names are durable only after ``sync`` and ``sync_dir``. At a crash every write that was not synced
 survives in arbitrary sectors and every change of a name that was not synced survives or not, independently: worse than
 most file systems, which is the point. A failed sync drops what it should have written while reads go on to see it, and
 the next sync succeeds, as the page cache of Linux does.
@@ -72,7 +72,7 @@ class CrashDisk:
     """A FileSystem. ``root`` exists and is durable from the beginning."""
 
     synchronous = "OFF"  # what a sync has reached is noted here; a real one would only take its time
-    quick_seconds = 0.0  # all that syncs is done in threads, which a simulator holds up and cuts off
+    max_inline_write_seconds = 0.0  # all that syncs is done in threads, which a simulator holds up and cuts off
 
     def __init__(self, root: Path, *, seed: int = 0, capacity: int | None = None, sector: int = 16):
         self.root = root
@@ -192,7 +192,7 @@ class CrashDisk:
             self._off = True
             raise PowerCut
 
-    def make_folder(self, path: Path) -> bool:
+    def create_dir(self, path: Path) -> bool:
         with self._guard:
             self.step()
             if path in self._folders:
@@ -277,7 +277,7 @@ class CrashDisk:
             self.unreadable.discard(path)
             self.finish()
 
-    def sync_folder(self, path: Path) -> None:
+    def sync_dir(self, path: Path) -> None:
         with self._guard:
             self.step()
             if self.failing_folder_syncs:
@@ -336,7 +336,7 @@ class CrashDisk:
             self._locks.add(path)
             return _CrashLock(self, path)
 
-    def lock_to_read(self, path: Path) -> File:
+    def lock_shared(self, path: Path) -> File:
         return self.lock(path)
 
     def unlock(self, path: Path) -> None:

@@ -70,7 +70,7 @@ def test_no_checkpoint_runs_unless_a_page_was_written_since_the_last(world: Worl
 def test_a_checkpoint_that_a_reader_has_held_up_is_repeated_without_writers(
     world: WorldFile, spy: Spy, tmp_path: Path
 ) -> None:
-    with contextlib.closing(WorldFile.reading(tmp_path / "world.sqlite")) as reader:
+    with contextlib.closing(WorldFile.open_read_only(tmp_path / "world.sqlite")) as reader:
         reader.hold()
         world.checkpoint()
     salt, _ = written_log(tmp_path / "world.sqlite-wal")

@@ -13,7 +13,7 @@ import pytest
 
 from agentworld_node.storage import format_v1
 from agentworld_node.storage.filesystem import LOCAL_FILES
-from agentworld_node.storage.world_file import WORLD
+from agentworld_node.storage.world_file import WORLD_DB
 from tests.unit.node.maintenance.folders import files_below
 from tests.unit.node.storage.format_v1_dirs import unpack
 
@@ -30,7 +30,7 @@ def folder(tmp_path: Path, kept: dict[str, Path]) -> Path:
 
 
 def blobs(folder: Path) -> list[format_v1.Blob]:
-    return [blob for place in format_v1.blob_places(folder) for blob in format_v1.blobs_in(place)]
+    return [blob for place in format_v1.blob_locations(folder) for blob in format_v1.blobs_in(place)]
 
 
 def records(folder: Path) -> list[format_v1.Record]:
@@ -63,7 +63,7 @@ def test_records_may_lie_anywhere_in_what_is_read_at_once(
     folder: Path, window: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     flip(format_v1.segments(folder, format_v1.LOG)[0], 3000)
-    flip(format_v1.blob_places(folder)[0], 70)
+    flip(format_v1.blob_locations(folder)[0], 70)
     expected = records(folder), blobs(folder)
     monkeypatch.setattr(format_v1, "_WINDOW_BYTES", window)
     assert (records(folder), blobs(folder)) == expected
@@ -71,7 +71,7 @@ def test_records_may_lie_anywhere_in_what_is_read_at_once(
 
 @pytest.mark.parametrize("offset", [0, 9, 20, 59, 61, 70, 100, 200, 3000])
 def test_damage_costs_the_record_that_it_hits(folder: Path, offset: int) -> None:
-    log, pack = format_v1.segments(folder, format_v1.LOG)[1], format_v1.blob_places(folder)[0]
+    log, pack = format_v1.segments(folder, format_v1.LOG)[1], format_v1.blob_locations(folder)[0]
     logged, stored = records(folder), blobs(folder)
     flip(log, offset)
     flip(pack, offset)
@@ -130,26 +130,26 @@ def test_a_change_of_the_pins_that_was_interrupted_is_undone(folder: Path, tmp_p
 
 
 def test_earlier_releases_refuse_a_guarded_folder(folder: Path) -> None:
-    (folder / WORLD).touch()
-    format_v1.guard(folder, files=LOCAL_FILES)
+    (folder / WORLD_DB).touch()
+    format_v1.install_guard(folder, files=LOCAL_FILES)
     header = folder / "log" / "00000000000000000001.wal"
     # Builds with data format 1 were run against exactly these bytes. They exit with newer_format, and the earliest
     # with corrupt_log.
     assert header.read_bytes() == bytes.fromhex("38c97c05415757414c00000200000000") + bytes(44)
-    assert sorted(path.name for path in folder.rglob("*")) == ["00000000000000000001.wal", "lock", "log", WORLD]
-    assert not format_v1.is_former(folder)
+    assert sorted(path.name for path in folder.rglob("*")) == ["00000000000000000001.wal", "lock", "log", WORLD_DB]
+    assert not format_v1.needs_migration(folder)
     written = header.stat().st_mtime_ns
-    format_v1.guard(folder, files=LOCAL_FILES)
+    format_v1.install_guard(folder, files=LOCAL_FILES)
     assert header.stat().st_mtime_ns == written
 
 
 def test_a_folder_is_former_as_long_as_only_old_files_have_something(tmp_path: Path, kept: dict[str, Path]) -> None:
-    assert all(format_v1.is_former(folder) for folder in kept.values())
-    assert not format_v1.is_former(tmp_path)
-    format_v1.guard(tmp_path, files=LOCAL_FILES)
-    assert not format_v1.is_former(tmp_path)
+    assert all(format_v1.needs_migration(folder) for folder in kept.values())
+    assert not format_v1.needs_migration(tmp_path)
+    format_v1.install_guard(tmp_path, files=LOCAL_FILES)
+    assert not format_v1.needs_migration(tmp_path)
     # Somebody has put an old folder back, whose log has no first segment that would take the guard's place.
     shutil.copytree(kept["pruned"], tmp_path, dirs_exist_ok=True)
-    assert format_v1.is_former(tmp_path)
-    (tmp_path / WORLD).touch()
-    assert not format_v1.is_former(tmp_path)
+    assert format_v1.needs_migration(tmp_path)
+    (tmp_path / WORLD_DB).touch()
+    assert not format_v1.needs_migration(tmp_path)

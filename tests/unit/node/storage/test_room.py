@@ -45,4 +45,4 @@ def test_removals_count_as_what_they_write(world: WorldFile, tmp_path: Path) -> 
     stored = world.put(random.randbytes(100) for _ in range(20_000))
     world.checkpoint()
     world.delete(random.sample(stored, 500))
-    assert world.unsettled_bytes >= written_log(tmp_path / "world.sqlite-wal")[1] / 2
+    assert world.uncheckpointed_bytes >= written_log(tmp_path / "world.sqlite-wal")[1] / 2

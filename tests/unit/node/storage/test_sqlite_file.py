@@ -31,5 +31,5 @@ def test_a_file_that_may_not_grow_is_full_and_goes_on_when_it_may(tmp_path: Path
 def test_what_the_disk_cannot_read_is_damaged(tmp_path: Path) -> None:
     error = sqlite3.OperationalError("disk I/O error")
     error.sqlite_errorcode = sqlite3.SQLITE_IOERR_READ
-    with WorldFile(tmp_path / "world.sqlite") as world, pytest.raises(WorldFileDamaged), world.tables():
+    with WorldFile(tmp_path / "world.sqlite") as world, pytest.raises(WorldFileDamaged), world.raw_connection():
         raise error

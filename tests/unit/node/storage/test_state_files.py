@@ -29,18 +29,18 @@ def test_a_state_is_there_again_after_a_restart(tmp_path: Path) -> None:
 
 def test_where_room_is_short_the_states_lie_further_apart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     files = StateFiles(tmp_path, LOCAL_FILES)
-    monkeypatch.setattr(state_files, "ROOM_BYTES", 5 * 4096)  # a disk gives no file less than that
+    monkeypatch.setattr(state_files, "MAX_CACHE_BYTES", 5 * 4096)  # a disk gives no file less than that
     for height in range(1, 33):
         files.put(height, state(height))
     kept = sorted(int(file.name) for file in tmp_path.iterdir())
     assert (len(kept), kept[-1]) == (5, 32)
     assert max(after - before for before, after in zip([0, *kept], kept, strict=False)) <= 16
-    monkeypatch.delattr(state_files, "put_file")  # what would be removed at once is not written
+    monkeypatch.delattr(state_files, "write_atomically")  # what would be removed at once is not written
     files.put(31, state(31))
 
 
 def test_a_large_state_is_left_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(state_files, "LARGEST_STATE", 10)
+    monkeypatch.setattr(state_files, "MAX_STATE_BYTES", 10)
     StateFiles(tmp_path, LOCAL_FILES).put(1, state(1))
     assert not [*tmp_path.iterdir()]
 

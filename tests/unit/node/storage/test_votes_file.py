@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from agentworld_node.storage.errors import VotesMissing
-from agentworld_node.storage.votes_file import VOTE, Signed, VotesFile, check_log
+from agentworld_node.storage.votes_file import VOTE, SignedMessage, VotesFile, check_wal
 
-VOTES = [Signed(height, VOTE, bytes([height]) * 100) for height in range(1, 9)]
+VOTES = [SignedMessage(height, VOTE, bytes([height]) * 100) for height in range(1, 9)]
 
 
 @pytest.fixture
@@ -25,7 +25,7 @@ def killed(tmp_path: Path) -> Path:
 
 
 def test_votes_survive_a_kill(killed: Path) -> None:
-    check_log(killed)
+    check_wal(killed)
     with VotesFile(killed) as votes:
         assert votes.above(6) == VOTES[6:]
 
@@ -36,7 +36,7 @@ def test_it_is_noticed_when_the_log_is_damaged_before_later_votes(killed: Path) 
     at = data.index(VOTES[3].message)
     log.write_bytes(data[:at] + b"\xa5" + data[at + 1 :])
     with pytest.raises(VotesMissing):
-        check_log(killed)
+        check_wal(killed)
 
 
 def test_a_vote_that_a_power_cut_has_torn_was_never_sent(killed: Path) -> None:
@@ -44,7 +44,7 @@ def test_a_vote_that_a_power_cut_has_torn_was_never_sent(killed: Path) -> None:
     data = log.read_bytes()
     at = data.index(VOTES[7].message)
     log.write_bytes(data[:at] + bytes(100) + data[at + 100 :])
-    check_log(killed)
+    check_wal(killed)
     with VotesFile(killed) as votes:
         assert votes.highest == 7
 
@@ -52,8 +52,8 @@ def test_a_vote_that_a_power_cut_has_torn_was_never_sent(killed: Path) -> None:
 def test_what_a_log_had_before_it_began_anew_is_no_damage(killed: Path) -> None:
     with VotesFile(killed) as votes:
         votes._rows("PRAGMA wal_checkpoint(RESTART)")
-        votes.put(Signed(9, VOTE, b"new"))
-        check_log(killed)
+        votes.put(SignedMessage(9, VOTE, b"new"))
+        check_wal(killed)
 
 
 def test_a_log_may_end_anywhere_in_the_last_write(killed: Path) -> None:
@@ -61,4 +61,4 @@ def test_a_log_may_end_anywhere_in_the_last_write(killed: Path) -> None:
     data = log.read_bytes()
     for length in (0, 7, 31, 32, 40, 56, 4096, *range(len(data) - 4200, len(data), 97)):
         log.write_bytes(data[:length])
-        check_log(killed)
+        check_wal(killed)

@@ -9,7 +9,7 @@ import pytest
 
 from agentworld_core.hashing import content_id
 from agentworld_node.storage.errors import BlobNotFound
-from agentworld_node.storage.world_file import Link, Pin, WorldFile
+from agentworld_node.storage.world_file import BlobRef, Pin, WorldFile
 
 
 def test_each_blob_is_answered_in_order_also_when_it_comes_twice(tmp_path: Path) -> None:
@@ -36,7 +36,7 @@ def test_the_last_blob_of_a_place_takes_the_content_with_it(tmp_path: Path) -> N
 def test_what_is_pinned_is_not_removed(tmp_path: Path) -> None:
     with WorldFile(tmp_path / "world.sqlite") as world:
         kept, gone = world.put([b"kept", b"gone"], together=True)
-        world.pin(Pin(kept, "blob", 0, "", 0), [Link(kept, "blob", 0)])
+        world.pin(Pin(kept, "blob", 0, "", 0), [BlobRef(kept, "blob", 0)])
         assert world.delete([kept, gone]) == 1
         assert world.get(kept) == b"kept"
         world.unpin(kept)

@@ -16,7 +16,7 @@ from agentworld_client.errors import VerificationFailed
 from agentworld_client.util.files import user_data_dir
 from agentworld_core.errors import NotAvailable
 from agentworld_node.ledger.ledger import Ledger
-from agentworld_node.storage.world_file import WORLD
+from agentworld_node.storage.world_file import WORLD_DB
 from agentworld_node.supervisor import restore as restoring
 from agentworld_node.supervisor.manifests import parse_documents
 from tests.unit.client.chain_source import ChainSource, a_chain
@@ -101,7 +101,7 @@ async def test_blocks_that_do_not_fit_are_discarded(chain: Chain, tmp_path: Path
     wanted = a_chain(last=[register("eve")]) if change == "other history" else chain
     height = 4 if change == "lower height" else 8
     if change == "damaged file":
-        (tmp_path / ".aurora.new" / "replayed" / WORLD).write_bytes(b"x" * 8192)
+        (tmp_path / ".aurora.new" / "replayed" / WORLD_DB).write_bytes(b"x" * 8192)
     report, replayed = await restore(wanted, tmp_path / "aurora", height=height)
     assert (replayed, report.state_root) == (list(range(1, height + 1)), wanted.bundles[height - 1].block.state_root)
     assert names_in(tmp_path, "**/*.damaged-*") == []

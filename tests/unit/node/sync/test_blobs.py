@@ -272,7 +272,7 @@ class TestServing:
         store = WorldFile(tmp_path / "world.sqlite")
         ids = store.put(CHUNKS)
         flip_blob(tmp_path, ids[3])
-        honest.read = store.each
+        honest.read = store.get_each
         assert await me.holders(ids[3]) == {"a": False, "b": True}
         assert await me.fetch(ids) == by_id(CHUNKS)
         assert me.asker.scores.banned(monotonic_ms()) == []

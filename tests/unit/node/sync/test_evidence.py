@@ -58,7 +58,7 @@ class TestRole:
             assert it.metrics.total("agentworld_evidence_total") == 1
         async with rig(tmp_path) as it:
             assert [item for _, item in it.ledger.evidence.items()] == [of()], "it survives a restart"
-        with WorldFile.reading(tmp_path / "world.sqlite") as world:
+        with WorldFile.open_read_only(tmp_path / "world.sqlite") as world:
             assert len(world.statements(EVIDENCE)) == 1
 
     async def test_a_flood_of_right_proofs_is_bounded_while_they_are_written(self, tmp_path: Path) -> None:
@@ -68,7 +68,7 @@ class TestRole:
                 role.take(of(height=height))
             role.take(of("c"))
             await eventually(lambda: len(it.ledger.evidence) == MAX_PROOFS_PER_VALIDATOR + 1)
-        with WorldFile.reading(tmp_path / "world.sqlite") as world:
+        with WorldFile.open_read_only(tmp_path / "world.sqlite") as world:
             assert len(world.statements(EVIDENCE)) == MAX_PROOFS_PER_VALIDATOR + 1
 
     async def test_what_is_told_is_checked(self, tmp_path: Path) -> None:

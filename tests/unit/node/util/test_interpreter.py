@@ -72,7 +72,7 @@ def test_a_rejected_statement_is_not_blamed_on_the_disk(tmp_path: Path) -> None:
     with (
         WorldFile(tmp_path / "world.sqlite") as world,
         pytest.raises(StorageFailed) as raised,
-        world.tables() as tables,
+        world.raw_connection() as tables,
     ):
         tables.execute("SYNTAX OF TOMORROW")
     assert sqlite3.sqlite_version in raised.value.remedy
