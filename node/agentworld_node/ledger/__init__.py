@@ -1,1 +1,1 @@
-"""The committed ledger of a node: its blocks, what is read of them, and how it comes back after a stop."""
+"""A node's ledger of committed blocks: commits, queries, retention, and recovery after a restart."""

@@ -1,4 +1,4 @@
-"""Counts of actions and refusals in ranges of blocks, for the timeline."""
+"""Cached counts of the actions and refused actions in ranges of blocks, for the timeline."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class _PrunedError(Exception):
 
 
 class ActionCounts:
-    """Sums committed blocks in aligned spans, and reads each whole span only once.
+    """Counts the actions in a range of blocks, and caches the sum of each complete, aligned span of 1,024 blocks.
 
     Without the cache, every request would read a row for each block in the history, and other readers of the database
     would wait until it had finished.
@@ -32,7 +32,10 @@ class ActionCounts:
         self._cached_span = lru_cache(maxsize=MAX_CACHED_SPANS)(self._read_span)
 
     def between(self, start: int, end: int) -> Counts:
-        """Return the counts from height ``start`` up to ``end``, exclusive. All these blocks must be committed."""
+        """Return the numbers of actions and of refused actions from height ``start`` up to ``end``, exclusive.
+
+        All of these blocks must be committed.
+        """
         actions = refusals = 0
         while start < end:
             stop = min(end, start - start % SPAN_BLOCKS + SPAN_BLOCKS)

@@ -1,7 +1,7 @@
-"""Import of a world into a new data folder, from an archive or a bucket, verified and replayed first.
+"""Import a world from an archive or a bucket into a new data directory, verifying and replaying every block.
 
-The work is done in a separate folder, which is made durable as a whole and renamed in the end. A killed import leaves
-only that folder, and the next import resumes from it.
+The import fills a separate work directory, which is synced as a whole and renamed at the end. An import that is killed
+leaves only that directory behind, and the next import resumes from it.
 """
 
 from __future__ import annotations
@@ -39,12 +39,12 @@ async def import_archive(
     sandbox: Sandbox | None = None,
     progress: Callable[[int, int], None] = lambda _done, _goal: None,
 ) -> VerificationReport:
-    """Import an archive into a folder from which a node can start, and return the report of its verification.
+    """Import an archive into a new data directory, and return the verification report.
 
-    Raises ArchiveDamaged when the archive is wrong, FolderLocked while another import into the folder runs, and the
-    errors of ``import_world``; then there is no folder.
+    Raises ArchiveDamaged if the archive is invalid, FolderLocked if another import into the same directory is running,
+    and the errors of ``import_world``. The data directory is not created in these cases.
     """
-    target = _check_target(folder)  # before anything is read
+    target = _check_target(folder)  # fail before the archive is read
     with ArchiveSource(archive) as source, _locked_work_folder(target) as work_folder:
         return await import_world(
             source,
@@ -61,7 +61,10 @@ async def import_archive(
 
 @contextmanager
 def _locked_work_folder(target: Path) -> Iterator[Path]:
-    """Yield a work folder inside a locked, hidden folder beside the target. Both stay if there is work to resume."""
+    """Yield the path of a work directory inside a locked, hidden directory next to the target.
+
+    The hidden directory is deleted afterwards, unless it contains work that a later import can resume.
+    """
     hidden = target.with_name(f".{target.name}.import")
     work_folder = hidden / "replayed"
     with typed_errors("creating the folder for the import", hidden):
@@ -87,13 +90,14 @@ async def import_world(
     progress: Callable[[int, int], None] = lambda _done, _goal: None,
     final_check: Callable[[ChainLinks], None] = lambda _chain: None,
 ) -> VerificationReport:
-    """Import the blocks of a source up to a height. ``about`` names the source in the audit log.
+    """Verify and import a source's blocks up to height ``up_to`` into a new data directory, and return the report.
 
-    ``final_check`` gets the verified chain, and may raise before the folder is put in place.
+    ``origin`` names the source in the audit log. ``final_check`` receives the verified chain, and can raise to prevent
+    the directory from being moved into place.
 
-    The caller must have ``work_folder`` to itself. It stays after a kill, Ctrl-C or an outage of the source, and the
-    next call resumes from it. Raises InvalidField when ``folder`` is not empty, VerificationFailed when the source is
-    wrong, and StorageFull when there is no room.
+    The caller must have exclusive use of ``work_dir``. That directory survives a kill, Ctrl-C or an outage of the
+    source, and the next call resumes from it. Raises InvalidField if ``data_dir`` is not empty, VerificationFailed if
+    the source is invalid, and StorageFull if the disk is full.
     """
     target = _check_target(folder)
     genesis = await source.genesis()
@@ -118,7 +122,8 @@ async def import_world(
     except NotAvailable:
         raise
     except Exception:
-        # After a failed write, the disk may have lost pages that its cache still shows. Such a folder must not be used.
+        # After a failed write, the disk may have lost pages that the page cache still shows. A later import must not
+        # resume from such a directory.
         shutil.rmtree(work_folder, ignore_errors=True)
         raise
 
@@ -135,7 +140,7 @@ def _reopen(folder: Path, genesis: Genesis, sandbox: Sandbox | None) -> Ledger |
     except AgentWorldError as error:
         log.warning("cannot resume the interrupted replay, so it starts at the genesis: %s", error)
         return None
-    # A damaged world file has been rebuilt from its readable parts, and may have gaps.
+    # A damaged world database has been rebuilt from its readable parts, and may have gaps.
     if ledger.first_height != 1 or any(folder.glob(f"{WORLD_DB}.damaged-*")):
         ledger.close()
         return None
@@ -143,7 +148,10 @@ def _reopen(folder: Path, genesis: Genesis, sandbox: Sandbox | None) -> Ledger |
 
 
 async def _is_prefix(ledger: Ledger, source: WorldSource, *, up_to: int) -> bool:
-    """Return whether the ledger holds the start of the wanted history; one genesis can have several."""
+    """Return whether the ledger's blocks are a prefix of the source's blocks up to ``up_to``.
+
+    A matching genesis is not enough, because different histories can start from the same genesis.
+    """
     if not 0 < ledger.height <= up_to:
         return False
     # The hash of a block covers all earlier blocks.
@@ -169,26 +177,29 @@ async def _replay(
 
 
 async def _finish(temporary: Path, target: Path, report: VerificationReport, *, origin: str) -> VerificationReport:
-    """Record the import in the audit log, make the folder durable, and move it to the target."""
+    """Record the import in the audit log, sync the work directory, and rename it to the target."""
     audit = AuditLog(temporary, node_id="", genesis_hash=report.genesis_hash)
     about: dict[str, str | int] = {"epoch": report.epoch, "height": report.height, "block_hash": report.block_hash}
     audit.add(RESTORE, about, APPLIED, reason=f"from {origin}", asked_by="import")
     audit.close()
     with typed_errors("putting the folder in place", target):
         await asyncio.to_thread(sync_tree, temporary)
-        # What was made meanwhile is refused by the system: only an empty folder can be replaced.
+        # If another process has filled the target meanwhile, this fails: rename only replaces an empty directory.
         LOCAL_FILES.rename(temporary, target)
         try:
             LOCAL_FILES.sync_dir(target.parent)
         except OSError:
-            # Whether a crash would leave it is not known, so it must not look as if it were in place.
+            # The rename may not survive a crash, so undo it. The import must not appear to have succeeded.
             LOCAL_FILES.rename(target, temporary)
             raise
     return report
 
 
 def _check_target(folder: Path) -> Path:
-    """Return the absolute path of the target; raise InvalidField unless it is new or empty."""
+    """Return the absolute path of the import's target.
+
+    Raises InvalidField unless it is absent or an empty directory.
+    """
     try:
         used = folder.exists() and (not folder.is_dir() or any(folder.iterdir()))
     except OSError as error:

@@ -1,4 +1,11 @@
-"""Blocks as the world file has them: a row, the blobs that it names, and those that a snapshot consists of."""
+"""Map blocks to the rows and blobs of the world database.
+
+A stored block consists of an index row and these blobs:
+
+- the block itself, its batch of actions, and its commit certificate;
+- the results of its execution: the journal, the journal's event segments, and the receipts;
+- at snapshot heights, the snapshot's manifest and chunks.
+"""
 
 from __future__ import annotations
 
@@ -20,37 +27,40 @@ from agentworld_node.storage.world_file import BlobRef, BlockRow, DirectoryRow, 
 log = logging.getLogger(__name__)
 
 NO_RECEIPTS = receipts_blob(())[0]
-"""All blocks without actions share this list."""
+"""The content id of the empty receipt list. All blocks without actions share this blob."""
 
 GENESIS, FIRST, BEGUN_AT = "genesis", "first", "begun_at"
-"""Facts: the hash of the genesis, the height of the first block here, and of the first one that was executed here.
+"""Keys in the ``facts`` table.
 
-All blocks from the first to the last one are here. Rows below the first are what is still to be removed.
+``GENESIS`` is the hash of the genesis. ``FIRST`` is the height of the first block that this node has: all blocks from
+there to the tip are stored, and any rows below it are waiting to be deleted. ``BEGUN_AT`` is the height at which this
+node's ledger started, either 1 or the height of a snapshot; the node has not executed the earlier blocks.
 """
 
 ARCHIVED = "archived"
-"""Fact: the height up to which blocks were verified in the bucket, by this node or another one."""
+"""The key of the fact with the height up to which this or another node has verified the blocks in the bucket."""
 
 BUNDLE_HEAD = b"\x84" + cbor2.dumps(BlockBundle.SCHEMA_NUMBER)  # type: ignore[attr-defined]
-"""What comes before block, batch and certificate when these are encoded as a bundle."""
+"""The bytes that precede the encoded block, batch and certificate in the encoding of a BlockBundle."""
 
 
 def row_of(world: WorldFile, block_hash: str) -> BlockRow | None:
-    """Returns the row of the block with a content id, None when there is none."""
+    """Return the index row of the block with this hash, or None if there is no such block."""
     if not world.has(block_hash):
         return None
     try:
         height = decode(WorldBlock, world.get(block_hash), limit=MAX_BLOB_BYTES).height
-    except AgentWorldError:  # it is something else
+    except AgentWorldError:  # the blob is damaged, or is not a block
         return None
     row = world.block_at(height)
     return row if row is not None and row.block_hash == block_hash else None
 
 
 def put_bundle(world: WorldFile, bundle: BlockBundle, *, execution: Execution | None = None) -> None:
-    """Stores a block with its batch, certificate and results, and what follows from them.
+    """Store a block with its batch, certificate, execution results and index rows, in one transaction.
 
-    Results that no execution gives have been stored before. Raises BlobNotFound and BlobCorrupt else.
+    Without ``execution``, the results (journal, events and receipts) must be stored already. Raises BlobNotFound or
+    BlobCorrupt if they are not.
     """
     block = bundle.block
     own = [link.blob_hash for link in results_of(block) if link.blob_hash != NO_RECEIPTS]
@@ -58,20 +68,23 @@ def put_bundle(world: WorldFile, bundle: BlockBundle, *, execution: Execution | 
         if execution is None:
             results = world.get_all(own)
             receipts = receipts_of(world, block) if block.receipts_root == NO_RECEIPTS else decode_receipts(results[-1])
-            world.delete_for_rewrite(own)  # they move to the others of their block
+            world.delete_for_rewrite(own)  # they are stored again below, in one row with the rest of the block
         else:
             results, receipts = [execution.blobs[item] for item in own], execution.receipts
             if snapshot := [data for name, data in execution.blobs.items() if name not in own]:
                 world.put(snapshot)
         put_parts(world, bundle, results, receipts)
-        if execution is not None:  # else it is noted when somebody looks for events
+        if execution is not None:  # otherwise the block is indexed when a client first searches its events
             actors = {action.action_id: action.actor_id for action in bundle.batch.actions}
             events = index_of((event.kind, event.payload, actors.get(event.caused_by)) for event in execution.events)
             world.index_events([(block.height, events)])
 
 
 def put_parts(world: WorldFile, bundle: BlockBundle, results: Sequence[bytes], receipts: Sequence[Receipt]) -> None:
-    """Stores a block with batch and certificate, and with as much as is known of what its execution gave."""
+    """Store a block's blobs and index rows, and the membership directory that it adds, if any.
+
+    ``results`` are the encoded execution results to store together with the block. The list may be empty or incomplete.
+    """
     block, directory = bundle.block, bundle.batch.directory
     with world.transaction():
         parts = [encode(block), encode(bundle.batch), encode(bundle.certificate)]
@@ -86,27 +99,27 @@ def put_parts(world: WorldFile, bundle: BlockBundle, results: Sequence[bytes], r
 
 
 def receipts_of(world: WorldFile, block: WorldBlock) -> tuple[Receipt, ...]:
-    """Returns the receipts of a block; raises BlobNotFound and BlobCorrupt."""
+    """Read the receipts of a block. Raises BlobNotFound or BlobCorrupt."""
     return decode_receipts(world.get(block.receipts_root))
 
 
 def decode_receipts(data: bytes) -> tuple[Receipt, ...]:
-    """Returns the receipts of a block from their one blob."""
+    """Decode the blob that holds all receipts of a block."""
     return decode(ReceiptList, data, limit=MAX_BLOB_BYTES).receipts
 
 
 def read_block(world: WorldFile, row: BlockRow) -> WorldBlock:
-    """Returns the block of a row without the cost of decoding its batch; raises BlobNotFound and BlobCorrupt."""
+    """Read the block of an index row, without the cost of decoding its batch. Raises BlobNotFound or BlobCorrupt."""
     return decode(WorldBlock, world.get(row.block_hash), limit=MAX_BLOB_BYTES)
 
 
 def read_bundle(world: WorldFile, row: BlockRow) -> BlockBundle:
-    """Returns the block of a row with batch and certificate; raises BlobNotFound and BlobCorrupt."""
+    """Read the block of an index row with its batch and certificate. Raises BlobNotFound or BlobCorrupt."""
     return decode_bundle(*world.get_all(row[1:4]))
 
 
 def decode_bundle(block: bytes, batch: bytes, certificate: bytes) -> BlockBundle:
-    """Returns a block with batch and certificate from the blob of each."""
+    """Decode the blobs of a block, its batch and its certificate into a bundle."""
     return BlockBundle(
         decode(WorldBlock, block, limit=MAX_BLOB_BYTES),
         decode(ActionBatch, batch, limit=MAX_BLOB_BYTES),
@@ -115,7 +128,7 @@ def decode_bundle(block: bytes, batch: bytes, certificate: bytes) -> BlockBundle
 
 
 def parts_of(row: BlockRow, block: WorldBlock) -> list[BlobRef]:
-    """Returns the blobs that a block consists of, without its snapshot."""
+    """Return references to all blobs of a block, including its execution results but not its snapshot."""
     return [
         BlobRef(row.block_hash, "block", row.height),
         BlobRef(row.batch_hash, "batch", row.height),
@@ -125,7 +138,7 @@ def parts_of(row: BlockRow, block: WorldBlock) -> list[BlobRef]:
 
 
 def results_of(block: WorldBlock) -> list[BlobRef]:
-    """Returns those blobs of a block that its execution gave."""
+    """Return references to the blobs that a block's execution produced: journal, event segments and receipts."""
     return [
         BlobRef(block.journal_ref, "journal", block.height),
         *(BlobRef(segment.content_hash, "segment", block.height) for segment in block.segments),
@@ -134,7 +147,10 @@ def results_of(block: WorldBlock) -> list[BlobRef]:
 
 
 def snapshot_blobs(block: WorldBlock | None, world: WorldFile) -> list[str]:
-    """Returns the content ids of a block's snapshot, its manifest first; only that when it is damaged or gone."""
+    """Return the content ids of a block's snapshot: first the manifest, then the chunks.
+
+    If the manifest is missing or damaged, only its id is returned. The list is empty if the block has no snapshot.
+    """
     reference = None if block is None else block.snapshot_ref
     if block is None or reference is None:
         return []
@@ -147,7 +163,7 @@ def snapshot_blobs(block: WorldBlock | None, world: WorldFile) -> list[str]:
 
 
 def has_snapshot(block: WorldBlock, world: WorldFile) -> bool:
-    """True when every blob of a block's snapshot is here."""
+    """Return whether a block has a snapshot whose manifest and chunks are all stored."""
     if block.snapshot_ref is None or not world.has(block.snapshot_ref):
         return False
     return world.has(*snapshot_blobs(block, world))

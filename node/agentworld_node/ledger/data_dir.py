@@ -1,7 +1,8 @@
-"""Data folder of a node: which files it has, who may write into them, and how they are opened.
+"""The layout of a node's data directory, and the ways to open it.
 
-Only one process writes blocks and votes. What a crash leaves is whole. A copy that was made while the node ran may not
-be, so such a one is read once when it is opened; and whatever cannot be read is left out of a new world file.
+A lock file ensures that only one process writes blocks and votes. The databases are consistent after a crash, but a
+copy that was taken while the node ran may not be. Such a copy is therefore checked in full when it is first opened. If
+it is damaged, its readable parts are copied into a new world database.
 """
 
 from __future__ import annotations
@@ -28,12 +29,12 @@ from agentworld_node.storage.world_file import WORLD_DB, WorldFile
 log = logging.getLogger(__name__)
 
 VOTES, POOL, STATES, LOCK = "votes.sqlite", "pool.cbor", "states", "log/lock"
-"""The names in a data folder, beside that of the world file."""
+"""Paths in a data directory: the vote database, the saved mempool, the cache of past states, and the lock file."""
 
 
 @dataclass(eq=False)
 class DataFolder:
-    """An open data folder, which no other process writes blocks or votes into."""
+    """A data directory that is open for writing, with its two databases and its exclusive lock."""
 
     path: Path
     world: WorldFile
@@ -52,12 +53,13 @@ class DataFolder:
         files: FileSystem = LOCAL_FILES,
         progress: StartupProgress | None = None,
     ) -> Self:
-        """Opens or creates the folder, and brings one of an earlier release into the form of this one.
+        """Open or create a data directory, migrating an old format and rebuilding a damaged world database.
 
-        With ``examine`` it looks for damage in the whole world file first. With ``new_votes`` it begins anew with what
-        the node has signed, and the old file is kept beside the new one.
-        Raises FolderLocked when another process has it, InvalidField when it holds a world with another genesis,
-        VotesMissing when it is not known what the node has signed, and what opening a file raises.
+        ``force_check`` runs the full integrity check of the world database first. ``reset_votes`` starts with an empty
+        vote database, and keeps the old file next to it.
+
+        Raises FolderLocked if another process has the directory open, InvalidField if it holds a world with a different
+        genesis, VotesMissing if the vote database is missing or damaged, and the errors of opening the databases.
         """
         progress = progress or StartupProgress()
         with typed_errors("opening the data folder", path):
@@ -90,7 +92,10 @@ class DataFolder:
         return cls(path, world, votes, lock)
 
     def close(self) -> None:
-        """Closes all of it, also when the disk refuses to note that it was closed; closing twice does nothing."""
+        """Close the databases and release the lock. This may be called more than once.
+
+        The clean shutdown is recorded in the world database. If that write fails, the directory is still closed.
+        """
         if not self.is_open:
             return
         self.is_open = False
@@ -111,7 +116,10 @@ class DataFolder:
 
 
 def read_world(path: Path, *, alone: bool = False) -> WorldFile:
-    """Opens the world file of a folder only to read it, as ``reading`` does; a former one is read into memory."""
+    """Open the world database of a data directory read-only.
+
+    A format 1 directory is converted into a temporary database. Pass ``exclusive`` if no node can be writing meanwhile.
+    """
     if (path / WORLD_DB).exists() and not needs_migration(path):
         return WorldFile.open_read_only(path / WORLD_DB, exclusive=alone)
     world = WorldFile.temporary()
@@ -120,7 +128,10 @@ def read_world(path: Path, *, alone: bool = False) -> WorldFile:
 
 
 def read_votes(path: Path, *, alone: bool = False) -> VotesFile:
-    """Opens what the node of a folder has signed in the same way; raises VotesMissing when that is not known."""
+    """Open the vote database of a data directory read-only. Raises VotesMissing if it is missing or damaged.
+
+    A format 1 directory is converted into a temporary database. Pass ``exclusive`` if no node can be writing meanwhile.
+    """
     if needs_migration(path):
         votes = VotesFile.temporary()
         take_votes(path, votes)
@@ -133,9 +144,10 @@ def read_votes(path: Path, *, alone: bool = False) -> VotesFile:
 
 @contextmanager
 def resting_world(path: Path, *, files: FileSystem = LOCAL_FILES) -> Iterator[WorldFile]:
-    """Yields the same of a folder that no node uses, and keeps nodes from it; writes nothing, and need not be able to.
+    """Yield the world database of a stopped node read-only, and prevent the node from starting meanwhile.
 
-    Raises NotFound for a folder of nobody, and FolderLocked while a node runs on it.
+    This writes nothing, so it works on read-only media. Raises NotFound if the path is not a node's data directory, and
+    FolderLocked if the node is running.
     """
     check_data_folder(path)
     with contextlib.ExitStack() as opened:
@@ -146,7 +158,11 @@ def resting_world(path: Path, *, files: FileSystem = LOCAL_FILES) -> Iterator[Wo
 
 
 def data_folder(folder: Path) -> Path:
-    """Returns the data folder that a path means: itself, that of a node in it, or of the world's node that is ahead."""
+    """Resolve a path that the user gave to a node's data directory. Raises NotFound if there is none.
+
+    The path may be the data directory itself, a node's directory that contains it, or the directory of a local world.
+    For a world, the node with the most block data is chosen, as it is probably the furthest ahead.
+    """
     places = (folder, folder / "data", *folder.glob("nodes/*/data"))
     found = [place for place in places if (place / WORLD_DB).exists() or needs_migration(place)]
     if not found:
@@ -156,12 +172,16 @@ def data_folder(folder: Path) -> Path:
 
 
 def _bytes_of(folder: Path) -> int:
+    """Return the size of the files that hold a data directory's blocks, in either format."""
     files = (item for name in ("world.sqlite*", "log/*.wal") for item in folder.glob(name))
     return sum(item.stat().st_size for item in files)
 
 
 def check_data_folder(path: Path) -> None:
-    """Raises NotFound unless a node has worked in this folder, and names those of a world of ``agentworld up``."""
+    """Raise NotFound unless the path is a node's data directory.
+
+    For the directory of a local world (``agentworld up``), the error lists the data directories of its nodes.
+    """
     if (path / WORLD_DB).exists() or needs_migration(path):
         return
     nodes = sorted(item.parent for item in path.glob("nodes/*/data") if item.is_dir())
@@ -174,7 +194,7 @@ def check_data_folder(path: Path) -> None:
 
 
 def other_world(folder: object, found: str, expected: str) -> InvalidField:
-    """Returns the error for a data folder of another world."""
+    """Return the error for a data directory that belongs to a world with a different genesis."""
     return InvalidField(
         "holds a world with another genesis",
         field="data_folder",
@@ -184,6 +204,6 @@ def other_world(folder: object, found: str, expected: str) -> InvalidField:
 
 
 def _check_there(path: Path) -> None:
-    """Raises VotesMissing for a file that is gone or empty: SQLite would take it for a new one."""
+    """Raise VotesMissing if the vote database is missing or empty. SQLite would silently create a new one."""
     if not path.exists() or not path.stat().st_size:
         raise VotesMissing(path)

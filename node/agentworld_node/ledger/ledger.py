@@ -1,9 +1,18 @@
-"""Committed ledger of a node: what its data folder holds survives any crash.
+"""A node's durable ledger: it commits blocks to the data directory, and answers queries about them.
 
-A block is committed when one transaction has brought it with all that its execution gave to the disk. A start goes on
-from the newest snapshot, so the time it takes follows the blocks behind that alone.
+A block is committed once a single transaction has written it to disk together with its execution results, so a
+committed block survives any crash. At startup, the ledger loads the newest snapshot and replays the later blocks. The
+startup time therefore depends only on the number of blocks since that snapshot.
 
-Once a write has failed for another reason than a full disk, nothing more is committed.
+Blocks arrive in four ways:
+
+- ``apply`` verifies, executes and commits the next block;
+- ``add`` commits the next block on a node that stores blocks without executing them;
+- ``begin_at`` jumps ahead to a snapshot from a peer (state sync);
+- ``add_history`` stores the blocks before the first one (backfill).
+
+Writes wait while the disk is full or another process locks a database. After any other write error, the ledger has
+failed and commits nothing more.
 """
 
 from __future__ import annotations
@@ -88,15 +97,19 @@ RECEIPT_BLOCKS_KEPT = 64
 # The encoded size of the cached receipts. Clients choose which blocks are cached, and one can have 8 MiB of results.
 RECEIPT_BYTES_KEPT = 4 * 1024 * 1024
 SMALL_BLOCK = 64
-"""Actions of a block that is written within a few milliseconds."""
+"""A block with at most this many actions is written within a few milliseconds, so the event loop may write it."""
 SMALL_MESSAGE = 64 * 1024
-"""Bytes of a vote with the block that it is about, of which the same is true."""
+"""The same limit for a signed vote or proposal, including the block that is stored with it."""
 
+# The encoding of a Blocks message up to the header of its list.
 _LIST_OF_BLOCKS = encode(Blocks(()))[:-1]
 
 
 class Ledger:
-    """The chain of one world on disk. Queries may come from any thread, all else from one event loop."""
+    """The committed chain of one world, stored in a node's data directory.
+
+    Queries may be called from any thread. All other methods must be called from one event loop.
+    """
 
     def __init__(
         self,
@@ -112,12 +125,15 @@ class Ledger:
         self.genesis_hash = genesis_hash(genesis)
         self.chain = chain
         self.executes = True
-        """Otherwise it has no state: it takes blocks by ``add``, with all that others have computed."""
+        """False on a node that has no world state, and stores blocks with results from other nodes through ``add``."""
         self._world = folder.world
         self._action_counts = ActionCounts(folder.world.count_actions, lambda: self.first_height)
         self._votes = folder.votes
         self.begun_at = int(folder.world.fact(BEGUN_AT) or 1)
-        """The height of the block that this ledger began with; it has not executed those before it."""
+        """The height at which this ledger started: 1, or a snapshot's height.
+
+        It has not executed the earlier blocks.
+        """
         self._receipts: OrderedDict[int, tuple[Receipt, ...]] = OrderedDict()
         self._receipt_sizes: dict[int, int] = {}
         self._recent: dict[str, Receipt] = {}
@@ -127,22 +143,24 @@ class Ledger:
         self.durable_votes = votes_above(folder.votes, chain.height)
         self.vote_record = folder.votes.record()
         self.voted_on = folder.votes.highest
-        """The greatest height that this node had voted on; without the blocks before it, it must not vote."""
+        """The greatest height that this node had signed for at startup. It must not vote until it has all earlier
+        blocks.
+        """
         self._is_verified = is_verified
         self._applying = asyncio.Lock()
         self._marking = asyncio.Lock()
-        self._past = asyncio.Lock()  # held while blocks before the first one come, or the first ones go
+        self._past = asyncio.Lock()  # held while blocks are backfilled before the first one, or old blocks are pruned
         self._grown = asyncio.Event()
         self._listeners: list[Callable[[BlockBundle], None]] = []
         self.on_damaged: Callable[[str], object] = lambda _content_hash: None
-        """Called, in any thread, with the content id of a blob that should be here and cannot be read."""
+        """Called, from any thread, with the content id of a blob that should be stored but is missing or corrupt."""
         self._snapshot: asyncio.Task[None] | None = None
-        self._removal: asyncio.Task[None] | None = None  # of what is old; it may wait for answers of other nodes
+        self._removal: asyncio.Task[None] | None = None  # deletes old snapshots and blocks; it may wait for other nodes
         self.persistence = Persistence(folder, files)
-        folder.world.on_damaged = self.fail  # the next start keeps what can be read
+        folder.world.on_damaged = self.fail  # the next start salvages the readable data
         self._renewal: tuple[int, Directory] | None = None
         self.is_replaced_by: Callable[[Directory, int], bool] = lambda _directory, _height: False
-        """Whether a directory puts others in the place of this node, which can vote at a height."""
+        """Return whether a membership directory replaces this node, although the node can still vote at a height."""
         self.retention = Retention(
             folder.world,
             self.persistence,
@@ -163,12 +181,14 @@ class Ledger:
         executes: bool = True,
         progress: StartupProgress | None = None,
     ) -> Ledger:
-        """Opens the ledger of a data folder, executing again what came after the last snapshot.
+        """Open the ledger in a data directory: load the latest snapshot, and replay the blocks after it.
 
-        ``sandbox`` runs the modules of the world: SandboxFault is raised when there are some and it does not.
-        ``is_verified`` says of which signed actions the signature need not be checked again.
-        Raises what opening a data folder raises, HistoryMissing when there is nothing to begin with, and StorageFull
-        when there is no room for what must be written again.
+        ``sandbox`` runs the world's modules. ``is_verified`` reports the actions whose signatures need not be verified
+        again. With ``executes=False``, no state is loaded and nothing is replayed.
+
+        Raises SandboxFault if the world has modules that cannot be run, HistoryMissing if there is neither a snapshot
+        nor a history from block 1, StorageFull if there is no space to rewrite lost data, and the errors of
+        ``DataDir.open``.
         """
         expected = genesis_hash(genesis)
         progress = progress or StartupProgress()
@@ -182,18 +202,18 @@ class Ledger:
             block_count = 0 if tip is None else tip.height - first
             for bundle, execution in recovery.replay(chain) if executes else ():
                 progress.report("replaying the blocks after the snapshot", bundle.block.height - first, block_count)
-                # What a disk has lost of these is stored again.
+                # If the disk has lost any of the block's results, store them again.
                 if world.missing_or_corrupt(execution.blobs):
                     put_bundle(world, bundle, execution=execution)
                 if has_snapshot(bundle.block, world):
-                    world.put_snapshot(bundle.block.height)  # the node has ended before it had noted that
+                    world.put_snapshot(bundle.block.height)  # the node may have stopped before it recorded the snapshot
                 chain = execution.chain_after(bundle.block)
             progress.report("preparing modules and the network")
             if sandbox is not None:
                 warm_up(chain.tree, sandbox)
             if world.fact(GENESIS) is None or not world.has(expected):
                 with world.transaction():
-                    world.put([encode(genesis)])  # so that a data folder alone is enough to execute its blocks again
+                    world.put([encode(genesis)])  # the data directory alone is then enough to replay its blocks
                     world.note(**{GENESIS: expected})
             ledger = cls(
                 genesis=genesis, folder=opened, files=files, recovery=recovery, chain=chain, is_verified=is_verified
@@ -205,33 +225,40 @@ class Ledger:
             raise
 
     def renew_validators(self, height: int, directory: Directory) -> None:
-        """Lets this directory, which governance has signed, govern the block after a height once that is the head."""
+        """Schedule a rekey: once the head is at ``height``, this membership directory governs the next block.
+
+        Governance signs such a directory to replace validators whose keys are lost.
+        """
         self._renewal = (height, directory)
         self.chain = self._renewed(self.chain)
 
     def _renewed(self, chain: ChainState) -> ChainState:
+        """Return the chain with the scheduled rekey applied if its head is at the rekey's height, and otherwise
+        unchanged.
+        """
         return with_rekey(chain, self._renewal[1]) if self._renewal and chain.height == self._renewal[0] else chain
 
     @property
     def height(self) -> int:
-        """The height of the newest committed block, 0 before the first."""
+        """The height of the newest committed block, or 0 if there is none."""
         return self.chain.height
 
     @property
     def first_height(self) -> int:
-        """The height of the first block that this node has, 1 before it has any."""
+        """The height of the first block that this node has, or 1 if it has none yet."""
         return self.retention.first
 
     def limit_blobs(self, max_bytes: int) -> None:
-        """Makes the ledger full when the world file reaches this size; 0 means no limit.
+        """Set the size of the world database at which the ledger reports itself as full. 0 means no limit.
 
-        A full ledger still commits what a quorum has decided; it is for others to give it no new work.
+        A full ledger still commits blocks that a quorum has decided. It is up to the callers to stop accepting new
+        work.
         """
         self.persistence.max_bytes = max_bytes
         self.persistence.found_room()
 
     async def settle(self) -> None:
-        """Returns when no commit and no snapshot is being written, and nothing old is being removed."""
+        """Wait for the commit in progress, the recording of its snapshot, and the deletion of old data."""
         async with self._applying:
             pass
         if self._snapshot is not None:
@@ -240,7 +267,7 @@ class Ledger:
             await asyncio.wait([self._removal])
 
     def close(self) -> None:
-        """Closes the data folder; what was acknowledged is durable already."""
+        """Cancel background work and close the data directory. All acknowledged writes are already durable."""
         for task in (self._snapshot, self._removal):
             if task is not None:
                 task.cancel()
@@ -248,33 +275,33 @@ class Ledger:
 
     @property
     def full(self) -> bool:
-        """True while the disk or the blobs take nothing more."""
+        """Whether the disk is full, or the world database has reached its size limit."""
         return self.persistence.full
 
     @property
     def write_problem(self) -> WriteProblem | None:
-        """The reason why the ledger accepts no new work for now, or None if it does."""
+        """The reason why the ledger temporarily accepts no new work, or None if it does accept work."""
         return self.persistence.write_problem
 
     @property
     def failure(self) -> AgentWorldError | None:
-        """The reason why the ledger cannot go on, None while it can."""
+        """The error that has stopped the ledger permanently, or None if it is healthy."""
         return self.persistence.failure
 
     def fail(self, error: AgentWorldError) -> None:
-        """Notes that the ledger cannot go on, and wakes the tasks that wait for that; the first reason stays."""
+        """Mark the ledger as failed, and wake the tasks in ``wait_for_failure``. Only the first error is kept."""
         self.persistence.fail(error)
 
     async def broken(self) -> AgentWorldError:
-        """Returns the reason once the ledger cannot go on."""
+        """Wait until the ledger fails permanently, and return the error."""
         return await self.persistence.broken()
 
     def on_commit(self, listener: Callable[[BlockBundle], None]) -> None:
-        """Calls the listener after every commit, in order of height."""
+        """Register a listener that is called with each committed block, in order of height."""
         self._listeners.append(listener)
 
     async def wait_height(self, height: int, *, seconds: float) -> bool:
-        """Waits until a height is committed; False when the time is over first."""
+        """Wait until the block at a height is committed. Return False if ``seconds`` pass first."""
         try:
             async with asyncio.timeout(seconds):
                 while self.chain.height < height:
@@ -286,28 +313,29 @@ class Ledger:
     # Queries
 
     def directory_at(self, height: int) -> Directory:
-        """Returns the directory that governs a height, of those that are settled."""
+        """Return the membership directory that is active at a height. Raises NotFound if that is not final yet."""
         return self.chain.directory_at(height)
 
     def block(self, height: int) -> WorldBlock | None:
-        """Returns the block of a height without the cost of decoding its batch, None when it is not committed here."""
+        """Return the block at a height without decoding its batch, or None if this node does not have it."""
         entry = self._entry(height)
         return None if entry is None else decode(WorldBlock, self._own_blob(entry.block_hash), limit=MAX_BLOB_BYTES)
 
     def bundle(self, height: int) -> BlockBundle | None:
-        """Returns the block of a height with its batch and certificate, None when this node has not committed it.
+        """Return the block at a height with its batch and certificate, or None if it is not committed yet.
 
-        Raises NotFound for a height before the first block here.
+        Raises NotFound if the height is below this node's first block.
         """
         self._check_held(height)
         parts = self._parts(height)
         return None if parts is None else decode_bundle(*parts)
 
     def encoded_blocks(self, start: int, *, limit: int, max_bytes: int) -> bytes:
-        """Returns encoded ``Blocks`` from a height on: at most ``limit``, about ``max_bytes``, but at least one.
+        """Return an encoded ``Blocks`` message with consecutive blocks from height ``start`` on.
 
-        Equal to encoding the bundles, without decoding what is stored in its one encoding already. Raises NotFound for
-        a height before the first block here.
+        It has at most ``limit`` blocks and about ``max_bytes`` bytes, but the first block is included even if it is
+        larger. The stored blobs are concatenated without being decoded, which gives the same bytes because the encoding
+        is canonical. Raises NotFound if ``start`` is below this node's first block.
         """
         self._check_held(start)
         found: list[bytes] = []
@@ -323,7 +351,7 @@ class Ledger:
         return _LIST_OF_BLOCKS + array_head(len(found)) + b"".join(found)
 
     def snapshot_blocks(self) -> Iterator[WorldBlock]:
-        """Yields the blocks that have a snapshot, the newest first, whether it is here or not."""
+        """Yield this node's blocks at snapshot heights, newest first, whether or not their snapshots are stored."""
         interval = self.genesis.parameters.snapshot_interval
         newest = self.height - self.height % interval
         return filter(None, map(self.block, range(newest, self.first_height - 1, -interval)))
@@ -333,17 +361,20 @@ class Ledger:
         return self._action_counts.between(self.first_height, self.height + 1)[0]
 
     def height_of(self, block_hash: str) -> int | None:
-        """Returns the height of a committed block, None when there is no such block."""
+        """Return the height of the committed block with this hash, or None if there is no such block."""
         entry = row_of(self._world, block_hash)
         return None if entry is None or entry.height > self.chain.height else entry.height
 
     def block_hash(self, height: int) -> str | None:
-        """Returns the hash of the block that this node has committed at a height, also of one that it has no more."""
+        """Return the hash of the committed block at a height, or None if it is not known.
+
+        Unlike ``block``, this also finds a block below the first height, as long as its index row exists.
+        """
         entry = self._world.block_at(height) if height <= self.chain.height else None
         return None if entry is None else entry.block_hash
 
     def certificate(self, height: int) -> CommitCertificate | None:
-        """Returns the certificate of a committed height."""
+        """Return the commit certificate of a height, or None if this node does not have the block."""
         # The head is announced after each commit, which would otherwise read and decompress its whole block again.
         if self._head_certificate is not None and self._head_certificate.height == height:
             return self._head_certificate
@@ -351,24 +382,30 @@ class Ledger:
         return None if parts is None else decode(CommitCertificate, parts[2], limit=MAX_BLOB_BYTES)
 
     def directory(self, epoch: int | None) -> Directory | None:
-        """Returns a directory epoch that the ledger holds, the latest for None."""
+        """Return the membership directory of an epoch, or None if it is unknown. ``epoch=None`` returns the latest."""
         if epoch is None:
             return self.chain.directories[-1].directory
         return next((item.directory for item in self.chain.directories if item.directory.epoch == epoch), None)
 
     def committed(self, action_ids: Sequence[str]) -> set[str]:
-        """Returns those of the actions that are committed here, at a small part of what asking for each would cost."""
+        """Return the subset of the action ids that are in this node's committed blocks.
+
+        This is much cheaper than calling ``receipt`` for each action.
+        """
         found = self._world.locate_actions(action_ids)
         # Rows below the first height are being deleted, and ``receipt`` no longer returns them either.
         first, last = self.first_height, self.chain.height
         return {action_id for action_id, (height, _) in found.items() if first <= height <= last}
 
     def is_recent(self, action_id: str) -> bool:
-        """Return whether an action is known to be committed without reading the disk. False proves nothing."""
+        """Return whether the in-memory receipt cache shows that an action is committed.
+
+        This does not read the disk, so False does not prove that the action is uncommitted.
+        """
         return action_id in self._recent
 
     def receipt(self, action_id: str) -> Receipt | None:
-        """Returns the receipt of a committed action."""
+        """Return the receipt of a committed action, or None if the action is not in this node's blocks."""
         recent = self._recent.get(action_id)
         if recent is not None:
             return recent
@@ -387,12 +424,12 @@ class Ledger:
         return receipts[position]
 
     def check_executes(self) -> None:
-        """Raises Unsupported where there is no state."""
+        """Raise Unsupported if this node only stores blocks, and so has no world state."""
         if not self.executes:
             raise Unsupported("this node only stores blocks, and has no state", remedy="ask a gateway or a validator")
 
     def blob(self, content_hash: str) -> bytes:
-        """Returns the bytes of a content id; raises BlobNotFound or BlobCorrupt."""
+        """Return a stored blob, or the code of a module, by content id. Raises BlobNotFound or BlobCorrupt."""
         try:
             return self._world.get(content_hash)
         except BlobCorrupt:
@@ -405,7 +442,7 @@ class Ledger:
             return code
 
     def each_blob(self, content_ids: Sequence[str]) -> Iterator[bytes | None]:
-        """Yields the same for any number of content ids in order, None where ``blob`` raises."""
+        """Yield the blob or module code for each content id in order, or None if it is missing or corrupt."""
 
         def one(content_hash: str) -> bytes | None:
             try:
@@ -417,11 +454,17 @@ class Ledger:
             yield one(content_hash) if data is None else data
 
     def module_code(self, content_hash: str) -> bytes | None:
-        """Returns the code of a module, which is no blob of its own but part of the state; None when that lacks it."""
+        """Return the code of a module by content id, or None if it is unknown.
+
+        Module code is stored in the world state, not as a blob of its own.
+        """
         return read_artifact(StateDraft(self.chain.tree), content_hash)
 
     def _own_blob(self, content_hash: str) -> bytes:
-        """Returns a blob that a committed block refers to, so that it is damaged also when there is none."""
+        """Return a blob that a committed block refers to.
+
+        If it is missing or corrupt, call ``on_damaged`` and raise.
+        """
         try:
             return self._world.get(content_hash)
         except (BlobNotFound, BlobCorrupt):
@@ -433,20 +476,25 @@ class Ledger:
         return [self._own_blob(content_hash) if data is None else data for content_hash, data in found]
 
     def unreadable(self, heights: Iterable[int]) -> list[str]:
-        """Returns the content ids of what these blocks and their retained snapshots should have here, and have not.
+        """Read all blobs of these blocks and of their retained snapshots, and return the missing and corrupt ids.
 
-        It reads all of it. What a block or a manifest names is known only when that is here.
+        If a block or a snapshot manifest is itself unreadable, the blobs that it refers to are unknown, and are not
+        reported.
         """
         found = []
         for height in heights:
             needed = self._needed_at(height)
             lost = self._world.missing_or_corrupt(needed)
-            # What was removed meanwhile is not lost.
+            # If the block or its snapshot was pruned during the read, its blobs were deleted on purpose.
             if lost and self._needed_at(height) == needed:
                 found += lost
         return found
 
     def _needed_at(self, height: int) -> list[str]:
+        """Return the content ids that must be stored for the block at a height.
+
+        For the first block, this includes the genesis and all membership directories.
+        """
         row = self._entry(height)
         if row is None:
             return []
@@ -462,15 +510,19 @@ class Ledger:
         return hashes
 
     def lacking(self, content_ids: Iterable[str]) -> list[str]:
-        """Returns those of the blobs, each once, that are not here whole: it reads all."""
+        """Read the given blobs, and return the content ids of the missing and corrupt ones, without duplicates."""
         return self._world.missing_or_corrupt(content_ids)
 
     def blobs(self) -> Iterator[BlobEntry]:
-        """Yields what is known of every blob that is here, in the order of their content ids."""
+        """Yield the content id and size of every stored blob, sorted by id."""
         return self._world.blobs()
 
     def blobs_at(self, height: int) -> list[str]:
-        """Returns the content ids of a committed block, which comes first, and of all that came with it."""
+        """Return the content ids of all blobs that belong to a committed block, starting with the block itself.
+
+        This includes its snapshot, if that is stored, and the membership directory that it adds. Raises StateMismatch
+        if this node does not have the block.
+        """
         row = self._entry(height)
         if row is None:
             raise StateMismatch("is not committed here", field="height", value=height)
@@ -483,18 +535,24 @@ class Ledger:
         return found
 
     def ids_at(self, height: int) -> tuple[str, str]:
-        """Returns the content ids of a committed block that is here, and of its certificate."""
+        """Return the content ids of the block at a height and of its certificate.
+
+        Raises NotFound if it is not stored.
+        """
         entry = self._entry(height)
         if entry is None:
             raise NotFound("is not committed here", field="height", value=height)
         return entry.block_hash, entry.certificate_hash
 
     def has_blob(self, content_hash: str) -> bool:
-        """True when something is stored under a content id."""
+        """Return whether a blob is stored, without checking that it is intact."""
         return self._world.has(content_hash)
 
     def block_events(self, height: int) -> dict[str, Any]:
-        """Returns a committed block with its events, as JSON for followers."""
+        """Return a committed block and its events as the JSON document that event subscribers receive.
+
+        Raises NotFound if this node does not have the block.
+        """
         block = self.lazy_block_events(height)
         return block | {"events": list(block["events"])}
 
@@ -509,30 +567,42 @@ class Ledger:
         return lazy_events_document(bundle, iter_events(bundle.block.segments, self._own_blob), receipts)
 
     def heights_with(self, keys: EventKeys, start: int, end: int, *, limit: int) -> list[int]:
-        """Returns the first blocks of a span that may have such events, without reading any."""
+        """Return up to ``limit`` heights from ``start`` up to ``end``, exclusive, that may have events matching
+        ``keys``.
+
+        This only consults the event index, and can return false positives. Raises NotFound if ``start`` is below this
+        node's first block.
+        """
         found = self._world.heights_with(keys, start, end, limit=limit)
-        self._check_held(start)  # else some may have been removed meanwhile
+        self._check_held(start)  # checked after the query, because blocks may be pruned while it runs
         return found
 
     def index_events(self, notes: Sequence[tuple[int, EventKeys]]) -> None:
-        """Notes by what events are found in blocks that lack this, if the disk takes it."""
+        """Add blocks that have no entry yet to the event index, given their heights and event keys.
+
+        This is best effort: the entries are dropped if the database is full, locked or has failed.
+        """
         if notes and not self.write_problem and self.failure is None:
             with suppress(AgentWorldError), self._world.without_waiting():
                 self._world.index_events(notes)
 
     def timeline(self, first: int, last: int, *, buckets: int) -> list[dict[str, int]]:
-        """Returns committed blocks in spans of equal length: the first height, its time, actions and refusals."""
+        """Split the heights from ``first`` to ``last`` into up to ``buckets`` equal spans, and summarize each one.
+
+        A summary has the height and time of the span's first block, and the numbers of actions and refusals in the
+        span.
+        """
         found = list[dict[str, int]]()
         length = max(1, -(-(last - first + 1) // buckets))
         for start in range(first, last + 1, length):
             entry = self._world.block_at(start)
             actions, refusals = self._action_counts.between(start, min(start + length, last + 1))
-            if entry is not None:  # else it has just been removed
+            if entry is not None:  # otherwise the block has just been pruned
                 found.append({"height": start, "time_ms": entry.time_ms, "actions": actions, "refusals": refusals})
         return found
 
     def journal(self, height: int) -> tuple[WorldBlock, tuple[WorldEvent, ...]]:
-        """Returns a committed block and its events."""
+        """Return a committed block and its events. Raises NotFound if this node does not have the block."""
         block, events = self.lazy_journal(height)
         return block, tuple(events)
 
@@ -545,6 +615,7 @@ class Ledger:
         return block, iter_events(block.segments, self._own_blob)
 
     def _check_held(self, height: int) -> None:
+        """Raise NotFound if a height is below this node's first block."""
         if 0 < height < self.first_height:
             raise NotFound(
                 f"this node has the blocks from height {self.first_height} on",
@@ -554,7 +625,7 @@ class Ledger:
             )
 
     def _parts(self, height: int) -> tuple[bytes, bytes, bytes] | None:
-        """Returns the encoded block, batch and certificate of a committed height."""
+        """Return the encoded block, batch and certificate at a height, or None if this node does not have them."""
         entry = self._entry(height)
         if entry is None:
             return None
@@ -562,12 +633,14 @@ class Ledger:
         return block, batch, certificate
 
     def _entry(self, height: int) -> BlockRow | None:
+        """Return the index row at a height, or None if it is outside this node's range of committed blocks."""
         return self._world.block_at(height) if self.first_height <= height <= self.chain.height else None
 
     def _remember_receipts(self, height: int, receipts: tuple[Receipt, ...], *, size: int) -> None:
+        """Cache the receipts of a block, and evict the oldest entries beyond the limits. ``size`` is in bytes."""
         self._receipts[height] = receipts
         self._receipt_sizes[height] = size
-        # An action that is refused because it was executed before has a second receipt; the first one counts.
+        # A repeated action is refused with a second receipt, which must not replace the original one.
         self._recent.update({item.action_id: item for item in receipts if item.code != NonceUsed.code})
         while len(self._receipts) > RECEIPT_BLOCKS_KEPT or (
             len(self._receipts) > 1 and sum(self._receipt_sizes.values()) > RECEIPT_BYTES_KEPT
@@ -580,25 +653,30 @@ class Ledger:
     # Commits
 
     async def apply(self, bundle: BlockBundle, *, execution: Execution | None = None) -> bool:
-        """Commits the next block; False when this node has the height already.
+        """Verify, execute and commit the next block. Return False if its height is already committed.
 
-        Everything about the block and its certificate is checked, unless the caller hands in the execution of a block
-        that its own consensus engine has decided. Raises typed errors and changes nothing when a check fails. When a
-        certified block does not execute to what it says, this node and a quorum disagree, and the ledger fails.
-        A commit that has begun is finished also when the caller is cancelled.
+        If this node's own consensus engine has decided the block, the caller passes its ``execution``, and verification
+        is skipped. If a check fails, the corresponding error is raised and nothing is changed. If a certified block
+        executes to a different result than it states, this node disagrees with a quorum, and the ledger fails
+        permanently.
+
+        A commit that has started is completed even if the caller is canceled.
         """
         return await asyncio.shield(start_shared_task(self._apply(bundle, execution), name="commit"))
 
     async def store_blobs(self, items: Iterable[bytes]) -> None:
-        """Stores blobs that others have given; a crash may take them before something that needs them is committed."""
-        blobs = list(items)  # which may be written more than once
+        """Store blobs that were fetched from other nodes, without syncing.
+
+        They become durable with the next commit, so a crash before that can lose them.
+        """
+        blobs = list(items)  # the write may be retried, which would find an iterator exhausted
         await self.persistence.write(lambda: self._world.put(blobs, durable=False))
 
     async def add(self, bundle: BlockBundle, links: ChainLinks) -> None:
-        """Commits the next block without executing it.
+        """Commit the next block without executing it. Do nothing if it is not the next block.
 
-        The block has been checked, which gave ``links``, and all that belongs to it has been stored, but for a snapshot
-        that nobody retains any more.
+        The caller has verified the block, which produced ``links``, the chain after it. The caller has also stored its
+        execution results, and its snapshot unless no peer retains that. Raises BlobNotFound if a result is missing.
         """
         await asyncio.shield(start_shared_task(self._add(bundle, links), name="commit"))
 
@@ -617,16 +695,19 @@ class Ledger:
         self._tell(bundle)
 
     def _check_stored(self, content_ids: Iterable[str]) -> None:
-        """Raises BlobNotFound unless all that was stored before a block is here."""
+        """Raise BlobNotFound unless all of these blobs are stored."""
         if missing := self._world.lacking(content_ids):
             raise BlobNotFound(missing[0])
 
     async def begin_at(self, chain: ChainState, bundle: BlockBundle) -> bool:
-        """Begins, or begins again, with a block whose snapshot gives this chain; False when it leads no further.
+        """Jump ahead to a block whose snapshot was fetched from peers (state sync), skipping the blocks before it.
 
-        All blobs of the block, of its snapshot and of the directories have been stored. The record of the block is what
-        makes the ledger begin there, and is written when all else is durable. Raises StateMismatch when the directories
-        of this node are not among those of the chain.
+        ``chain`` is the chain at that block. Return False, and change nothing, if the jump would not skip any block.
+
+        The caller has stored the block's results, its snapshot and the membership directories. One final transaction
+        makes them durable and moves the start of the ledger, so a crash cannot leave a partial jump. Raises
+        StateMismatch if the directories of ``chain`` do not extend this node's own, and BlobNotFound if a blob is
+        missing.
         """
         return await asyncio.shield(start_shared_task(self._begin_at(chain, bundle), name="begin-at-snapshot"))
 
@@ -653,14 +734,19 @@ class Ledger:
                     world.note(**{FIRST: block.height, BEGUN_AT: block.height})
 
             await self.persistence.write(write)
-            # In one step with the chain: others, such as who announces the head, read meanwhile.
+            # Update these without an await in between, because other tasks, such as the head announcer, read them
+            # together.
             self.begun_at = self.retention.first = block.height
             self.chain = self._renewed(chain if self.executes else without_state(chain))
         self._tell(bundle)
         return True
 
     async def add_history(self, bundles: Sequence[BlockBundle]) -> None:
-        """Stores proven blocks, in order, that come right before the first one here; their results have been stored."""
+        """Backfill verified blocks, in ascending order, that end right before this node's first block.
+
+        The caller has stored their execution results. Raises StateMismatch if the blocks are not adjacent to the first
+        one, and BlobNotFound if a result is missing.
+        """
         async with self._past:
             if bundles[-1].block.height != self.first_height - 1:
                 raise StateMismatch("is not the height before the first one", field="height", value=self.first_height)
@@ -677,11 +763,14 @@ class Ledger:
             self.retention.first = first
 
     async def store_vote(self, vote: Vote, lock: LockedValue | None) -> None:
-        """Makes a signed vote durable, with the lock it stands on; only then may it be sent."""
+        """Store a signed vote durably, with the lock that it is based on.
+
+        The vote may be sent only after this returns.
+        """
         await self._store_signed(signed_vote(vote, lock))
 
     async def store_proposal(self, body: ProposalBody) -> None:
-        """Makes a signed proposal durable; only then may it be sent."""
+        """Store a signed proposal durably. The proposal may be sent only after this returns."""
         await self._store_signed(signed_proposal(body))
 
     async def mark_vote_record(self, *, is_complete: bool, height: int) -> None:
@@ -698,11 +787,11 @@ class Ledger:
         await self.persistence.write(lambda: self._votes.put(signed), is_small=len(signed.message) <= SMALL_MESSAGE)
 
     async def store_revocation(self, statement: Revocation) -> None:
-        """Makes a revocation statement durable."""
+        """Store a key revocation durably."""
         await self.persistence.write(lambda: self._world.put_statement(REVOCATION, encode(statement)))
 
     async def store_evidence(self, evidence: Equivocation) -> None:
-        """Makes a proof that a validator voted twice durable."""
+        """Store evidence of equivocation (a validator has signed two conflicting messages) durably."""
         await self.persistence.write(lambda: self._world.put_statement(EVIDENCE, encode(evidence)))
 
     async def _apply(self, bundle: BlockBundle, execution: Execution | None) -> bool:
@@ -717,7 +806,8 @@ class Ledger:
             if execution is None or execution.chain.block_hash != self.chain.block_hash:
                 chain = with_rekey(self.chain, bundle.batch.directory)
                 if chain is not self.chain and self.is_replaced_by(chain.directories[-1].directory, height):
-                    # It would let governance make a second history of a world whose validators are there.
+                    # A rekey is only for validators that have lost their keys. If a working validator accepted its own
+                    # replacement, governance could create a second history of the world.
                     says = "replaces validators that have lost their keys, and this one has not"
                     raise StateMismatch(says, field="batch.directory", value=height)
                 execution = await self._replay(bundle)
@@ -735,6 +825,7 @@ class Ledger:
         return True
 
     def _tell(self, bundle: BlockBundle) -> None:
+        """Wake the tasks that wait for a height, and call the commit listeners."""
         self._head_certificate = bundle.certificate
         self._grown.set()
         self._grown.clear()
@@ -742,11 +833,12 @@ class Ledger:
             listener(bundle)
 
     async def _replay(self, bundle: BlockBundle) -> Execution:
+        """Verify and execute the next block in a thread, and fail the ledger if this node cannot reproduce it."""
         try:
             return await asyncio.to_thread(replay_bundle, self.chain, bundle, verified=self._is_verified)
         except (ExecutionMismatch, SandboxFault) as error:
-            # The certificate has been checked before. So either the quorum says otherwise, and this node is wrong, or
-            # nothing is known about the block, and without its result this node cannot go on.
+            # The certificate has already been verified. Either this node computes a different result than the quorum,
+            # or its sandbox has failed and there is no result. In both cases it cannot continue.
             self.fail(error)
             raise
 
@@ -759,14 +851,14 @@ class Ledger:
         self._snapshot = asyncio.get_running_loop().create_task(self._write_snapshot(block), name="snapshot")
 
     async def _write_snapshot(self, block: WorldBlock) -> None:
-        """Notes that a snapshot is here whole, so that a restart begins with it, and removes what it makes needless."""
+        """Record a block's snapshot as complete, so that a restart can use it, and start deleting older data."""
         try:
             if not await asyncio.to_thread(has_snapshot, block, self._world):
                 log.warning("the snapshot of height %d is not here whole", block.height)
                 return
             await self.persistence.write(lambda: self._world.put_snapshot(block.height))
         except AgentWorldError as error:
-            # The ledger has failed, and the tasks that wait for that hear of it.
+            # The ledger has already been marked as failed, which notifies the waiting tasks.
             log.error("the snapshot of height %d failed: %s", block.height, error)  # noqa: TRY400
         else:
             if self._removal is None or self._removal.done():

@@ -1,8 +1,8 @@
-"""Brings the data folder of an earlier release into the form of this one, and what can be read of a damaged world file.
+"""Migrate a format 1 data directory to the current format, and salvage a damaged world database.
 
-The blobs come first, and each pack goes when its blobs are on the disk; so this needs little room, and goes on where it
-was killed. All else goes at the end, when nothing is needed of it any more. Every step that grows with the history
-works in batches, and saves its position with each one.
+The migration moves the blobs first, and deletes each pack file once its blobs are durable in the world database, so it
+needs little extra disk space. The other old files are deleted only at the end. Every step that grows with the history
+works in batches and saves its position with each one, so a killed process resumes where it stopped.
 """
 
 from __future__ import annotations
@@ -50,11 +50,12 @@ _Item = TypeVar("_Item", bound=tuple[Any, ...])
 _MIGRATING = "migrating to data format 2"
 _REBUILDING = f"rebuilding the damaged {WORLD_DB}"
 BATCH_ROWS = 20_000
-"""The most rows in one transaction, and so the most work that a kill undoes."""
+"""The maximum number of rows in one transaction, which limits the work that a kill can undo."""
 _TOGETHER_BYTES = 32 * 2**20
-"""What is written in one transaction, for which the disk needs room beside the file."""
+"""The amount of blob data in one transaction. The disk needs this much free space for the WAL."""
+# The scan of a damaged table gives up when it would skip this many keys at once.
 _MAX_STEP = 2**32
-# Queries for the rows after a key. They read in the order of the key, which is also the quickest order to insert in.
+# Queries for the rows after a key. They read in key order, which is also the fastest order for inserting.
 _LEGACY_RECEIPTS = "SELECT key(action_id), height, position FROM receipts WHERE action_id > ? ORDER BY action_id"
 _LEGACY_BLOCKS = """SELECT height, key(block_hash), key(batch_hash), key(certificate_hash), term, time_ms,
     (SELECT count(*) FROM receipts WHERE height = blocks.height),
@@ -68,13 +69,13 @@ _LEGACY_PINS = {
     "pinned": "SELECT key(hash), key(pin), kind, height FROM links",
 }
 _BLOCK = b"\x96\x0d"
-"""How an encoded block begins."""
+"""The first bytes of every encoded block."""
 _STATEMENTS = {format_v1.REVOCATION: REVOCATION, format_v1.EVIDENCE: EVIDENCE}
 
 
 @dataclass(frozen=True)
 class _Job:
-    """A migration or a rebuild: the file that it fills, its saved position and its progress."""
+    """A migration or a rebuild in progress: the database that it fills, its saved position and its progress."""
 
     name: str
     world: WorldFile
@@ -86,7 +87,7 @@ class _Job:
 
     @contextmanager
     def batch(self, **position: object) -> Iterator[None]:
-        """Commit the writes inside together with the position from which the job resumes."""
+        """Run the block in one transaction that also saves the job's resume position, and then checkpoint."""
         with self.world.transaction():
             yield
             self.position.save(**position)
@@ -96,10 +97,11 @@ class _Job:
 def take_over(
     folder: Path, world: WorldFile, votes: VotesFile, *, new_votes: bool = False, progress: StartupProgress
 ) -> None:
-    """Brings all that a folder of format 1 has into these files, but for votes if these are new.
+    """Copy the content of a format 1 data directory into the world and vote databases, or resume that.
 
-    The blobs go from where they were; ``guard`` removes all else. Raises VotesMissing when it is not known what the
-    node has signed, and then changes nothing.
+    With ``reset_votes``, the old votes are not copied. The old blob files are deleted as they are copied, and the
+    caller deletes the other files with ``install_guard``. Raises VotesMissing, before anything is changed, if the old
+    vote log is missing or damaged.
     """
     with typed_errors(_MIGRATING, folder):
         job = _Job(_MIGRATING, world, ResumePoint(world, source=_legacy_identity(folder)), progress)
@@ -115,12 +117,13 @@ def take_over(
 
 
 def _legacy_identity(folder: Path) -> str:
-    """Return a hash that changes when the log or the index of format 1 is replaced, or an old release writes to it."""
+    """Return a hash that changes if the format 1 log or index is replaced, or an old release writes to it."""
     paths = [*format_v1.segments(folder, format_v1.LOG), folder / format_v1.INDEX]
     return content_id(" ".join(LOCAL_FILES.identity(path) for path in paths if path.exists()).encode())
 
 
 def _move_blobs(folder: Path, job: _Job) -> None:
+    """Copy the blobs of each pack file or directory of loose blobs into the world database, and then delete it."""
     places = format_v1.blob_locations(folder)
     names = [place.name for place in places]
     last_copied, total = job.position.get("blobs"), job.position.get("blob_places", len(places))
@@ -131,17 +134,17 @@ def _move_blobs(folder: Path, job: _Job) -> None:
         job.report("copying blobs", max(0, total - len(places) + index), total)
         if index >= copied:
             _take_blobs(place, job.world)
-        # A pack that stays may mark a blob as deleted that a later pack stores again. If the migration had to start
-        # again without the later pack, it would lose that blob.
+        # Once a pack cannot be deleted, keep all later ones too. That pack may mark a blob as deleted that a later pack
+        # stores again, and a migration that restarted without the later pack would lose the blob.
         may_delete = may_delete and format_v1.try_remove(place)
         if not may_delete and index >= copied:
             job.position.save(blobs=place.name)
 
 
 def fill(folder: Path, world: WorldFile) -> None:
-    """Brings the same into an empty world file, and changes nothing in the folder."""
+    """Copy the blocks and blobs of a format 1 data directory into an empty database, without modifying the source."""
     job = _Job(_MIGRATING, world, ResumePoint(world, source=""), StartupProgress(log_level=logging.DEBUG))
-    if (folder / WORLD_DB).exists():  # taking over was interrupted
+    if (folder / WORLD_DB).exists():  # an interrupted migration has already moved some blobs
         _copy_blobs(folder / WORLD_DB, job)
     for place in format_v1.blob_locations(folder):
         _take_blobs(place, world)
@@ -149,9 +152,10 @@ def fill(folder: Path, world: WorldFile) -> None:
 
 
 def rescue(damaged: Path, world: WorldFile, *, source: str = "", progress: StartupProgress | None = None) -> None:
-    """Copy the readable parts of a damaged world file into a new one, or resume that. ``source`` identifies the file.
+    """Copy the readable parts of a damaged world database into a new one, or resume that.
 
-    The table that says where blobs are is not needed for that, and most rows of blocks and receipts are not either.
+    ``source`` identifies the damaged file, so that the copy does not resume on a different one. The ``content`` table
+    is enough to rebuild the blob index, and most rows of blocks and receipts.
     """
     job = _Job(_REBUILDING, world, ResumePoint(world, source=source), progress or StartupProgress())
     if job.position.get("finished"):
@@ -175,6 +179,7 @@ def rescue(damaged: Path, world: WorldFile, *, source: str = "", progress: Start
 
 
 def _copy_blobs(damaged: Path, job: _Job) -> None:
+    """Copy the blobs from the readable rows of another world database's ``content`` table."""
     last_place = _highest(damaged, "content", "place")
     content = _readable(damaged, "content", "place", after=job.position.get("content", 0))
     for part in _parts(content, max_items=BATCH_ROWS):
@@ -185,7 +190,7 @@ def _copy_blobs(damaged: Path, job: _Job) -> None:
 
 
 def _copy_index(damaged: Path, job: _Job) -> bool:
-    """Copy the rows that index the blocks, and return whether all of them were there."""
+    """Copy the index rows of blocks, receipts, directories and snapshots, and return whether they were intact."""
     try:
         _copy_blocks(damaged, _BLOCKS, job)
         _copy_receipts(damaged, _RECEIPTS, job)
@@ -198,7 +203,7 @@ def _copy_index(damaged: Path, job: _Job) -> bool:
 
 
 def _derive_index(damaged: Path, job: _Job) -> None:
-    """Copy the readable rows of blocks, and derive the other rows from the blocks themselves."""
+    """Copy the readable index rows of blocks, and derive the other index rows from the stored blocks."""
     last_height, last_place = _highest(damaged, "blocks", "height"), _highest(damaged, "content", "place")
     for rows in _batches(_readable(damaged, "blocks", "height", after=job.position.get("blocks", 0))):
         job.report("copying blocks", rows[0][0], last_height)
@@ -213,6 +218,7 @@ def _derive_index(damaged: Path, job: _Job) -> None:
 
 
 def _copy_blocks(source: Path, query: str, job: _Job) -> None:
+    """Copy the index rows of blocks that ``query`` selects from the database ``source``, in resumable batches."""
     last_height = _highest(source, "blocks", "height")
     for rows in _batches(format_v1.rows(source, query, job.position.get("blocks", 0))):
         job.report("copying blocks", rows[0][0], last_height)
@@ -221,17 +227,19 @@ def _copy_blocks(source: Path, query: str, job: _Job) -> None:
 
 
 def _copy_receipts(source: Path, query: str, job: _Job) -> None:
+    """Copy the receipt rows that ``query`` selects from the database ``source``, in resumable batches."""
     for rows in _batches(format_v1.rows(source, query, job.position.get("receipts", ""))):
         last_id = rows[-1][0]
         if not isinstance(last_id, bytes):
             raise format_v1.Unreadable("a receipt has no action id")
         with job.batch(receipts=last_id.hex()):
             job.world.insert("receipts", rows)
-        # Action ids are hashes, so their first byte shows how far the copy is.
+        # Action ids are hashes, so their first byte shows the progress of the copy.
         job.report("copying receipts", int.from_bytes(last_id[:1], "big"), 255)
 
 
 def _forget_incomplete(job: _Job) -> None:
+    """Delete the index rows of blocks whose block, batch or certificate blob was not copied."""
     tip = job.world.tip()
     for rows in _batches(job.world.blocks(job.position.get("checked", 0) + 1)):
         job.report("checking blocks", rows[0].height, 0 if tip is None else tip.height)
@@ -249,7 +257,10 @@ def _highest(source: Path, table: str, column: str) -> int:
 
 
 def _readable(damaged: Path, table: str, number: str, *, after: int) -> Iterator[tuple[Any, ...]]:
-    """Yields the rows of a table by their number, and passes over what cannot be read in steps that grow."""
+    """Yield the readable rows of a damaged table whose integer key is above ``after``, in key order.
+
+    After a read error, the scan skips ahead in exponentially growing steps until it finds readable rows again.
+    """
     at, step = after + 1, 1
     while step < _MAX_STEP:
         try:
@@ -264,7 +275,7 @@ def _readable(damaged: Path, table: str, number: str, *, after: int) -> Iterator
 
 
 def _put_found(world: WorldFile, blobs: Sequence[bytes]) -> None:
-    """Stores the rows of a block that lies before its batch and its certificate."""
+    """Rebuild the index rows of a block, if the blobs of a content row start with its block, batch and certificate."""
     if blobs and blobs[0].startswith(_BLOCK):
         try:
             bundle = decode(BlockBundle, BUNDLE_HEAD + b"".join(blobs[:3]), limit=RECORD_LIMIT)
@@ -277,7 +288,7 @@ def _put_found(world: WorldFile, blobs: Sequence[bytes]) -> None:
 
 @contextmanager
 def _left_out(what: str) -> Iterator[None]:
-    """Goes on without what cannot be read."""
+    """Log and suppress an Unreadable error, so that the job continues without the part named by ``description``."""
     try:
         yield
     except format_v1.Unreadable as error:
@@ -285,7 +296,10 @@ def _left_out(what: str) -> Iterator[None]:
 
 
 def take_votes(folder: Path, votes: VotesFile) -> None:
-    """Brings what a node has signed into this file; raises VotesMissing when that is not known."""
+    """Copy the signed votes and proposals of a format 1 data directory into the vote database.
+
+    Raises VotesMissing if the old vote log is damaged, or if it is missing and the node may have signed messages.
+    """
     found = format_v1.segments(folder, format_v1.VOTES)
     if not found:
         has_log = format_v1.segments(folder, format_v1.LOG) or not format_v1.blob_locations(folder)
@@ -296,7 +310,7 @@ def take_votes(folder: Path, votes: VotesFile) -> None:
         return
     known, signed, last = set(votes.above(0)), [], int(found[0].stem) - 1
     for record in format_v1.log_records(folder, format_v1.VOTES):
-        if record.synced > last:  # else what is missing was never finished, and never sent
+        if record.synced > last:  # a synced record is missing; an unsynced one was never sent
             raise VotesMissing(folder / format_v1.VOTES, f"record {last + 1} is damaged")
         last, height = record.sequence, int.from_bytes(record.data[:8], "big")
         signed.append(SignedMessage(height, PROPOSAL if record.kind == format_v1.PROPOSAL else VOTE, record.data[8:]))
@@ -305,14 +319,17 @@ def take_votes(folder: Path, votes: VotesFile) -> None:
 
 
 def _batches(rows: Iterable[_Item]) -> Iterator[Sequence[_Item]]:
-    """Yield small rows in batches, none of which is empty."""
+    """Yield small rows in non-empty batches of up to ``BATCH_ROWS``."""
     remaining = iter(rows)
     while batch := list(itertools.islice(remaining, BATCH_ROWS)):
         yield batch
 
 
 def _parts(items: Iterable[_Item], *, max_items: int = sys.maxsize) -> Iterator[Sequence[_Item]]:
-    """Yields the items in parts, each in a transaction of its own, so that they need little room."""
+    """Yield items in batches that are limited by the size of each item's last field, its data.
+
+    The caller writes each batch in its own transaction, which limits the extra disk space that it needs.
+    """
     part: list[_Item] = []
     size = 0
     for item in items:
@@ -326,6 +343,7 @@ def _parts(items: Iterable[_Item], *, max_items: int = sys.maxsize) -> Iterator[
 
 
 def _take_blobs(place: Path, world: WorldFile) -> None:
+    """Copy the blobs of a pack file or a directory of loose blobs, and apply its deletion markers."""
     for part in _parts(format_v1.blobs_in(place)):
         blobs: dict[str, bytes] = {}
         for blob in part:
@@ -339,7 +357,7 @@ def _take_blobs(place: Path, world: WorldFile) -> None:
 
 
 def _groups(blob_hashes: Iterable[str], data: Mapping[str, bytes]) -> Iterator[Sequence[str]]:
-    """Yields a block with those parts of it that come next, and any other blob by itself."""
+    """Group content ids for storage: a block with its parts that directly follow it, and any other blob alone."""
     group: list[str] = []
     for blob_hash in blob_hashes:
         if group and _is_part(blob_hash, group[0], data):
@@ -351,7 +369,7 @@ def _groups(blob_hashes: Iterable[str], data: Mapping[str, bytes]) -> Iterator[S
 
 
 def _is_part(blob_hash: str, of: str, data: Mapping[str, bytes]) -> bool:
-    """True when a block names the blob, or a certificate names the block."""
+    """Return whether a blob belongs to the block ``block_hash``: the block refers to it, or it refers to the block."""
     blob, block = data[blob_hash], data[of]
     if not block.startswith(_BLOCK) or blob.startswith(_BLOCK):
         return False
@@ -359,11 +377,11 @@ def _is_part(blob_hash: str, of: str, data: Mapping[str, bytes]) -> bool:
 
 
 def _take_blocks(folder: Path, job: _Job) -> None:
-    """Takes all but blobs and votes: the rows that there are, and from the log what these lack."""
+    """Copy the format 1 index and pins, and then take any blocks that the index is missing from the block log."""
     world, index, pins = job.world, folder / format_v1.INDEX, folder / format_v1.PINS
     if index.exists():
         with _left_out(f"{format_v1.INDEX} of an earlier release"):
-            # Blocks come last. The log supplies the receipts and the directory only of a block that has no row yet.
+            # Copy the block rows last. The log supplies receipts and a directory only for a block that has no row yet.
             _copy_receipts(index, _LEGACY_RECEIPTS, job)
             world.insert("directories", format_v1.rows(index, _LEGACY_DIRECTORIES))
             _copy_blocks(index, _LEGACY_BLOCKS, job)
@@ -379,7 +397,12 @@ def _take_blocks(folder: Path, job: _Job) -> None:
 
 @dataclass
 class _LogScan:
-    """The findings in the segments of the log that have been read."""
+    """The state of the scan of the format 1 block log. It is saved as JSON, by field name, after each segment.
+
+    ``segments`` counts the finished segments. ``lowest`` is the lowest height of any block, and ``last`` the height of
+    the latest commit. ``begun_at`` lists the heights at which the node started from a snapshot. ``may_begin`` is set
+    while the next commit may be such a start, and ``has_start`` once a LOG_START record was seen.
+    """
 
     segments: int = 0
     lowest: int = sys.maxsize
@@ -390,9 +413,10 @@ class _LogScan:
 
 
 def _take_log(folder: Path, job: _Job) -> tuple[int, Sequence[int]]:
-    """Takes from the log what is not here; returns its lowest block, and those behind block 1 with which it has begun.
+    """Import the records of the format 1 block log that the world database does not have yet.
 
-    These are more than one when nobody had the next block any more, and the node went on behind a gap.
+    Return the height of the log's lowest block, and the heights at which the node started from a snapshot. There are
+    several of these if the node once fell so far behind that no peer had its next block.
     """
     spans, segments = job.world.spans(), format_v1.segments(folder, format_v1.LOG)
     scan = _LogScan(**job.position.get("log", {}))
@@ -409,10 +433,10 @@ def _take_log(folder: Path, job: _Job) -> tuple[int, Sequence[int]]:
 
 
 def _take_record(record: format_v1.Record, world: WorldFile, scan: _LogScan, spans: Sequence[tuple[int, int]]) -> None:
-    """Store a record of the log, unless it is a block within the ``spans`` of heights that have rows already."""
+    """Store a record of the block log, unless it is a block within the ``spans`` of heights that already have rows."""
     kind, data = record.kind, record.data
     if kind in (format_v1.COMMIT, format_v1.HISTORY):
-        # Only the block, which is the first part of the bundle.
+        # Decode only the block, which is the first part of the bundle.
         _, _, height, *_ = cbor2.load(BytesIO(data[len(BUNDLE_HEAD) :]))
         scan.lowest = min(scan.lowest, height)
         if not any(first <= height <= end for first, end in spans):
@@ -435,26 +459,30 @@ def _take_record(record: format_v1.Record, world: WorldFile, scan: _LogScan, spa
 
 
 def _put(world: WorldFile, bundle: BlockBundle) -> None:
-    """Stores a block whose results are here, if they are anywhere."""
+    """Store a block from the format 1 log, and index its receipts if their blob was migrated."""
     try:
         receipts = receipts_of(world, bundle.block)
     except (BlobNotFound, BlobCorrupt):
-        # A crash has taken them. The block is behind the newest snapshot, so the node executes it again.
+        # A crash has lost the receipts. The block is newer than the latest snapshot, so the node executes it again.
         receipts = ()
     put_parts(world, bundle, (), receipts)
 
 
 def has_gap(world: WorldFile) -> bool:
-    """True when there is no row of a block behind which there are others that count."""
+    """Return whether the row of a block is missing between the node's first height and its highest block."""
     spans = world.spans()
     return bool(spans) and spans[0][0] > (world.fact(FIRST) or 1)
 
 
 def settle(world: WorldFile, *, lowest: int, begun_at: Sequence[int]) -> None:
-    """Notes which of the blocks that are here count, and forgets those from which no start would lead on.
+    """Choose the range of copied blocks that the node continues with, and delete the rows above it.
 
-    They count from the last hole on if a snapshot behind it is whole. Otherwise what is behind the hole is of no use,
-    and the blocks before it count, if these begin with block 1 or have such a snapshot.
+    The range is the highest contiguous run of blocks from which a node can start: one that begins at height 1, or
+    contains a complete snapshot. If there is no such run, the highest run is kept. Snapshots with missing blobs are
+    first marked as incomplete.
+
+    ``lowest`` is the node's previous first height, and ``begun_at`` lists the heights at which it started from a
+    snapshot. Both are adjusted to the chosen range and stored.
     """
     with world.transaction():
         for height in world.snapshots():

@@ -1,6 +1,6 @@
-"""Read-only access to a data folder, also while its node runs.
+"""Read a node's data directory as a source of blocks, without going through the node. The node may be running.
 
-It is a source like any other: nothing it says is believed before it is verified.
+As with any other source, the caller must verify the data before trusting it.
 """
 
 from __future__ import annotations
@@ -22,35 +22,38 @@ from agentworld_node.storage.world_file import BlockRow
 
 
 class FolderSource:
-    """A data folder as a source of blocks, directories and blobs."""
+    """A read-only source of blocks, membership directories and blobs, backed by a node's data directory."""
 
     def __init__(self, folder: Path):
-        """Raises NotFound when there is none; of the folder of a whole world it takes the node that is ahead."""
+        """Open the data directory at or below ``path``. Raises NotFound if there is none.
+
+        For the directory of a local world, the node with the most block data is used.
+        """
         self._folder = data_folder(folder)
         self._world = read_world(self._folder)
 
     def close(self) -> None:
-        """Closes the folder's files."""
+        """Close the world database."""
         self._world.close()
 
     async def genesis(self) -> Genesis:
-        """Returns the genesis document; NotFound for a folder without blocks."""
+        """Return the genesis. Raises NotFound if the data directory has no blocks."""
         found = self._world.fact(GENESIS)
         if found is None or self._world.tip() is None:
             raise NotFound("the folder has no block yet", field="source", value=self._folder)
         return decode(Genesis, await self.blob(found), limit=RECORD_LIMIT)
 
     async def tip(self) -> Tip | None:
-        """Returns the newest committed block."""
+        """Return the height, hash and state root of the newest committed block, or None if there is none."""
         row = self._world.tip()
         return None if row is None else Tip(row.height, row.block_hash, read_block(self._world, row).state_root)
 
     async def blocks(self, start: int, *, limit: int = 64) -> tuple[BlockBundle, ...]:
-        """Returns consecutive blocks."""
+        """Return up to ``limit`` consecutive blocks from height ``start`` on."""
         return await asyncio.to_thread(self._read, start, limit)
 
     async def block(self, block: str | int) -> BlockBundle:
-        """Returns the block of a height or hash."""
+        """Return a block by height or by hash. Raises NotFound if it is not stored."""
         text, row = str(block), None
         if is_hash(text):
             row = row_of(self._world, text)
@@ -61,14 +64,14 @@ class FolderSource:
         return self._bundle(row)
 
     async def height_of_action(self, action_id: str) -> int | None:
-        """Returns the height of the block in which the action was executed first."""
+        """Return the height of the block with an action's receipt. Raises NotFound if the action is unknown."""
         place = self._world.locate_actions([check_hash(action_id, field="action_id")]).get(action_id)
         if place is None:
             raise NotFound("the folder has no such action", field="action_id", value=action_id)
         return place[0]
 
     async def directory(self, epoch: int | None = None) -> Directory:
-        """Returns a directory epoch that the genesis or a block carries."""
+        """Return the membership directory of an epoch, or the latest one. Raises NotFound for an unknown epoch."""
         first = (await self.genesis()).directory
         carried = {row.epoch: row.hash for row in self._world.directories()}
         wanted = max(carried, default=first.epoch) if epoch is None else epoch
@@ -79,7 +82,7 @@ class FolderSource:
         return decode(Directory, await self.blob(carried[wanted]), limit=RECORD_LIMIT)
 
     async def blob(self, content_hash: str) -> bytes:
-        """Returns the bytes of a content id."""
+        """Return a blob. Raises BlobNotFound if it is missing, and HashMismatch if it is corrupt."""
         try:
             return self._world.get(check_hash(content_hash, field="hash"))
         except BlobCorrupt as error:

@@ -1,8 +1,8 @@
-"""Writes of the ledger into its files.
+"""The ledger's write path: retries, failure handling, and background checkpoints.
 
-A full disk and a lock of another process are waited out, unless ``waits_for_room`` is False. Any other failure is
-final: ``failure`` names it, ``broken`` returns, and only a restart, which begins from what is really on the disk,
-helps.
+A write that meets a full disk or another process's lock is retried until it succeeds, unless ``retries_writes`` is
+False. Any other error is permanent. After a failed sync, the page cache may show data that the disk has lost, so the
+node must restart and continue from the data that is really on disk.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ log = logging.getLogger(__name__)
 
 ROOM_RETRY_SECONDS = 1.0
 CHECKPOINT_BYTES = 16 * 1024 * 1024
-"""So much is written before the world file takes it in; a start after a crash reads it again."""
+"""A checkpoint starts after this many bytes of writes. This limits the WAL that a start after a crash must read."""
 
 
 class Persistence:
-    """Transactions that have ended when ``write`` returns."""
+    """Runs the ledger's database writes, and tracks whether the storage is full, locked or has failed."""
 
     def __init__(self, folder: DataFolder, files: FileSystem):
         self.failure: AgentWorldError | None = None
@@ -35,7 +35,7 @@ class Persistence:
         self.room_retry_seconds = ROOM_RETRY_SECONDS
         self.waits_for_room = True
         self.max_bytes = 0
-        """How large the world file may get before no new work is taken; 0 is no limit."""
+        """The size of the world database at which the node stops accepting new work. 0 means no limit."""
         self._is_at_limit = False
         # The file that each waiting write has found locked. One flag would not do: a vote that is written meanwhile
         # would clear it while the world file is still locked.
@@ -50,7 +50,7 @@ class Persistence:
 
     @property
     def write_problem(self) -> WriteProblem | None:
-        """The reason why the node accepts no new work for now, or None if it does."""
+        """The reason why the node temporarily accepts no new work, or None if it does accept work."""
         if self.full and self._is_at_limit:
             cause = "the data folder is full: it has reached spec.storage.maxBlobBytes"
             return WriteProblem(state=STORAGE_FULL, cause=cause, remedy="raise that limit")
@@ -63,24 +63,32 @@ class Persistence:
         return None
 
     def fail(self, error: AgentWorldError) -> None:
-        """Notes that the ledger cannot go on, and wakes the tasks that wait for that; the first reason stays."""
+        """Mark the ledger as failed, and wake the tasks in ``wait_for_failure``. Only the first error is kept.
+
+        This may be called from any thread.
+        """
         if self.failure is None:
             self.failure = error
         if self._loop is not None and not self._loop.is_closed():
             self._loop.call_soon_threadsafe(self._broken.set)
 
     async def broken(self) -> AgentWorldError:
-        """Returns the reason once the ledger cannot go on."""
+        """Wait until the ledger fails permanently, and return the error."""
         self._loop = asyncio.get_running_loop()
         while self.failure is None:
             await self._broken.wait()
         return self.failure
 
     async def write(self, work: Callable[[], object], *, is_small: bool = False) -> None:
-        """Returns when the transactions of a function are on the disk, which is tried again while there is no room."""
+        """Run ``work``, a function that writes to the databases, and return once it has succeeded.
+
+        The function is called again while the disk is full or a database is locked, so it must be safe to repeat. It
+        runs in a thread, but if ``is_small`` is set and the disk is fast, it may run on the event loop.
+        """
         this_write = object()
         try:
-            while not await self._try_write(work, this_write, is_small=is_small):  # noqa: ASYNC110 - no event tells
+            # there is no event to wait for
+            while not await self._try_write(work, this_write, is_small=is_small):  # noqa: ASYNC110
                 await asyncio.sleep(self.room_retry_seconds)
         finally:
             if name := self._locked_files.pop(this_write, None):
@@ -92,9 +100,9 @@ class Persistence:
             self._checkpoint = asyncio.ensure_future(self._settle())
 
     async def _try_write(self, work: Callable[[], object], this_write: object, *, is_small: bool) -> bool:
-        """Run the transactions of a function, and return False if they have to wait for space or for a lock."""
+        """Run ``work`` once, and return False if it must be retried because of a full disk or a lock."""
         if self.failure is not None:
-            raise self.failure  # what a disk has refused to sync may be lost, whatever it says the next time
+            raise self.failure  # after a failed sync, data may be lost even if the next sync succeeds
         try:
             await self._turn(work, is_small=is_small)
         except StorageFull as error:
@@ -117,16 +125,18 @@ class Persistence:
         return True
 
     async def _turn(self, work: Callable[[], object], *, is_small: bool) -> None:
+        """Run ``work`` on the event loop or in a thread, and update the estimate of how long a write takes."""
         began = time.perf_counter()
-        # A quick disk that nobody uses answers sooner than another thread could.
+        # A fast, idle disk finishes a small write in less time than the handoff to a thread would take.
         if is_small and self._took_seconds < self._quick_seconds and not self._in_threads:
             try:
                 with self._folder.world.without_waiting():
                     work()
-            except Busy:  # with another process, for which a thread may wait
+            except Busy:  # another process holds the lock, and only a thread may wait for it
                 await self._in_thread(work)
         else:
             await self._in_thread(work)
+        # A decaying maximum: after one slow write, several fast ones are needed before writes run inline again.
         self._took_seconds = max(time.perf_counter() - began, 0.9 * self._took_seconds)
 
     async def _in_thread(self, work: Callable[[], object]) -> None:
@@ -145,7 +155,7 @@ class Persistence:
             self.fail(error)
 
     def found_room(self) -> None:
-        """Notes that there is room, unless the world file has reached its limit."""
+        """Clear the ``full`` flag, or set it if the world database has reached ``max_bytes``."""
         full = 0 < self.max_bytes <= self._folder.world.used_bytes
         if full and not self.full:
             log.error("the data folder has reached spec.storage.maxBlobBytes: no new work is taken")
@@ -154,5 +164,5 @@ class Persistence:
         self.full = self._is_at_limit = full
 
     def close(self) -> None:
-        """Closes the files; a transaction that has begun is finished first."""
+        """Close the data directory, after any transaction in progress has finished."""
         self._folder.close()

@@ -1,6 +1,6 @@
-"""Open the world file at startup: check it if it may be damaged, and rebuild it if it is.
+"""Open the world database at startup: check it if it may be damaged, and rebuild it if it is.
 
-Both take time in proportion to the history, so both report their progress and resume after a kill.
+Both steps take time in proportion to the history, so both report their progress and resume after a kill.
 """
 
 from __future__ import annotations
@@ -21,10 +21,15 @@ from agentworld_node.storage.world_file import WORLD_DB, WorldFile
 log = logging.getLogger(__name__)
 
 VOTED, IN_USE = "voted", "in_use"
-"""Facts: that there is a file of votes, and where a node runs on it."""
+"""Keys in the ``facts`` table.
 
-# Suffixes of the world file's name: the new file during a rebuild, the same file once it is complete, and the number
-# of finished steps of an integrity check.
+``VOTED`` is set once a vote database exists, so that its loss can be detected. ``IN_USE`` identifies the copy of the
+data directory that a node has open. A clean shutdown empties it, or sets it to "damaged". Any value other than this
+copy's own id triggers an integrity check.
+"""
+
+# Suffixes of the world database's file name: the new file during a rebuild, the same file once it is complete, and the
+# file that counts the finished steps of an integrity check.
 _UNFINISHED, _COMPLETE, _CHECKED = ".new", ".rescued", ".checked"
 _SQLITE_SUFFIXES = ("-wal", "-shm", "")
 
@@ -32,9 +37,10 @@ _SQLITE_SUFFIXES = ("-wal", "-shm", "")
 def open_world_file(
     path: Path, place: str, *, examine: bool, files: FileSystem, progress: StartupProgress
 ) -> WorldFile:
-    """Open the world file. If it is damaged, copy its readable parts into a new one, and keep the old one beside it.
+    """Open the world database. If it is damaged, rebuild it from its readable parts, and keep the old file.
 
-    ``place`` identifies this copy of the data directory. With ``examine``, the file is always checked.
+    ``copy_id`` identifies this copy of the data directory. The database is checked if it was copied while in use, if
+    the node has found damage in it, or if ``force_check`` is set.
     """
     complete = _with_suffix(path, _COMPLETE)
     if not complete.exists():
@@ -58,7 +64,7 @@ def open_world_file(
 
 
 def set_aside(path: Path, *, files: FileSystem) -> Path:
-    """Rename a damaged SQLite file, and return its new path."""
+    """Rename a damaged SQLite file and its WAL to ``NAME.damaged-N``, and return the new path."""
     new_path = unused_path(files, _follow_link(path), "damaged")
     with typed_errors("setting a damaged file aside", path):
         for suffix in _SQLITE_SUFFIXES:
@@ -68,7 +74,10 @@ def set_aside(path: Path, *, files: FileSystem) -> Path:
 
 
 def _follow_link(path: Path) -> Path:
-    """Return the real place of a file. One that was moved to a larger disk has to be rebuilt on that disk."""
+    """Return the target of a symbolic link, or else the path itself.
+
+    A database that was moved to a larger disk has to be rebuilt on that disk.
+    """
     return path.resolve() if path.is_symlink() else path
 
 
@@ -94,7 +103,10 @@ def _open_and_check(
 
 
 def _check(world: WorldFile, path: Path, *, is_suspect: bool, files: FileSystem, progress: StartupProgress) -> None:
-    """Run the steps of the integrity check that an earlier start has not finished. Raise WorldFileDamaged."""
+    """Run the steps of the integrity check that an earlier start has not finished.
+
+    Raises WorldFileDamaged if a step finds damage.
+    """
     steps = world.integrity_checks()
     if is_suspect:
         steps.append(partial(_check_no_gap, world, path))
@@ -121,7 +133,7 @@ def _check_no_gap(world: WorldFile, path: Path) -> None:
 
 
 def _can_resume_rebuild(path: Path, *, files: FileSystem) -> bool:
-    """Return whether an earlier start has begun to rebuild this very file, and has left a readable new one."""
+    """Return whether an earlier start began to rebuild this same file, and left a readable partial result."""
     unfinished = _with_suffix(path, _UNFINISHED)
     if not (unfinished.exists() and path.exists()):
         return False
@@ -134,7 +146,7 @@ def _can_resume_rebuild(path: Path, *, files: FileSystem) -> bool:
 
 
 def _delete_unfinished(path: Path) -> None:
-    """Delete the new file of a rebuild that cannot be resumed, and have the world file checked again."""
+    """Delete the partial result of a rebuild that cannot be resumed, and request a new integrity check."""
     unfinished = _with_suffix(path, _UNFINISHED)
     with typed_errors("deleting an unfinished rebuild", unfinished):
         if unfinished.exists():
@@ -144,6 +156,7 @@ def _delete_unfinished(path: Path) -> None:
 
 
 def _rebuild(path: Path, *, files: FileSystem, progress: StartupProgress) -> None:
+    """Salvage the damaged database into a new file, and rename that file to mark it as complete."""
     unfinished = _with_suffix(path, _UNFINISHED)
     try:
         with WorldFile(unfinished, files=files) as world:

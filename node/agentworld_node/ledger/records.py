@@ -1,4 +1,4 @@
-"""What a node stores of its own that is no part of the chain: votes with their lock, and where directories are."""
+"""Node-local records that are not part of the chain: stored votes and locks, and references to directories."""
 
 from __future__ import annotations
 
@@ -11,32 +11,33 @@ from agentworld_core.ledger.chain import ChainLinks
 from agentworld_core.messages import MAX_MEMBERS, ProposalBody, Round, Vote
 from agentworld_node.storage.votes_file import PROPOSAL, VOTE, SignedMessage, VotesFile
 
+# The maximum size of a stored record, in bytes.
 RECORD_LIMIT = 16 * 1024 * 1024
 EVIDENCE, REVOCATION = "evidence", "revocation"
-"""Kinds of signed statements."""
+"""The kinds of signed statements in the world database."""
 
 
 @message(60, "stored_lock")
 class StoredLock:
-    """A block that a quorum prevoted in a round, with these prevotes."""
+    """A validator's consensus lock: a proposal, and the quorum of prevotes that it received in one round."""
 
     term: U64
     attempt: U64
     body: ProposalBody  #: block on which the validator is locked
-    polka: Annotated[tuple[Vote, ...], items_up_to(MAX_MEMBERS)]  #: quorum of prevotes for it
+    polka: Annotated[tuple[Vote, ...], items_up_to(MAX_MEMBERS)]  #: the quorum of prevotes for that block
 
 
 @message(61, "stored_vote")
 class StoredVote:
-    """A signed vote of this node, with the lock it stands on."""
+    """A vote that this node has signed, with the lock that it is based on."""
 
     vote: Vote
-    lock: StoredLock | None  #: lock that a precommit stands on
+    lock: StoredLock | None  #: the lock that a precommit is based on
 
 
 @message(63, "stored_directory")
 class StoredDirectory:
-    """Where the directory of an epoch is, and from which height on it governs."""
+    """The content id of an epoch's membership directory, and the height at which it becomes active."""
 
     epoch: U64
     content_hash: Hash  #: content id of the signed document
@@ -45,14 +46,14 @@ class StoredDirectory:
 
 @message(64, "log_start")
 class LogStart:
-    """What a node needs of the blocks before the first one that it has."""
+    """The references that a node needs in order to start after block 1: the genesis and the membership directories."""
 
     genesis_hash: Hash
-    directories: tuple[StoredDirectory, ...]  #: those that blocks had carried when this was written, by epoch
+    directories: tuple[StoredDirectory, ...]  #: the directories that blocks have carried so far, by epoch
 
 
 def start_behind(chain: ChainLinks) -> LogStart:
-    """Returns what one needs who begins behind the first blocks of a chain."""
+    """Return the genesis hash and the directory references that a node needs in order to start at the chain's head."""
     carried = [
         StoredDirectory(item.directory.epoch, content_id(encode(item.directory)), item.effective_height)
         for item in chain.carried[1:]
@@ -61,18 +62,18 @@ def start_behind(chain: ChainLinks) -> LogStart:
 
 
 def signed_vote(vote: Vote, lock: LockedValue | None) -> SignedMessage:
-    """Returns how a vote is stored."""
+    """Encode a vote and its lock as a row for the vote database."""
     stored = None if lock is None else StoredLock(lock.round.term, lock.round.attempt, lock.body, lock.polka)
     return SignedMessage(vote.height, VOTE, encode(StoredVote(vote, stored)))
 
 
 def signed_proposal(body: ProposalBody) -> SignedMessage:
-    """Returns how a proposal is stored."""
+    """Encode a proposal as a row for the vote database."""
     return SignedMessage(body.proposal.height, PROPOSAL, encode(body))
 
 
 def votes_above(votes: VotesFile, height: int) -> DurableVotes:
-    """Returns what this node had voted and proposed above the committed height."""
+    """Load the votes, proposals and locks that this node has stored for heights above ``height``."""
     signed = votes.above(height)
     stored = [decode(StoredVote, item.message, limit=RECORD_LIMIT) for item in signed if item.kind == VOTE]
     proposals = [decode(ProposalBody, item.message, limit=RECORD_LIMIT) for item in signed if item.kind == PROPOSAL]

@@ -1,6 +1,7 @@
-"""Recovery of the ledger at start: the newest whole snapshot, and the blocks behind it executed again.
+"""Recover the chain at startup: load the newest complete snapshot, and replay the blocks after it.
 
-Blocks were checked before they were stored, so signatures are not checked again; that execution gives the same is.
+The blocks were verified before they were stored, so their signatures are not verified again. The replay does check that
+each block executes to the same result.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ log = logging.getLogger(__name__)
 
 
 class Recovery:
-    """Brings chain, revocations and evidence back from a world file."""
+    """Restores the chain, the key revocations and the equivocation evidence from a world database."""
 
     def __init__(self, genesis: Genesis, world: WorldFile, *, sandbox: Sandbox | None = None):
         self._genesis = genesis
@@ -43,9 +44,10 @@ class Recovery:
             self.evidence.add(decode(Equivocation, data, limit=RECORD_LIMIT))
 
     def start_chain(self, *, heights: Container[int] | None = None) -> ChainState:
-        """Returns the chain at the newest whole snapshot, of these heights if they are given, or at genesis.
+        """Return the chain at the newest usable snapshot, or at the genesis if there is none.
 
-        Raises HistoryMissing when there is no such snapshot and the blocks do not reach back to genesis.
+        ``heights`` restricts the snapshots that are considered. Raises HistoryMissing if there is no usable snapshot
+        and the stored blocks do not start at height 1.
         """
         for height in reversed(self._world.snapshots()):
             if heights is not None and height not in heights:
@@ -65,7 +67,7 @@ class Recovery:
         return chain_from_genesis(self._genesis, sandbox=self._sandbox)
 
     def chain_without_state(self) -> ChainState:
-        """Returns the chain at the last block, for a node that executes nothing."""
+        """Return the chain at the last readable block without a world state, for a node that only stores blocks."""
         first = chain_from_genesis(self._genesis, sandbox=self._sandbox)
         while (tip := self._world.tip()) is not None and (head := self._readable(tip)) is None:
             pass
@@ -87,10 +89,10 @@ class Recovery:
         return without_state(links)
 
     def replay(self, chain: ChainState) -> Iterator[tuple[BlockBundle, Execution]]:
-        """Yields every committed block after the chain's head with its execution, in order.
+        """Execute the stored blocks after the chain's head in order, and yield each one with its execution.
 
-        Behind one that cannot be read it ends, and others have to give that one and all later ones.
-        Raises StateMismatch when this software no longer gives a block that it has committed.
+        If a block is unreadable, it and all later blocks are dropped from the database, and must be fetched from peers.
+        Raises StateMismatch if this version of the software computes a different result than a committed block states.
         """
         tip = self._world.tip()
         for height in range(chain.next_height, 1 + (0 if tip is None else tip.height)):
@@ -112,7 +114,7 @@ class Recovery:
             yield bundle, execution
 
     def _readable(self, row: BlockRow) -> WorldBlock | None:
-        """Returns a block; one that cannot be read is left to others, with all behind it."""
+        """Return the block of an index row. If it is unreadable, drop it and all later blocks, and return None."""
         try:
             return read_block(self._world, row)
         except (BlobNotFound, BlobCorrupt) as error:
@@ -120,8 +122,9 @@ class Recovery:
             return None
 
     def _leave_to_others(self, height: int, error: AgentWorldError) -> None:
+        """Drop an unreadable block and all later ones, so that the node fetches them from its peers again."""
         log.error("block %d cannot be read; it and all behind it have to come from other nodes: %s", height, error)
-        if height <= (self._world.fact(FIRST) or 1):  # what is below does not count
+        if height <= (self._world.fact(FIRST) or 1):  # no valid block remains, so reset the ledger to empty
             height = 1
             self._world.note(**{FIRST: 1, BEGUN_AT: 1})
         self._world.truncate_above(height - 1)
@@ -133,6 +136,6 @@ class Recovery:
         return row
 
     def _directories(self) -> list[Directory]:
-        """Returns the directories that blocks have carried."""
+        """Return the membership directories that blocks have carried, sorted by epoch."""
         hashes = [row.hash for row in self._world.directories()]
         return [decode(Directory, self._world.get(item), limit=RECORD_LIMIT) for item in hashes]

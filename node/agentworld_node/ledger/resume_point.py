@@ -1,4 +1,4 @@
-"""Saved position of a rebuild or a migration, from which it resumes after the process was killed."""
+"""The saved position of a rebuild or a migration, from which it resumes after the process was killed."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ _FACT = "resume_point"
 
 
 class ResumePoint:
-    """The position of each step of a job, stored in the world file that the job fills.
+    """The position of each step of a long copy job, stored in the world database that the job fills.
 
-    ``source`` identifies the files that the job reads. Positions in other files are discarded: if an administrator has
-    restored a backup in the meantime, resuming would skip rows that were never copied.
+    ``source`` identifies the files that the job reads. Positions that were saved for other files are discarded: if an
+    administrator has restored a backup in the meantime, resuming would skip rows that were never copied.
     """
 
     def __init__(self, world: WorldFile, *, source: str):
@@ -25,7 +25,7 @@ class ResumePoint:
         self._positions: dict[str, Any] = stored["positions"] if self.is_resumed else {}
 
     def get(self, step: str, default: Any = None) -> Any:
-        """Return the saved position of a step."""
+        """Return the saved position of a step, or ``default`` if there is none."""
         return self._positions.get(step, default)
 
     def save(self, **positions: object) -> None:

@@ -1,8 +1,11 @@
-"""Retention: which snapshots and blocks a ledger keeps, and the removal of all others.
+"""The retention policy: delete old snapshots and blocks.
 
-The newest snapshots stay, with the blocks since the oldest of them; a node that keeps history removes only the blocks
-that are verified to be in the bucket. What a pin names stays as well. What a crash leaves of snapshots and blocks that
-are going, goes the next time.
+Every node keeps the newest snapshots, and the blocks since the oldest of them. A node without the storage role deletes
+older blocks once a peer has shown that it serves them. A node that keeps history deletes only blocks that are verified
+to be in the bucket. Pinned blobs are never deleted.
+
+Snapshots and blocks are marked as deleted first, and then removed in small transactions. If a crash interrupts that,
+the next run finishes it.
 """
 
 from __future__ import annotations
@@ -30,16 +33,16 @@ log = logging.getLogger(__name__)
 
 RETAIN_SNAPSHOTS = 10
 BLOBS_AT_ONCE = 512
-"""Blobs that are removed in one transaction, for which the next block may have to wait."""
+"""The number of blobs that one transaction deletes. The next commit may have to wait for that transaction."""
 PAGES_AT_ONCE = 512
 FREE_PART = 0.25
-"""So much of the file may be free: new blocks take the room again."""
+"""The database is shrunk only while more than this fraction of it is free. New blocks reuse the remaining space."""
 
 
 class Retention:
-    """The rules of one ledger, which ``apply`` follows after each snapshot.
+    """Deletes a ledger's old snapshots and blocks. The ledger calls ``apply`` after each snapshot.
 
-    While ``committing`` is held no block is committed, and while ``past`` is held none comes before the first one.
+    Holding ``commit_lock`` prevents commits, and holding ``history_lock`` prevents backfill from adding older blocks.
     """
 
     def __init__(
@@ -54,7 +57,9 @@ class Retention:
         self.snapshots = RETAIN_SNAPSHOTS
         self.keeps_history = True
         self.is_stored_elsewhere: Callable[[int, int], Awaitable[bool]] = _is_not_known
-        """Asked before old blocks are removed, with the heights of the first and the last of them."""
+        """Return whether a peer serves the blocks from the first to the last given height. Called before they are
+        deleted.
+        """
         self.first = int(world.fact(FIRST) or 1)
         """The height of the first block that this node has."""
         self._archived = int(world.fact(ARCHIVED) or 0)
@@ -66,12 +71,12 @@ class Retention:
 
     @property
     def archived(self) -> int:
-        """The height of the last block that a storage node keeps only in the bucket, or 0."""
+        """The height of the last block that this storage node has pruned and keeps only in the bucket, or 0."""
         return min(self._archived, self.first - 1) if self.keeps_history else 0
 
     @property
     def oldest_snapshot(self) -> int:
-        """The height of the oldest snapshot that is here, whole or not, or 0 while no block may be removed."""
+        """The height of the oldest stored snapshot, complete or not, or 0 if no block may be deleted yet."""
         whole = self._world.snapshots()
         if not whole or whole[-1] < 2 * self._interval:
             return 0  # until the second snapshot, a new node needs all blocks
@@ -84,22 +89,26 @@ class Retention:
         self._archived = height
 
     async def prune_through(self, height: int) -> None:
-        """Delete the blocks up to a height below ``oldest_snapshot``; the caller has verified them in the bucket."""
+        """Delete the blocks up to ``height``, inclusive, which the caller has verified in the bucket.
+
+        The height must be below ``oldest_snapshot``.
+        """
         async with self._past:
             await self._persistence.write(lambda: self._world.note(**{ARCHIVED: height, FIRST: height + 1}))
             self._archived, self.first = height, height + 1
         await self.delete_archived()
 
     async def delete_archived(self) -> None:
-        """Delete the rows and blobs that are left of pruned blocks."""
+        """Delete the remaining rows and blobs of the blocks that were pruned to the bucket, and shrink the database."""
         async with self._past:
             await self._drop_blocks_below(self.archived + 1)
         await self._shrink()
 
     def retain(self, snapshots: int) -> None:
-        """Keeps this many snapshots from now on and removes older ones, which makes room; before anything is committed.
+        """Set the number of snapshots to keep, and delete older ones immediately to free disk space.
 
-        Where that is not possible now, the next snapshot tries again.
+        Call this before the first commit. If the disk is too full for the deletion, it is retried after the next
+        snapshot.
         """
         self.snapshots = snapshots
         try:
@@ -108,12 +117,12 @@ class Retention:
             log.warning("old snapshots stay until the next one is made: %s", error)
 
     async def apply(self) -> None:
-        """Removes what only old snapshots and blocks need."""
-        async with self._committing:  # a block that is being committed may share what would be removed
+        """Delete the snapshots and blocks that are no longer retained, and shrink the database."""
+        async with self._committing:  # a block that is being committed may share chunks with an old snapshot
             await self._persistence.write(self._drop_snapshots)
         if not self.keeps_history and (oldest := self.oldest_snapshot):
             async with self._past:
-                # Nothing goes that only this node may have.
+                # Never delete blocks of which this node may have the only copy.
                 if oldest > self.first and await self.is_stored_elsewhere(self.first, oldest - 1):
                     await self._persistence.write(lambda: self._world.note(**{FIRST: oldest}))
                     self.first = oldest
@@ -129,12 +138,13 @@ class Retention:
             await self._persistence.write(lambda: self._world.shrink(pages=PAGES_AT_ONCE))
 
     def _drop_snapshots(self) -> None:
-        """Removes those blobs of old snapshots that neither a retained one nor a newer block needs."""
+        """Delete the old snapshots, except for the chunks that a retained or a newer snapshot shares."""
         world, whole = self._world, self._world.snapshots()
         kept = whole[-self.snapshots :]
         if not kept:
             return
-        # A node that catches up fast stores some snapshots without recording them. Their blobs would stay for ever.
+        # A node that catches up quickly stores some snapshots without recording them. Their blobs would never be
+        # deleted, so mark these snapshots for deletion too.
         for height in range(max(whole[0], self.first + -self.first % self._interval), kept[0], self._interval):
             if height not in whole and self._has_manifest(height):
                 world.put_snapshot(height, complete=False)
@@ -146,15 +156,16 @@ class Retention:
         newer = range(kept[-1] + 1, 1 + (0 if tip is None else tip.height))
         needed = {blob for height in (*kept, *newer) for blob in self._snapshot_at(height)}
         for height in going:
-            # The manifest, which tells what there is to remove, goes last.
+            # Delete the manifest last, because after a crash it is needed to find the remaining chunks.
             old = [blob for blob in reversed(self._snapshot_at(height)) if blob not in needed]
             for start in range(0, len(old), BLOBS_AT_ONCE):
                 world.delete(old[start : start + BLOBS_AT_ONCE])
-                if world.uncheckpointed_bytes > CHECKPOINT_BYTES:  # else it would take more room than it gives
+                if world.uncheckpointed_bytes > CHECKPOINT_BYTES:  # otherwise the WAL grows by more than is freed
                     world.checkpoint()
             world.delete_snapshot_row(height)
 
     def _has_manifest(self, height: int) -> bool:
+        """Return whether the block at a height is readable, and the manifest of its snapshot is stored."""
         row = self._world.block_at(height)
         if row is None or self._world.missing_or_corrupt([row.block_hash]):
             return False
@@ -166,7 +177,7 @@ class Retention:
         return [] if row is None else snapshot_blobs(read_block(self._world, row), self._world)
 
     def _drop_block(self, row: BlockRow) -> None:
-        """Removes a block that is no longer counted on; directories are needed for ever."""
+        """Delete the blobs and rows of a pruned block. Membership directories are always kept."""
         world = self._world
         with world.transaction():
             try:
@@ -181,4 +192,5 @@ class Retention:
 
 
 async def _is_not_known(_first: int, _last: int) -> bool:
+    """Return False. Until the node installs a real check, no block counts as stored elsewhere."""
     return False

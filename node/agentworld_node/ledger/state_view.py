@@ -1,4 +1,4 @@
-"""State of a world at a height, as JSON: single values with their proofs, and lists."""
+"""Query the world state at one height as JSON: single values with Merkle proofs, and paginated lists."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from agentworld_core.world.tree import Tree
 
 @dataclass(frozen=True)
 class Moment:
-    """The state after a block."""
+    """The world state after one block, with the height and the hashes that identify it."""
 
     height: int
     block_hash: str
@@ -25,15 +25,15 @@ class Moment:
 
     @classmethod
     def of(cls, chain: ChainState) -> Moment:
-        """Returns that of the head."""
+        """Return a view of the state at the head of a chain."""
         return cls(chain.height, chain.block_hash, chain.state_root, chain.tree)
 
     def identity(self) -> dict[str, Any]:
-        """Return the fields with which every answer names the state that it is about."""
+        """Return the JSON fields that identify this state in every response."""
         return {"height": self.height, "block_hash": self.block_hash, "state_root": self.state_root}
 
     def read(self, key: str, *, proof: bool) -> dict[str, Any]:
-        """Returns what the state holds under a key, with the proof on request."""
+        """Return the JSON response for the value under a key, with a Merkle proof if ``proof`` is set."""
         name = key.encode()
         data = self.tree.get(name)
         answer: dict[str, Any] = {"key": key, "found": data is not None, **self.identity()}
@@ -53,12 +53,14 @@ class Moment:
         since: Moment | None = None,
         convert: Callable[[dict[str, Any]], Any] = lambda entry: entry,
     ) -> dict[str, Any]:
-        """Returns the entries whose keys begin with a prefix: those behind ``after``.
+        """Return one page of the entries whose keys start with ``prefix`` and sort after ``after``, as JSON.
 
-        With an earlier moment in ``since`` they are those that differ from it, with what was there as ``before``.
+        With an earlier state in ``since``, only the entries that differ from it are listed, with the old value in
+        ``before``.
 
-        At most ``limit`` and about ``max_bytes``, but at least one; ``next`` is what to go on after, null at the end.
-        Each entry goes through ``convert`` before the next one is decoded.
+        A page has at most ``limit`` entries and about ``max_bytes`` bytes, but the first entry is included even if it
+        is larger. ``next`` is the value of ``after`` for the next page, or None on the last page. Each entry is passed
+        through ``convert`` before the next one is decoded.
         """
         entries: list[Any] = []
         key = ""
@@ -84,7 +86,10 @@ class Moment:
 
 
 def _shown(key: str, data: bytes) -> dict[str, Any]:
-    """Returns a value of the state as JSON and as it is encoded; ``state`` is that of a module, in plain words."""
+    """Return the JSON fields for a state value: its decoded form, and its CBOR encoding in hexadecimal.
+
+    For the state record of a module, the field ``state`` also holds the module's own state, decoded.
+    """
     value = decode_value(data)
     shown = {"value": document(value), "value_cbor": data.hex()}
     if key.startswith(ModuleStateRecord.KEY.format("")) and isinstance(value, dict):

@@ -1,7 +1,10 @@
 """The waiver with which an administrator lets a recovering validator vote without the reports of all members.
 
-It is a file in the data directory, which the running node polls. A node deletes the file at every start. Otherwise a
-backup could contain the waiver, and restoring that backup would skip the wait without anybody having decided so.
+A validator that has lost its vote database asks the other members for its earlier votes, and waits for their reports.
+The waiver ends that wait. It is a file in the data directory, which the running node polls.
+
+A node deletes the file at every start. Otherwise a backup could contain the waiver, and restoring that backup would
+skip the wait without an administrator's decision.
 """
 
 from __future__ import annotations
@@ -16,7 +19,10 @@ WAIVER = "resume-voting"
 
 
 def create_waiver(data_dir: Path) -> None:
-    """Create the waiver. Raise NotFound if the directory is not a node's, and StateMismatch if its node is stopped."""
+    """Create the file that lets a recovering validator resume voting without the reports of all members.
+
+    Raises NotFound if the path is not a node's data directory, and StateMismatch if its node is not running.
+    """
     if not _is_node_running(data_dir):
         remedy = "start the node, and repeat this command if its status says that it waits for other members"
         raise StateMismatch("no node is running in this directory", field="--node-data", value=data_dir, remedy=remedy)
@@ -25,12 +31,12 @@ def create_waiver(data_dir: Path) -> None:
 
 
 def has_waiver(data_dir: Path) -> bool:
-    """Return whether the waiver exists."""
+    """Return whether an administrator has allowed this validator to resume voting without all vote reports."""
     return (data_dir / WAIVER).exists()
 
 
 def remove_waiver(data_dir: Path) -> None:
-    """Delete the waiver if it exists."""
+    """Delete the waiver file (the permission to resume voting early), if it exists."""
     with typed_errors("writing into the data folder", data_dir):
         (data_dir / WAIVER).unlink(missing_ok=True)
 
