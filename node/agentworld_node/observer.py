@@ -41,7 +41,7 @@ from agentworld_core.messages import GENESIS_LIMIT, Genesis
 from agentworld_core.planning.node_config import PEERS_FILE, NodeConfig, host_port
 from agentworld_node.api.server import REPORTER, http_server
 from agentworld_node.config_files import read_genesis
-from agentworld_node.ledger.data_dir import other_world
+from agentworld_node.ledger.data_dir import wrong_genesis_error
 from agentworld_node.network.interface import Network, Peer, ProtocolUnavailable, RequestFailed, peer_at
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from agentworld_node.node import Node
@@ -271,8 +271,8 @@ async def observe(
             listening.cancel()
             if running.done():
                 running.result()
-            if replay and node.ledger.begun_at > 1:
-                message = f"began at height {node.ledger.begun_at}, and the blocks before it were not executed"
+            if replay and node.ledger.start_height > 1:
+                message = f"began at height {node.ledger.start_height}, and the blocks before it were not executed"
                 raise InvalidField(message, field="--node-data", value=folder, remedy="use a new folder for --replay")
             yield Observer(node, origin, server, running)
         finally:
@@ -297,7 +297,7 @@ def _load_local_genesis(folder: Path, origin: Origin) -> Genesis | None:
     if saved_path.exists():
         genesis = read_genesis(saved_path)
         if genesis_hash(genesis) != origin.genesis_hash:
-            raise other_world(folder, genesis_hash(genesis), origin.genesis_hash)
+            raise wrong_genesis_error(folder, genesis_hash(genesis), origin.genesis_hash)
         return genesis
     if origin.genesis_file is None:
         return None

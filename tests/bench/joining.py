@@ -60,7 +60,7 @@ async def join(origin: Origin, data_dir: Path, height: int) -> float:
             lambda: node.ledger.height == height and node.not_ready() is None, seconds=120, what="the new node is ready"
         )
         seconds = time.perf_counter() - started
-        begun_at = node.ledger.begun_at
+        begun_at = node.ledger.start_height
     assert height - begun_at < PARAMETERS.snapshot_interval, f"the node began at {begun_at}, not at the last snapshot"
     return seconds
 
@@ -97,7 +97,7 @@ async def _commit_blocks(data_dir: Path, genesis: Genesis, height: int) -> None:
             bundle, execution = solo_block(ledger.chain, [action], validator_key, time_ms=ledger.chain.time_ms + 1)
             assert execution.receipts[0].ok, execution.receipts[0]
             await ledger.apply(bundle, execution=execution)
-        await ledger.settle()
+        await ledger.wait_until_idle()
     finally:
         ledger.close()
 

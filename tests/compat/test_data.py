@@ -17,7 +17,7 @@ from agentworld_core.planning.node_config import NodeConfig
 from agentworld_core.world.modules.state_records import ModuleStateRecord
 from agentworld_node.alerts.queue import RULES, AlertQueue
 from agentworld_node.ledger.archive_import import import_archive
-from agentworld_node.ledger.offline import FolderSource
+from agentworld_node.ledger.offline import DataDirSource
 from agentworld_node.maintenance.check import check
 from agentworld_node.maintenance.pins import list_pins
 from agentworld_sandbox import WasmSandbox
@@ -47,7 +47,7 @@ def test_a_data_folder_is_whole_and_stays_as_it_is(stopped: Path) -> None:
 @pytest.mark.parametrize("kind", ["world", "node", "archive"])
 async def test_it_replays_to_the_same_state(release: Path, stopped: Path, kind: str) -> None:
     folder = stopped if kind == "world" else stopped / "nodes" / "relic-0"
-    source = ArchiveSource(release / "export.tar") if kind == "archive" else FolderSource(folder)
+    source = ArchiveSource(release / "export.tar") if kind == "archive" else DataDirSource(folder)
     verifier = Verifier(await source.genesis(), replay=True, sandbox=WasmSandbox())
     report = await verifier.verify(source)
     assert (report.height, report.state_root) == (10, STATE_ROOTS[release])
@@ -101,7 +101,7 @@ async def test_an_archive_is_imported(release: Path, tmp_path: Path) -> None:
 
 def test_a_world_goes_on(release: Path, relic: Relic) -> None:
     """Whether it takes actions, the client program shows; here that its former blocks are in front of the new ones."""
-    source = FolderSource(relic.folder / "nodes" / "relic-0" / "data")
+    source = DataDirSource(relic.folder / "nodes" / "relic-0" / "data")
     assert asyncio.run(source.block(10)).block.state_root == STATE_ROOTS[release]
     source.close()
 

@@ -119,7 +119,7 @@ def test_the_work_of_a_commit_does_not_grow_with_the_height(tmp_path: Path, monk
 
         try:
             (early_lines, early_sql), (late_lines, late_sql) = work_at(5), work_at(300)
-            runner.run(ledger.settle())
+            runner.run(ledger.wait_until_idle())
         finally:
             ledger.close()
     assert late_lines < 1.2 * early_lines

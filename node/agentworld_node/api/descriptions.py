@@ -8,7 +8,7 @@ import json
 from agentworld_client.description import description_of
 from agentworld_core.world.modules.module_table import ModuleTable, open_table
 from agentworld_core.world.state import read_rules
-from agentworld_node.ledger.state_view import Moment
+from agentworld_node.ledger.state_view import StateView
 
 MAX_CACHED_BYTES = 4 * 1024 * 1024
 
@@ -25,7 +25,7 @@ class Descriptions:
         self._key: tuple[ModuleTable | None, int] | None = None
         self._text = ""
 
-    async def encoded(self, moment: Moment) -> bytes:
+    async def encoded(self, moment: StateView) -> bytes:
         """Return the description of the world in the given state, encoded as JSON."""
         async with self._building:
             key = await asyncio.to_thread(lambda: (open_table(moment.tree), read_rules(moment.tree)))

@@ -90,7 +90,7 @@ from agentworld_node.api.requests import (
 from agentworld_node.api.status import StatusReporter
 from agentworld_node.api.subscribers import Subscribers
 from agentworld_node.gateway.gateway import Accepted, SubmitResult
-from agentworld_node.ledger.state_view import Moment
+from agentworld_node.ledger.state_view import StateView
 from agentworld_node.membership.draft_exchange import BYTES_PER_KEY
 from agentworld_node.node import Node
 from agentworld_node.storage.errors import BlobNotFound
@@ -513,11 +513,11 @@ def _may_need_past_state(request: web.Request) -> bool:
     return "height" in request.query or "since" in request.query
 
 
-async def _requested_state(request: web.Request, name: str = "height") -> Moment:
+async def _requested_state(request: web.Request, name: str = "height") -> StateView:
     """Return the world state at the height in the query parameter ``name``, or the latest state if it is absent."""
     node = request.app[NODE]
     node.ledger.check_executes()
-    latest = Moment.of(node.ledger.chain)
+    latest = StateView.of(node.ledger.chain)
     height = query_integer(request, name, latest.height, 0, MAX_HEIGHT)
     if height == latest.height:
         return latest

@@ -24,7 +24,7 @@ from agentworld_core.ledger.validate import check_standalone
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_core.messages import BlockBundle
 from agentworld_node.backup.reader import BucketReader
-from agentworld_node.ledger.blocks import results_of
+from agentworld_node.ledger.blocks import result_refs
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.errors import BucketUnavailable
 
@@ -115,7 +115,7 @@ class PrunedHistory:
         """Read a pruned block with its events and receipts, and record or clear its damage."""
         (bundle,) = await self._read_blocks(source, height, 1)
         try:
-            for link in results_of(bundle.block):
+            for link in result_refs(bundle.block):
                 await source.blob(link.blob_hash)
         except AgentWorldError as error:
             raise self._record_damage(height, error) from error
@@ -131,7 +131,7 @@ class PrunedHistory:
                 # Any block of the batch may be the damaged one. Reading them singly records the right height.
                 return await self._read_blocks(source, start, 1)
             raise self._record_damage(start, error) from error
-        links = [link for bundle in bundles for link in results_of(bundle.block)]
+        links = [link for bundle in bundles for link in result_refs(bundle.block)]
         self._expected_blobs.set_all((link.blob_hash, link.height) for link in links)
         return bundles
 

@@ -42,7 +42,7 @@ from agentworld_core.ledger.validate import check_committed
 from agentworld_core.messages import CommitCertificate, WorldBlock
 from agentworld_node.backup.pruned_history import FIELD, RESTORE_OBJECTS, PrunedHistory
 from agentworld_node.backup.uploader import Bucket
-from agentworld_node.ledger.blocks import results_of
+from agentworld_node.ledger.blocks import result_refs
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.errors import BucketUnavailable
 from agentworld_node.util.aio import sleep_aligned
@@ -249,7 +249,7 @@ class Pruner:
         """Return a block with all blobs that pruning deletes. Snapshots are left out: a replay recomputes them."""
         row = Row(*self.ledger.ids_at(height))
         block = decode(WorldBlock, self.ledger.blob(row.block))
-        blob_ids = [row.block, row.certificate, block.action_root, *(link.blob_hash for link in results_of(block))]
+        blob_ids = [row.block, row.certificate, block.action_root, *(link.blob_hash for link in result_refs(block))]
         return row, block, {blob_id: self.ledger.blob(blob_id) for blob_id in blob_ids}
 
     async def _is_valid_certificate(self, store: ObjectStore, row: Row, block: WorldBlock) -> bool:

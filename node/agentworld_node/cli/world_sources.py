@@ -11,7 +11,7 @@ from agentworld_client.errors import is_address
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.source import WorldSource
 from agentworld_core.errors import NotFound
-from agentworld_node.ledger.offline import FolderSource
+from agentworld_node.ledger.offline import DataDirSource
 
 
 @asynccontextmanager
@@ -34,10 +34,10 @@ def _is_remote(location: str) -> bool:
     )
 
 
-def _open_path(path: Path) -> ArchiveSource | FolderSource:
+def _open_path(path: Path) -> ArchiveSource | DataDirSource:
     if path.is_file():
         return ArchiveSource(path)
     if not path.is_dir():
         remedy = "give a node's address, a data folder or an archive"
         raise NotFound("there is no such folder or file", field="source", value=path, remedy=remedy)
-    return FolderSource(path)
+    return DataDirSource(path)

@@ -313,7 +313,7 @@ class GatewayRole:
                 log.info("action %s waited before the restart and can no longer be committed: %s", action_id, error)
                 # If the ledger started from a snapshot, the action may have been committed before it. Only other nodes
                 # have that receipt, so this node must not report the action as refused.
-                if self.ledger.begun_at == 1:
+                if self.ledger.start_height == 1:
                     self._drop(action_id, error)
         self.validator.work_changed()
         return to_retry
@@ -396,7 +396,7 @@ class GatewayRole:
             id(action): error
             for action, error in await self._check(unseen, skip_time_check=skip_time_check, exact=exact)
         }
-        if self.ledger.begun_at > height + 1:
+        if self.ledger.start_height > height + 1:
             # The ledger has jumped to a snapshot during the check. Only the new state can show whether an action was
             # committed before that snapshot, so start over.
             return await self._check_unseen(actions, skip_time_check=skip_time_check, exact=exact)
@@ -691,7 +691,7 @@ class GatewayRole:
         for action_id in action_ids:
             self._own_actions.pop(action_id, None)
         self._waiters.release(action_ids)
-        if bundle.block.height != self.ledger.begun_at:
+        if bundle.block.height != self.ledger.start_height:
             self._drop_stale(
                 {action.actor_id for action in bundle.batch.actions if self._may_invalidate_pending(action)}
             )

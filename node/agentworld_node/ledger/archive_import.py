@@ -33,7 +33,7 @@ log = logging.getLogger(__name__)
 
 async def import_archive(
     archive: Path,
-    folder: Path,
+    data_dir: Path,
     *,
     trusted_genesis: str | None = None,
     sandbox: Sandbox | None = None,
@@ -44,13 +44,13 @@ async def import_archive(
     Raises ArchiveDamaged if the archive is invalid, FolderLocked if another import into the same directory is running,
     and the errors of ``import_world``. The data directory is not created in these cases.
     """
-    target = _check_target(folder)  # fail before the archive is read
-    with ArchiveSource(archive) as source, _locked_work_folder(target) as work_folder:
+    target = _check_target(data_dir)  # fail before the archive is read
+    with ArchiveSource(archive) as source, _locked_work_dir(target) as work_dir:
         return await import_world(
             source,
             target,
-            work_folder=work_folder,
-            about=f"the archive {archive.name}",
+            work_dir=work_dir,
+            origin=f"the archive {archive.name}",
             up_to=source.header.height,
             trusted_genesis=trusted_genesis,
             sandbox=sandbox,
@@ -60,30 +60,30 @@ async def import_archive(
 
 
 @contextmanager
-def _locked_work_folder(target: Path) -> Iterator[Path]:
+def _locked_work_dir(target: Path) -> Iterator[Path]:
     """Yield the path of a work directory inside a locked, hidden directory next to the target.
 
     The hidden directory is deleted afterwards, unless it contains work that a later import can resume.
     """
-    hidden = target.with_name(f".{target.name}.import")
-    work_folder = hidden / "replayed"
-    with typed_errors("creating the folder for the import", hidden):
-        create_dirs(LOCAL_FILES, hidden)
-        lock = take_lock(LOCAL_FILES.lock, hidden / "lock", activity="imports into this folder")
+    hidden_dir = target.with_name(f".{target.name}.import")
+    work_dir = hidden_dir / "replayed"
+    with typed_errors("creating the folder for the import", hidden_dir):
+        create_dirs(LOCAL_FILES, hidden_dir)
+        lock = take_lock(LOCAL_FILES.lock, hidden_dir / "lock", activity="imports into this folder")
     with closing(lock):
         try:
-            yield work_folder
+            yield work_dir
         finally:
-            if not work_folder.exists():
-                shutil.rmtree(hidden, ignore_errors=True)
+            if not work_dir.exists():
+                shutil.rmtree(hidden_dir, ignore_errors=True)
 
 
 async def import_world(
     source: WorldSource,
-    folder: Path,
+    data_dir: Path,
     *,
-    work_folder: Path,
-    about: str,
+    work_dir: Path,
+    origin: str,
     up_to: int,
     trusted_genesis: str | None = None,
     sandbox: Sandbox | None = None,
@@ -99,49 +99,49 @@ async def import_world(
     source, and the next call resumes from it. Raises InvalidField if ``data_dir`` is not empty, VerificationFailed if
     the source is invalid, and StorageFull if the disk is full.
     """
-    target = _check_target(folder)
+    target = _check_target(data_dir)
     genesis = await source.genesis()
     verifier = Verifier(genesis, replay=True, trusted_genesis=trusted_genesis, sandbox=sandbox)
     try:
-        with ExitStack() as opened:
-            ledger = _reopen(work_folder, genesis, sandbox)
+        with ExitStack() as stack:
+            ledger = _reopen(work_dir, genesis, sandbox)
             if ledger is not None:
-                opened.callback(ledger.close)
+                stack.callback(ledger.close)
             if ledger is None or not await _is_prefix(ledger, source, up_to=up_to):
-                opened.close()
-                _clear(work_folder)
-                ledger = Ledger.open(work_folder, genesis, sandbox=sandbox, files=ResumableFiles())
-                opened.callback(ledger.close)
+                stack.close()
+                _clear(work_dir)
+                ledger = Ledger.open(work_dir, genesis, sandbox=sandbox, files=ResumableFiles())
+                stack.callback(ledger.close)
             if (certificate := ledger.certificate(ledger.height)) is not None:
                 verifier.resume(ledger.chain, actions=ledger.count_actions(), certificate=certificate)
             await _replay(source, verifier, ledger, up_to=up_to, progress=progress)
         final_check(verifier.chain)
         with typed_errors("creating the folder of the node", target.parent):
             create_dirs(LOCAL_FILES, target.parent)
-        return await _finish(work_folder, target, verifier.report(), origin=about)
+        return await _finish(work_dir, target, verifier.report(), origin=origin)
     except NotAvailable:
         raise
     except Exception:
         # After a failed write, the disk may have lost pages that the page cache still shows. A later import must not
         # resume from such a directory.
-        shutil.rmtree(work_folder, ignore_errors=True)
+        shutil.rmtree(work_dir, ignore_errors=True)
         raise
 
 
-def _reopen(folder: Path, genesis: Genesis, sandbox: Sandbox | None) -> Ledger | None:
+def _reopen(work_dir: Path, genesis: Genesis, sandbox: Sandbox | None) -> Ledger | None:
     """Return the ledger of an interrupted import, or None if there is no intact one.
 
     Opening it checks the latest snapshot against its block, and executes the later blocks again.
     """
-    if not folder.exists():
+    if not work_dir.exists():
         return None
     try:
-        ledger = Ledger.open(folder, genesis, sandbox=sandbox, files=ResumableFiles())
+        ledger = Ledger.open(work_dir, genesis, sandbox=sandbox, files=ResumableFiles())
     except AgentWorldError as error:
         log.warning("cannot resume the interrupted replay, so it starts at the genesis: %s", error)
         return None
     # A damaged world database has been rebuilt from its readable parts, and may have gaps.
-    if ledger.first_height != 1 or any(folder.glob(f"{WORLD_DB}.damaged-*")):
+    if ledger.first_height != 1 or any(work_dir.glob(f"{WORLD_DB}.damaged-*")):
         ledger.close()
         return None
     return ledger
@@ -162,54 +162,56 @@ async def _replay(
     source: WorldSource, verifier: Verifier, ledger: Ledger, *, up_to: int, progress: Callable[[int, int], None]
 ) -> None:
     """Verify and execute the blocks of the source, and store them in the ledger."""
-    ledger.persistence.waits_for_room = False
+    ledger.persistence.retries_writes = False
 
-    async def take(bundle: BlockBundle, execution: Execution) -> None:
+    async def store_block(bundle: BlockBundle, execution: Execution) -> None:
         await ledger.apply(bundle, execution=execution)
         if bundle.block.snapshot_ref is not None:
-            await ledger.settle()
+            await ledger.wait_until_idle()
         if ledger.failure is not None:
             raise ledger.failure
 
-    verifier.observe(take)
+    verifier.observe(store_block)
     await verifier.verify(source, up_to=up_to, progress=progress)
-    await ledger.settle()
+    await ledger.wait_until_idle()
 
 
-async def _finish(temporary: Path, target: Path, report: VerificationReport, *, origin: str) -> VerificationReport:
+async def _finish(work_dir: Path, target: Path, report: VerificationReport, *, origin: str) -> VerificationReport:
     """Record the import in the audit log, sync the work directory, and rename it to the target."""
-    audit = AuditLog(temporary, node_id="", genesis_hash=report.genesis_hash)
+    audit = AuditLog(work_dir, node_id="", genesis_hash=report.genesis_hash)
     about: dict[str, str | int] = {"epoch": report.epoch, "height": report.height, "block_hash": report.block_hash}
     audit.add(RESTORE, about, APPLIED, reason=f"from {origin}", asked_by="import")
     audit.close()
     with typed_errors("putting the folder in place", target):
-        await asyncio.to_thread(sync_tree, temporary)
+        await asyncio.to_thread(sync_tree, work_dir)
         # If another process has filled the target meanwhile, this fails: rename only replaces an empty directory.
-        LOCAL_FILES.rename(temporary, target)
+        LOCAL_FILES.rename(work_dir, target)
         try:
             LOCAL_FILES.sync_dir(target.parent)
         except OSError:
             # The rename may not survive a crash, so undo it. The import must not appear to have succeeded.
-            LOCAL_FILES.rename(target, temporary)
+            LOCAL_FILES.rename(target, work_dir)
             raise
     return report
 
 
-def _check_target(folder: Path) -> Path:
+def _check_target(data_dir: Path) -> Path:
     """Return the absolute path of the import's target.
 
     Raises InvalidField unless it is absent or an empty directory.
     """
     try:
-        used = folder.exists() and (not folder.is_dir() or any(folder.iterdir()))
+        is_occupied = data_dir.exists() and (not data_dir.is_dir() or any(data_dir.iterdir()))
     except OSError as error:
-        raise InvalidField(f"cannot be read: {error.strerror}", field="data", value=folder) from error
-    if used:
-        raise InvalidField("is not an empty folder", field="data", value=folder, remedy="give one that is new or empty")
-    return folder.absolute()
+        raise InvalidField(f"cannot be read: {error.strerror}", field="data", value=data_dir) from error
+    if is_occupied:
+        raise InvalidField(
+            "is not an empty folder", field="data", value=data_dir, remedy="give one that is new or empty"
+        )
+    return data_dir.absolute()
 
 
-def _clear(work_folder: Path) -> None:
-    if work_folder.exists():
-        with typed_errors("removing an interrupted import", work_folder):
-            shutil.rmtree(work_folder)
+def _clear(work_dir: Path) -> None:
+    if work_dir.exists():
+        with typed_errors("removing an interrupted import", work_dir):
+            shutil.rmtree(work_dir)

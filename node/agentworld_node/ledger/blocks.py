@@ -40,11 +40,11 @@ node's ledger started, either 1 or the height of a snapshot; the node has not ex
 ARCHIVED = "archived"
 """The key of the fact with the height up to which this or another node has verified the blocks in the bucket."""
 
-BUNDLE_HEAD = b"\x84" + cbor2.dumps(BlockBundle.SCHEMA_NUMBER)  # type: ignore[attr-defined]
+BUNDLE_PREFIX = b"\x84" + cbor2.dumps(BlockBundle.SCHEMA_NUMBER)  # type: ignore[attr-defined]
 """The bytes that precede the encoded block, batch and certificate in the encoding of a BlockBundle."""
 
 
-def row_of(world: WorldFile, block_hash: str) -> BlockRow | None:
+def find_block_row(world: WorldFile, block_hash: str) -> BlockRow | None:
     """Return the index row of the block with this hash, or None if there is no such block."""
     if not world.has(block_hash):
         return None
@@ -63,15 +63,17 @@ def put_bundle(world: WorldFile, bundle: BlockBundle, *, execution: Execution | 
     BlobCorrupt if they are not.
     """
     block = bundle.block
-    own = [link.blob_hash for link in results_of(block) if link.blob_hash != NO_RECEIPTS]
+    result_ids = [ref.blob_hash for ref in result_refs(block) if ref.blob_hash != NO_RECEIPTS]
     with world.transaction():
         if execution is None:
-            results = world.get_all(own)
-            receipts = receipts_of(world, block) if block.receipts_root == NO_RECEIPTS else decode_receipts(results[-1])
-            world.delete_for_rewrite(own)  # they are stored again below, in one row with the rest of the block
+            results = world.get_all(result_ids)
+            receipts = (
+                read_receipts(world, block) if block.receipts_root == NO_RECEIPTS else decode_receipts(results[-1])
+            )
+            world.delete_for_rewrite(result_ids)  # they are stored again below, in one row with the rest of the block
         else:
-            results, receipts = [execution.blobs[item] for item in own], execution.receipts
-            if snapshot := [data for name, data in execution.blobs.items() if name not in own]:
+            results, receipts = [execution.blobs[blob_hash] for blob_hash in result_ids], execution.receipts
+            if snapshot := [data for name, data in execution.blobs.items() if name not in result_ids]:
                 world.put(snapshot)
         put_parts(world, bundle, results, receipts)
         if execution is not None:  # otherwise the block is indexed when a client first searches its events
@@ -90,15 +92,15 @@ def put_parts(world: WorldFile, bundle: BlockBundle, results: Sequence[bytes], r
         parts = [encode(block), encode(bundle.batch), encode(bundle.certificate)]
         block_hash, batch_hash, certificate_hash, *_ = world.put([*parts, *results], together=True)
         refusals = sum(not item.ok for item in receipts)
-        place = (block.height, block_hash, batch_hash, certificate_hash, block.term, block.timestamp_ms)
-        row = BlockRow(*place, actions=len(receipts), refusals=refusals)
+        columns = (block.height, block_hash, batch_hash, certificate_hash, block.term, block.timestamp_ms)
+        row = BlockRow(*columns, actions=len(receipts), refusals=refusals)
         world.put_block(row, receipts)
         if block.directory_change is not None and directory is not None:
-            change, (stored_as,) = block.directory_change, world.put([encode(directory)])
-            world.put_directory(DirectoryRow(change.epoch, stored_as, change.effective_height))
+            change, (directory_id,) = block.directory_change, world.put([encode(directory)])
+            world.put_directory(DirectoryRow(change.epoch, directory_id, change.effective_height))
 
 
-def receipts_of(world: WorldFile, block: WorldBlock) -> tuple[Receipt, ...]:
+def read_receipts(world: WorldFile, block: WorldBlock) -> tuple[Receipt, ...]:
     """Read the receipts of a block. Raises BlobNotFound or BlobCorrupt."""
     return decode_receipts(world.get(block.receipts_root))
 
@@ -127,17 +129,17 @@ def decode_bundle(block: bytes, batch: bytes, certificate: bytes) -> BlockBundle
     )
 
 
-def parts_of(row: BlockRow, block: WorldBlock) -> list[BlobRef]:
+def block_refs(row: BlockRow, block: WorldBlock) -> list[BlobRef]:
     """Return references to all blobs of a block, including its execution results but not its snapshot."""
     return [
         BlobRef(row.block_hash, "block", row.height),
         BlobRef(row.batch_hash, "batch", row.height),
         BlobRef(row.certificate_hash, "certificate", row.height),
-        *results_of(block),
+        *result_refs(block),
     ]
 
 
-def results_of(block: WorldBlock) -> list[BlobRef]:
+def result_refs(block: WorldBlock) -> list[BlobRef]:
     """Return references to the blobs that a block's execution produced: journal, event segments and receipts."""
     return [
         BlobRef(block.journal_ref, "journal", block.height),

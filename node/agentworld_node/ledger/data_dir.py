@@ -17,7 +17,7 @@ from typing import Self
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, NotFound
 from agentworld_node.ledger.blocks import GENESIS
-from agentworld_node.ledger.migration import fill, take_over, take_votes
+from agentworld_node.ledger.migration import copy_v1_votes, load_v1_data, migrate
 from agentworld_node.ledger.rebuild import IN_USE, VOTED, open_world_file, set_aside
 from agentworld_node.storage.errors import VotesMissing, typed_errors
 from agentworld_node.storage.filesystem import LOCAL_FILES, File, FileSystem, create_dirs, take_lock
@@ -33,7 +33,7 @@ VOTES, POOL, STATES, LOCK = "votes.sqlite", "pool.cbor", "states", "log/lock"
 
 
 @dataclass(eq=False)
-class DataFolder:
+class DataDir:
     """A data directory that is open for writing, with its two databases and its exclusive lock."""
 
     path: Path
@@ -48,8 +48,8 @@ class DataFolder:
         path: Path,
         *,
         genesis_hash: str | None = None,
-        examine: bool = False,
-        new_votes: bool = False,
+        force_check: bool = False,
+        reset_votes: bool = False,
         files: FileSystem = LOCAL_FILES,
         progress: StartupProgress | None = None,
     ) -> Self:
@@ -65,30 +65,30 @@ class DataFolder:
         with typed_errors("opening the data folder", path):
             create_dirs(files, (path / LOCK).parent)
             lock = take_lock(files.lock, path / LOCK, activity="uses this data folder")
-        with contextlib.ExitStack() as opened:
-            opened.callback(lock.close)
-            place = files.identity(path / LOCK)
+        with contextlib.ExitStack() as stack:
+            stack.callback(lock.close)
+            copy_id = files.identity(path / LOCK)
             if needs_migration(path):
                 check_readable(path)
                 remove_guard(path, files=files)
-            world = open_world_file(path / WORLD_DB, place, examine=examine, files=files, progress=progress)
-            opened.enter_context(world)
-            if new_votes:
+            world = open_world_file(path / WORLD_DB, copy_id, force_check=force_check, files=files, progress=progress)
+            stack.enter_context(world)
+            if reset_votes:
                 set_aside(path / VOTES, files=files)
             else:
                 if world.fact(VOTED):
-                    _check_there(path / VOTES)
+                    _check_votes_exist(path / VOTES)
                 check_wal(path / VOTES)
-            votes = opened.enter_context(VotesFile(path / VOTES, files=files))
+            votes = stack.enter_context(VotesFile(path / VOTES, files=files))
             if needs_migration(path):
-                take_over(path, world, votes, new_votes=new_votes, progress=progress)
-            found = world.fact(GENESIS)
-            if genesis_hash is not None and found not in (None, genesis_hash):
-                raise other_world(path, found, genesis_hash)
+                migrate(path, world, votes, reset_votes=reset_votes, progress=progress)
+            stored_genesis = world.fact(GENESIS)
+            if genesis_hash is not None and stored_genesis not in (None, genesis_hash):
+                raise wrong_genesis_error(path, stored_genesis, genesis_hash)
             with typed_errors("writing into the data folder", path):
                 install_guard(path, files=files)
-            world.note(**{VOTED: "yes", IN_USE: place})
-            opened.pop_all()
+            world.note(**{VOTED: "yes", IN_USE: copy_id})
+            stack.pop_all()
         return cls(path, world, votes, lock)
 
     def close(self) -> None:
@@ -99,10 +99,10 @@ class DataFolder:
         if not self.is_open:
             return
         self.is_open = False
-        with contextlib.ExitStack() as closing:
-            closing.callback(self.lock.close)
-            closing.callback(self.votes.close)
-            closing.callback(self.world.close)
+        with contextlib.ExitStack() as stack:
+            stack.callback(self.lock.close)
+            stack.callback(self.votes.close)
+            stack.callback(self.world.close)
             try:
                 self.world.note(**{IN_USE: "damaged" if self.world.is_damaged else ""})
             except AgentWorldError as error:
@@ -115,69 +115,69 @@ class DataFolder:
         self.close()
 
 
-def read_world(path: Path, *, alone: bool = False) -> WorldFile:
+def read_world(path: Path, *, exclusive: bool = False) -> WorldFile:
     """Open the world database of a data directory read-only.
 
     A format 1 directory is converted into a temporary database. Pass ``exclusive`` if no node can be writing meanwhile.
     """
     if (path / WORLD_DB).exists() and not needs_migration(path):
-        return WorldFile.open_read_only(path / WORLD_DB, exclusive=alone)
+        return WorldFile.open_read_only(path / WORLD_DB, exclusive=exclusive)
     world = WorldFile.temporary()
-    fill(path, world)
+    load_v1_data(path, world)
     return world
 
 
-def read_votes(path: Path, *, alone: bool = False) -> VotesFile:
+def read_votes(path: Path, *, exclusive: bool = False) -> VotesFile:
     """Open the vote database of a data directory read-only. Raises VotesMissing if it is missing or damaged.
 
     A format 1 directory is converted into a temporary database. Pass ``exclusive`` if no node can be writing meanwhile.
     """
     if needs_migration(path):
         votes = VotesFile.temporary()
-        take_votes(path, votes)
+        copy_v1_votes(path, votes)
         return votes
-    _check_there(path / VOTES)
-    if alone:
+    _check_votes_exist(path / VOTES)
+    if exclusive:
         check_wal(path / VOTES)
-    return VotesFile.open_read_only(path / VOTES, exclusive=alone)
+    return VotesFile.open_read_only(path / VOTES, exclusive=exclusive)
 
 
 @contextmanager
-def resting_world(path: Path, *, files: FileSystem = LOCAL_FILES) -> Iterator[WorldFile]:
+def read_stopped_world(path: Path, *, files: FileSystem = LOCAL_FILES) -> Iterator[WorldFile]:
     """Yield the world database of a stopped node read-only, and prevent the node from starting meanwhile.
 
     This writes nothing, so it works on read-only media. Raises NotFound if the path is not a node's data directory, and
     FolderLocked if the node is running.
     """
-    check_data_folder(path)
-    with contextlib.ExitStack() as opened:
+    check_data_dir(path)
+    with contextlib.ExitStack() as stack:
         with typed_errors("opening the data folder", path), contextlib.suppress(FileNotFoundError):
             lock = take_lock(files.lock_shared, path / LOCK, activity="uses this data folder")
-            opened.callback(lock.close)
-        yield opened.enter_context(read_world(path, alone=True))
+            stack.callback(lock.close)
+        yield stack.enter_context(read_world(path, exclusive=True))
 
 
-def data_folder(folder: Path) -> Path:
+def find_data_dir(path: Path) -> Path:
     """Resolve a path that the user gave to a node's data directory. Raises NotFound if there is none.
 
     The path may be the data directory itself, a node's directory that contains it, or the directory of a local world.
     For a world, the node with the most block data is chosen, as it is probably the furthest ahead.
     """
-    places = (folder, folder / "data", *folder.glob("nodes/*/data"))
-    found = [place for place in places if (place / WORLD_DB).exists() or needs_migration(place)]
-    if not found:
+    candidates = (path, path / "data", *path.glob("nodes/*/data"))
+    data_dirs = [candidate for candidate in candidates if (candidate / WORLD_DB).exists() or needs_migration(candidate)]
+    if not data_dirs:
         remedy = "name the folder of `agentworld up`, or the one that holds a node's world.sqlite"
-        raise NotFound("is neither of a world nor of a node", field="source", value=folder, remedy=remedy)
-    return max(found, key=_bytes_of)
+        raise NotFound("is neither of a world nor of a node", field="source", value=path, remedy=remedy)
+    return max(data_dirs, key=_block_data_bytes)
 
 
-def _bytes_of(folder: Path) -> int:
+def _block_data_bytes(data_dir: Path) -> int:
     """Return the size of the files that hold a data directory's blocks, in either format."""
-    files = (item for name in ("world.sqlite*", "log/*.wal") for item in folder.glob(name))
+    files = (item for name in ("world.sqlite*", "log/*.wal") for item in data_dir.glob(name))
     return sum(item.stat().st_size for item in files)
 
 
-def check_data_folder(path: Path) -> None:
+def check_data_dir(path: Path) -> None:
     """Raise NotFound unless the path is a node's data directory.
 
     For the directory of a local world (``agentworld up``), the error lists the data directories of its nodes.
@@ -193,17 +193,17 @@ def check_data_folder(path: Path) -> None:
     raise NotFound("is not the data folder of a node", field="--node-data", value=path, remedy=remedy)
 
 
-def other_world(folder: object, found: str, expected: str) -> InvalidField:
+def wrong_genesis_error(data_dir: object, actual: str, expected: str) -> InvalidField:
     """Return the error for a data directory that belongs to a world with a different genesis."""
     return InvalidField(
         "holds a world with another genesis",
         field="data_folder",
-        value=folder,
-        remedy=f"use another data folder for genesis {expected} (this one has {found})",
+        value=data_dir,
+        remedy=f"use another data folder for genesis {expected} (this one has {actual})",
     )
 
 
-def _check_there(path: Path) -> None:
+def _check_votes_exist(path: Path) -> None:
     """Raise VotesMissing if the vote database is missing or empty. SQLite would silently create a new one."""
     if not path.exists() or not path.stat().st_size:
         raise VotesMissing(path)

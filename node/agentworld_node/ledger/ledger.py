@@ -66,22 +66,29 @@ from agentworld_core.world.state import StateDraft
 from agentworld_node.ledger.action_counts import ActionCounts
 from agentworld_node.ledger.blocks import (
     BEGUN_AT,
-    BUNDLE_HEAD,
+    BUNDLE_PREFIX,
     FIRST,
     GENESIS,
+    block_refs,
     decode_bundle,
     decode_receipts,
+    find_block_row,
     has_snapshot,
-    parts_of,
     put_bundle,
     read_block,
-    results_of,
-    row_of,
+    result_refs,
     snapshot_blobs,
 )
-from agentworld_node.ledger.data_dir import DataFolder
+from agentworld_node.ledger.data_dir import DataDir
 from agentworld_node.ledger.persistence import Persistence
-from agentworld_node.ledger.records import EVIDENCE, REVOCATION, signed_proposal, signed_vote, start_behind, votes_above
+from agentworld_node.ledger.records import (
+    EVIDENCE,
+    REVOCATION,
+    create_log_start,
+    encode_proposal,
+    encode_vote,
+    votes_above,
+)
 from agentworld_node.ledger.recovery import Recovery
 from agentworld_node.ledger.retention import Retention
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound
@@ -93,16 +100,16 @@ from agentworld_node.util.aio import start_shared_task
 
 log = logging.getLogger(__name__)
 
-RECEIPT_BLOCKS_KEPT = 64
+MAX_CACHED_RECEIPT_BLOCKS = 64
 # The encoded size of the cached receipts. Clients choose which blocks are cached, and one can have 8 MiB of results.
-RECEIPT_BYTES_KEPT = 4 * 1024 * 1024
-SMALL_BLOCK = 64
+MAX_CACHED_RECEIPT_BYTES = 4 * 1024 * 1024
+SMALL_BLOCK_ACTIONS = 64
 """A block with at most this many actions is written within a few milliseconds, so the event loop may write it."""
-SMALL_MESSAGE = 64 * 1024
+SMALL_MESSAGE_BYTES = 64 * 1024
 """The same limit for a signed vote or proposal, including the block that is stored with it."""
 
 # The encoding of a Blocks message up to the header of its list.
-_LIST_OF_BLOCKS = encode(Blocks(()))[:-1]
+_BLOCKS_PREFIX = encode(Blocks(()))[:-1]
 
 
 class Ledger:
@@ -115,7 +122,7 @@ class Ledger:
         self,
         *,
         genesis: Genesis,
-        folder: DataFolder,
+        data_dir: DataDir,
         files: FileSystem,
         recovery: Recovery,
         chain: ChainState,
@@ -126,53 +133,57 @@ class Ledger:
         self.chain = chain
         self.executes = True
         """False on a node that has no world state, and stores blocks with results from other nodes through ``add``."""
-        self._world = folder.world
-        self._action_counts = ActionCounts(folder.world.count_actions, lambda: self.first_height)
-        self._votes = folder.votes
-        self.begun_at = int(folder.world.fact(BEGUN_AT) or 1)
+        self._world = data_dir.world
+        self._action_counts = ActionCounts(data_dir.world.count_actions, lambda: self.first_height)
+        self._votes = data_dir.votes
+        self.start_height = int(data_dir.world.fact(BEGUN_AT) or 1)
         """The height at which this ledger started: 1, or a snapshot's height.
 
         It has not executed the earlier blocks.
         """
         self._receipts: OrderedDict[int, tuple[Receipt, ...]] = OrderedDict()
         self._receipt_sizes: dict[int, int] = {}
-        self._recent: dict[str, Receipt] = {}
+        self._recent_receipts: dict[str, Receipt] = {}
         self._head_certificate: CommitCertificate | None = None
         self.revocations = recovery.revocations
         self.evidence = recovery.evidence
-        self.durable_votes = votes_above(folder.votes, chain.height)
-        self.vote_record = folder.votes.record()
-        self.voted_on = folder.votes.highest
+        self.durable_votes = votes_above(data_dir.votes, chain.height)
+        self.vote_record = data_dir.votes.record()
+        self.highest_voted_height = data_dir.votes.highest
         """The greatest height that this node had signed for at startup. It must not vote until it has all earlier
         blocks.
         """
         self._is_verified = is_verified
-        self._applying = asyncio.Lock()
-        self._marking = asyncio.Lock()
-        self._past = asyncio.Lock()  # held while blocks are backfilled before the first one, or old blocks are pruned
-        self._grown = asyncio.Event()
+        self._commit_lock = asyncio.Lock()
+        self._vote_marker_lock = asyncio.Lock()
+        self._history_lock = (
+            asyncio.Lock()
+        )  # held while blocks are backfilled before the first one, or old blocks are pruned
+        self._height_changed = asyncio.Event()
         self._listeners: list[Callable[[BlockBundle], None]] = []
         self.on_damaged: Callable[[str], object] = lambda _content_hash: None
         """Called, from any thread, with the content id of a blob that should be stored but is missing or corrupt."""
-        self._snapshot: asyncio.Task[None] | None = None
-        self._removal: asyncio.Task[None] | None = None  # deletes old snapshots and blocks; it may wait for other nodes
-        self.persistence = Persistence(folder, files)
-        folder.world.on_damaged = self.fail  # the next start salvages the readable data
-        self._renewal: tuple[int, Directory] | None = None
+        self._snapshot_task: asyncio.Task[None] | None = None
+        self._cleanup_task: asyncio.Task[None] | None = (
+            None  # deletes old snapshots and blocks; it may wait for other nodes
+        )
+        self.persistence = Persistence(data_dir, files)
+        data_dir.world.on_damaged = self.fail  # the next start salvages the readable data
+        self._rekey: tuple[int, Directory] | None = None
         self.is_replaced_by: Callable[[Directory, int], bool] = lambda _directory, _height: False
         """Return whether a membership directory replaces this node, although the node can still vote at a height."""
         self.retention = Retention(
-            folder.world,
+            data_dir.world,
             self.persistence,
             interval=genesis.parameters.snapshot_interval,
-            committing=self._applying,
-            past=self._past,
+            commit_lock=self._commit_lock,
+            history_lock=self._history_lock,
         )
 
     @classmethod
     def open(
         cls,
-        folder: Path,
+        path: Path,
         genesis: Genesis,
         *,
         sandbox: Sandbox | None = None,
@@ -190,18 +201,20 @@ class Ledger:
         nor a history from block 1, StorageFull if there is no space to rewrite lost data, and the errors of
         ``DataDir.open``.
         """
-        expected = genesis_hash(genesis)
+        expected_genesis = genesis_hash(genesis)
         progress = progress or StartupProgress()
-        opened = DataFolder.open(folder, genesis_hash=expected, files=files, progress=progress)
+        data_dir = DataDir.open(path, genesis_hash=expected_genesis, files=files, progress=progress)
         try:
-            world = opened.world
+            world = data_dir.world
             progress.report("loading the latest snapshot")
             recovery = Recovery(genesis, world, sandbox=sandbox)
             chain = recovery.start_chain() if executes else recovery.chain_without_state()
-            first, tip = chain.height, world.tip()
-            block_count = 0 if tip is None else tip.height - first
+            snapshot_height, tip = chain.height, world.tip()
+            block_count = 0 if tip is None else tip.height - snapshot_height
             for bundle, execution in recovery.replay(chain) if executes else ():
-                progress.report("replaying the blocks after the snapshot", bundle.block.height - first, block_count)
+                progress.report(
+                    "replaying the blocks after the snapshot", bundle.block.height - snapshot_height, block_count
+                )
                 # If the disk has lost any of the block's results, store them again.
                 if world.missing_or_corrupt(execution.blobs):
                     put_bundle(world, bundle, execution=execution)
@@ -211,32 +224,32 @@ class Ledger:
             progress.report("preparing modules and the network")
             if sandbox is not None:
                 warm_up(chain.tree, sandbox)
-            if world.fact(GENESIS) is None or not world.has(expected):
+            if world.fact(GENESIS) is None or not world.has(expected_genesis):
                 with world.transaction():
                     world.put([encode(genesis)])  # the data directory alone is then enough to replay its blocks
-                    world.note(**{GENESIS: expected})
+                    world.note(**{GENESIS: expected_genesis})
             ledger = cls(
-                genesis=genesis, folder=opened, files=files, recovery=recovery, chain=chain, is_verified=is_verified
+                genesis=genesis, data_dir=data_dir, files=files, recovery=recovery, chain=chain, is_verified=is_verified
             )
             ledger.executes = executes
             return ledger
         except BaseException:
-            opened.close()
+            data_dir.close()
             raise
 
-    def renew_validators(self, height: int, directory: Directory) -> None:
+    def schedule_rekey(self, height: int, directory: Directory) -> None:
         """Schedule a rekey: once the head is at ``height``, this membership directory governs the next block.
 
         Governance signs such a directory to replace validators whose keys are lost.
         """
-        self._renewal = (height, directory)
-        self.chain = self._renewed(self.chain)
+        self._rekey = (height, directory)
+        self.chain = self._with_scheduled_rekey(self.chain)
 
-    def _renewed(self, chain: ChainState) -> ChainState:
+    def _with_scheduled_rekey(self, chain: ChainState) -> ChainState:
         """Return the chain with the scheduled rekey applied if its head is at the rekey's height, and otherwise
         unchanged.
         """
-        return with_rekey(chain, self._renewal[1]) if self._renewal and chain.height == self._renewal[0] else chain
+        return with_rekey(chain, self._rekey[1]) if self._rekey and chain.height == self._rekey[0] else chain
 
     @property
     def height(self) -> int:
@@ -248,27 +261,27 @@ class Ledger:
         """The height of the first block that this node has, or 1 if it has none yet."""
         return self.retention.first
 
-    def limit_blobs(self, max_bytes: int) -> None:
+    def set_size_limit(self, max_bytes: int) -> None:
         """Set the size of the world database at which the ledger reports itself as full. 0 means no limit.
 
         A full ledger still commits blocks that a quorum has decided. It is up to the callers to stop accepting new
         work.
         """
         self.persistence.max_bytes = max_bytes
-        self.persistence.found_room()
+        self.persistence.update_full_flag()
 
-    async def settle(self) -> None:
+    async def wait_until_idle(self) -> None:
         """Wait for the commit in progress, the recording of its snapshot, and the deletion of old data."""
-        async with self._applying:
+        async with self._commit_lock:
             pass
-        if self._snapshot is not None:
-            await asyncio.wait([self._snapshot])
-        if self._removal is not None:
-            await asyncio.wait([self._removal])
+        if self._snapshot_task is not None:
+            await asyncio.wait([self._snapshot_task])
+        if self._cleanup_task is not None:
+            await asyncio.wait([self._cleanup_task])
 
     def close(self) -> None:
         """Cancel background work and close the data directory. All acknowledged writes are already durable."""
-        for task in (self._snapshot, self._removal):
+        for task in (self._snapshot_task, self._cleanup_task):
             if task is not None:
                 task.cancel()
         self.persistence.close()
@@ -292,9 +305,9 @@ class Ledger:
         """Mark the ledger as failed, and wake the tasks in ``wait_for_failure``. Only the first error is kept."""
         self.persistence.fail(error)
 
-    async def broken(self) -> AgentWorldError:
+    async def wait_for_failure(self) -> AgentWorldError:
         """Wait until the ledger fails permanently, and return the error."""
-        return await self.persistence.broken()
+        return await self.persistence.wait_for_failure()
 
     def on_commit(self, listener: Callable[[BlockBundle], None]) -> None:
         """Register a listener that is called with each committed block, in order of height."""
@@ -305,7 +318,7 @@ class Ledger:
         try:
             async with asyncio.timeout(seconds):
                 while self.chain.height < height:
-                    await self._grown.wait()
+                    await self._height_changed.wait()
         except TimeoutError:
             return False
         return True
@@ -318,15 +331,15 @@ class Ledger:
 
     def block(self, height: int) -> WorldBlock | None:
         """Return the block at a height without decoding its batch, or None if this node does not have it."""
-        entry = self._entry(height)
-        return None if entry is None else decode(WorldBlock, self._own_blob(entry.block_hash), limit=MAX_BLOB_BYTES)
+        row = self._row_at(height)
+        return None if row is None else decode(WorldBlock, self._required_blob(row.block_hash), limit=MAX_BLOB_BYTES)
 
     def bundle(self, height: int) -> BlockBundle | None:
         """Return the block at a height with its batch and certificate, or None if it is not committed yet.
 
         Raises NotFound if the height is below this node's first block.
         """
-        self._check_held(height)
+        self._check_not_pruned(height)
         parts = self._parts(height)
         return None if parts is None else decode_bundle(*parts)
 
@@ -337,18 +350,18 @@ class Ledger:
         larger. The stored blobs are concatenated without being decoded, which gives the same bytes because the encoding
         is canonical. Raises NotFound if ``start`` is below this node's first block.
         """
-        self._check_held(start)
-        found: list[bytes] = []
+        self._check_not_pruned(start)
+        bundles: list[bytes] = []
         size = 0
         rows = list(self._world.blocks(start, min(start + limit, self.chain.height + 1)))
         blobs = self._world.get_each(blob_hash for row in rows for blob_hash in row[1:4])
         for row, *parts in zip(rows, blobs, blobs, blobs, strict=True):
-            bundle = b"".join(filter(None, parts) if all(parts) else self._own_blobs(row[1:4]))
+            bundle = b"".join(filter(None, parts) if all(parts) else self._required_blobs(row[1:4]))
             size += len(bundle)
-            if found and size > max_bytes:
+            if bundles and size > max_bytes:
                 break
-            found.append(BUNDLE_HEAD + bundle)
-        return _LIST_OF_BLOCKS + array_head(len(found)) + b"".join(found)
+            bundles.append(BUNDLE_PREFIX + bundle)
+        return _BLOCKS_PREFIX + array_head(len(bundles)) + b"".join(bundles)
 
     def snapshot_blocks(self) -> Iterator[WorldBlock]:
         """Yield this node's blocks at snapshot heights, newest first, whether or not their snapshots are stored."""
@@ -362,16 +375,16 @@ class Ledger:
 
     def height_of(self, block_hash: str) -> int | None:
         """Return the height of the committed block with this hash, or None if there is no such block."""
-        entry = row_of(self._world, block_hash)
-        return None if entry is None or entry.height > self.chain.height else entry.height
+        row = find_block_row(self._world, block_hash)
+        return None if row is None or row.height > self.chain.height else row.height
 
     def block_hash(self, height: int) -> str | None:
         """Return the hash of the committed block at a height, or None if it is not known.
 
         Unlike ``block``, this also finds a block below the first height, as long as its index row exists.
         """
-        entry = self._world.block_at(height) if height <= self.chain.height else None
-        return None if entry is None else entry.block_hash
+        row = self._world.block_at(height) if height <= self.chain.height else None
+        return None if row is None else row.block_hash
 
     def certificate(self, height: int) -> CommitCertificate | None:
         """Return the commit certificate of a height, or None if this node does not have the block."""
@@ -392,35 +405,35 @@ class Ledger:
 
         This is much cheaper than calling ``receipt`` for each action.
         """
-        found = self._world.locate_actions(action_ids)
+        locations = self._world.locate_actions(action_ids)
         # Rows below the first height are being deleted, and ``receipt`` no longer returns them either.
         first, last = self.first_height, self.chain.height
-        return {action_id for action_id, (height, _) in found.items() if first <= height <= last}
+        return {action_id for action_id, (height, _) in locations.items() if first <= height <= last}
 
     def is_recent(self, action_id: str) -> bool:
         """Return whether the in-memory receipt cache shows that an action is committed.
 
         This does not read the disk, so False does not prove that the action is uncommitted.
         """
-        return action_id in self._recent
+        return action_id in self._recent_receipts
 
     def receipt(self, action_id: str) -> Receipt | None:
         """Return the receipt of a committed action, or None if the action is not in this node's blocks."""
-        recent = self._recent.get(action_id)
+        recent = self._recent_receipts.get(action_id)
         if recent is not None:
             return recent
-        found = self._world.locate_actions([action_id]).get(action_id)
-        if found is None or not self.first_height <= found[0] <= self.chain.height:
+        location = self._world.locate_actions([action_id]).get(action_id)
+        if location is None or not self.first_height <= location[0] <= self.chain.height:
             return None
-        height, position = found
+        height, position = location
         receipts = self._receipts.get(height)
         if receipts is None:
             block = self.block(height)
             if block is None:
                 return None
-            encoded = self._own_blob(block.receipts_root)
+            encoded = self._required_blob(block.receipts_root)
             receipts = decode_receipts(encoded)
-            self._remember_receipts(height, receipts, size=len(encoded))
+            self._cache_receipts(height, receipts, size=len(encoded))
         return receipts[position]
 
     def check_executes(self) -> None:
@@ -444,14 +457,14 @@ class Ledger:
     def each_blob(self, content_ids: Sequence[str]) -> Iterator[bytes | None]:
         """Yield the blob or module code for each content id in order, or None if it is missing or corrupt."""
 
-        def one(content_hash: str) -> bytes | None:
+        def blob_or_none(content_hash: str) -> bytes | None:
             try:
                 return self.blob(content_hash)
             except (BlobNotFound, BlobCorrupt):
                 return None
 
         for content_hash, data in zip(content_ids, self._world.get_each(content_ids), strict=True):
-            yield one(content_hash) if data is None else data
+            yield blob_or_none(content_hash) if data is None else data
 
     def module_code(self, content_hash: str) -> bytes | None:
         """Return the code of a module by content id, or None if it is unknown.
@@ -460,7 +473,7 @@ class Ledger:
         """
         return read_artifact(StateDraft(self.chain.tree), content_hash)
 
-    def _own_blob(self, content_hash: str) -> bytes:
+    def _required_blob(self, content_hash: str) -> bytes:
         """Return a blob that a committed block refers to.
 
         If it is missing or corrupt, call ``on_damaged`` and raise.
@@ -471,9 +484,9 @@ class Ledger:
             self.on_damaged(content_hash)
             raise
 
-    def _own_blobs(self, content_ids: Sequence[str]) -> list[bytes]:
-        found = zip(content_ids, self._world.get_each(content_ids), strict=True)
-        return [self._own_blob(content_hash) if data is None else data for content_hash, data in found]
+    def _required_blobs(self, content_ids: Sequence[str]) -> list[bytes]:
+        results = zip(content_ids, self._world.get_each(content_ids), strict=True)
+        return [self._required_blob(content_hash) if data is None else data for content_hash, data in results]
 
     def unreadable(self, heights: Iterable[int]) -> list[str]:
         """Read all blobs of these blocks and of their retained snapshots, and return the missing and corrupt ids.
@@ -481,21 +494,21 @@ class Ledger:
         If a block or a snapshot manifest is itself unreadable, the blobs that it refers to are unknown, and are not
         reported.
         """
-        found = []
+        unreadable_ids = []
         for height in heights:
             needed = self._needed_at(height)
             lost = self._world.missing_or_corrupt(needed)
             # If the block or its snapshot was pruned during the read, its blobs were deleted on purpose.
             if lost and self._needed_at(height) == needed:
-                found += lost
-        return found
+                unreadable_ids += lost
+        return unreadable_ids
 
     def _needed_at(self, height: int) -> list[str]:
         """Return the content ids that must be stored for the block at a height.
 
         For the first block, this includes the genesis and all membership directories.
         """
-        row = self._entry(height)
+        row = self._row_at(height)
         if row is None:
             return []
         hashes = [row.block_hash, row.batch_hash, row.certificate_hash]
@@ -504,7 +517,7 @@ class Ledger:
         if self._world.missing_or_corrupt(hashes[:1]):
             return hashes
         block = read_block(self._world, row)
-        hashes += [link.blob_hash for link in results_of(block)]
+        hashes += [ref.blob_hash for ref in result_refs(block)]
         if height in self._world.snapshots():
             hashes += snapshot_blobs(block, self._world)
         return hashes
@@ -523,26 +536,28 @@ class Ledger:
         This includes its snapshot, if that is stored, and the membership directory that it adds. Raises StateMismatch
         if this node does not have the block.
         """
-        row = self._entry(height)
+        row = self._row_at(height)
         if row is None:
             raise StateMismatch("is not committed here", field="height", value=height)
         block = read_block(self._world, row)
-        found = [link.blob_hash for link in parts_of(row, block)]
+        content_ids = [ref.blob_hash for ref in block_refs(row, block)]
         if block.snapshot_ref is not None and self.has_blob(block.snapshot_ref):
-            found += snapshot_blobs(block, self._world)
+            content_ids += snapshot_blobs(block, self._world)
         if block.directory_change is not None:
-            found += [item.hash for item in self._world.directories() if item.epoch == block.directory_change.epoch]
-        return found
+            content_ids += [
+                item.hash for item in self._world.directories() if item.epoch == block.directory_change.epoch
+            ]
+        return content_ids
 
     def ids_at(self, height: int) -> tuple[str, str]:
         """Return the content ids of the block at a height and of its certificate.
 
         Raises NotFound if it is not stored.
         """
-        entry = self._entry(height)
-        if entry is None:
+        row = self._row_at(height)
+        if row is None:
             raise NotFound("is not committed here", field="height", value=height)
-        return entry.block_hash, entry.certificate_hash
+        return row.block_hash, row.certificate_hash
 
     def has_blob(self, content_hash: str) -> bool:
         """Return whether a blob is stored, without checking that it is intact."""
@@ -563,8 +578,8 @@ class Ledger:
             raise NotFound("is not committed here", field="height", value=height)
         receipts = self._receipts.get(height)
         if receipts is None:
-            receipts = decode_receipts(self._own_blob(bundle.block.receipts_root))
-        return lazy_events_document(bundle, iter_events(bundle.block.segments, self._own_blob), receipts)
+            receipts = decode_receipts(self._required_blob(bundle.block.receipts_root))
+        return lazy_events_document(bundle, iter_events(bundle.block.segments, self._required_blob), receipts)
 
     def heights_with(self, keys: EventKeys, start: int, end: int, *, limit: int) -> list[int]:
         """Return up to ``limit`` heights from ``start`` up to ``end``, exclusive, that may have events matching
@@ -573,18 +588,18 @@ class Ledger:
         This only consults the event index, and can return false positives. Raises NotFound if ``start`` is below this
         node's first block.
         """
-        found = self._world.heights_with(keys, start, end, limit=limit)
-        self._check_held(start)  # checked after the query, because blocks may be pruned while it runs
-        return found
+        heights = self._world.heights_with(keys, start, end, limit=limit)
+        self._check_not_pruned(start)  # checked after the query, because blocks may be pruned while it runs
+        return heights
 
-    def index_events(self, notes: Sequence[tuple[int, EventKeys]]) -> None:
+    def index_events(self, entries: Sequence[tuple[int, EventKeys]]) -> None:
         """Add blocks that have no entry yet to the event index, given their heights and event keys.
 
         This is best effort: the entries are dropped if the database is full, locked or has failed.
         """
-        if notes and not self.write_problem and self.failure is None:
+        if entries and not self.write_problem and self.failure is None:
             with suppress(AgentWorldError), self._world.without_waiting():
-                self._world.index_events(notes)
+                self._world.index_events(entries)
 
     def timeline(self, first: int, last: int, *, buckets: int) -> list[dict[str, int]]:
         """Split the heights from ``first`` to ``last`` into up to ``buckets`` equal spans, and summarize each one.
@@ -592,14 +607,14 @@ class Ledger:
         A summary has the height and time of the span's first block, and the numbers of actions and refusals in the
         span.
         """
-        found = list[dict[str, int]]()
+        spans = list[dict[str, int]]()
         length = max(1, -(-(last - first + 1) // buckets))
         for start in range(first, last + 1, length):
-            entry = self._world.block_at(start)
+            row = self._world.block_at(start)
             actions, refusals = self._action_counts.between(start, min(start + length, last + 1))
-            if entry is not None:  # otherwise the block has just been pruned
-                found.append({"height": start, "time_ms": entry.time_ms, "actions": actions, "refusals": refusals})
-        return found
+            if row is not None:  # otherwise the block has just been pruned
+                spans.append({"height": start, "time_ms": row.time_ms, "actions": actions, "refusals": refusals})
+        return spans
 
     def journal(self, height: int) -> tuple[WorldBlock, tuple[WorldEvent, ...]]:
         """Return a committed block and its events. Raises NotFound if this node does not have the block."""
@@ -608,13 +623,13 @@ class Ledger:
 
     def lazy_journal(self, height: int) -> tuple[WorldBlock, Iterator[WorldEvent]]:
         """Return a committed block and an iterator that reads and decodes its events as it advances."""
-        self._check_held(height)
+        self._check_not_pruned(height)
         block = self.block(height)
         if block is None:
             raise NotFound("is not committed here", field="height", value=height)
-        return block, iter_events(block.segments, self._own_blob)
+        return block, iter_events(block.segments, self._required_blob)
 
-    def _check_held(self, height: int) -> None:
+    def _check_not_pruned(self, height: int) -> None:
         """Raise NotFound if a height is below this node's first block."""
         if 0 < height < self.first_height:
             raise NotFound(
@@ -626,29 +641,29 @@ class Ledger:
 
     def _parts(self, height: int) -> tuple[bytes, bytes, bytes] | None:
         """Return the encoded block, batch and certificate at a height, or None if this node does not have them."""
-        entry = self._entry(height)
-        if entry is None:
+        row = self._row_at(height)
+        if row is None:
             return None
-        block, batch, certificate = self._own_blobs(entry[1:4])
+        block, batch, certificate = self._required_blobs(row[1:4])
         return block, batch, certificate
 
-    def _entry(self, height: int) -> BlockRow | None:
+    def _row_at(self, height: int) -> BlockRow | None:
         """Return the index row at a height, or None if it is outside this node's range of committed blocks."""
         return self._world.block_at(height) if self.first_height <= height <= self.chain.height else None
 
-    def _remember_receipts(self, height: int, receipts: tuple[Receipt, ...], *, size: int) -> None:
+    def _cache_receipts(self, height: int, receipts: tuple[Receipt, ...], *, size: int) -> None:
         """Cache the receipts of a block, and evict the oldest entries beyond the limits. ``size`` is in bytes."""
         self._receipts[height] = receipts
         self._receipt_sizes[height] = size
         # A repeated action is refused with a second receipt, which must not replace the original one.
-        self._recent.update({item.action_id: item for item in receipts if item.code != NonceUsed.code})
-        while len(self._receipts) > RECEIPT_BLOCKS_KEPT or (
-            len(self._receipts) > 1 and sum(self._receipt_sizes.values()) > RECEIPT_BYTES_KEPT
+        self._recent_receipts.update({item.action_id: item for item in receipts if item.code != NonceUsed.code})
+        while len(self._receipts) > MAX_CACHED_RECEIPT_BLOCKS or (
+            len(self._receipts) > 1 and sum(self._receipt_sizes.values()) > MAX_CACHED_RECEIPT_BYTES
         ):
             oldest_height, oldest_receipts = self._receipts.popitem(last=False)
             del self._receipt_sizes[oldest_height]
             for item in oldest_receipts:
-                self._recent.pop(item.action_id, None)
+                self._recent_receipts.pop(item.action_id, None)
 
     # Commits
 
@@ -682,17 +697,17 @@ class Ledger:
 
     async def _add(self, bundle: BlockBundle, links: ChainLinks) -> None:
         block = bundle.block
-        async with self._applying:
+        async with self._commit_lock:
             if self.failure is not None:
                 raise self.failure
             if links.height != self.chain.next_height:
                 return
-            self._check_stored(link.blob_hash for link in results_of(block))
+            self._check_stored(ref.blob_hash for ref in result_refs(block))
             await self.persistence.write(lambda: put_bundle(self._world, bundle))
-            self.chain = self._renewed(without_state(links))
+            self.chain = self._with_scheduled_rekey(without_state(links))
             if block.snapshot_ref is not None:
-                self._begin_snapshot(block)
-        self._tell(bundle)
+                self._start_snapshot_task(block)
+        self._notify_commit(bundle)
 
     def _check_stored(self, content_ids: Iterable[str]) -> None:
         """Raise BlobNotFound unless all of these blobs are stored."""
@@ -713,16 +728,16 @@ class Ledger:
 
     async def _begin_at(self, chain: ChainState, bundle: BlockBundle) -> bool:
         block, world = bundle.block, self._world
-        async with self._past, self._applying:
+        async with self._history_lock, self._commit_lock:
             if self.failure is not None:
                 raise self.failure
             if block.height <= self.chain.next_height:
                 return False
-            known = self.chain.directories
-            if chain.directories[: len(known)] != known:
-                raise StateMismatch("are not those of this node", field="directories", value=len(known))
-            directories = start_behind(chain).directories
-            needed = [*(link.blob_hash for link in results_of(block)), *snapshot_blobs(block, world)]
+            own_directories = self.chain.directories
+            if chain.directories[: len(own_directories)] != own_directories:
+                raise StateMismatch("are not those of this node", field="directories", value=len(own_directories))
+            directories = create_log_start(chain).directories
+            needed = [*(ref.blob_hash for ref in result_refs(block)), *snapshot_blobs(block, world)]
             self._check_stored([*needed, *(item.content_hash for item in directories)])
 
             def write() -> None:
@@ -736,9 +751,9 @@ class Ledger:
             await self.persistence.write(write)
             # Update these without an await in between, because other tasks, such as the head announcer, read them
             # together.
-            self.begun_at = self.retention.first = block.height
-            self.chain = self._renewed(chain if self.executes else without_state(chain))
-        self._tell(bundle)
+            self.start_height = self.retention.first = block.height
+            self.chain = self._with_scheduled_rekey(chain if self.executes else without_state(chain))
+        self._notify_commit(bundle)
         return True
 
     async def add_history(self, bundles: Sequence[BlockBundle]) -> None:
@@ -747,11 +762,11 @@ class Ledger:
         The caller has stored their execution results. Raises StateMismatch if the blocks are not adjacent to the first
         one, and BlobNotFound if a result is missing.
         """
-        async with self._past:
+        async with self._history_lock:
             if bundles[-1].block.height != self.first_height - 1:
                 raise StateMismatch("is not the height before the first one", field="height", value=self.first_height)
             first = bundles[0].block.height
-            self._check_stored(link.blob_hash for bundle in bundles for link in results_of(bundle.block))
+            self._check_stored(ref.blob_hash for bundle in bundles for ref in result_refs(bundle.block))
 
             def write() -> None:
                 with self._world.transaction():
@@ -767,24 +782,26 @@ class Ledger:
 
         The vote may be sent only after this returns.
         """
-        await self._store_signed(signed_vote(vote, lock))
+        await self._store_signed(encode_vote(vote, lock))
 
     async def store_proposal(self, body: ProposalBody) -> None:
         """Store a signed proposal durably. The proposal may be sent only after this returns."""
-        await self._store_signed(signed_proposal(body))
+        await self._store_signed(encode_proposal(body))
 
     async def mark_vote_record(self, *, is_complete: bool, height: int) -> None:
         """Store the outcome of the vote recovery for the next start."""
-        async with self._marking:
+        async with self._vote_marker_lock:
             await self.persistence.write(
                 lambda: self._votes.mark(is_complete=is_complete, height=height), is_small=True
             )
 
     async def _store_signed(self, signed: SignedMessage) -> None:
         # If a vote overtook the marker of an incomplete record, a crash between them would leave it looking complete.
-        async with self._marking:
+        async with self._vote_marker_lock:
             pass
-        await self.persistence.write(lambda: self._votes.put(signed), is_small=len(signed.message) <= SMALL_MESSAGE)
+        await self.persistence.write(
+            lambda: self._votes.put(signed), is_small=len(signed.message) <= SMALL_MESSAGE_BYTES
+        )
 
     async def store_revocation(self, statement: Revocation) -> None:
         """Store a key revocation durably."""
@@ -795,7 +812,7 @@ class Ledger:
         await self.persistence.write(lambda: self._world.put_statement(EVIDENCE, encode(evidence)))
 
     async def _apply(self, bundle: BlockBundle, execution: Execution | None) -> bool:
-        async with self._applying:
+        async with self._commit_lock:
             if self.failure is not None:
                 raise self.failure
             height = bundle.block.height
@@ -808,27 +825,27 @@ class Ledger:
                 if chain is not self.chain and self.is_replaced_by(chain.directories[-1].directory, height):
                     # A rekey is only for validators that have lost their keys. If a working validator accepted its own
                     # replacement, governance could create a second history of the world.
-                    says = "replaces validators that have lost their keys, and this one has not"
-                    raise StateMismatch(says, field="batch.directory", value=height)
+                    message = "replaces validators that have lost their keys, and this one has not"
+                    raise StateMismatch(message, field="batch.directory", value=height)
                 execution = await self._replay(bundle)
-            chain = self._renewed(execution.chain_after(bundle.block))
-            is_small = len(bundle.batch.actions) <= SMALL_BLOCK and bundle.block.snapshot_ref is None
+            chain = self._with_scheduled_rekey(execution.chain_after(bundle.block))
+            is_small = len(bundle.batch.actions) <= SMALL_BLOCK_ACTIONS and bundle.block.snapshot_ref is None
             await self.persistence.write(
                 partial(put_bundle, self._world, bundle, execution=execution), is_small=is_small
             )
             receipts_size = len(execution.blobs.get(bundle.block.receipts_root, b""))
-            self._remember_receipts(height, execution.receipts, size=receipts_size)
+            self._cache_receipts(height, execution.receipts, size=receipts_size)
             self.chain = chain
             if bundle.block.snapshot_ref is not None:
-                self._begin_snapshot(bundle.block)
-        self._tell(bundle)
+                self._start_snapshot_task(bundle.block)
+        self._notify_commit(bundle)
         return True
 
-    def _tell(self, bundle: BlockBundle) -> None:
+    def _notify_commit(self, bundle: BlockBundle) -> None:
         """Wake the tasks that wait for a height, and call the commit listeners."""
         self._head_certificate = bundle.certificate
-        self._grown.set()
-        self._grown.clear()
+        self._height_changed.set()
+        self._height_changed.clear()
         for listener in self._listeners:
             listener(bundle)
 
@@ -844,13 +861,13 @@ class Ledger:
 
     # Snapshots
 
-    def _begin_snapshot(self, block: WorldBlock) -> None:
-        if self._snapshot is not None and not self._snapshot.done():
+    def _start_snapshot_task(self, block: WorldBlock) -> None:
+        if self._snapshot_task is not None and not self._snapshot_task.done():
             log.warning("the snapshot of height %d is left out: the one before is still being written", block.height)
             return
-        self._snapshot = asyncio.get_running_loop().create_task(self._write_snapshot(block), name="snapshot")
+        self._snapshot_task = asyncio.get_running_loop().create_task(self._record_snapshot(block), name="snapshot")
 
-    async def _write_snapshot(self, block: WorldBlock) -> None:
+    async def _record_snapshot(self, block: WorldBlock) -> None:
         """Record a block's snapshot as complete, so that a restart can use it, and start deleting older data."""
         try:
             if not await asyncio.to_thread(has_snapshot, block, self._world):
@@ -861,10 +878,10 @@ class Ledger:
             # The ledger has already been marked as failed, which notifies the waiting tasks.
             log.error("the snapshot of height %d failed: %s", block.height, error)  # noqa: TRY400
         else:
-            if self._removal is None or self._removal.done():
-                self._removal = asyncio.get_running_loop().create_task(self._remove_old(), name="remove-old")
+            if self._cleanup_task is None or self._cleanup_task.done():
+                self._cleanup_task = asyncio.get_running_loop().create_task(self._clean_up(), name="remove-old")
 
-    async def _remove_old(self) -> None:
+    async def _clean_up(self) -> None:
         try:
             await self.retention.apply()
         except AgentWorldError as error:

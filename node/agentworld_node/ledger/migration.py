@@ -26,13 +26,13 @@ from agentworld_core.hashing import content_id
 from agentworld_core.messages import BlockBundle
 from agentworld_node.ledger.blocks import (
     BEGUN_AT,
-    BUNDLE_HEAD,
+    BUNDLE_PREFIX,
     FIRST,
     GENESIS,
     has_snapshot,
     put_parts,
     read_block,
-    receipts_of,
+    read_receipts,
 )
 from agentworld_node.ledger.records import EVIDENCE, RECORD_LIMIT, REVOCATION, LogStart
 from agentworld_node.ledger.resume_point import ResumePoint
@@ -51,10 +51,10 @@ _MIGRATING = "migrating to data format 2"
 _REBUILDING = f"rebuilding the damaged {WORLD_DB}"
 BATCH_ROWS = 20_000
 """The maximum number of rows in one transaction, which limits the work that a kill can undo."""
-_TOGETHER_BYTES = 32 * 2**20
+_BATCH_BYTES = 32 * 2**20
 """The amount of blob data in one transaction. The disk needs this much free space for the WAL."""
 # The scan of a damaged table gives up when it would skip this many keys at once.
-_MAX_STEP = 2**32
+_MAX_SKIP = 2**32
 # Queries for the rows after a key. They read in key order, which is also the fastest order for inserting.
 _LEGACY_RECEIPTS = "SELECT key(action_id), height, position FROM receipts WHERE action_id > ? ORDER BY action_id"
 _LEGACY_BLOCKS = """SELECT height, key(block_hash), key(batch_hash), key(certificate_hash), term, time_ms,
@@ -68,7 +68,7 @@ _LEGACY_PINS = {
     "pins": "SELECT key(hash), kind, height, note, added_ms FROM pins",
     "pinned": "SELECT key(hash), key(pin), kind, height FROM links",
 }
-_BLOCK = b"\x96\x0d"
+_BLOCK_PREFIX = b"\x96\x0d"
 """The first bytes of every encoded block."""
 _STATEMENTS = {format_v1.REVOCATION: REVOCATION, format_v1.EVIDENCE: EVIDENCE}
 
@@ -94,8 +94,8 @@ class _Job:
         self.world.checkpoint()
 
 
-def take_over(
-    folder: Path, world: WorldFile, votes: VotesFile, *, new_votes: bool = False, progress: StartupProgress
+def migrate(
+    data_dir: Path, world: WorldFile, votes: VotesFile, *, reset_votes: bool = False, progress: StartupProgress
 ) -> None:
     """Copy the content of a format 1 data directory into the world and vote databases, or resume that.
 
@@ -103,55 +103,55 @@ def take_over(
     caller deletes the other files with ``install_guard``. Raises VotesMissing, before anything is changed, if the old
     vote log is missing or damaged.
     """
-    with typed_errors(_MIGRATING, folder):
-        job = _Job(_MIGRATING, world, ResumePoint(world, source=_legacy_identity(folder)), progress)
+    with typed_errors(_MIGRATING, data_dir):
+        job = _Job(_MIGRATING, world, ResumePoint(world, source=_legacy_identity(data_dir)), progress)
         if job.position.is_resumed:
-            log.warning("resuming the migration of %s", folder)
+            log.warning("resuming the migration of %s", data_dir)
         else:
-            log.warning("%s", format_v1.migration_notice(folder))
+            log.warning("%s", format_v1.migration_notice(data_dir))
         job.report("copying votes")
-        if not new_votes:
-            take_votes(folder, votes)
-        _move_blobs(folder, job)
-        _take_blocks(folder, job)
+        if not reset_votes:
+            copy_v1_votes(data_dir, votes)
+        _move_blobs(data_dir, job)
+        _import_blocks(data_dir, job)
 
 
-def _legacy_identity(folder: Path) -> str:
+def _legacy_identity(data_dir: Path) -> str:
     """Return a hash that changes if the format 1 log or index is replaced, or an old release writes to it."""
-    paths = [*format_v1.segments(folder, format_v1.LOG), folder / format_v1.INDEX]
+    paths = [*format_v1.segments(data_dir, format_v1.LOG), data_dir / format_v1.INDEX]
     return content_id(" ".join(LOCAL_FILES.identity(path) for path in paths if path.exists()).encode())
 
 
-def _move_blobs(folder: Path, job: _Job) -> None:
+def _move_blobs(data_dir: Path, job: _Job) -> None:
     """Copy the blobs of each pack file or directory of loose blobs into the world database, and then delete it."""
-    places = format_v1.blob_locations(folder)
-    names = [place.name for place in places]
-    last_copied, total = job.position.get("blobs"), job.position.get("blob_places", len(places))
-    copied = names.index(last_copied) + 1 if last_copied in names else 0
+    locations = format_v1.blob_locations(data_dir)
+    names = [location.name for location in locations]
+    last_copied, total = job.position.get("blobs"), job.position.get("blob_places", len(locations))
+    copied_count = names.index(last_copied) + 1 if last_copied in names else 0
     job.position.save(blob_places=total)
     may_delete = True
-    for index, place in enumerate(places):
-        job.report("copying blobs", max(0, total - len(places) + index), total)
-        if index >= copied:
-            _take_blobs(place, job.world)
+    for index, location in enumerate(locations):
+        job.report("copying blobs", max(0, total - len(locations) + index), total)
+        if index >= copied_count:
+            _import_blobs(location, job.world)
         # Once a pack cannot be deleted, keep all later ones too. That pack may mark a blob as deleted that a later pack
         # stores again, and a migration that restarted without the later pack would lose the blob.
-        may_delete = may_delete and format_v1.try_remove(place)
-        if not may_delete and index >= copied:
-            job.position.save(blobs=place.name)
+        may_delete = may_delete and format_v1.try_remove(location)
+        if not may_delete and index >= copied_count:
+            job.position.save(blobs=location.name)
 
 
-def fill(folder: Path, world: WorldFile) -> None:
+def load_v1_data(data_dir: Path, world: WorldFile) -> None:
     """Copy the blocks and blobs of a format 1 data directory into an empty database, without modifying the source."""
     job = _Job(_MIGRATING, world, ResumePoint(world, source=""), StartupProgress(log_level=logging.DEBUG))
-    if (folder / WORLD_DB).exists():  # an interrupted migration has already moved some blobs
-        _copy_blobs(folder / WORLD_DB, job)
-    for place in format_v1.blob_locations(folder):
-        _take_blobs(place, world)
-    _take_blocks(folder, job)
+    if (data_dir / WORLD_DB).exists():  # an interrupted migration has already moved some blobs
+        _copy_blobs(data_dir / WORLD_DB, job)
+    for location in format_v1.blob_locations(data_dir):
+        _import_blobs(location, world)
+    _import_blocks(data_dir, job)
 
 
-def rescue(damaged: Path, world: WorldFile, *, source: str = "", progress: StartupProgress | None = None) -> None:
+def salvage(damaged: Path, world: WorldFile, *, source: str = "", progress: StartupProgress | None = None) -> None:
     """Copy the readable parts of a damaged world database into a new one, or resume that.
 
     ``source`` identifies the damaged file, so that the copy does not resume on a different one. The ``content`` table
@@ -164,7 +164,7 @@ def rescue(damaged: Path, world: WorldFile, *, source: str = "", progress: Start
         job.report("copying pins and revocations")
         with job.batch():
             for table in ("facts", "statements", "directories", "snapshots", "pins", "pinned"):
-                with _left_out(f"a part of the table {table}"):
+                with _skip_if_unreadable(f"a part of the table {table}"):
                     for row in format_v1.rows(damaged, f"SELECT * FROM {table}"):  # noqa: S608
                         world.insert(table, [row])
     _copy_blobs(damaged, job)
@@ -172,19 +172,19 @@ def rescue(damaged: Path, world: WorldFile, *, source: str = "", progress: Start
         job.position.save(rows_are_intact=_copy_index(damaged, job))
     if not job.position.get("rows_are_intact"):
         _derive_index(damaged, job)
-    _forget_incomplete(job)
+    _delete_incomplete_blocks(job)
     job.report("checking snapshots")
     with job.batch(finished=True):
-        settle(world, lowest=world.fact(FIRST) or 1, begun_at=[world.fact(BEGUN_AT) or 1])
+        select_usable_range(world, lowest=world.fact(FIRST) or 1, begun_at=[world.fact(BEGUN_AT) or 1])
 
 
-def _copy_blobs(damaged: Path, job: _Job) -> None:
+def _copy_blobs(source: Path, job: _Job) -> None:
     """Copy the blobs from the readable rows of another world database's ``content`` table."""
-    last_place = _highest(damaged, "content", "place")
-    content = _readable(damaged, "content", "place", after=job.position.get("content", 0))
-    for part in _parts(content, max_items=BATCH_ROWS):
-        with job.batch(content=part[-1][0]):
-            for place, sizes, data in part:
+    last_place = _highest_key(source, "content", "place")
+    content = _readable_rows(source, "content", "place", after=job.position.get("content", 0))
+    for rows in _batches_by_size(content, max_items=BATCH_ROWS):
+        with job.batch(content=rows[-1][0]):
+            for place, sizes, data in rows:
                 job.report("copying blobs", place, last_place)
                 job.world.put(split_content(sizes, data), together=True)
 
@@ -204,22 +204,22 @@ def _copy_index(damaged: Path, job: _Job) -> bool:
 
 def _derive_index(damaged: Path, job: _Job) -> None:
     """Copy the readable index rows of blocks, and derive the other index rows from the stored blocks."""
-    last_height, last_place = _highest(damaged, "blocks", "height"), _highest(damaged, "content", "place")
-    for rows in _batches(_readable(damaged, "blocks", "height", after=job.position.get("blocks", 0))):
+    last_height, last_place = _highest_key(damaged, "blocks", "height"), _highest_key(damaged, "content", "place")
+    for rows in _batches(_readable_rows(damaged, "blocks", "height", after=job.position.get("blocks", 0))):
         job.report("copying blocks", rows[0][0], last_height)
         with job.batch(blocks=rows[-1][0]):
             job.world.insert("blocks", rows)
-    content = _readable(damaged, "content", "place", after=job.position.get("indexed", 0))
-    for part in _parts(content, max_items=BATCH_ROWS):
-        with job.batch(indexed=part[-1][0]):
-            for place, sizes, data in part:
+    content = _readable_rows(damaged, "content", "place", after=job.position.get("indexed", 0))
+    for content_rows in _batches_by_size(content, max_items=BATCH_ROWS):
+        with job.batch(indexed=content_rows[-1][0]):
+            for place, sizes, data in content_rows:
                 job.report("indexing blocks", place, last_place)
-                _put_found(job.world, split_content(sizes, data))
+                _index_block(job.world, split_content(sizes, data))
 
 
 def _copy_blocks(source: Path, query: str, job: _Job) -> None:
     """Copy the index rows of blocks that ``query`` selects from the database ``source``, in resumable batches."""
-    last_height = _highest(source, "blocks", "height")
+    last_height = _highest_key(source, "blocks", "height")
     for rows in _batches(format_v1.rows(source, query, job.position.get("blocks", 0))):
         job.report("copying blocks", rows[0][0], last_height)
         with job.batch(blocks=rows[-1][0]):
@@ -238,7 +238,7 @@ def _copy_receipts(source: Path, query: str, job: _Job) -> None:
         job.report("copying receipts", int.from_bytes(last_id[:1], "big"), 255)
 
 
-def _forget_incomplete(job: _Job) -> None:
+def _delete_incomplete_blocks(job: _Job) -> None:
     """Delete the index rows of blocks whose block, batch or certificate blob was not copied."""
     tip = job.world.tip()
     for rows in _batches(job.world.blocks(job.position.get("checked", 0) + 1)):
@@ -247,7 +247,7 @@ def _forget_incomplete(job: _Job) -> None:
             job.world.delete_incomplete_blocks(rows[0].height, rows[-1].height)
 
 
-def _highest(source: Path, table: str, column: str) -> int:
+def _highest_key(source: Path, table: str, column: str) -> int:
     """Return the highest key of a table, or 0 if it cannot be read; progress is then shown without a percentage."""
     try:
         ((highest,),) = format_v1.rows(source, f"SELECT max({column}) FROM {table}")  # noqa: S608
@@ -256,30 +256,32 @@ def _highest(source: Path, table: str, column: str) -> int:
     return int(highest or 0)
 
 
-def _readable(damaged: Path, table: str, number: str, *, after: int) -> Iterator[tuple[Any, ...]]:
+def _readable_rows(damaged: Path, table: str, key_column: str, *, after: int) -> Iterator[tuple[Any, ...]]:
     """Yield the readable rows of a damaged table whose integer key is above ``after``, in key order.
 
     After a read error, the scan skips ahead in exponentially growing steps until it finds readable rows again.
     """
-    at, step = after + 1, 1
-    while step < _MAX_STEP:
+    next_key, step = after + 1, 1
+    while step < _MAX_SKIP:
         try:
-            for row in format_v1.rows(damaged, f"SELECT * FROM {table} WHERE {number} >= ? ORDER BY {number}", at):  # noqa: S608
-                at, step = row[0] + 1, 1
+            for row in format_v1.rows(
+                damaged, f"SELECT * FROM {table} WHERE {key_column} >= ? ORDER BY {key_column}", next_key
+            ):  # noqa: S608
+                next_key, step = row[0] + 1, 1
                 yield row
             return
         except format_v1.Unreadable as error:
             if step == 1:
-                log.warning("a part of the table %s behind %d cannot be read: %s", table, at, error)
-            at, step = at + step, 2 * step
+                log.warning("a part of the table %s behind %d cannot be read: %s", table, next_key, error)
+            next_key, step = next_key + step, 2 * step
 
 
-def _put_found(world: WorldFile, blobs: Sequence[bytes]) -> None:
+def _index_block(world: WorldFile, blobs: Sequence[bytes]) -> None:
     """Rebuild the index rows of a block, if the blobs of a content row start with its block, batch and certificate."""
-    if blobs and blobs[0].startswith(_BLOCK):
+    if blobs and blobs[0].startswith(_BLOCK_PREFIX):
         try:
-            bundle = decode(BlockBundle, BUNDLE_HEAD + b"".join(blobs[:3]), limit=RECORD_LIMIT)
-            put_parts(world, bundle, (), receipts_of(world, bundle.block))
+            bundle = decode(BlockBundle, BUNDLE_PREFIX + b"".join(blobs[:3]), limit=RECORD_LIMIT)
+            put_parts(world, bundle, (), read_receipts(world, bundle.block))
             if bundle.block.snapshot_ref is not None:
                 world.put_snapshot(bundle.block.height)
         except AgentWorldError as error:
@@ -287,35 +289,35 @@ def _put_found(world: WorldFile, blobs: Sequence[bytes]) -> None:
 
 
 @contextmanager
-def _left_out(what: str) -> Iterator[None]:
+def _skip_if_unreadable(description: str) -> Iterator[None]:
     """Log and suppress an Unreadable error, so that the job continues without the part named by ``description``."""
     try:
         yield
     except format_v1.Unreadable as error:
-        log.warning("%s cannot be read, and is left out: %s", what, error)
+        log.warning("%s cannot be read, and is left out: %s", description, error)
 
 
-def take_votes(folder: Path, votes: VotesFile) -> None:
+def copy_v1_votes(data_dir: Path, votes: VotesFile) -> None:
     """Copy the signed votes and proposals of a format 1 data directory into the vote database.
 
     Raises VotesMissing if the old vote log is damaged, or if it is missing and the node may have signed messages.
     """
-    found = format_v1.segments(folder, format_v1.VOTES)
-    if not found:
-        has_log = format_v1.segments(folder, format_v1.LOG) or not format_v1.blob_locations(folder)
+    segments = format_v1.segments(data_dir, format_v1.VOTES)
+    if not segments:
+        has_log = format_v1.segments(data_dir, format_v1.LOG) or not format_v1.blob_locations(data_dir)
         if not has_log or any(
-            record.kind == format_v1.VOTE_LOG for record in format_v1.log_records(folder, format_v1.LOG)
+            record.kind == format_v1.VOTE_LOG for record in format_v1.log_records(data_dir, format_v1.LOG)
         ):
-            raise VotesMissing(folder / format_v1.VOTES)
+            raise VotesMissing(data_dir / format_v1.VOTES)
         return
-    known, signed, last = set(votes.above(0)), [], int(found[0].stem) - 1
-    for record in format_v1.log_records(folder, format_v1.VOTES):
-        if record.synced > last:  # a synced record is missing; an unsynced one was never sent
-            raise VotesMissing(folder / format_v1.VOTES, f"record {last + 1} is damaged")
-        last, height = record.sequence, int.from_bytes(record.data[:8], "big")
+    stored, signed, last_sequence = set(votes.above(0)), [], int(segments[0].stem) - 1
+    for record in format_v1.log_records(data_dir, format_v1.VOTES):
+        if record.synced > last_sequence:  # a synced record is missing; an unsynced one was never sent
+            raise VotesMissing(data_dir / format_v1.VOTES, f"record {last_sequence + 1} is damaged")
+        last_sequence, height = record.sequence, int.from_bytes(record.data[:8], "big")
         signed.append(SignedMessage(height, PROPOSAL if record.kind == format_v1.PROPOSAL else VOTE, record.data[8:]))
-    if new := [one for one in signed if one not in known]:
-        votes.put(*new)
+    if new_messages := [message for message in signed if message not in stored]:
+        votes.put(*new_messages)
 
 
 def _batches(rows: Iterable[_Item]) -> Iterator[Sequence[_Item]]:
@@ -325,42 +327,42 @@ def _batches(rows: Iterable[_Item]) -> Iterator[Sequence[_Item]]:
         yield batch
 
 
-def _parts(items: Iterable[_Item], *, max_items: int = sys.maxsize) -> Iterator[Sequence[_Item]]:
+def _batches_by_size(items: Iterable[_Item], *, max_items: int = sys.maxsize) -> Iterator[Sequence[_Item]]:
     """Yield items in batches that are limited by the size of each item's last field, its data.
 
     The caller writes each batch in its own transaction, which limits the extra disk space that it needs.
     """
-    part: list[_Item] = []
+    batch: list[_Item] = []
     size = 0
     for item in items:
-        part.append(item)
+        batch.append(item)
         size += len(item[-1] or b"")
-        if size > _TOGETHER_BYTES or len(part) >= max_items:
-            yield part
-            part, size = [], 0
-    if part:
-        yield part
+        if size > _BATCH_BYTES or len(batch) >= max_items:
+            yield batch
+            batch, size = [], 0
+    if batch:
+        yield batch
 
 
-def _take_blobs(place: Path, world: WorldFile) -> None:
+def _import_blobs(location: Path, world: WorldFile) -> None:
     """Copy the blobs of a pack file or a directory of loose blobs, and apply its deletion markers."""
-    for part in _parts(format_v1.blobs_in(place)):
+    for batch in _batches_by_size(format_v1.blobs_in(location)):
         blobs: dict[str, bytes] = {}
-        for blob in part:
+        for blob in batch:
             blobs.pop(blob.blob_hash, None)
             if blob.data is not None:
                 blobs[blob.blob_hash] = blob.data
         with world.transaction():
-            world.delete(blob.blob_hash for blob in part if blob.data is None)
-            world.put_groups(_groups(world.lacking(blobs), blobs), blobs)
+            world.delete(blob.blob_hash for blob in batch if blob.data is None)
+            world.put_groups(_group_by_block(world.lacking(blobs), blobs), blobs)
         world.checkpoint()
 
 
-def _groups(blob_hashes: Iterable[str], data: Mapping[str, bytes]) -> Iterator[Sequence[str]]:
+def _group_by_block(blob_hashes: Iterable[str], data: Mapping[str, bytes]) -> Iterator[Sequence[str]]:
     """Group content ids for storage: a block with its parts that directly follow it, and any other blob alone."""
     group: list[str] = []
     for blob_hash in blob_hashes:
-        if group and _is_part(blob_hash, group[0], data):
+        if group and _belongs_to_block(blob_hash, group[0], data):
             group.append(blob_hash)
         else:
             yield group
@@ -368,31 +370,31 @@ def _groups(blob_hashes: Iterable[str], data: Mapping[str, bytes]) -> Iterator[S
     yield group
 
 
-def _is_part(blob_hash: str, of: str, data: Mapping[str, bytes]) -> bool:
+def _belongs_to_block(blob_hash: str, block_hash: str, data: Mapping[str, bytes]) -> bool:
     """Return whether a blob belongs to the block ``block_hash``: the block refers to it, or it refers to the block."""
-    blob, block = data[blob_hash], data[of]
-    if not block.startswith(_BLOCK) or blob.startswith(_BLOCK):
+    blob, block = data[blob_hash], data[block_hash]
+    if not block.startswith(_BLOCK_PREFIX) or blob.startswith(_BLOCK_PREFIX):
         return False
-    return blob_hash.encode() in block or of.encode() in blob
+    return blob_hash.encode() in block or block_hash.encode() in blob
 
 
-def _take_blocks(folder: Path, job: _Job) -> None:
+def _import_blocks(data_dir: Path, job: _Job) -> None:
     """Copy the format 1 index and pins, and then take any blocks that the index is missing from the block log."""
-    world, index, pins = job.world, folder / format_v1.INDEX, folder / format_v1.PINS
+    world, index, pins = job.world, data_dir / format_v1.INDEX, data_dir / format_v1.PINS
     if index.exists():
-        with _left_out(f"{format_v1.INDEX} of an earlier release"):
+        with _skip_if_unreadable(f"{format_v1.INDEX} of an earlier release"):
             # Copy the block rows last. The log supplies receipts and a directory only for a block that has no row yet.
             _copy_receipts(index, _LEGACY_RECEIPTS, job)
             world.insert("directories", format_v1.rows(index, _LEGACY_DIRECTORIES))
             _copy_blocks(index, _LEGACY_BLOCKS, job)
     if pins.exists():
-        with _left_out(f"{format_v1.PINS} of an earlier release"), world.transaction():
+        with _skip_if_unreadable(f"{format_v1.PINS} of an earlier release"), world.transaction():
             for table, query in _LEGACY_PINS.items():
                 world.insert(table, format_v1.rows(pins, query))
-    _forget_incomplete(job)
-    lowest, begun_at = _take_log(folder, job)
+    _delete_incomplete_blocks(job)
+    lowest, begun_at = _import_log(data_dir, job)
     job.report("checking snapshots")
-    settle(world, lowest=lowest, begun_at=begun_at)
+    select_usable_range(world, lowest=lowest, begun_at=begun_at)
 
 
 @dataclass
@@ -412,35 +414,37 @@ class _LogScan:
     has_start: bool = False
 
 
-def _take_log(folder: Path, job: _Job) -> tuple[int, Sequence[int]]:
+def _import_log(data_dir: Path, job: _Job) -> tuple[int, Sequence[int]]:
     """Import the records of the format 1 block log that the world database does not have yet.
 
     Return the height of the log's lowest block, and the heights at which the node started from a snapshot. There are
     several of these if the node once fell so far behind that no peer had its next block.
     """
-    spans, segments = job.world.spans(), format_v1.segments(folder, format_v1.LOG)
+    spans, segments = job.world.spans(), format_v1.segments(data_dir, format_v1.LOG)
     scan = _LogScan(**job.position.get("log", {}))
     for segment in segments[scan.segments :]:
-        for part in _parts(format_v1.segment_records(segment)):
+        for records in _batches_by_size(format_v1.segment_records(segment)):
             with job.world.transaction():
-                for record in part:
+                for record in records:
                     job.report("reading the block log", scan.segments, len(segments))
-                    _take_record(record, job.world, scan, spans)
+                    _import_record(record, job.world, scan, spans)
             job.world.checkpoint()
         scan.segments += 1
         job.position.save(log=dataclasses.asdict(scan))
     return (scan.lowest, scan.begun_at) if scan.has_start else (1, [])
 
 
-def _take_record(record: format_v1.Record, world: WorldFile, scan: _LogScan, spans: Sequence[tuple[int, int]]) -> None:
+def _import_record(
+    record: format_v1.Record, world: WorldFile, scan: _LogScan, spans: Sequence[tuple[int, int]]
+) -> None:
     """Store a record of the block log, unless it is a block within the ``spans`` of heights that already have rows."""
     kind, data = record.kind, record.data
     if kind in (format_v1.COMMIT, format_v1.HISTORY):
         # Decode only the block, which is the first part of the bundle.
-        _, _, height, *_ = cbor2.load(BytesIO(data[len(BUNDLE_HEAD) :]))
+        _, _, height, *_ = cbor2.load(BytesIO(data[len(BUNDLE_PREFIX) :]))
         scan.lowest = min(scan.lowest, height)
         if not any(first <= height <= end for first, end in spans):
-            _put(world, decode(BlockBundle, data, limit=RECORD_LIMIT))
+            _import_bundle(world, decode(BlockBundle, data, limit=RECORD_LIMIT))
         if kind == format_v1.COMMIT:
             if scan.may_begin and height != scan.last + 1:
                 scan.begun_at.append(height)
@@ -450,18 +454,18 @@ def _take_record(record: format_v1.Record, world: WorldFile, scan: _LogScan, spa
         scan.may_begin = scan.has_start = True
         start = decode(LogStart, data, limit=RECORD_LIMIT)
         world.note(**{GENESIS: start.genesis_hash})
-        for one in start.directories:
-            world.put_directory(DirectoryRow(one.epoch, one.content_hash, one.effective_height))
+        for directory in start.directories:
+            world.put_directory(DirectoryRow(directory.epoch, directory.content_hash, directory.effective_height))
     elif kind == format_v1.SNAPSHOT:
         world.put_snapshot(cbor2.loads(data)[1])
     elif kind in _STATEMENTS:
         world.put_statement(_STATEMENTS[kind], data)
 
 
-def _put(world: WorldFile, bundle: BlockBundle) -> None:
+def _import_bundle(world: WorldFile, bundle: BlockBundle) -> None:
     """Store a block from the format 1 log, and index its receipts if their blob was migrated."""
     try:
-        receipts = receipts_of(world, bundle.block)
+        receipts = read_receipts(world, bundle.block)
     except (BlobNotFound, BlobCorrupt):
         # A crash has lost the receipts. The block is newer than the latest snapshot, so the node executes it again.
         receipts = ()
@@ -474,7 +478,7 @@ def has_gap(world: WorldFile) -> bool:
     return bool(spans) and spans[0][0] > (world.fact(FIRST) or 1)
 
 
-def settle(world: WorldFile, *, lowest: int, begun_at: Sequence[int]) -> None:
+def select_usable_range(world: WorldFile, *, lowest: int, begun_at: Sequence[int]) -> None:
     """Choose the range of copied blocks that the node continues with, and delete the rows above it.
 
     The range is the highest contiguous run of blocks from which a node can start: one that begins at height 1, or
@@ -493,10 +497,12 @@ def settle(world: WorldFile, *, lowest: int, begun_at: Sequence[int]) -> None:
             elif not has_snapshot(block, world):
                 world.put_snapshot(height, complete=False)
         spans, snapshots = world.spans() or [(1, 0)], world.snapshots()
-        leading = (span for span in spans if span[0] == 1 or any(span[0] <= height <= span[1] for height in snapshots))
-        first, last = next(leading, spans[0])
+        usable_spans = (
+            span for span in spans if span[0] == 1 or any(span[0] <= height <= span[1] for height in snapshots)
+        )
+        first, last = next(usable_spans, spans[0])
         world.truncate_above(last)
-        begun = max((height for height in begun_at if height <= last), default=1)
-        world.note(**{FIRST: lowest if first <= lowest <= last else first, BEGUN_AT: begun})
+        start_height = max((height for height in begun_at if height <= last), default=1)
+        world.note(**{FIRST: lowest if first <= lowest <= last else first, BEGUN_AT: start_height})
         if first == 1 and (row := world.block_at(1)) is not None:
             world.note(**{GENESIS: read_block(world, row).prev_block_hash})

@@ -14,23 +14,23 @@ from agentworld_core.codec import decode
 from agentworld_core.errors import HashMismatch, NotFound
 from agentworld_core.ids import check_hash, is_hash
 from agentworld_core.messages import BlockBundle, Directory, Genesis
-from agentworld_node.ledger.blocks import FIRST, GENESIS, read_block, read_bundle, row_of
-from agentworld_node.ledger.data_dir import data_folder, read_world
+from agentworld_node.ledger.blocks import FIRST, GENESIS, find_block_row, read_block, read_bundle
+from agentworld_node.ledger.data_dir import find_data_dir, read_world
 from agentworld_node.ledger.records import RECORD_LIMIT
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound, StorageFailed
 from agentworld_node.storage.world_file import BlockRow
 
 
-class FolderSource:
+class DataDirSource:
     """A read-only source of blocks, membership directories and blobs, backed by a node's data directory."""
 
-    def __init__(self, folder: Path):
+    def __init__(self, path: Path):
         """Open the data directory at or below ``path``. Raises NotFound if there is none.
 
         For the directory of a local world, the node with the most block data is used.
         """
-        self._folder = data_folder(folder)
-        self._world = read_world(self._folder)
+        self._data_dir = find_data_dir(path)
+        self._world = read_world(self._data_dir)
 
     def close(self) -> None:
         """Close the world database."""
@@ -38,10 +38,10 @@ class FolderSource:
 
     async def genesis(self) -> Genesis:
         """Return the genesis. Raises NotFound if the data directory has no blocks."""
-        found = self._world.fact(GENESIS)
-        if found is None or self._world.tip() is None:
-            raise NotFound("the folder has no block yet", field="source", value=self._folder)
-        return decode(Genesis, await self.blob(found), limit=RECORD_LIMIT)
+        genesis_hash = self._world.fact(GENESIS)
+        if genesis_hash is None or self._world.tip() is None:
+            raise NotFound("the folder has no block yet", field="source", value=self._data_dir)
+        return decode(Genesis, await self.blob(genesis_hash), limit=RECORD_LIMIT)
 
     async def tip(self) -> Tip | None:
         """Return the height, hash and state root of the newest committed block, or None if there is none."""
@@ -56,7 +56,7 @@ class FolderSource:
         """Return a block by height or by hash. Raises NotFound if it is not stored."""
         text, row = str(block), None
         if is_hash(text):
-            row = row_of(self._world, text)
+            row = find_block_row(self._world, text)
         elif text.isdecimal() and len(text) < 19:
             row = self._row(int(text))
         if row is None:
@@ -65,21 +65,21 @@ class FolderSource:
 
     async def height_of_action(self, action_id: str) -> int | None:
         """Return the height of the block with an action's receipt. Raises NotFound if the action is unknown."""
-        place = self._world.locate_actions([check_hash(action_id, field="action_id")]).get(action_id)
-        if place is None:
+        location = self._world.locate_actions([check_hash(action_id, field="action_id")]).get(action_id)
+        if location is None:
             raise NotFound("the folder has no such action", field="action_id", value=action_id)
-        return place[0]
+        return location[0]
 
     async def directory(self, epoch: int | None = None) -> Directory:
         """Return the membership directory of an epoch, or the latest one. Raises NotFound for an unknown epoch."""
-        first = (await self.genesis()).directory
+        genesis_directory = (await self.genesis()).directory
         carried = {row.epoch: row.hash for row in self._world.directories()}
-        wanted = max(carried, default=first.epoch) if epoch is None else epoch
-        if wanted == first.epoch:
-            return first
-        if wanted not in carried:
+        wanted_epoch = max(carried, default=genesis_directory.epoch) if epoch is None else epoch
+        if wanted_epoch == genesis_directory.epoch:
+            return genesis_directory
+        if wanted_epoch not in carried:
             raise NotFound("there is no such epoch", field="epoch", value=epoch)
-        return decode(Directory, await self.blob(carried[wanted]), limit=RECORD_LIMIT)
+        return decode(Directory, await self.blob(carried[wanted_epoch]), limit=RECORD_LIMIT)
 
     async def blob(self, content_hash: str) -> bytes:
         """Return a blob. Raises BlobNotFound if it is missing, and HashMismatch if it is corrupt."""
@@ -89,16 +89,16 @@ class FolderSource:
             raise HashMismatch(error.message, field="hash", value=content_hash) from error
 
     def _read(self, start: int, limit: int) -> tuple[BlockBundle, ...]:
-        found: list[BlockBundle] = []
-        while len(found) < limit and (row := self._row(start + len(found))) is not None:
-            found.append(self._bundle(row))
-        return tuple(found)
+        bundles: list[BlockBundle] = []
+        while len(bundles) < limit and (row := self._row(start + len(bundles))) is not None:
+            bundles.append(self._bundle(row))
+        return tuple(bundles)
 
     def _row(self, height: int) -> BlockRow | None:
         first = self._world.fact(FIRST) or 1
         if 0 < height < first:
-            says = f"the folder has the blocks from height {first} on"
-            raise NotFound(says, field="height", value=height, remedy="use a folder that has the whole history")
+            message = f"the folder has the blocks from height {first} on"
+            raise NotFound(message, field="height", value=height, remedy="use a folder that has the whole history")
         return self._world.block_at(height)
 
     def _bundle(self, row: BlockRow) -> BlockBundle:
@@ -108,6 +108,6 @@ class FolderSource:
             raise StorageFailed(
                 f"a part of block {row.height} is gone",
                 field="source",
-                value=self._folder,
-                remedy=f"mend it: agentworld store repair --node-data {shlex.quote(str(self._folder))}",
+                value=self._data_dir,
+                remedy=f"mend it: agentworld store repair --node-data {shlex.quote(str(self._data_dir))}",
             ) from error

@@ -15,13 +15,13 @@ from pathlib import Path
 
 from agentworld_core.consensus.status import STORAGE_FULL, STORAGE_LOCKED, WriteProblem
 from agentworld_core.errors import AgentWorldError, Busy
-from agentworld_node.ledger.data_dir import DataFolder
+from agentworld_node.ledger.data_dir import DataDir
 from agentworld_node.storage.errors import StorageFull
 from agentworld_node.storage.filesystem import FileSystem
 
 log = logging.getLogger(__name__)
 
-ROOM_RETRY_SECONDS = 1.0
+WRITE_RETRY_SECONDS = 1.0
 CHECKPOINT_BYTES = 16 * 1024 * 1024
 """A checkpoint starts after this many bytes of writes. This limits the WAL that a start after a crash must read."""
 
@@ -29,24 +29,24 @@ CHECKPOINT_BYTES = 16 * 1024 * 1024
 class Persistence:
     """Runs the ledger's database writes, and tracks whether the storage is full, locked or has failed."""
 
-    def __init__(self, folder: DataFolder, files: FileSystem):
+    def __init__(self, data_dir: DataDir, files: FileSystem):
         self.failure: AgentWorldError | None = None
         self.full = False
-        self.room_retry_seconds = ROOM_RETRY_SECONDS
-        self.waits_for_room = True
+        self.retry_seconds = WRITE_RETRY_SECONDS
+        self.retries_writes = True
         self.max_bytes = 0
         """The size of the world database at which the node stops accepting new work. 0 means no limit."""
         self._is_at_limit = False
         # The file that each waiting write has found locked. One flag would not do: a vote that is written meanwhile
         # would clear it while the world file is still locked.
         self._locked_files: dict[object, str] = {}
-        self._folder = folder
-        self._quick_seconds = files.max_inline_write_seconds
-        self._took_seconds = 0.0
-        self._in_threads = 0
-        self._broken = asyncio.Event()
+        self._data_dir = data_dir
+        self._max_inline_write_seconds = files.max_inline_write_seconds
+        self._recent_write_seconds = 0.0
+        self._active_threads = 0
+        self._failed = asyncio.Event()
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._checkpoint: asyncio.Future[None] | None = None
+        self._checkpoint_task: asyncio.Future[None] | None = None
 
     @property
     def write_problem(self) -> WriteProblem | None:
@@ -70,13 +70,13 @@ class Persistence:
         if self.failure is None:
             self.failure = error
         if self._loop is not None and not self._loop.is_closed():
-            self._loop.call_soon_threadsafe(self._broken.set)
+            self._loop.call_soon_threadsafe(self._failed.set)
 
-    async def broken(self) -> AgentWorldError:
+    async def wait_for_failure(self) -> AgentWorldError:
         """Wait until the ledger fails permanently, and return the error."""
         self._loop = asyncio.get_running_loop()
         while self.failure is None:
-            await self._broken.wait()
+            await self._failed.wait()
         return self.failure
 
     async def write(self, work: Callable[[], object], *, is_small: bool = False) -> None:
@@ -89,31 +89,31 @@ class Persistence:
         try:
             # there is no event to wait for
             while not await self._try_write(work, this_write, is_small=is_small):  # noqa: ASYNC110
-                await asyncio.sleep(self.room_retry_seconds)
+                await asyncio.sleep(self.retry_seconds)
         finally:
             if name := self._locked_files.pop(this_write, None):
                 log.info("no longer waiting for the lock on %s", name)
-        self.found_room()
-        if self._folder.world.uncheckpointed_bytes > CHECKPOINT_BYTES and (
-            self._checkpoint is None or self._checkpoint.done()
+        self.update_full_flag()
+        if self._data_dir.world.uncheckpointed_bytes > CHECKPOINT_BYTES and (
+            self._checkpoint_task is None or self._checkpoint_task.done()
         ):
-            self._checkpoint = asyncio.ensure_future(self._settle())
+            self._checkpoint_task = asyncio.ensure_future(self._run_checkpoint())
 
     async def _try_write(self, work: Callable[[], object], this_write: object, *, is_small: bool) -> bool:
         """Run ``work`` once, and return False if it must be retried because of a full disk or a lock."""
         if self.failure is not None:
             raise self.failure  # after a failed sync, data may be lost even if the next sync succeeds
         try:
-            await self._turn(work, is_small=is_small)
+            await self._run(work, is_small=is_small)
         except StorageFull as error:
-            if not self.waits_for_room:
+            if not self.retries_writes:
                 raise
             if not self.full:
                 log.error("the data folder takes nothing more, waiting: %s", error)  # noqa: TRY400
             self.full, self._is_at_limit = True, False
             return False
         except Busy as error:
-            if not self.waits_for_room:
+            if not self.retries_writes:
                 raise
             if not self._locked_files:
                 log.error("another process has locked %s; waiting until it releases the lock", error.value)  # noqa: TRY400
@@ -124,39 +124,39 @@ class Persistence:
             raise
         return True
 
-    async def _turn(self, work: Callable[[], object], *, is_small: bool) -> None:
+    async def _run(self, work: Callable[[], object], *, is_small: bool) -> None:
         """Run ``work`` on the event loop or in a thread, and update the estimate of how long a write takes."""
-        began = time.perf_counter()
+        started_at = time.perf_counter()
         # A fast, idle disk finishes a small write in less time than the handoff to a thread would take.
-        if is_small and self._took_seconds < self._quick_seconds and not self._in_threads:
+        if is_small and self._recent_write_seconds < self._max_inline_write_seconds and not self._active_threads:
             try:
-                with self._folder.world.without_waiting():
+                with self._data_dir.world.without_waiting():
                     work()
             except Busy:  # another process holds the lock, and only a thread may wait for it
-                await self._in_thread(work)
+                await self._run_in_thread(work)
         else:
-            await self._in_thread(work)
+            await self._run_in_thread(work)
         # A decaying maximum: after one slow write, several fast ones are needed before writes run inline again.
-        self._took_seconds = max(time.perf_counter() - began, 0.9 * self._took_seconds)
+        self._recent_write_seconds = max(time.perf_counter() - started_at, 0.9 * self._recent_write_seconds)
 
-    async def _in_thread(self, work: Callable[[], object]) -> None:
-        self._in_threads += 1
+    async def _run_in_thread(self, work: Callable[[], object]) -> None:
+        self._active_threads += 1
         try:
             await asyncio.to_thread(work)
         finally:
-            self._in_threads -= 1
+            self._active_threads -= 1
 
-    async def _settle(self) -> None:
+    async def _run_checkpoint(self) -> None:
         try:
-            await self._in_thread(self._folder.world.checkpoint)
+            await self._run_in_thread(self._data_dir.world.checkpoint)
         except (StorageFull, Busy) as error:
             log.warning("the world file takes in later what was written: %s", error)
         except AgentWorldError as error:
             self.fail(error)
 
-    def found_room(self) -> None:
+    def update_full_flag(self) -> None:
         """Clear the ``full`` flag, or set it if the world database has reached ``max_bytes``."""
-        full = 0 < self.max_bytes <= self._folder.world.used_bytes
+        full = 0 < self.max_bytes <= self._data_dir.world.used_bytes
         if full and not self.full:
             log.error("the data folder has reached spec.storage.maxBlobBytes: no new work is taken")
         if self.full and not full:
@@ -165,4 +165,4 @@ class Persistence:
 
     def close(self) -> None:
         """Close the data directory, after any transaction in progress has finished."""
-        self._folder.close()
+        self._data_dir.close()

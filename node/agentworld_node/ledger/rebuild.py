@@ -11,7 +11,7 @@ import os
 from functools import partial
 from pathlib import Path
 
-from agentworld_node.ledger.migration import has_gap, rescue
+from agentworld_node.ledger.migration import has_gap, salvage
 from agentworld_node.ledger.resume_point import ResumePoint
 from agentworld_node.storage.errors import WorldFileDamaged, typed_errors
 from agentworld_node.storage.filesystem import FileSystem, unused_path
@@ -35,7 +35,7 @@ _SQLITE_SUFFIXES = ("-wal", "-shm", "")
 
 
 def open_world_file(
-    path: Path, place: str, *, examine: bool, files: FileSystem, progress: StartupProgress
+    path: Path, copy_id: str, *, force_check: bool, files: FileSystem, progress: StartupProgress
 ) -> WorldFile:
     """Open the world database. If it is damaged, rebuild it from its readable parts, and keep the old file.
 
@@ -49,7 +49,7 @@ def open_world_file(
         else:
             _delete_unfinished(path)
             try:
-                return _open_and_check(path, place, examine=examine, files=files, progress=progress)
+                return _open_and_check(path, copy_id, force_check=force_check, files=files, progress=progress)
             except WorldFileDamaged as error:
                 log.error("%s: %s; rebuilding it from its readable parts", path, error.message)  # noqa: TRY400
         _rebuild(path, files=files, progress=progress)
@@ -87,14 +87,14 @@ def _with_suffix(path: Path, suffix: str) -> Path:
 
 
 def _open_and_check(
-    path: Path, place: str, *, examine: bool, files: FileSystem, progress: StartupProgress
+    path: Path, copy_id: str, *, force_check: bool, files: FileSystem, progress: StartupProgress
 ) -> WorldFile:
     world = WorldFile(path, files=files)
     try:
-        is_suspect = world.fact(IN_USE) not in (None, "", place)
+        is_suspect = world.fact(IN_USE) not in (None, "", copy_id)
         if is_suspect:
             log.info("checking all of %s, because it is damaged or was copied while a node used it", path)
-        if is_suspect or examine or _with_suffix(path, _CHECKED).exists():
+        if is_suspect or force_check or _with_suffix(path, _CHECKED).exists():
             _check(world, path, is_suspect=is_suspect, files=files, progress=progress)
     except BaseException:
         world.close()
@@ -160,7 +160,7 @@ def _rebuild(path: Path, *, files: FileSystem, progress: StartupProgress) -> Non
     unfinished = _with_suffix(path, _UNFINISHED)
     try:
         with WorldFile(unfinished, files=files) as world:
-            rescue(_follow_link(path), world, source=files.identity(path), progress=progress)
+            salvage(_follow_link(path), world, source=files.identity(path), progress=progress)
             # VOTED may be among the lost rows. The new file needs no integrity check.
             world.note(**{VOTED: "yes", IN_USE: ""})
             world.checkpoint()  # closing the file would not report a full disk

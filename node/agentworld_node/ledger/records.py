@@ -52,7 +52,7 @@ class LogStart:
     directories: tuple[StoredDirectory, ...]  #: the directories that blocks have carried so far, by epoch
 
 
-def start_behind(chain: ChainLinks) -> LogStart:
+def create_log_start(chain: ChainLinks) -> LogStart:
     """Return the genesis hash and the directory references that a node needs in order to start at the chain's head."""
     carried = [
         StoredDirectory(item.directory.epoch, content_id(encode(item.directory)), item.effective_height)
@@ -61,13 +61,13 @@ def start_behind(chain: ChainLinks) -> LogStart:
     return LogStart(chain.genesis_hash, tuple(carried))
 
 
-def signed_vote(vote: Vote, lock: LockedValue | None) -> SignedMessage:
+def encode_vote(vote: Vote, lock: LockedValue | None) -> SignedMessage:
     """Encode a vote and its lock as a row for the vote database."""
     stored = None if lock is None else StoredLock(lock.round.term, lock.round.attempt, lock.body, lock.polka)
     return SignedMessage(vote.height, VOTE, encode(StoredVote(vote, stored)))
 
 
-def signed_proposal(body: ProposalBody) -> SignedMessage:
+def encode_proposal(body: ProposalBody) -> SignedMessage:
     """Encode a proposal as a row for the vote database."""
     return SignedMessage(body.proposal.height, PROPOSAL, encode(body))
 
@@ -77,5 +77,9 @@ def votes_above(votes: VotesFile, height: int) -> DurableVotes:
     signed = votes.above(height)
     stored = [decode(StoredVote, item.message, limit=RECORD_LIMIT) for item in signed if item.kind == VOTE]
     proposals = [decode(ProposalBody, item.message, limit=RECORD_LIMIT) for item in signed if item.kind == PROPOSAL]
-    locks = [LockedValue(Round(it.lock.term, it.lock.attempt), it.lock.body, it.lock.polka) for it in stored if it.lock]
+    locks = [
+        LockedValue(Round(entry.lock.term, entry.lock.attempt), entry.lock.body, entry.lock.polka)
+        for entry in stored
+        if entry.lock
+    ]
     return DurableVotes(votes=tuple(item.vote for item in stored), proposals=tuple(proposals), locks=tuple(locks))

@@ -68,23 +68,23 @@ class Recovery:
 
     def chain_without_state(self) -> ChainState:
         """Return the chain at the last readable block without a world state, for a node that only stores blocks."""
-        first = chain_from_genesis(self._genesis, sandbox=self._sandbox)
-        while (tip := self._world.tip()) is not None and (head := self._readable(tip)) is None:
+        genesis_chain = chain_from_genesis(self._genesis, sandbox=self._sandbox)
+        while (tip := self._world.tip()) is not None and (head := self._read_or_drop(tip)) is None:
             pass
         if tip is None or head is None:
-            return without_state(first)
+            return without_state(genesis_chain)
         scheduled = [
             ScheduledDirectory(directory, directory_hash(directory), row.effective_height)
             for directory, row in zip(self._directories(), self._world.directories(), strict=True)
         ]
         links = dataclasses.replace(
-            first,
+            genesis_chain,
             height=head.height,
             block_hash=tip.block_hash,
             state_root=head.state_root,
             round=round_of(head),
             time_ms=head.timestamp_ms,
-            directories=(*first.directories, *scheduled),
+            directories=(*genesis_chain.directories, *scheduled),
         )
         return without_state(links)
 
@@ -99,7 +99,7 @@ class Recovery:
             try:
                 bundle = read_bundle(self._world, self._row(height))
             except (BlobNotFound, BlobCorrupt) as error:
-                self._leave_to_others(height, error)
+                self._drop_from(height, error)
                 return
             try:
                 execution = execute(chain, bundle.batch, HeaderInput.of(bundle.block))
@@ -113,15 +113,15 @@ class Recovery:
                 ) from error
             yield bundle, execution
 
-    def _readable(self, row: BlockRow) -> WorldBlock | None:
+    def _read_or_drop(self, row: BlockRow) -> WorldBlock | None:
         """Return the block of an index row. If it is unreadable, drop it and all later blocks, and return None."""
         try:
             return read_block(self._world, row)
         except (BlobNotFound, BlobCorrupt) as error:
-            self._leave_to_others(row.height, error)
+            self._drop_from(row.height, error)
             return None
 
-    def _leave_to_others(self, height: int, error: AgentWorldError) -> None:
+    def _drop_from(self, height: int, error: AgentWorldError) -> None:
         """Drop an unreadable block and all later ones, so that the node fetches them from its peers again."""
         log.error("block %d cannot be read; it and all behind it have to come from other nodes: %s", height, error)
         if height <= (self._world.fact(FIRST) or 1):  # no valid block remains, so reset the ledger to empty

@@ -20,9 +20,9 @@ from agentworld_node.ledger.blocks import (
     ARCHIVED,
     FIRST,
     NO_RECEIPTS,
-    parts_of,
+    block_refs,
     read_block,
-    receipts_of,
+    read_receipts,
     snapshot_blobs,
 )
 from agentworld_node.ledger.persistence import CHECKPOINT_BYTES, Persistence
@@ -32,10 +32,10 @@ from agentworld_node.storage.world_file import BlockRow, WorldFile
 log = logging.getLogger(__name__)
 
 RETAIN_SNAPSHOTS = 10
-BLOBS_AT_ONCE = 512
+DELETE_BATCH_BLOBS = 512
 """The number of blobs that one transaction deletes. The next commit may have to wait for that transaction."""
-PAGES_AT_ONCE = 512
-FREE_PART = 0.25
+SHRINK_BATCH_PAGES = 512
+MAX_FREE_FRACTION = 0.25
 """The database is shrunk only while more than this fraction of it is free. New blocks reuse the remaining space."""
 
 
@@ -51,12 +51,12 @@ class Retention:
         persistence: Persistence,
         *,
         interval: int,
-        committing: asyncio.Lock,
-        past: asyncio.Lock,
+        commit_lock: asyncio.Lock,
+        history_lock: asyncio.Lock,
     ):
         self.snapshots = RETAIN_SNAPSHOTS
         self.keeps_history = True
-        self.is_stored_elsewhere: Callable[[int, int], Awaitable[bool]] = _is_not_known
+        self.is_stored_elsewhere: Callable[[int, int], Awaitable[bool]] = _never_stored_elsewhere
         """Return whether a peer serves the blocks from the first to the last given height. Called before they are
         deleted.
         """
@@ -66,8 +66,8 @@ class Retention:
         self._world = world
         self._persistence = persistence
         self._interval = interval
-        self._committing = committing
-        self._past = past
+        self._commit_lock = commit_lock
+        self._history_lock = history_lock
 
     @property
     def archived(self) -> int:
@@ -77,11 +77,11 @@ class Retention:
     @property
     def oldest_snapshot(self) -> int:
         """The height of the oldest stored snapshot, complete or not, or 0 if no block may be deleted yet."""
-        whole = self._world.snapshots()
-        if not whole or whole[-1] < 2 * self._interval:
+        complete_heights = self._world.snapshots()
+        if not complete_heights or complete_heights[-1] < 2 * self._interval:
             return 0  # until the second snapshot, a new node needs all blocks
         # The blobs of a half-deleted snapshot are found through its block, so that block has to stay as well.
-        return min([*whole, *self._world.snapshots(complete=False)])
+        return min([*complete_heights, *self._world.snapshots(complete=False)])
 
     async def mark_archived(self, height: int) -> None:
         """Record durably that the blocks up to a height are verified to be in the bucket."""
@@ -93,14 +93,14 @@ class Retention:
 
         The height must be below ``oldest_snapshot``.
         """
-        async with self._past:
+        async with self._history_lock:
             await self._persistence.write(lambda: self._world.note(**{ARCHIVED: height, FIRST: height + 1}))
             self._archived, self.first = height, height + 1
         await self.delete_archived()
 
     async def delete_archived(self) -> None:
         """Delete the remaining rows and blobs of the blocks that were pruned to the bucket, and shrink the database."""
-        async with self._past:
+        async with self._history_lock:
             await self._drop_blocks_below(self.archived + 1)
         await self._shrink()
 
@@ -118,10 +118,10 @@ class Retention:
 
     async def apply(self) -> None:
         """Delete the snapshots and blocks that are no longer retained, and shrink the database."""
-        async with self._committing:  # a block that is being committed may share chunks with an old snapshot
+        async with self._commit_lock:  # a block that is being committed may share chunks with an old snapshot
             await self._persistence.write(self._drop_snapshots)
         if not self.keeps_history and (oldest := self.oldest_snapshot):
-            async with self._past:
+            async with self._history_lock:
                 # Never delete blocks of which this node may have the only copy.
                 if oldest > self.first and await self.is_stored_elsewhere(self.first, oldest - 1):
                     await self._persistence.write(lambda: self._world.note(**{FIRST: oldest}))
@@ -134,32 +134,34 @@ class Retention:
             await self._persistence.write(partial(self._drop_block, lowest))
 
     async def _shrink(self) -> None:
-        while self._world.free_fraction > FREE_PART:
-            await self._persistence.write(lambda: self._world.shrink(pages=PAGES_AT_ONCE))
+        while self._world.free_fraction > MAX_FREE_FRACTION:
+            await self._persistence.write(lambda: self._world.shrink(pages=SHRINK_BATCH_PAGES))
 
     def _drop_snapshots(self) -> None:
         """Delete the old snapshots, except for the chunks that a retained or a newer snapshot shares."""
-        world, whole = self._world, self._world.snapshots()
-        kept = whole[-self.snapshots :]
-        if not kept:
+        world, complete_heights = self._world, self._world.snapshots()
+        retained = complete_heights[-self.snapshots :]
+        if not retained:
             return
         # A node that catches up quickly stores some snapshots without recording them. Their blobs would never be
         # deleted, so mark these snapshots for deletion too.
-        for height in range(max(whole[0], self.first + -self.first % self._interval), kept[0], self._interval):
-            if height not in whole and self._has_manifest(height):
+        for height in range(
+            max(complete_heights[0], self.first + -self.first % self._interval), retained[0], self._interval
+        ):
+            if height not in complete_heights and self._has_manifest(height):
                 world.put_snapshot(height, complete=False)
-        for height in whole[: -self.snapshots]:
+        for height in complete_heights[: -self.snapshots]:
             world.put_snapshot(height, complete=False)
-        if not (going := world.snapshots(complete=False)):
+        if not (expired := world.snapshots(complete=False)):
             return
         tip = world.tip()
-        newer = range(kept[-1] + 1, 1 + (0 if tip is None else tip.height))
-        needed = {blob for height in (*kept, *newer) for blob in self._snapshot_at(height)}
-        for height in going:
+        newer = range(retained[-1] + 1, 1 + (0 if tip is None else tip.height))
+        needed = {blob for height in (*retained, *newer) for blob in self._snapshot_blobs_at(height)}
+        for height in expired:
             # Delete the manifest last, because after a crash it is needed to find the remaining chunks.
-            old = [blob for blob in reversed(self._snapshot_at(height)) if blob not in needed]
-            for start in range(0, len(old), BLOBS_AT_ONCE):
-                world.delete(old[start : start + BLOBS_AT_ONCE])
+            unused = [blob for blob in reversed(self._snapshot_blobs_at(height)) if blob not in needed]
+            for start in range(0, len(unused), DELETE_BATCH_BLOBS):
+                world.delete(unused[start : start + DELETE_BATCH_BLOBS])
                 if world.uncheckpointed_bytes > CHECKPOINT_BYTES:  # otherwise the WAL grows by more than is freed
                     world.checkpoint()
             world.delete_snapshot_row(height)
@@ -172,7 +174,7 @@ class Retention:
         reference = read_block(self._world, row).snapshot_ref
         return reference is not None and self._world.has(reference)
 
-    def _snapshot_at(self, height: int) -> Sequence[str]:
+    def _snapshot_blobs_at(self, height: int) -> Sequence[str]:
         row = self._world.block_at(height)
         return [] if row is None else snapshot_blobs(read_block(self._world, row), self._world)
 
@@ -182,15 +184,15 @@ class Retention:
         with world.transaction():
             try:
                 block = read_block(world, row)
-                links = parts_of(row, block)
-                actions = [item.action_id for item in receipts_of(world, block)]
+                refs = block_refs(row, block)
+                action_ids = [item.action_id for item in read_receipts(world, block)]
             except AgentWorldError as error:
                 log.warning("of the old block %d some blobs stay until `agentworld store gc`: %s", row.height, error)
-                links, actions = [], []
-            world.delete(link.blob_hash for link in links if link.blob_hash != NO_RECEIPTS)
-            world.remove_block(row.height, actions)
+                refs, action_ids = [], []
+            world.delete(ref.blob_hash for ref in refs if ref.blob_hash != NO_RECEIPTS)
+            world.remove_block(row.height, action_ids)
 
 
-async def _is_not_known(_first: int, _last: int) -> bool:
+async def _never_stored_elsewhere(_first: int, _last: int) -> bool:
     """Return False. Until the node installs a real check, no block counts as stored elsewhere."""
     return False

@@ -15,7 +15,7 @@ from agentworld_core.world.tree import Tree
 
 
 @dataclass(frozen=True)
-class Moment:
+class StateView:
     """The world state after one block, with the height and the hashes that identify it."""
 
     height: int
@@ -24,7 +24,7 @@ class Moment:
     tree: Tree
 
     @classmethod
-    def of(cls, chain: ChainState) -> Moment:
+    def of(cls, chain: ChainState) -> StateView:
         """Return a view of the state at the head of a chain."""
         return cls(chain.height, chain.block_hash, chain.state_root, chain.tree)
 
@@ -34,14 +34,14 @@ class Moment:
 
     def read(self, key: str, *, proof: bool) -> dict[str, Any]:
         """Return the JSON response for the value under a key, with a Merkle proof if ``proof`` is set."""
-        name = key.encode()
-        data = self.tree.get(name)
-        answer: dict[str, Any] = {"key": key, "found": data is not None, **self.identity()}
+        encoded_key = key.encode()
+        data = self.tree.get(encoded_key)
+        response: dict[str, Any] = {"key": key, "found": data is not None, **self.identity()}
         if data is not None:
-            answer |= _shown(key, data)
+            response |= _value_fields(key, data)
         if proof:
-            answer["proof"] = encode(self.tree.prove(name)).hex()
-        return answer
+            response["proof"] = encode(self.tree.prove(encoded_key)).hex()
+        return response
 
     def entries(
         self,
@@ -50,7 +50,7 @@ class Moment:
         after: str,
         limit: int,
         max_bytes: int,
-        since: Moment | None = None,
+        since: StateView | None = None,
         convert: Callable[[dict[str, Any]], Any] = lambda entry: entry,
     ) -> dict[str, Any]:
         """Return one page of the entries whose keys start with ``prefix`` and sort after ``after``, as JSON.
@@ -64,34 +64,34 @@ class Moment:
         """
         entries: list[Any] = []
         key = ""
-        going_on: str | None = None
+        next_key: str | None = None
         size = 0
         start, last = prefix.encode(), after.encode()
-        found: Iterable[tuple[bytes, bytes | None, bytes | None]]
+        changes: Iterable[tuple[bytes, bytes | None, bytes | None]]
         if since is None:
-            found = ((name, None, data) for name, data in self.tree.items(start, after=last))
+            changes = ((encoded_key, None, data) for encoded_key, data in self.tree.items(start, after=last))
         else:
-            found = self.tree.changes(since.tree, start, after=last)
-        for name, before, data in found:
+            changes = self.tree.changes(since.tree, start, after=last)
+        for encoded_key, before, data in changes:
             size += len(before or b"") + len(data or b"")
             if len(entries) == limit or (entries and size > max_bytes):
-                going_on = key
+                next_key = key
                 break
-            key = name.decode()
+            key = encoded_key.decode()
             entry = {"key": key}
             if before is not None:
                 entry["before"] = document(decode_value(before))
-            entries.append(convert(entry if data is None else entry | _shown(key, data)))
-        return {"prefix": prefix, **self.identity(), "entries": entries, "next": going_on}
+            entries.append(convert(entry if data is None else entry | _value_fields(key, data)))
+        return {"prefix": prefix, **self.identity(), "entries": entries, "next": next_key}
 
 
-def _shown(key: str, data: bytes) -> dict[str, Any]:
+def _value_fields(key: str, data: bytes) -> dict[str, Any]:
     """Return the JSON fields for a state value: its decoded form, and its CBOR encoding in hexadecimal.
 
     For the state record of a module, the field ``state`` also holds the module's own state, decoded.
     """
     value = decode_value(data)
-    shown = {"value": document(value), "value_cbor": data.hex()}
+    fields = {"value": document(value), "value_cbor": data.hex()}
     if key.startswith(ModuleStateRecord.KEY.format("")) and isinstance(value, dict):
-        shown["state"] = document(module_state(value["state"]))
-    return shown
+        fields["state"] = document(module_state(value["state"]))
+    return fields

@@ -12,7 +12,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from agentworld_core.errors import StateMismatch
-from agentworld_node.ledger.data_dir import resting_world
+from agentworld_node.ledger.data_dir import read_stopped_world
 from agentworld_node.storage.errors import FolderLocked, typed_errors
 
 WAIVER = "resume-voting"
@@ -43,7 +43,7 @@ def remove_waiver(data_dir: Path) -> None:
 
 def _is_node_running(data_dir: Path) -> bool:
     try:
-        with resting_world(data_dir):
+        with read_stopped_world(data_dir):
             return False
     except FolderLocked:
         return True

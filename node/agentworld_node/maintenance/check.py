@@ -12,7 +12,7 @@ from pathlib import Path
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import NewerFormat
 from agentworld_node.gateway.mempool_file import PoolDamaged, read_mempool_file
-from agentworld_node.ledger.data_dir import POOL, read_votes, resting_world
+from agentworld_node.ledger.data_dir import POOL, read_stopped_world, read_votes
 from agentworld_node.ledger.rebuild import VOTED
 from agentworld_node.maintenance.inventory import UNREFERENCED, Amount, Finding, Inventory, Problem
 from agentworld_node.storage.errors import StorageFailed, WorldFileDamaged
@@ -78,14 +78,14 @@ def check(path: Path, *, files: FileSystem = LOCAL_FILES) -> CheckReport:
     Raises what opening the folder raises, but for a damaged world file, which the report tells.
     """
     try:
-        with resting_world(path, files=files) as world:
+        with read_stopped_world(path, files=files) as world:
             world.examine()
             report = _look_into(Inventory(world))
             has_voted = needs_migration(path) or world.fact(VOTED)
     except WorldFileDamaged as error:
         report, has_voted = CheckReport(log_problem=str(error)), False
     try:
-        with read_votes(path, alone=True) if has_voted else VotesFile.temporary() as votes:
+        with read_votes(path, exclusive=True) if has_voted else VotesFile.temporary() as votes:
             # Whoever has signed for a height had committed the one before.
             if (signed := votes.highest) > report.height + 1:
                 gone = (

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from agentworld_core.errors import InvalidField
 from agentworld_node.alerts.queue import ALERTS, AlertQueue
-from agentworld_node.ledger.data_dir import VOTES, check_data_folder, read_votes, read_world
+from agentworld_node.ledger.data_dir import VOTES, check_data_dir, read_votes, read_world
 from agentworld_node.ledger.rebuild import IN_USE
 from agentworld_node.storage.errors import typed_errors
 from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem, create_dirs, sync_tree
@@ -21,7 +21,7 @@ def copy_folder(path: Path, target: Path, *, files: FileSystem = LOCAL_FILES) ->
 
     What a node computes again, as saved states, is left out.
     """
-    check_data_folder(path)
+    check_data_dir(path)
     if target.exists() and any(target.iterdir()):
         raise InvalidField("is not empty", field="TARGET", value=target, remedy="name a new folder")
     unfinished = target / f"{WORLD_DB}.new"

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import StateMismatch
-from agentworld_node.ledger.data_dir import STATES, DataFolder, check_data_folder, resting_world
+from agentworld_node.ledger.data_dir import STATES, DataDir, check_data_dir, read_stopped_world
 from agentworld_node.maintenance.inventory import Amount, Inventory
 from agentworld_node.storage.errors import StorageFull
 from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
@@ -56,8 +56,8 @@ def collect(
 
     Raises what opening the folder raises, and StateMismatch when what is needed cannot be found out.
     """
-    check_data_folder(path)
-    with resting_world(path, files=files) if dry_run else _opened(path, files=files) as world:
+    check_data_dir(path)
+    with read_stopped_world(path, files=files) if dry_run else _opened(path, files=files) as world:
         inventory = Inventory(world)
         if inventory.unread:
             raise StateMismatch(
@@ -96,11 +96,11 @@ def _remove(world: WorldFile, inventory: Inventory) -> None:
 def _opened(path: Path, *, files: FileSystem) -> Iterator[WorldFile]:
     """Opens the folder for removals, on a full disk without the saved states, which the node computes again."""
     try:
-        folder = DataFolder.open(path, files=files)
+        folder = DataDir.open(path, files=files)
     except StorageFull:
         if not (path / STATES).exists():
             raise
         shutil.rmtree(path / STATES)
-        folder = DataFolder.open(path, files=files)
+        folder = DataDir.open(path, files=files)
     with folder:
         yield folder.world

@@ -14,7 +14,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ledger.snapshot import load_manifest
 from agentworld_core.messages import WorldBlock
-from agentworld_node.ledger.blocks import BEGUN_AT, FIRST, GENESIS, parts_of, read_block, receipts_of
+from agentworld_node.ledger.blocks import BEGUN_AT, FIRST, GENESIS, block_refs, read_block, read_receipts
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound
 from agentworld_node.storage.world_file import BlobRef, BlockRow, WorldFile
 
@@ -110,7 +110,7 @@ class Inventory:
             else:
                 if parent not in ("", block.prev_block_hash):
                     self.problems.append(f"block {row.height} does not follow the one before it")
-                yield from parts_of(self._right_row(row, block), block)
+                yield from block_refs(self._right_row(row, block), block)
                 yield from self._snapshot(block)
             parent = row.block_hash
         for height in self.snapshots:
@@ -123,7 +123,7 @@ class Inventory:
         """Returns the row that a block should have, and notes when it, or what goes with it, is not so."""
         right, whole = row._replace(batch_hash=block.action_root, term=block.term, time_ms=block.timestamp_ms), True
         with contextlib.suppress(BlobNotFound, BlobCorrupt):
-            receipts = receipts_of(self.world, block)
+            receipts = read_receipts(self.world, block)
             right = right._replace(actions=len(receipts), refusals=sum(not item.ok for item in receipts))
             places = self.world.locate_actions(item.action_id for item in receipts)
             # An action that came again was executed before.

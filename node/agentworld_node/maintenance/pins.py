@@ -14,8 +14,8 @@ from agentworld_core.errors import AgentWorldError, InvalidField, NotFound
 from agentworld_core.ids import is_hash
 from agentworld_core.ledger.snapshot import MANIFEST_LIMIT
 from agentworld_core.messages import SnapshotManifest
-from agentworld_node.ledger.blocks import FIRST, parts_of, read_block, row_of
-from agentworld_node.ledger.data_dir import DataFolder, check_data_folder, read_world
+from agentworld_node.ledger.blocks import FIRST, block_refs, find_block_row, read_block
+from agentworld_node.ledger.data_dir import DataDir, check_data_dir, read_world
 from agentworld_node.storage.errors import BlobNotFound
 from agentworld_node.storage.format_v1 import needs_migration
 from agentworld_node.storage.world_file import WORLD_DB, BlobRef, Pin, WorldFile
@@ -71,7 +71,7 @@ def remove_pin(path: Path, target: str) -> Pin:
 
 def list_pins(path: Path) -> list[Pinned]:
     """Returns all pins of a data folder by id, and changes nothing in it."""
-    check_data_folder(path)
+    check_data_dir(path)
     with read_world(path) as world:
         return [Pinned(pin=pin, blobs=world.count_pinned(pin.hash)) for pin in world.pins()]
 
@@ -79,9 +79,9 @@ def list_pins(path: Path) -> list[Pinned]:
 @contextmanager
 def _opened(path: Path) -> Iterator[WorldFile]:
     """Opens the world file to write into it, also while a node does."""
-    check_data_folder(path)
+    check_data_dir(path)
     if needs_migration(path):
-        DataFolder.open(path).close()
+        DataDir.open(path).close()
     with WorldFile(path / WORLD_DB) as world:
         yield world
 
@@ -89,7 +89,7 @@ def _opened(path: Path) -> Iterator[WorldFile]:
 def _needed_by(world: WorldFile, target: str) -> tuple[list[BlobRef], bool]:
     """Returns a block, a snapshot or another blob with all that it needs; True when the block's snapshot is gone."""
     if is_hash(target):
-        row = row_of(world, target)
+        row = find_block_row(world, target)
     elif target.isdecimal() and len(target) < 19:
         row = world.block_at(int(target)) if int(target) >= (world.fact(FIRST) or 1) else None
         if row is None:
@@ -98,7 +98,7 @@ def _needed_by(world: WorldFile, target: str) -> tuple[list[BlobRef], bool]:
         raise InvalidField("is neither a height nor a content id", field="pin", value=target)
     if row is not None:
         block = read_block(world, row)
-        links = parts_of(row, block)
+        links = block_refs(row, block)
         if block.snapshot_ref is None:
             return links, False
         try:

@@ -26,7 +26,7 @@ from agentworld_core.messages import Directory, Genesis
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_core.world.tree import Tree
 from agentworld_node.ledger.blocks import GENESIS, has_snapshot, put_bundle, read_block, read_bundle
-from agentworld_node.ledger.data_dir import DataFolder, resting_world
+from agentworld_node.ledger.data_dir import DataDir, read_stopped_world
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.records import RECORD_LIMIT
 from agentworld_node.ledger.recovery import Recovery
@@ -97,7 +97,7 @@ async def repair(
             return RepairReport(before=before, after=before, mended={}, notes=(*repairer.notes, NEW_VOTE_RECORD))
         repairer.begin_votes(path, files=files)
     expected = None if genesis is None else genesis_hash(genesis)
-    with DataFolder.open(path, genesis_hash=expected, examine=True, files=files) as folder:
+    with DataDir.open(path, genesis_hash=expected, force_check=True, files=files) as folder:
         rounds = 0
         while rounds < ROUNDS and await repairer.round(folder.world):
             rounds += 1
@@ -219,18 +219,21 @@ class _Repairer:
         with self._noting("the node cannot start"):
             ledger = Ledger.open(path, genesis, sandbox=self._sandbox, files=files)
             with contextlib.closing(ledger):
-                ledger.persistence.waits_for_room = False
+                ledger.persistence.retries_writes = False
                 for name, source in self._sources.items():
                     with self._noting(f"{name} does not give the newest blocks"):
                         while ledger.height < last and (bundles := await source.blocks(ledger.height + 1)):
                             for bundle in bundles:
                                 self.mended[BLOCKS] += await ledger.apply(bundle)
-                await ledger.settle()
+                await ledger.wait_until_idle()
 
     def votes_alone(self, path: Path, *, files: FileSystem) -> bool:
         """True when the newest directory has one member: what it signed binds only the blocks that are here."""
         members = 0
-        with self._noting("who votes in this world cannot be found out"), resting_world(path, files=files) as world:
+        with (
+            self._noting("who votes in this world cannot be found out"),
+            read_stopped_world(path, files=files) as world,
+        ):
             if carried := world.directories():
                 members = len(decode(Directory, world.get(carried[-1].hash), limit=RECORD_LIMIT).members)
             elif (genesis := self.known_genesis(world)) is not None:
@@ -239,5 +242,5 @@ class _Repairer:
 
     def begin_votes(self, path: Path, *, files: FileSystem) -> None:
         """Lets the node begin anew with its votes."""
-        DataFolder.open(path, new_votes=True, files=files).close()
+        DataDir.open(path, reset_votes=True, files=files).close()
         self.notes.append("a new file of votes was begun; what is left of the old one stays beside it")

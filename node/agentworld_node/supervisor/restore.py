@@ -166,8 +166,8 @@ async def restore_world(
         return await import_world(
             source,
             home.node_folder(first.node_id) / "data",
-            work_folder=temporary / _REPLAYED,
-            about="the bucket",
+            work_dir=temporary / _REPLAYED,
+            origin="the bucket",
             up_to=found.copy.height,
             trusted_genesis=trusted_genesis,
             sandbox=sandbox,

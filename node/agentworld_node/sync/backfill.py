@@ -47,7 +47,7 @@ from agentworld_core.messages import (
 )
 from agentworld_node.backup.pruned_history import READ_SECONDS, PrunedHistory
 from agentworld_node.backup.uploader import Bucket
-from agentworld_node.ledger.blocks import decode_receipts, results_of
+from agentworld_node.ledger.blocks import decode_receipts, result_refs
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.network.interface import Peer, PeerUnavailable
 from agentworld_node.storage.errors import BucketUnavailable
@@ -271,7 +271,7 @@ class History:
 
     def committed(self, bundle: BlockBundle) -> None:
         """Takes in a committed block: the first one after a new beginning has others before it to fetch."""
-        if bundle.block.height == self.ledger.begun_at:
+        if bundle.block.height == self.ledger.start_height:
             self._has_recent = False
             self._begun.set()
 
@@ -326,7 +326,7 @@ class History:
             self._at_once = len(bundles)
             return
         await asyncio.to_thread(self._check_links, bundles)
-        links = [link.blob_hash for bundle in bundles for link in results_of(bundle.block)]
+        links = [link.blob_hash for bundle in bundles for link in result_refs(bundle.block)]
         await self.content.store(links, self.ledger)
         await self.ledger.add_history(bundles)
         self._at_once = min(BLOCKS_PER_REQUEST, self._at_once + 1)

@@ -164,7 +164,7 @@ class Synchronizer:
     @property
     def _reached(self) -> int:
         """A height that the world has had: who runs this node has seen it, or the node itself has voted behind it."""
-        return max(self.settings.content.reached, self.ledger.voted_on - 1)
+        return max(self.settings.content.reached, self.ledger.highest_voted_height - 1)
 
     def behind(self) -> str | None:
         """Returns how far this node is behind, as text; None when it knows of no newer block."""

@@ -22,7 +22,7 @@ from agentworld_core.messages import WorldBlock, WorldEvent
 from agentworld_core.world.kernel import replay_events
 from agentworld_core.world.tree import Tree
 from agentworld_node.ledger.ledger import Ledger
-from agentworld_node.ledger.state_view import Moment
+from agentworld_node.ledger.state_view import StateView
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound
 from agentworld_node.storage.state_files import StateFiles
 from agentworld_node.sync.backfill import History
@@ -58,17 +58,17 @@ class PastStates:
     files: StateFiles
 
     def __post_init__(self) -> None:
-        self._kept: OrderedDict[int, Moment] = OrderedDict()
+        self._kept: OrderedDict[int, StateView] = OrderedDict()
         self._rebuilding = asyncio.Lock()
         self._interval = self.ledger.genesis.parameters.snapshot_interval
-        self._unwritten = asyncio.Queue[Moment](WAITING)
+        self._unwritten = asyncio.Queue[StateView](WAITING)
 
     def committed(self) -> None:
         """Takes in that a block is committed."""
         if self.ledger.executes:
-            self._write(Moment.of(self.ledger.chain))
+            self._write(StateView.of(self.ledger.chain))
 
-    def _write(self, moment: Moment) -> None:
+    def _write(self, moment: StateView) -> None:
         if moment.height % self._interval == 0 and not self._unwritten.full():
             self._unwritten.put_nowait(moment)
 
@@ -94,7 +94,7 @@ class PastStates:
                 return
             await asyncio.sleep(PAUSE_SECONDS)
 
-    async def _rebuilt(self, height: int) -> Moment:
+    async def _rebuilt(self, height: int) -> StateView:
         while True:
             try:
                 async with self._rebuilding:
@@ -107,7 +107,7 @@ class PastStates:
             moment = await self._unwritten.get()
             await asyncio.to_thread(self.files.put, moment.height, moment.tree)
 
-    def keep(self, moment: Moment) -> None:
+    def keep(self, moment: StateView) -> None:
         """Keeps a state that will be asked for again soon."""
         self._kept[moment.height] = moment
         self._kept.move_to_end(moment.height)
@@ -116,7 +116,7 @@ class PastStates:
         ):
             self._kept.popitem(last=False)
 
-    async def at(self, height: int) -> Moment:
+    async def at(self, height: int) -> StateView:
         """Returns the state after a height.
 
         Raises NotFound for one that is not committed yet, or where a block before it is gone everywhere, and Busy when
@@ -131,7 +131,7 @@ class PastStates:
             self.keep(found)
         return found
 
-    async def _rebuild(self, height: int) -> Moment:
+    async def _rebuild(self, height: int) -> StateView:
         moment = await self._nearest(height)
         goal = min(height, moment.height + BLOCKS_PER_REQUEST)
         while moment.height < goal:
@@ -144,7 +144,7 @@ class PastStates:
             raise Busy(says, field="height", remedy="ask again, and it goes on", retry_after_ms=AGAIN_MS)
         return moment
 
-    async def _nearest(self, height: int) -> Moment:
+    async def _nearest(self, height: int) -> StateView:
         """Returns the newest state at or below a height that is there as a whole, here or at a peer."""
         kept = max((one for one in self._kept if one <= height), default=0)
         place = height - height % self._interval
@@ -155,16 +155,16 @@ class PastStates:
                 return found
         return self._kept[kept] if kept else await asyncio.to_thread(self._first)
 
-    def _first(self) -> Moment:
+    def _first(self) -> StateView:
         tree = genesis_state(self.ledger.genesis)
-        return Moment(0, self.ledger.genesis_hash, tree.root, tree)
+        return StateView(0, self.ledger.genesis_hash, tree.root, tree)
 
-    async def _from_file(self, height: int) -> Moment | None:
+    async def _from_file(self, height: int) -> StateView | None:
         """Returns the state in a file, None when it is not that of the block; then the file is removed."""
         block = await self._block(height)
         tree = await asyncio.to_thread(self._read_file, height, block.state_root)
         if tree is not None:
-            return Moment(height, block_hash_of(block), tree.root, tree)
+            return StateView(height, block_hash_of(block), tree.root, tree)
         self.files.remove(height)
         return None
 
@@ -177,7 +177,7 @@ class PastStates:
         block = await asyncio.to_thread(self.ledger.block, height)
         return block if block is not None else (await self.history.blocks(height, limit=1))[0].block
 
-    async def _snapshot(self, height: int) -> Moment | None:
+    async def _snapshot(self, height: int) -> StateView | None:
         """Returns the state of a snapshot, None when nobody has it any more."""
         try:
             block = await self._block(height)
@@ -190,7 +190,7 @@ class PastStates:
             log.debug("the snapshot of height %d is not to be had: %s", height, error)
             return None
 
-    async def _forward(self, moment: Moment, count: int) -> Moment:
+    async def _forward(self, moment: StateView, count: int) -> StateView:
         """Returns the state after up to ``count`` more blocks, and at least one."""
         start, first = moment.height + 1, self.ledger.first_height
         if start >= first:
@@ -205,14 +205,14 @@ class PastStates:
         return await asyncio.to_thread(_replay, moment, journals)
 
 
-def _restore(block: WorldBlock, fetch: Fetch) -> Moment:
+def _restore(block: WorldBlock, fetch: Fetch) -> StateView:
     tree = restore_snapshot(load_manifest(str(block.snapshot_ref), fetch), fetch)
     if tree.root != block.state_root:
         raise HashMismatch(f"the snapshot has {tree.root}", field="block.state_root", value=block.state_root)
-    return Moment(block.height, block_hash_of(block), tree.root, tree)
+    return StateView(block.height, block_hash_of(block), tree.root, tree)
 
 
-def _replay(moment: Moment, journals: Iterable[tuple[WorldBlock, Iterable[WorldEvent]]]) -> Moment:
+def _replay(moment: StateView, journals: Iterable[tuple[WorldBlock, Iterable[WorldEvent]]]) -> StateView:
     """Returns the state after the next blocks; raises HashMismatch when it is not the one that the last block names."""
     tree, pending, pending_bytes = moment.tree, list[WorldEvent](), 0
     for block, events in journals:
@@ -226,4 +226,4 @@ def _replay(moment: Moment, journals: Iterable[tuple[WorldBlock, Iterable[WorldE
     tree = replay_events(tree, pending)
     if tree.root != block.state_root:
         raise HashMismatch(f"the events lead to {tree.root}", field="block.state_root", value=block.state_root)
-    return Moment(block.height, block_hash_of(block), tree.root, tree)
+    return StateView(block.height, block_hash_of(block), tree.root, tree)

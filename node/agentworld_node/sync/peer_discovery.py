@@ -20,7 +20,7 @@ from agentworld_core.ids import head_key, membership_key, providers_key
 from agentworld_core.messages import Directory, GetBlocks, WorldHeadAnnounce
 from agentworld_node.config_files import SettingsFile
 from agentworld_node.ledger.ledger import Ledger
-from agentworld_node.ledger.records import LogStart, start_behind
+from agentworld_node.ledger.records import LogStart, create_log_start
 from agentworld_node.network.interface import Network, Peer, RequestFailed
 from agentworld_node.network.lookup_cache import CachedLookups
 from agentworld_node.sync.blob_repair import BlobHealer
@@ -73,7 +73,7 @@ class PeerFinder:
         self._found: Sequence[Peer] = ()
         self._useless: set[str] = set()  # providers that did not help
         self._wanted = 0  # the block that they were to give
-        self._epochs = start_behind(self.ledger.chain)
+        self._epochs = create_log_start(self.ledger.chain)
         self._restored: Sequence[Directory] = ()
         self.genesis_check = GenesisCheck(
             self.ledger.genesis, self.ledger.genesis_hash, self.network, on_result=self.sync.presence.note_genesis
@@ -222,7 +222,7 @@ class PeerFinder:
 
     def _own_epochs(self) -> LogStart:
         if len(self._epochs.directories) + 1 != len(self.ledger.chain.carried):
-            self._epochs = start_behind(self.ledger.chain)
+            self._epochs = create_log_start(self.ledger.chain)
         return self._epochs
 
     def _epoch_of(self, value: bytes) -> int:

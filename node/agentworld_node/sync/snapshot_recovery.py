@@ -76,5 +76,5 @@ async def regain_snapshot(
             await asyncio.sleep(ASK_AGAIN_SECONDS)
     finally:
         await network.stop()
-        await ledger.settle()
+        await ledger.wait_until_idle()
         ledger.close()

@@ -29,9 +29,9 @@ from agentworld_core.membership.directory import check_next_directory
 from agentworld_core.messages import BlockBundle, Directory, GetBlocks, WorldBlock
 from agentworld_core.world.modules.loading import warm_up
 from agentworld_core.world.modules.sandbox import Sandbox
-from agentworld_node.ledger.blocks import results_of
+from agentworld_node.ledger.blocks import result_refs
 from agentworld_node.ledger.ledger import Ledger
-from agentworld_node.ledger.records import start_behind
+from agentworld_node.ledger.records import create_log_start
 from agentworld_node.storage.errors import BucketUnavailable
 from agentworld_node.sync.blobs import Content
 from agentworld_node.sync.peer_requests import question_of
@@ -196,7 +196,7 @@ class SnapshotStart:
         """Stores what the ledger needs before it takes a block: its directory, and what its execution gave."""
         if bundle.batch.directory is not None:
             await self.ledger.store_blobs([encode(bundle.batch.directory)])
-        await self.content.store([link.blob_hash for link in results_of(bundle.block)], self.ledger)
+        await self.content.store([link.blob_hash for link in result_refs(bundle.block)], self.ledger)
 
     async def _store_snapshot(self, block: WorldBlock) -> None:
         if block.snapshot_ref is not None:
@@ -239,5 +239,5 @@ class SnapshotStart:
         bundle = self.ledger.bundle(height) if height >= max(lowest, self.ledger.first_height) else None
         if bundle is None:
             raise NotFound("this node has no snapshot from this height on", field="from_height", value=lowest)
-        carried = start_behind(chain).directories
+        carried = create_log_start(chain).directories
         return encode(SnapshotOffer(bundle, tuple(item.content_hash for item in carried)))

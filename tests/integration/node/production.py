@@ -140,18 +140,18 @@ class Life:
         done = False
         while not done:
             ledger = Ledger.open(self._folder, self._history.chain.genesis, sandbox=a_sandbox(), files=self._files)
-            ledger.persistence.room_retry_seconds = 0.01
+            ledger.persistence.retry_seconds = 0.01
             try:
                 ledger.retention.retain(self._rng.randrange(1, 4))
                 for _ in range(self._rng.randrange(3, 12)):
                     if ledger.height < self._history.last:
                         await self._produce(ledger)
-                await ledger.settle()
+                await ledger.wait_until_idle()
                 if ledger.failure is not None:
                     raise ledger.failure
                 done = ledger.height == self._history.last
             finally:
-                await ledger.settle()
+                await ledger.wait_until_idle()
                 ledger.close()
             if self._rng.random() < 0.7:
                 collect(self._folder, files=self._files, max_bytes=self._rng.choice((None, 0)))
@@ -177,7 +177,7 @@ class Life:
         await ledger.apply(BlockBundle(block, right.batch, right.certificate), execution=execution)
         os.write(1, b"height %d\n" % height)
         if self._rng.random() < 0.5:
-            await ledger.settle()
+            await ledger.wait_until_idle()
 
 
 def _live(history: History, words: list[str]) -> int:

@@ -72,7 +72,7 @@ def test_a_node_that_is_killed_has_what_it_promised(chain: Chain, tmp_path: Path
         assert ended == -signal.SIGKILL or life, "the second one may have little left to do"
         ledger = Ledger.open(tmp_path / "data", chain.genesis)
         assert ledger.height >= promised.get("committed", 0)
-        assert ledger.voted_on >= promised.get("voted", 0)
+        assert ledger.highest_voted_height >= promised.get("voted", 0)
         assert [ledger.bundle(height) for height in range(1, ledger.height + 1)] == chain.bundles[: ledger.height]
         ledger.close()
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from agentworld_client.bucket.layout import blob_name
-from agentworld_node.ledger.blocks import results_of
+from agentworld_node.ledger.blocks import result_refs
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.maintenance.check import check
 from tests.effort import few_of
@@ -49,7 +49,7 @@ async def test_a_node_that_is_killed_while_pruning_loses_no_block(
         assert (ledger.height, ledger.chain.state_root) == (13, chain.state.state_root)
         pruner = create_pruner(tmp_path, ledger, monkeypatch)
         for height, bundle in enumerate(chain.bundles, 1):
-            blob_ids = [link.blob_hash for link in results_of(bundle.block)]
+            blob_ids = [link.blob_hash for link in result_refs(bundle.block)]
             if height < ledger.first_height:
                 assert await pruner.pruned.blocks(height, limit=1) == (bundle,)
                 assert (await pruner.pruned.blobs(blob_ids)).keys() == set(blob_ids)

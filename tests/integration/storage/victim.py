@@ -53,7 +53,7 @@ async def run_node(folder: Path) -> None:
         print("voted", bundle.block.height, flush=True)
         await ledger.apply(bundle)
         print("committed", ledger.height, flush=True)
-    await ledger.settle()
+    await ledger.wait_until_idle()
     ledger.close()
 
 

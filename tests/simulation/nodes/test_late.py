@@ -37,7 +37,7 @@ class Forgetting(World):
                 late.start_again()
                 await asyncio.sleep(0.1)
             type(self).crashes += late.life > life
-            assert late.node.ledger.begun_at > began + 1
+            assert late.node.ledger.start_height > began + 1
             late.disk.calm()
 
     async def _forget_blocks_after(self, height: int) -> None:

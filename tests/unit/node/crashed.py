@@ -23,8 +23,8 @@ def after_power_cut(folder: Path, disk: CrashDisk) -> Path:
 async def let_go(ledger: Ledger) -> None:
     """Ends the tasks and threads of a ledger and closes its files, whatever its disk says to that."""
     with contextlib.suppress(PowerCut, AgentWorldError):
-        await ledger.settle()
-    for task in (ledger._snapshot, ledger._removal):
+        await ledger.wait_until_idle()
+    for task in (ledger._snapshot_task, ledger._cleanup_task):
         if task is not None and task.done():
             task.exception()
     for file in (ledger._votes, ledger._world):

@@ -134,7 +134,7 @@ class Rig:
         for network in (*self._peers, self.network):
             await network.stop()
         self.verifier.close()
-        await self.ledger.settle()
+        await self.ledger.wait_until_idle()
         self.ledger.close()
 
 

@@ -13,7 +13,7 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.source import WorldSource
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.ledger.snapshot import load_manifest
-from agentworld_node.ledger.offline import FolderSource
+from agentworld_node.ledger.offline import DataDirSource
 from tests.unit.node.material import registrations
 from tests.unit.node.running import MemoryWorld, RunningNode
 from tests.unit.node.storage.damage import flip_blob
@@ -60,7 +60,7 @@ async def test_what_was_submitted_is_replayed_to_the_announced_block(world: Memo
         assert head is not None
         assert (report.height, report.block_hash) == (head.height, head.block_hash)
         assert (report.actions, report.state_root) == (SNAPSHOT + 1, head.state_root)
-        beside = await audit(FolderSource(data_folder(world.nodes[name])), world)
+        beside = await audit(DataDirSource(data_folder(world.nodes[name])), world)
         assert beside.block_hash == head.block_hash, "the folder of a node that runs says the same"
 
 
@@ -68,7 +68,7 @@ async def test_what_was_submitted_is_replayed_to_the_announced_block(world: Memo
 async def test_a_store_that_was_closed_and_opened_again_still_proves_itself(world: MemoryWorld) -> None:
     before = world.nodes["g0"].node.ledger.chain.block_hash
     await world.nodes["g0"].stop()
-    folder = FolderSource(data_folder(world.nodes["g0"]))
+    folder = DataDirSource(data_folder(world.nodes["g0"]))
     assert (await audit(folder, world)).block_hash == before
     (again,) = await world.start("g0")
     async with again.client() as client:
@@ -80,10 +80,10 @@ async def test_a_store_that_was_closed_and_opened_again_still_proves_itself(worl
 
 async def test_an_overwritten_chunk_is_found_and_no_head_is_taken_from_it(world: MemoryWorld) -> None:
     node = world.nodes["g0"]
-    await node.node.ledger.settle()
+    await node.node.ledger.wait_until_idle()
     head = node.node.ledger.chain.block_hash
     wipe_chunk(node)
-    folder = FolderSource(data_folder(node))
+    folder = DataDirSource(data_folder(node))
     verifier = Verifier(await folder.genesis(), replay=True)
     with pytest.raises(VerificationFailed, match="snapshot is wrong") as caught:
         await verifier.verify(folder, start=SNAPSHOT + 1)

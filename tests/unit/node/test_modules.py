@@ -57,7 +57,7 @@ async def test_a_restart_executes_the_log_again_with_the_code_of_the_state(tmp_p
     ledger = Ledger.open(tmp_path, chain.genesis, sandbox=a_sandbox())
     for bundle in chain.bundles:
         assert await ledger.apply(bundle)
-    await ledger.settle()
+    await ledger.wait_until_idle()
     ledger.close()
     with pytest.raises(SandboxMissing):
         Ledger.open(tmp_path, chain.genesis)
@@ -77,7 +77,7 @@ async def test_a_start_that_executes_nothing_has_the_active_modules_at_hand(tmp_
     ledger = Ledger.open(tmp_path, grown.genesis, sandbox=a_sandbox())
     for bundle in grown.bundles:
         await ledger.apply(bundle)
-    await ledger.settle()
+    await ledger.wait_until_idle()
     ledger.close()
     sandbox = a_sandbox()
     again = Ledger.open(tmp_path, grown.genesis, sandbox=sandbox)
@@ -150,7 +150,7 @@ async def test_a_fault_while_a_committed_block_is_executed_ends_the_ledger(tmp_p
         assert await ledger.apply(bundle)
     with pytest.raises(SandboxFault):
         await ledger.apply(chain.bundles[3])
-    assert (await ledger.broken()).code == "sandbox_fault"
+    assert (await ledger.wait_for_failure()).code == "sandbox_fault"
     assert ledger.height == 3
     ledger.close()
 

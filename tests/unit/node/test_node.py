@@ -160,7 +160,7 @@ class TestReadiness:
     async def test_a_full_disk_is_told_waited_out_and_forgotten(
         self, node: RunningNode, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        node.node.ledger.persistence.room_retry_seconds = 0.01
+        node.node.ledger.persistence.retry_seconds = 0.01
         fault = fail(monkeypatch, WorldFile, "put_block", StorageFull("no room"))
         agents, actions = registrations(1)
         async with node.client(patience=0) as client:
@@ -272,7 +272,7 @@ class TestIdle:
             await world.commit("v0", registrations(2)[1])
             await world.height(1)
             head = world.nodes["v0"].height
-            await asyncio.gather(*(one.node.ledger.settle() for one in world.nodes.values()))
+            await asyncio.gather(*(one.node.ledger.wait_until_idle() for one in world.nodes.values()))
             await eventually(
                 lambda: all(one.node.revocation_comparer.report.compared_ms for one in world.nodes.values())
             )

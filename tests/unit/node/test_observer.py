@@ -111,7 +111,7 @@ class TestFromOutside:
         folder = tmp_path / "observer"
         async with self.observing(alone, folder=folder) as observer:
             assert (await observer.sync()).head["height"] == 7
-            assert observer.node.ledger.begun_at == 6, "that of the newest snapshot"
+            assert observer.node.ledger.start_height == 6, "that of the newest snapshot"
             identity = observer.node.identity.public_key
         async with self.observing(alone, folder=folder) as observer:
             assert observer.node.ledger.height == 7
@@ -120,7 +120,7 @@ class TestFromOutside:
         assert "--replay" in str(await self.fails(alone, folder=folder, replay=True))
         async with self.observing(alone, replay=True) as observer:
             assert (await observer.sync()).head["height"] == 7
-            assert observer.node.ledger.begun_at == 1
+            assert observer.node.ledger.start_height == 1
             assert not observer.node.peer_finder.findable, "nobody may be able to reach it"
 
     @pytest.mark.slow
@@ -136,7 +136,7 @@ class TestFromOutside:
         while ledger.first_height == 1:
             await alone.commit("v0", [someone.act("agent.move", {"to": [1, ledger.height]})])
             await alone.height(ledger.height)
-            await ledger.settle()
+            await ledger.wait_until_idle()
         await storage.stop()
         async with self.observing(alone, replay=True) as observer:
             with pytest.raises(NotFound, match=r"no peer has block 1\b.*leave out --replay"):

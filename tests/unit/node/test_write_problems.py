@@ -62,7 +62,7 @@ async def test_a_lock_is_reported_as_a_lock(node: RunningNode, name: str) -> Non
 async def test_a_write_to_the_other_file_does_not_end_the_report(tmp_path: Path) -> None:
     chain = long_chain(2)
     with contextlib.closing(Ledger.open(tmp_path, chain.genesis)) as ledger:
-        ledger.persistence.room_retry_seconds = 0.01
+        ledger.persistence.retry_seconds = 0.01
         with locked(tmp_path / "world.sqlite"):
             commit = asyncio.create_task(ledger.apply(chain.bundles[0]))
             await eventually(lambda: ledger.write_problem)
@@ -73,6 +73,6 @@ async def test_a_write_to_the_other_file_does_not_end_the_report(tmp_path: Path)
 
 
 async def test_the_size_limit_is_not_reported_as_a_small_volume(node: RunningNode) -> None:
-    node.node.ledger.limit_blobs(1)
+    node.node.ledger.set_size_limit(1)
     messages = [node.node.not_ready(), alerts_of(node)["disk_full"], node.node.progress.verdict().message]
     assert [message for message in messages if "maxBlobBytes" not in message or "volume" in message] == []

@@ -284,14 +284,14 @@ async def test_a_request_stops_waiting_for_a_commit_when_its_client_disconnects(
 async def test_queries_cannot_grow_the_receipt_cache_beyond_its_size(
     http: Http, node: RunningNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(ledger, "RECEIPT_BYTES_KEPT", 1)
+    monkeypatch.setattr(ledger, "MAX_CACHED_RECEIPT_BYTES", 1)
     actions = create_objects(3)
     for action in actions:
         await committed(http, action)
-    assert len(node.node.ledger._recent) == 1
+    assert len(node.node.ledger._recent_receipts) == 1
     for height, action in enumerate(actions, 1):
         assert (await http.get(f"/v1/actions/{action.action_id}"))[1]["height"] == height
-    assert len(node.node.ledger._recent) == 1
+    assert len(node.node.ledger._recent_receipts) == 1
 
 
 @pytest.mark.slow

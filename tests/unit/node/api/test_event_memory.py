@@ -15,7 +15,7 @@ from agentworld_core.codec import decode_items, encode
 from agentworld_core.errors import MalformedEncoding
 from agentworld_core.messages import EventSegment, WorldEvent
 from agentworld_node.api import events
-from agentworld_node.ledger.state_view import Moment
+from agentworld_node.ledger.state_view import StateView
 from agentworld_node.sync import past_states
 from tests.unit.core.ledger.chains import PARAMETERS, Chain, make_genesis
 from tests.unit.core.world.agents import action, register
@@ -67,7 +67,7 @@ async def test_a_past_state_is_rebuilt_without_holding_its_records_decoded(
     monkeypatch.setattr(past_states, "REPLAYED_BYTES_AT_ONCE", 4096)
     chain, data = Chain(), [[]] * 2000
     chain.commit(register("ada"))
-    first = Moment.of(chain.state)
+    first = StateView.of(chain.state)
     for number in range(1, 41):
         chain.commit(action("ada", "object.create", {"object_id": f"o{number}", "data": data}, number))
     ledger = opened(tmp_path, chain, keeps_history=True)

@@ -19,7 +19,7 @@ from agentworld_core.world.payloads import fits
 from agentworld_core.world.tree import Tree
 from agentworld_node.api import events
 from agentworld_node.api.limits import ConcurrencyLimit
-from agentworld_node.ledger.state_view import Moment
+from agentworld_node.ledger.state_view import StateView
 from tests.unit.node.api.test_looking import walk
 from tests.unit.node.api.test_server import Http, http
 from tests.unit.node.running import RunningNode
@@ -28,9 +28,9 @@ from tests.work import count_lines
 __all__ = ["http"]
 
 
-def moment_of(entries: dict[bytes, bytes]) -> Moment:
+def moment_of(entries: dict[bytes, bytes]) -> StateView:
     tree = Tree.of(entries)
-    return Moment(1, "", tree.root, tree)
+    return StateView(1, "", tree.root, tree)
 
 
 def objects(count: int, value: str) -> dict[bytes, bytes]:

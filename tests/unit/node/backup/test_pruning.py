@@ -69,7 +69,7 @@ class PruningWorld:
         while ledger.height < height:
             action = self.agent.act("agent.move", {"to": [ledger.height, 0]}) if ledger.height else self.registration
             await self.world.commit("v0", [action])
-            await ledger.settle()
+            await ledger.wait_until_idle()
             self.bundles += filter(None, [ledger.bundle(ledger.height)])
 
     async def pruned_through(self, height: int, name: str = "v0") -> None:
@@ -165,7 +165,7 @@ async def test_the_only_node_serves_pruned_history(pruned: PruningWorld) -> None
 async def test_a_gateway_without_access_to_the_bucket_serves_pruned_history(pruned: PruningWorld) -> None:
     gateway = await pruned.start("g0", roles=("gateway",))
     await pruned.world.height(10)
-    assert gateway.node.ledger.begun_at == 9
+    assert gateway.node.ledger.start_height == 9
     await pruned.assert_serves_history(gateway)
     assert (await get(gateway.url, "/v1/state?height=2"))[0] == 200
 

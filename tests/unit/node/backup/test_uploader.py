@@ -78,7 +78,7 @@ async def test_a_bucket_gets_what_there_is_and_then_each_new_block(
 ) -> None:
     assert names(store) == held(filling)
     await grow(alone, "v0", 10)
-    await filling.node.ledger.settle()
+    await filling.node.ledger.wait_until_idle()
     await eventually(lambda: names(store) >= held(filling), what="the new blocks in the bucket")
     async with filling.client() as client:
         storage = (await client.status())["storage"]
@@ -153,7 +153,7 @@ async def test_a_node_without_blocks_takes_them_from_the_bucket_when_nobody_has_
     (node,) = await alone.start("v0")
     use(node, tmp_path)
     await grow(alone, "v0", height)
-    await node.node.ledger.settle()
+    await node.node.ledger.wait_until_idle()
     known = [node.node.ledger.block_hash(number) for number in range(1, height + 1)]
     await eventually(lambda: store_knows(store, known[-1]), what="the newest block in the bucket")
     snapshots = [block.snapshot_ref for block in node.node.ledger.snapshot_blocks()]

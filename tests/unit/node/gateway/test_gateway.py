@@ -437,7 +437,7 @@ class TestSubmission:
         async with rig(tmp_path, chain) as it:
             await it.apply(*chain.bundles)
             cached = it.ledger.receipt(early.action_id)
-            it.ledger._recent.clear()
+            it.ledger._recent_receipts.clear()
             assert it.ledger.receipt(early.action_id) == cached
             assert (cached.ok, cached.height) == (True, 2)
 

@@ -23,7 +23,7 @@ from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_node.ledger import archive_import
 from agentworld_node.ledger.archive_import import import_archive
 from agentworld_node.ledger.ledger import Ledger
-from agentworld_node.ledger.offline import FolderSource
+from agentworld_node.ledger.offline import DataDirSource
 from agentworld_node.storage.errors import FolderLocked, StorageFailed, StorageFull
 from agentworld_node.storage.filesystem import LOCAL_FILES, create_dirs, sync_tree
 from agentworld_node.storage.world_file import WorldFile
@@ -90,7 +90,7 @@ class TestWhatIsImported:
     @pytest.mark.slow
     async def test_it_can_be_verified_and_exported_again(self, archive: Path, tmp_path: Path) -> None:
         await import_archive(archive, tmp_path / "data")
-        source = FolderSource(tmp_path / "data")
+        source = DataDirSource(tmp_path / "data")
         assert (await Verifier(await source.genesis(), replay=True).verify(source)).height == HEIGHT
         await export(source, tmp_path / "again.tar")
         assert (tmp_path / "again.tar").read_bytes() == archive.read_bytes()  # noqa: ASYNC240
@@ -98,7 +98,7 @@ class TestWhatIsImported:
     async def test_a_world_without_blocks(self, chain: Chain, tmp_path: Path) -> None:
         await export(ChainSource(chain), tmp_path / "empty.tar", height=0)
         assert (await import_archive(tmp_path / "empty.tar", tmp_path / "data")).height == 0
-        with closing(FolderSource(tmp_path / "data")) as source:
+        with closing(DataDirSource(tmp_path / "data")) as source:
             assert await source.tip() is None
 
     @pytest.mark.slow
@@ -209,20 +209,20 @@ async def test_the_blocks_survive_ctrl_c_and_a_mistyped_genesis_hash(archive: Pa
     with pytest.raises(VerificationFailed):
         await import_archive(archive, tmp_path / "data", trusted_genesis="a" * 64)
     assert (await import_archive(archive, tmp_path / "data")).stored_blocks == 5
-    await export(source := FolderSource(tmp_path / "data"), tmp_path / "again.tar")
+    await export(source := DataDirSource(tmp_path / "data"), tmp_path / "again.tar")
     source.close()
     assert (tmp_path / "again.tar").read_bytes() == archive.read_bytes()  # noqa: ASYNC240
 
 
 async def test_the_genesis_is_kept_beside_the_log(chain: Chain, archive: Path, tmp_path: Path) -> None:
     await import_archive(archive, tmp_path / "data")
-    with closing(FolderSource(tmp_path / "data")) as source:
+    with closing(DataDirSource(tmp_path / "data")) as source:
         assert await source.genesis() == chain.genesis
     other = dataclasses.replace(chain.genesis, signatures=())
     assert encode(other) != encode(chain.genesis)
     with pytest.raises(InvalidField, match="another genesis"):
         Ledger.open(tmp_path / "data", other)
-    with closing(FolderSource(tmp_path / "data")) as source:
+    with closing(DataDirSource(tmp_path / "data")) as source:
         assert await source.genesis() == chain.genesis
 
 

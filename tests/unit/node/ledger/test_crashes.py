@@ -47,7 +47,7 @@ class Acknowledged:
         assert ledger.unreadable(range(1, ledger.height + 1)) == []
         durable = [*ledger.durable_votes.votes, *ledger.durable_votes.proposals]
         for height, signed in self.votes.items():
-            assert not signed or height <= ledger.voted_on
+            assert not signed or height <= ledger.highest_voted_height
             if height > ledger.height:
                 assert [item for item in signed if item not in durable] == []
         assert self.revoked <= set(ledger.revocations.key_ids)
@@ -87,7 +87,7 @@ def test_nothing_acknowledged_is_lost(tmp_path: Path, chain: Chain, seed: int) -
             ledger = Ledger.open(folder, chain.genesis, files=disk)
             known.check(ledger, chain)
             await live(ledger, chain, known, rng)
-            await ledger.settle()
+            await ledger.wait_until_idle()
         except (PowerCut, AgentWorldError):
             assert disk.is_off
         return ledger

@@ -30,7 +30,7 @@ from agentworld_core.world.tree import StateProof, verify_proof
 from agentworld_node.ledger.blocks import snapshot_blobs
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.persistence import CHECKPOINT_BYTES
-from agentworld_node.ledger.state_view import Moment
+from agentworld_node.ledger.state_view import StateView
 from agentworld_node.storage.errors import (
     BlobCorrupt,
     BlobNotFound,
@@ -67,7 +67,7 @@ async def filled(folder: Path, chain: Chain, *, upto: int | None = None) -> Ledg
     ledger = Ledger.open(folder, chain.genesis)
     for bundle in chain.bundles[:upto]:
         assert await ledger.apply(bundle)
-        await ledger.settle()
+        await ledger.wait_until_idle()
     return ledger
 
 
@@ -139,7 +139,7 @@ class TestApply:
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await task
-        await ledger.settle()
+        await ledger.wait_until_idle()
         assert (ledger.height, heard) == (1, [1])
         ledger.close()
 
@@ -162,7 +162,7 @@ class TestApply:
             lambda block: dataclasses.replace(block, state_root="a" * 64), register("ada")
         )
         ledger = Ledger.open(tmp_path, chain.genesis)
-        broken = asyncio.create_task(ledger.broken())
+        broken = asyncio.create_task(ledger.wait_for_failure())
         with pytest.raises(ExecutionMismatch):
             await ledger.apply(wrong)
         assert isinstance(await broken, ExecutionMismatch)
@@ -208,17 +208,17 @@ class TestReads:
 
     async def test_state_comes_with_a_proof_of_presence_or_absence(self, tmp_path: Path, chain: Chain) -> None:
         ledger = await filled(tmp_path, chain)
-        answer = Moment.of(ledger.chain).read("agent/ada", proof=True)
+        answer = StateView.of(ledger.chain).read("agent/ada", proof=True)
         assert answer["found"]
         assert answer["state_root"] == chain.state.state_root
         proof = decode(StateProof, bytes.fromhex(answer["proof"]))
         assert verify_proof(chain.state.state_root, b"agent/ada", proof) == bytes.fromhex(answer["value_cbor"])
-        assert "proof" not in Moment.of(ledger.chain).read("agent/ada", proof=False)
-        absent = Moment.of(ledger.chain).read("agent/eve", proof=True)
+        assert "proof" not in StateView.of(ledger.chain).read("agent/ada", proof=False)
+        absent = StateView.of(ledger.chain).read("agent/eve", proof=True)
         assert not absent["found"]
         absence = decode(StateProof, bytes.fromhex(absent["proof"]))
         assert verify_proof(chain.state.state_root, b"agent/eve", absence) is None
-        assert not Moment.of(ledger.chain).read("x" * 5000, proof=False)["found"]
+        assert not StateView.of(ledger.chain).read("x" * 5000, proof=False)["found"]
         ledger.close()
 
     async def test_events_of_a_block_are_those_of_its_execution(self, tmp_path: Path, chain: Chain) -> None:
@@ -380,7 +380,7 @@ class TestRestart:
         ledger.close()
         (tmp_path / "world.sqlite").unlink()
         ledger = Ledger.open(tmp_path, chain.genesis)
-        assert (ledger.height, ledger.voted_on) == (0, 4)
+        assert (ledger.height, ledger.highest_voted_height) == (0, 4)
         ledger.close()
 
 
@@ -397,7 +397,7 @@ class TestRetention:
         ledger.retention.snapshots = 2
         for bundle in chain.bundles:
             await ledger.apply(bundle)
-            await ledger.settle()
+            await ledger.wait_until_idle()
         blobs = ledger._world
         kept = [height for height in range(3, 19, 3) if blobs.has(chain.bundles[height - 1].block.snapshot_ref or "")]
         assert kept == [15, 18]
@@ -455,7 +455,7 @@ class TestRetention:
         ledger.retention.snapshots = 1
         for bundle in chain.bundles[:5]:
             await ledger.apply(bundle)
-        await ledger.settle()
+        await ledger.wait_until_idle()
         old = snapshot_blobs(chain.bundles[2].block, ledger._world)
         removed: list[str] = []
         delete = WorldFile.delete
@@ -466,11 +466,11 @@ class TestRetention:
             removed.extend(blob_hashes)
             return delete(world, removed)
 
-        monkeypatch.setattr("agentworld_node.ledger.retention.BLOBS_AT_ONCE", 1)
+        monkeypatch.setattr("agentworld_node.ledger.retention.DELETE_BATCH_BLOBS", 1)
         monkeypatch.setattr(WorldFile, "delete", second_fails)
-        ledger.persistence.waits_for_room = False
+        ledger.persistence.retries_writes = False
         await ledger.apply(chain.bundles[5])
-        await ledger.settle()
+        await ledger.wait_until_idle()
         monkeypatch.undo()
         ledger.close()
 
@@ -478,7 +478,7 @@ class TestRetention:
         again.retention.snapshots = 1
         for bundle in chain.bundles[6:]:
             await again.apply(bundle)
-        await again.settle()
+        await again.wait_until_idle()
         assert len(old) > 1
         assert [blob for blob in old if again._world.has(blob)] == []
         again.close()
@@ -506,7 +506,7 @@ class TestRetention:
             assert ledger._world.snapshots() == []
         finally:
             go_on.set()
-        await ledger.settle()
+        await ledger.wait_until_idle()
         assert ledger._world.snapshots() == [3]
         ledger.close()
 
@@ -515,10 +515,10 @@ class TestRetention:
         ledger.retention.snapshots = 1
         for bundle in chain.bundles[:5]:
             await ledger.apply(bundle)
-        await ledger.settle()
+        await ledger.wait_until_idle()
         flip_blob(tmp_path, chain.bundles[2].block.snapshot_ref or "")
         await ledger.apply(chain.bundles[5])
-        await ledger.settle()
+        await ledger.wait_until_idle()
         assert ledger.failure is None
         assert ledger._world.snapshots() == [6]
         ledger.close()
@@ -539,7 +539,7 @@ class TestFailingDisk:
         await asyncio.wait([task])
         del task
         await eventually(lambda: ledger.failure is not None)
-        await ledger.settle()
+        await ledger.wait_until_idle()
         gc.collect()
         assert riddles == []
 
@@ -547,7 +547,7 @@ class TestFailingDisk:
         self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         ledger = Ledger.open(tmp_path, chain.genesis)
-        ledger.persistence.room_retry_seconds = 0.01
+        ledger.persistence.retry_seconds = 0.01
         fault = fail(monkeypatch, WorldFile, "put_block", StorageFull("no room"))
         task = asyncio.create_task(ledger.apply(chain.bundles[0]))
         await eventually(lambda: ledger.full and fault.hits > 2)
@@ -562,7 +562,7 @@ class TestFailingDisk:
         self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         ledger, settled, threads = Ledger.open(tmp_path, chain.genesis), threading.Event(), list[int]()
-        monkeypatch.setattr(ledger.persistence, "_quick_seconds", 3600)
+        monkeypatch.setattr(ledger.persistence, "_max_inline_write_seconds", 3600)
         monkeypatch.setattr(ledger._world, "checkpoint", settled.wait)
 
         async def write() -> None:
@@ -582,7 +582,7 @@ class TestFailingDisk:
         self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         ledger = Ledger.open(tmp_path, chain.genesis)
-        ledger.persistence.room_retry_seconds = 0.01
+        ledger.persistence.retry_seconds = 0.01
         fault = fail(monkeypatch, WorldFile, "put_groups", StorageFull("no room"))
         task = asyncio.create_task(ledger.store_blobs(iter([b"one", b"two"])))
         await eventually(lambda: ledger.full)
@@ -593,11 +593,11 @@ class TestFailingDisk:
 
     async def test_nobody_waits_while_another_process_writes_into_the_file(self, tmp_path: Path, chain: Chain) -> None:
         ledger = await filled(tmp_path, chain, upto=1)
-        ledger.persistence._quick_seconds = 1000.0
+        ledger.persistence._max_inline_write_seconds = 1000.0
         with contextlib.closing(sqlite3.connect(tmp_path / "world.sqlite", isolation_level=None)) as other:
             other.execute("BEGIN IMMEDIATE")
             task = asyncio.create_task(ledger.apply(chain.bundles[1]))
-            await eventually(lambda: ledger.persistence._in_threads)
+            await eventually(lambda: ledger.persistence._active_threads)
             other.execute("COMMIT")
         assert await task
         ledger.close()
@@ -606,11 +606,11 @@ class TestFailingDisk:
         self, tmp_path: Path, chain: Chain
     ) -> None:
         ledger = await filled(tmp_path, chain, upto=1)
-        ledger.limit_blobs(1)
+        ledger.set_size_limit(1)
         assert ledger.full
         assert await ledger.apply(chain.bundles[1])
         assert (ledger.height, ledger.full, ledger.bundle(2)) == (2, True, chain.bundles[1])
-        ledger.limit_blobs(0)
+        ledger.set_size_limit(0)
         assert not ledger.full
         ledger.close()
 
@@ -618,12 +618,12 @@ class TestFailingDisk:
         ledger = await filled(tmp_path, chain, upto=5)
         ledger.retention.retain(1)
         await ledger.apply(chain.bundles[5])
-        await ledger.settle()
+        await ledger.wait_until_idle()
         used = ledger._world.used_bytes
-        ledger.limit_blobs(used)
+        ledger.set_size_limit(used)
         assert ledger.full
         assert ledger._world.snapshots() == [6]
-        ledger.limit_blobs(2 * used)
+        ledger.set_size_limit(2 * used)
         assert not ledger.full
         ledger.close()
 
@@ -631,7 +631,7 @@ class TestFailingDisk:
         self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         ledger = await filled(tmp_path, chain, upto=1)
-        broken = asyncio.create_task(ledger.broken())
+        broken = asyncio.create_task(ledger.wait_for_failure())
 
         def refuse(_files: FileSystem, _connection: sqlite3.Connection, _path: Path) -> None:
             error = sqlite3.OperationalError("disk I/O error")
@@ -703,13 +703,13 @@ class TestFailingDisk:
         self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         ledger = Ledger.open(tmp_path, chain.genesis)
-        ledger.persistence.room_retry_seconds = 0.01
+        ledger.persistence.retry_seconds = 0.01
         fault = fail(monkeypatch, WorldFile, "put_snapshot", StorageFull("no room"))
         for bundle in chain.bundles:
             await ledger.apply(bundle)
         assert ledger.height == 7, "blocks do not wait for a snapshot"
         fault.active = False
-        await ledger.settle()
+        await ledger.wait_until_idle()
         ledger.close()
         assert heights(tmp_path) == [1, 2, 3, 4, 5, 6, 7]
 

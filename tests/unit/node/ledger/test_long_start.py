@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 
 from agentworld_node.ledger import migration, recovery
-from agentworld_node.ledger.data_dir import DataFolder, read_world
+from agentworld_node.ledger.data_dir import DataDir, read_world
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage import format_v1
 from agentworld_node.storage.world_file import WORLD_DB, WorldFile
@@ -74,7 +74,7 @@ def open_until_killed(folder: Path, *, writes: int) -> bool:
     with pytest.MonkeyPatch.context() as patched:
         Life(patched, writes)
         try:
-            DataFolder.open(folder).close()
+            DataDir.open(folder).close()
         except Killed:
             return True
     return False
@@ -101,7 +101,7 @@ def test_a_rebuild_gives_the_same_result_wherever_it_is_killed(intact: Path, tmp
         folder = damaged_copy(intact, tmp_path / str(writes), "receipts")
         if not open_until_killed(folder, writes=writes):
             break
-        DataFolder.open(folder).close()
+        DataDir.open(folder).close()
         assert contents_of(folder) == contents_of(intact)
     assert writes > 20
 
@@ -110,7 +110,7 @@ def test_a_backup_that_replaces_the_damaged_file_ends_the_rebuild(intact: Path, 
     folder = damaged_copy(intact, tmp_path / "data", "kinds")
     assert open_until_killed(folder, writes=12)
     shutil.copy2(intact / WORLD_DB, folder)
-    DataFolder.open(folder).close()
+    DataDir.open(folder).close()
     assert [path.name for path in folder.glob(f"{WORLD_DB}*")] == [WORLD_DB]
     assert contents_of(folder) == contents_of(intact)
 
@@ -119,7 +119,7 @@ def test_a_rebuild_starts_again_if_its_own_file_is_damaged(intact: Path, tmp_pat
     folder = damaged_copy(intact, tmp_path / "data", "kinds")
     assert open_until_killed(folder, writes=12)
     flip_page(folder / f"{WORLD_DB}.new", page=1)
-    DataFolder.open(folder).close()
+    DataDir.open(folder).close()
     assert contents_of(folder) == contents_of(intact)
 
 
@@ -128,7 +128,7 @@ def test_a_linked_file_is_rebuilt_on_its_own_disk(intact: Path, tmp_path: Path) 
     target.parent.mkdir()
     (folder / WORLD_DB).rename(target)
     (folder / WORLD_DB).symlink_to(target)
-    DataFolder.open(folder).close()
+    DataDir.open(folder).close()
     assert (folder / WORLD_DB).resolve() == target.resolve()
     assert contents_of(folder) == contents_of(intact)
 
@@ -149,9 +149,9 @@ def test_an_integrity_check_does_not_repeat_finished_steps(
         other.execute("SELECT * FROM facts").fetchall()
         patched.setattr(WorldFile, "spans", kill)
         with pytest.raises(Killed):
-            DataFolder.open(folder)
+            DataDir.open(folder)
         patched.undo()
-        DataFolder.open(folder).close()
+        DataDir.open(folder).close()
     assert full_scans == [folder]
     assert [path.name for path in folder.glob(f"{WORLD_DB}*")] == [WORLD_DB]
 
@@ -167,11 +167,11 @@ def test_a_migration_does_not_read_again_what_it_has_copied(tmp_path: Path, read
         raise Killed
 
     with pytest.MonkeyPatch.context() as patched:
-        patched.setattr(migration, "settle", kill)
+        patched.setattr(migration, "select_usable_range", kill)
         with pytest.raises(Killed):
-            DataFolder.open(folder)
+            DataDir.open(folder)
     reads.clear()
-    DataFolder.open(folder).close()
+    DataDir.open(folder).close()
     assert reads["records"] == votes
     assert reads["rows"] < first_run["rows"] / 2
     assert contents_of(folder) == expected
@@ -181,10 +181,10 @@ def test_a_migration_does_not_read_again_what_it_has_copied(tmp_path: Path, read
 def test_a_migration_starts_again_when_a_backup_has_replaced_the_old_files(tmp_path: Path) -> None:
     backup = unpack(tmp_path)["whole"]
     folder = shutil.copytree(backup, tmp_path / "data")
-    DataFolder.open(folder).close()
+    DataDir.open(folder).close()
     change(folder, "DELETE FROM receipts")
     shutil.copytree(backup, folder, dirs_exist_ok=True)
-    DataFolder.open(folder).close()
+    DataDir.open(folder).close()
     assert contents_of(folder) == contents_of(backup)
 
 
@@ -223,7 +223,7 @@ def test_a_linked_directory_is_migrated(legacy: Path, tmp_path: Path, name: str)
     (legacy / name).rename(target)
     (legacy / name).symlink_to(target)
     (target / "holiday.jpg").touch()
-    DataFolder.open(legacy).close()
+    DataDir.open(legacy).close()
     assert contents_of(legacy) == expected
     assert [path.name for path in target.iterdir()] == ["holiday.jpg"]
 
@@ -233,7 +233,7 @@ def test_a_link_to_a_missing_disk_stops_the_migration_before_it_deletes_anything
     (legacy / "blobs").symlink_to(tmp_path / "not-mounted")
     segments = format_v1.segments(legacy, format_v1.LOG)
     with pytest.raises(Exception, match=r"blobs.*not-mounted.*mount"):
-        DataFolder.open(legacy)
+        DataDir.open(legacy)
     assert format_v1.segments(legacy, format_v1.LOG) == segments
 
 
@@ -250,7 +250,7 @@ def test_old_files_that_cannot_be_deleted_cause_only_a_warning(
         delete(path, **options)
 
     monkeypatch.setattr(os, call, refuse)
-    DataFolder.open(legacy).close()
+    DataDir.open(legacy).close()
     assert contents_of(legacy) == expected
     assert f"{name}: Device or resource busy" in caplog.text
 
@@ -259,7 +259,7 @@ def test_files_of_the_user_are_not_deleted(legacy: Path) -> None:
     own = [legacy / name for name in ("index.sqlite.bak", "log/node.log", "votes/README", "blobs/lost+found")]
     for path in own:
         path.touch()
-    DataFolder.open(legacy).close()
+    DataDir.open(legacy).close()
     assert [path for path in own if not path.exists()] == []
 
 
@@ -287,7 +287,7 @@ def test_up_announces_a_migration_before_it_begins(legacy: Path) -> None:
 def test_a_directory_that_cannot_be_deleted_is_reported_once(legacy: Path, caplog: pytest.LogCaptureFixture) -> None:
     (legacy / "blobs" / "lost+found").mkdir()  # as on a mounted disk
     for _ in range(2):
-        DataFolder.open(legacy).close()
+        DataDir.open(legacy).close()
     assert caplog.text.count("cannot delete") == 1
 
 

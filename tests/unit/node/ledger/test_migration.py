@@ -17,9 +17,9 @@ import pytest
 from agentworld_core.codec import decode, encode
 from agentworld_core.messages import PRECOMMIT, PREVOTE, BlockBundle, Genesis
 from agentworld_node.ledger.blocks import BEGUN_AT, FIRST, GENESIS
-from agentworld_node.ledger.data_dir import DataFolder, read_votes, read_world
+from agentworld_node.ledger.data_dir import DataDir, read_votes, read_world
 from agentworld_node.ledger.ledger import Ledger
-from agentworld_node.ledger.migration import rescue
+from agentworld_node.ledger.migration import salvage
 from agentworld_node.ledger.records import EVIDENCE, REVOCATION, votes_above
 from agentworld_node.storage import format_v1
 from agentworld_node.storage.errors import StorageFull, VotesMissing
@@ -58,7 +58,7 @@ def genesis_of(folder: Path) -> Genesis:
 
 
 def taken_over(folder: Path) -> dict[str, object]:
-    with DataFolder.open(folder) as data:
+    with DataDir.open(folder) as data:
         return contents(data.world) | {"votes": data.votes.above(0)}
 
 
@@ -82,7 +82,7 @@ async def test_a_node_goes_on_with_all_that_it_had(
     bundles, genesis = logged(folder), genesis_of(folder)
     receipts = dict(format_v1.rows(folder / "index.sqlite", "SELECT action_id, height FROM receipts"))
     with contextlib.closing(Ledger.open(folder, genesis)) as ledger:
-        assert (ledger.first_height, ledger.begun_at, ledger.height) == (first, begun_at, LAST)
+        assert (ledger.first_height, ledger.start_height, ledger.height) == (first, begun_at, LAST)
         assert [ledger.bundle(height) for height in range(first, LAST + 1)] == [
             bundles[height] for height in range(first, LAST + 1)
         ]
@@ -102,7 +102,7 @@ async def test_a_node_goes_on_with_all_that_it_had(
 
 
 def test_what_people_and_the_node_have_signed_comes_along(copied: Callable[[str], Path]) -> None:
-    with DataFolder.open(copied("whole")) as data:
+    with DataDir.open(copied("whole")) as data:
         assert len(data.world.statements(REVOCATION)) == len(data.world.statements(EVIDENCE)) == 1
         signed = votes_above(data.votes, LAST)
         assert ([vote.phase for vote in signed.votes], len(signed.proposals)) == ([PREVOTE, PRECOMMIT], 1)
@@ -184,7 +184,7 @@ def test_it_goes_on_wherever_it_was_killed(copied: Callable[[str], Path], kept: 
         with pytest.MonkeyPatch.context() as patched:
             Life(patched, writes)
             try:
-                DataFolder.open(folder).close()
+                DataDir.open(folder).close()
                 break
             except Killed:
                 pass
@@ -204,7 +204,7 @@ def test_results_that_a_crash_has_taken_come_from_executing_again(copied: Callab
     last = next(path for path in format_v1.blob_locations(folder) if path.is_file() and block in path.read_bytes())
     os.truncate(last, last.read_bytes().index(block))
     (folder / "index.sqlite").unlink()
-    with DataFolder.open(folder) as data:
+    with DataDir.open(folder) as data:
         assert (data.world.spans(), data.world.tip().actions) == ([(1, LAST)], 0)
     with contextlib.closing(Ledger.open(folder, genesis)) as ledger:
         assert (ledger.height, ledger.unreadable(range(1, LAST + 1))) == (LAST, [])
@@ -240,7 +240,7 @@ def test_nothing_is_signed_when_it_is_not_known_what_was_signed(copied: Callable
     aside = votes.rename(folder / "aside")
     before = files_below(folder / "blobs")
     with pytest.raises(VotesMissing):
-        DataFolder.open(folder)
+        DataDir.open(folder)
     assert files_below(folder / "blobs") == before
     shutil.copytree(aside, votes)
     (segment,) = votes.glob("*.wal")
@@ -248,10 +248,10 @@ def test_nothing_is_signed_when_it_is_not_known_what_was_signed(copied: Callable
     data[200] ^= 1
     segment.write_bytes(data)
     with pytest.raises(VotesMissing, match="record 1 is damaged"):
-        DataFolder.open(folder)
+        DataDir.open(folder)
     shutil.copytree(aside, votes, dirs_exist_ok=True)
     os.truncate(segment, segment.stat().st_size - 1)  # a vote that was never finished was never sent
-    with DataFolder.open(folder) as opened:
+    with DataDir.open(folder) as opened:
         assert len(opened.votes.above(LAST)) == 2
 
 
@@ -260,7 +260,7 @@ def test_without_any_log_it_is_not_known_either(copied: Callable[[str], Path]) -
     shutil.rmtree(folder / "votes")
     shutil.rmtree(folder / "log")
     with pytest.raises(VotesMissing):
-        DataFolder.open(folder)
+        DataDir.open(folder)
 
 
 # A damaged world file
@@ -275,7 +275,7 @@ def world_file(tmp_path: Path) -> Path:
 
 def rescued(path: Path) -> dict[str, object]:
     with WorldFile.temporary() as world:
-        rescue(path, world)
+        salvage(path, world)
         return contents(world)
 
 
@@ -313,7 +313,7 @@ def test_a_disk_without_room_for_the_new_file_costs_nothing(world_file: Path) ->
     for limit in itertools.count(2**19, 2**16):
         resource.setrlimit(resource.RLIMIT_FSIZE, (limit, hard))
         try:
-            DataFolder.open(world_file.parent, examine=True).close()
+            DataDir.open(world_file.parent, force_check=True).close()
             break
         except StorageFull:
             pass

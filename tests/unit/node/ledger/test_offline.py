@@ -9,7 +9,7 @@ import pytest
 from agentworld_client.audit.verifier import Verifier
 from agentworld_core.errors import AgentWorldError, HashMismatch, NotFound
 from agentworld_node.ledger.ledger import Ledger
-from agentworld_node.ledger.offline import FolderSource
+from agentworld_node.ledger.offline import DataDirSource
 from agentworld_node.storage.errors import StorageFailed
 from tests.unit.node.maintenance.folders import begin_at, long_chain, needed_blobs
 from tests.unit.node.storage.damage import flip_blob, lose_blob
@@ -20,7 +20,7 @@ FIRST, LAST = 6, 13
 async def test_it_answers_for_the_blocks_that_are_there(tmp_path: Path) -> None:
     chain, data = long_chain(LAST), tmp_path / "nodes" / "a" / "data"
     ledger = Ledger.open(data, chain.genesis)
-    source = FolderSource(tmp_path)
+    source = DataDirSource(tmp_path)
     with pytest.raises(NotFound, match="no block yet"):
         await source.genesis()
     await begin_at(ledger, chain, FIRST)
@@ -48,7 +48,7 @@ async def test_it_answers_for_the_blocks_that_are_there(tmp_path: Path) -> None:
 
     lose_blob(data, needed_blobs(chain, 7)["batch"])
     flip_blob(data, needed_blobs(chain, 9)["manifest"])
-    damaged = FolderSource(data)
+    damaged = DataDirSource(data)
     with pytest.raises(StorageFailed, match="part of block 7 is gone"):
         await damaged.block(7)
     with pytest.raises(HashMismatch):
@@ -59,4 +59,4 @@ async def test_it_answers_for_the_blocks_that_are_there(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_a_folder_of_nobody_is_refused(tmp_path: Path) -> None:
     with pytest.raises(AgentWorldError, match="neither of a world nor of a node"):
-        FolderSource(tmp_path)
+        DataDirSource(tmp_path)

@@ -8,7 +8,7 @@ import pytest
 
 from agentworld_core.errors import StateMismatch
 from agentworld_node.ledger.ledger import Ledger
-from agentworld_node.ledger.records import start_behind
+from agentworld_node.ledger.records import create_log_start
 from tests.unit.core.ledger.test_renewal import NEW, renewed_chain
 
 
@@ -30,7 +30,7 @@ async def test_new_validators_begin_at_their_height_and_after_a_restart(tmp_path
     directory = chain.state.directories[-1].directory
     for begun in (False, True):
         ledger = Ledger.open(tmp_path, chain.genesis)
-        ledger.renew_validators(1, directory)
+        ledger.schedule_rekey(1, directory)
         if not begun:
             assert ledger.directory_at(1).epoch == 1
             await ledger.apply(chain.bundles[0])
@@ -41,6 +41,6 @@ async def test_new_validators_begin_at_their_height_and_after_a_restart(tmp_path
 def test_a_log_names_new_validators_only_once_their_block_is_there() -> None:
     chain = renewed_chain()
     directory = chain.state.directories[-1].directory
-    assert not start_behind(chain.state).directories  # it is stored with the block
+    assert not create_log_start(chain.state).directories  # it is stored with the block
     chain.commit(directory=directory, proposer="e")
-    assert [item.epoch for item in start_behind(chain.state).directories] == [2]
+    assert [item.epoch for item in create_log_start(chain.state).directories] == [2]

@@ -44,5 +44,5 @@ async def test_what_was_decided_stays_and_the_quorum_is_that_of_the_new_members(
         with pytest.raises(Unauthorized):
             await ledger.apply(voted(bundle, "abc"[: quorums[height - 1] - 1]))
         assert await ledger.apply(bundle)
-        await ledger.settle()
+        await ledger.wait_until_idle()
         ledger.close()

@@ -12,7 +12,7 @@ import pytest
 from agentworld_core.errors import NotFound
 from agentworld_core.messages import BlockBundle
 from agentworld_node.ledger.ledger import Ledger
-from agentworld_node.ledger.retention import _is_not_known
+from agentworld_node.ledger.retention import _never_stored_elsewhere
 from agentworld_node.maintenance.check import check
 from agentworld_node.maintenance.pins import add_pin
 from tests.unit.core.ledger.chains import Chain
@@ -47,7 +47,7 @@ def opened(folder: Path, chain: Chain, *, keeps_history: bool = False) -> Ledger
 async def grow(ledger: Ledger, chain: Chain, upto: int = LAST) -> None:
     for bundle in chain.bundles[ledger.height : upto]:
         await ledger.apply(bundle)
-        await ledger.settle()
+        await ledger.wait_until_idle()
 
 
 @pytest.mark.slow
@@ -106,8 +106,8 @@ async def test_snapshots_are_made_while_others_are_asked_for_old_blocks(tmp_path
     ledger.retention.is_stored_elsewhere = wait_for_ever
     for bundle in chain.bundles[:30]:
         await ledger.apply(bundle)
-        if ledger._snapshot is not None:
-            await asyncio.wait([ledger._snapshot], timeout=PATIENCE)
+        if ledger._snapshot_task is not None:
+            await asyncio.wait([ledger._snapshot_task], timeout=PATIENCE)
     assert asked.is_set()
     assert ledger._world.snapshots()[-1] == 30
     ledger.close()
@@ -152,23 +152,23 @@ async def test_history_that_comes_while_old_blocks_go_leaves_no_gap(
     ledger = opened(tmp_path, chain)
     await grow(ledger, chain, 30)
     first, write = ledger.first_height, ledger.persistence.write
-    ledger.retention.is_stored_elsewhere = _is_not_known
+    ledger.retention.is_stored_elsewhere = _never_stored_elsewhere
 
     async def write_later(work: Callable[[], object], **options: Any) -> None:
         monkeypatch.undo()
-        if ledger._past.locked():
+        if ledger._history_lock.locked():
             # The results of these blocks are there, and no row says so yet.
             for bundle in chain.bundles[30:33]:
                 await ledger.apply(bundle)
-            assert ledger._snapshot is not None
-            await asyncio.wait([ledger._snapshot])
-            assert ledger._removal is not None
-            await asyncio.wait([ledger._removal], timeout=1)  # it goes on only when the history is here
+            assert ledger._snapshot_task is not None
+            await asyncio.wait([ledger._snapshot_task])
+            assert ledger._cleanup_task is not None
+            await asyncio.wait([ledger._cleanup_task], timeout=1)  # it goes on only when the history is here
         await write(work, **options)
 
     monkeypatch.setattr(ledger.persistence, "write", write_later)
     await add_history(ledger, chain, chain.bundles[first - 6 : first - 1])
-    await ledger.settle()
+    await ledger.wait_until_idle()
     found = [ledger.bundle(height) for height in range(ledger.first_height, ledger.height + 1)]
     assert found == chain.bundles[ledger.first_height - 1 : ledger.height]
     ledger.close()

@@ -13,7 +13,7 @@ from agentworld_core.ledger.snapshot import load_manifest
 from agentworld_core.membership.directory import DirectoryChanges
 from agentworld_core.messages import PREVOTE, Round
 from agentworld_node.ledger.ledger import Ledger
-from agentworld_node.ledger.records import signed_vote
+from agentworld_node.ledger.records import encode_vote
 from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
 from agentworld_node.storage.votes_file import VotesFile
 from tests.unit.core.consensus.bench import proposal, vote
@@ -42,7 +42,7 @@ async def fill(
     ledger.retention.snapshots = retain
     for bundle in chain.bundles[ledger.height : upto]:
         await ledger.apply(bundle)
-        await ledger.settle()
+        await ledger.wait_until_idle()
     ledger.close()
 
 
@@ -88,7 +88,7 @@ def sign_for(folder: Path, height: int) -> None:
     round_ = Round(0, 0)
     mine = vote("a", round_, PREVOTE, proposal("a", round_, height=height), height=height)
     with VotesFile(folder / "votes.sqlite") as votes:
-        votes.put(signed_vote(mine, None))
+        votes.put(encode_vote(mine, None))
 
 
 def change(folder: Path, statement: str) -> None:

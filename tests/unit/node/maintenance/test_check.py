@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from agentworld_core.errors import NewerFormat
-from agentworld_node.ledger.data_dir import DataFolder
+from agentworld_node.ledger.data_dir import DataDir
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.maintenance.check import check
 from agentworld_node.storage.errors import FolderLocked, VotesMissing
@@ -111,7 +111,7 @@ def test_votes_that_are_lost_with_a_part_of_their_log_are_told(folder: Path, tmp
     log.write_bytes(log.read_bytes().replace(b"signed 1", b"signed 7"))
     assert "votes.sqlite-wal is damaged" in check(copy).votes_problem
     with pytest.raises(VotesMissing):
-        DataFolder.open(copy)
+        DataDir.open(copy)
 
 
 @pytest.mark.slow

@@ -89,7 +89,7 @@ async def test_a_pinned_block_keeps_its_parts_and_its_snapshot_while_the_node_ru
     )  # fmt: skip
     for bundle in chain.bundles[4:]:
         await ledger.apply(bundle)
-        await ledger.settle()
+        await ledger.wait_until_idle()
     ledger.close()
     assert add_pin(tmp_path, needed_blobs(chain, 6)["block"]).without_snapshot
     assert collect(tmp_path).removed.blobs == 0

@@ -13,7 +13,7 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_node.cli.world_sources import open_source
 from agentworld_node.ledger import rebuild
-from agentworld_node.ledger.data_dir import DataFolder
+from agentworld_node.ledger.data_dir import DataDir
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.recovery import Recovery
 from agentworld_node.maintenance.check import check
@@ -123,8 +123,8 @@ async def test_a_damaged_page_costs_nothing_that_a_replica_has(
         with monkeypatch.context() as patch:
             patch.setattr(rebuild, killed_in, killed)
             with pytest.raises(KeyboardInterrupt):
-                DataFolder.open(folder, examine=True)
-        DataFolder.open(folder).close()
+                DataDir.open(folder, force_check=True)
+        DataDir.open(folder).close()
     report = await mended_from(made_folder, folder)
     assert killed_in is not None or "the world file is damaged" in report.before.log_problem
     assert_as_before(report, folder, before, chain)
@@ -207,7 +207,7 @@ class TestNewestBlocks:
         assert report.after.is_whole
         assert "the blocks after 13 are gone, up to 15, and this node goes on without them" in report.notes
         ledger = Ledger.open(folder, chain.genesis)
-        assert ledger.voted_on == 0
+        assert ledger.highest_voted_height == 0
         ledger.close()
 
 

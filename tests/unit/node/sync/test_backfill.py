@@ -214,7 +214,7 @@ async def test_a_gateway_that_begins_at_a_snapshot_knows_what_was_committed_just
         await alone.commit("v0", [someone.act("agent.move", {"to": [1, alone.nodes["v0"].height]})])
     (gateway,) = await alone.start("g0", roles=("gateway",), retain_snapshots=1)
     await eventually(lambda: gateway.height == 15 and gateway.node.not_ready() is None, what="the gateway")
-    assert gateway.node.ledger.begun_at == 15
+    assert gateway.node.ledger.start_height == 15
     async with gateway.client() as client:
         (again,) = await client.submit(entered)
     assert again == {**told, "duplicate": True}
@@ -246,7 +246,7 @@ async def test_a_gateway_whose_next_block_nobody_has_begins_again_with_what_wait
     (late,) = await alone.start("g0", roles=("gateway",))
     await eventually(lambda: late.node.ledger.receipt(waiting[0].action_id), what="the action that waited")
     await eventually(lambda: late.node.not_ready() is None, what="the gateway")
-    assert late.node.ledger.begun_at > 3
+    assert late.node.ledger.start_height > 3
     await eventually(lambda: late.node.ledger.chain == alone.nodes["v0"].node.ledger.chain, what="the same chain")
     # Nobody knows any more what became of the other one. Where it was passed on again, it is refused as done.
     with contextlib.suppress(NotFound):
@@ -270,7 +270,7 @@ async def test_a_validator_whose_next_block_nobody_has_begins_again_and_votes(tm
         await grow_and_forget(world, late, prefix="y")
         (late,) = await world.start("v1", roles=("validator",))
         await eventually(lambda: late.height == first.height, what="the validator")
-        assert late.node.ledger.begun_at > 4
+        assert late.node.ledger.start_height > 4
         await eventually(lambda: late.node.engine.height == first.height + 1 and late.node.engine.is_validator)
 
 
@@ -302,7 +302,9 @@ async def test_the_disk_of_a_gateway_stays_flat_once_a_peer_serves_what_it_gives
         while first.height < height:
             await alone.commit("v0", [someone.act("agent.move", {"to": [first.height, 0]})])
             await alone.height(first.height)
-            await ledger.settle()  # else the next snapshot may be left out, and old blocks stay until the one after it
+            await (
+                ledger.wait_until_idle()
+            )  # else the next snapshot may be left out, and old blocks stay until the one after it
         return len(list(ledger._world.blobs()))
 
     await grow_to(10)
@@ -327,7 +329,7 @@ async def test_the_disk_of_an_observer_stays_flat_also_when_it_knows_no_node_tha
     while first.height < 16:
         await alone.commit("v0", [someone.act("agent.move", {"to": [first.height, 0]})])
         await alone.height(first.height)
-        await ledger.settle()
+        await ledger.wait_until_idle()
     assert ledger.first_height > 1
 
 
@@ -338,6 +340,6 @@ async def test_a_validator_that_is_an_observer_too_keeps_the_only_copy_and_can_b
     await alone.commit("v0", entered)
     while first.height < 16:
         await alone.commit("v0", [someone.act("agent.move", {"to": [first.height, 0]})])
-        await first.node.ledger.settle()
+        await first.node.ledger.wait_until_idle()
     assert first.node.ledger.first_height == 1
     assert first.node.peer_finder.findable

@@ -119,7 +119,7 @@ async def test_a_node_that_has_lost_its_blobs_is_whole_again(
     ledger = alone.nodes["g0"].node.ledger
     # On a busy machine the node falls behind, starts from a snapshot, and fetches the earlier blocks afterwards.
     await eventually(lambda: ledger.first_height == 1, what="the whole history")
-    await ledger.settle()
+    await ledger.wait_until_idle()
     events, blobs = ledger.block_events(3), ledger._world
     before = {entry.blob_hash for entry in blobs.blobs()}
     kept = snapshot_blobs(ledger.block(6), ledger._world) if kept_snapshots else []

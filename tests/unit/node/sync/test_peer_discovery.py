@@ -15,7 +15,7 @@ from agentworld_core.ids import head_key, membership_key
 from agentworld_core.membership.directory import DirectoryChanges
 from agentworld_core.messages import Directory, GetBlocks, WorldHeadAnnounce
 from agentworld_core.peer_scores import MAX_SCORED_PEERS
-from agentworld_node.ledger.records import LogStart, StoredDirectory, start_behind
+from agentworld_node.ledger.records import LogStart, StoredDirectory, create_log_start
 from agentworld_node.network.interface import Peer
 from agentworld_node.sync import peer_discovery
 from agentworld_node.sync.blob_repair import BlobHealer
@@ -318,7 +318,7 @@ async def test_directories_that_do_not_prove_themselves_are_ignored(tmp_path: Pa
         if lie == "nonsense":
             epochs.value = b"the members are all mine"
         if lie == "absent":
-            epochs.value = encode(start_behind(chain.state))
+            epochs.value = encode(create_log_start(chain.state))
         await epochs.say(await it.peer("peer-a"), make_head(chain.bundles[-1]))
         finder = make_finder(it)
         await finder.find()
@@ -333,7 +333,7 @@ async def test_node_keeps_the_longest_list_of_the_directories_that_it_has(tmp_pa
         await it.apply(*chain.bundles)
         other = await it.peer("peer-a")
         make_finder(it).start(it.tasks)
-        whole = start_behind(chain.state)
+        whole = create_log_start(chain.state)
         for value in (encode(whole), encode(LogStart(whole.genesis_hash, ())), Epochs([chain.genesis.directory]).value):
             await other.discovery.put(MEMBERSHIP, value)
         assert await other.discovery.get(MEMBERSHIP) == [encode(whole)]

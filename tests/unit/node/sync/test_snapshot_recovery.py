@@ -56,7 +56,7 @@ async def test_it_goes_on_with_that_of_its_log_or_begins_again_at_a_newer_one(
     first = alone.nodes["v0"].node.ledger
     await eventually(lambda: late.height == first.height, what="the gateway")
     assert late.node.ledger.chain == first.chain
-    assert (late.node.ledger.begun_at > 13) == (grown > 0)
+    assert (late.node.ledger.start_height > 13) == (grown > 0)
 
 
 @pytest.mark.slow

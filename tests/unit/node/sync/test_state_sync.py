@@ -18,7 +18,7 @@ from agentworld_core.messages import Directory
 from agentworld_core.signing import add_signature
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_node.ledger.ledger import Ledger
-from agentworld_node.ledger.records import start_behind
+from agentworld_node.ledger.records import create_log_start
 from agentworld_node.sync.blobs import GET_CONTENT, Content
 from agentworld_node.sync.peer_requests import PeerAsker
 from agentworld_node.sync.state_sync import GET_SNAPSHOT, SnapshotOffer, SnapshotStart
@@ -50,7 +50,7 @@ class Provider:
 
     def __init__(self, chain: Chain, height: int):
         bundle = chain.bundles[height - 1]
-        carried = tuple(item.content_hash for item in start_behind(chain.state).directories)
+        carried = tuple(item.content_hash for item in create_log_start(chain.state).directories)
         self.offer = SnapshotOffer(bundle, carried)
         self.blobs = dict(chain.blobs)
         for item in chain.state.directories:
@@ -238,7 +238,7 @@ async def test_a_gateway_follows_from_the_newest_snapshot_on(alone: MemoryWorld)
     await grow(alone, "v0", 13)
     (joined,) = await alone.start("g0", roles=("gateway",), retain_snapshots=1)
     await alone.height(13)
-    assert joined.node.ledger.begun_at == 12
+    assert joined.node.ledger.start_height == 12
     _, entered = registrations(1, prefix="b")
     await alone.commit("g0", entered)
     await alone.height(14)
@@ -246,7 +246,7 @@ async def test_a_gateway_follows_from_the_newest_snapshot_on(alone: MemoryWorld)
     assert joined.node.ledger.chain == alone.nodes["v0"].node.ledger.chain
     await joined.stop()
     (again,) = await alone.start("g0", roles=("gateway",), retain_snapshots=1)
-    assert (again.node.ledger.begun_at, again.height) == (12, 14)
+    assert (again.node.ledger.start_height, again.height) == (12, 14)
     assert 9 <= again.node.ledger.first_height <= 12, "it keeps as much as its snapshot spans"
 
 
@@ -263,6 +263,6 @@ async def test_a_validator_that_begins_at_a_snapshot_votes(tmp_path: Path) -> No
         await world.height(9)  # all others are decided by both
         (second,) = await world.start("v1")
         await world.height(9)
-        assert second.node.ledger.begun_at in (6, 9)
+        assert second.node.ledger.start_height in (6, 9)
         _, entered = registrations(1, prefix="b")
         await world.commit("v1", entered)  # for which both must vote

@@ -17,7 +17,7 @@ from agentworld_core.world.modules.capacity import state_limit
 from agentworld_node.cli import local_worlds
 from agentworld_node.cli.app import FAILED
 from agentworld_node.cli.commands import proposal
-from agentworld_node.ledger.state_view import Moment
+from agentworld_node.ledger.state_view import StateView
 from agentworld_node.node import Node
 from agentworld_sandbox import WasmSandbox
 from tests.unit.node.cli.test_cli import Background, ada, background, invoke, lines, material
@@ -111,7 +111,7 @@ def test_a_module_is_published_acts_and_is_upgraded(
     assert invoke("submit", *ada, "counter.add", '{"by": 5}', "counter.add", '{"by": 2}').exit_code == 0
     assert count(node) == [7, 2]
     assert '{"$cbor": [7, 2]}' in invoke("inspect", "state", "modstate/counter").stdout
-    shown = Moment.of(node.ledger.chain).read("modstate/counter", proof=False)
+    shown = StateView.of(node.ledger.chain).read("modstate/counter", proof=False)
     assert (shown["state"], shown["value"]) == ([7, 2], {"state": encode_value([7, 2]).hex()})
     told = invoke("follow", "--from", 1, "--no-follow").stdout
     assert "module counter: counter.changed" in told

@@ -34,7 +34,7 @@ def fill(folder: Path, chain: Chain) -> Path:
         ledger = Ledger.open(folder, chain.genesis)
         for bundle in chain.bundles:
             assert await ledger.apply(bundle)
-            await ledger.settle()
+            await ledger.wait_until_idle()
         ledger.close()
 
     asyncio.run(work())
