@@ -1,1 +1,1 @@
-"""Maintenance of a data folder whose node does not run: check, repair, garbage collection and pins."""
+"""The logic of ``agentworld store``: check, copy, repair and garbage-collect a data directory, and manage pins."""

@@ -1,6 +1,7 @@
-"""Check of a data folder: every blob against its hash, every row of a block against its blobs and its neighbours.
+"""Check a data directory: verify each blob against its hash, and each block's rows against its blobs and its parent.
 
-Needed are the blobs of every block, the snapshots that are retained, and what is pinned.
+A blob is *required* if it belongs to a stored block, a retained snapshot or a pin. Only required blobs affect the
+verdict.
 """
 
 from __future__ import annotations
@@ -25,17 +26,21 @@ KEPT_FINDINGS, KEPT_PROBLEMS = 1_000, 100
 
 @dataclass(frozen=True, kw_only=True)
 class CheckReport:
-    """What a check has found from block ``first`` to ``height``.
+    """The result of checking a data directory whose blocks range from height ``first`` to ``height``.
 
-    ``damaged`` and ``missing`` count blobs that are needed, ``damaged_unreferenced`` those that are not; ``findings``
-    are the first of all these. ``index_problems`` say which rows of the world file do not fit the blocks, and
-    ``log_problem`` is not empty when a part of the file cannot be read or the newest blocks are gone; then it is not
-    known what nothing needs. ``votes_problem`` is not empty when it is not known what the node has signed; then the
-    node does not start. ``waiting`` counts the actions that a clean stop has kept for the next start;
-    ``pool_problem`` says why their file is no use: the next start sets it aside and goes on without it.
+    The field names are the JSON keys of ``agentworld store check``:
 
-    ``settled`` is ``height``, ``unsettled`` is 0 and ``quarantined`` is empty: a block is whole when it is committed,
-    and nothing is set aside. Earlier releases could have others there.
+    - ``damaged`` and ``missing`` count required blobs, and ``damaged_unreferenced`` counts the other damaged blobs.
+      ``findings`` lists the first of all these.
+    - ``index_problems`` describes the index rows that do not match the blocks.
+    - ``log_problem`` is set if a part of the world database is unreadable, or the newest blocks are lost. It is then
+      unknown which blobs are unreferenced.
+    - ``votes_problem`` is set if the vote database is missing or damaged. The node then refuses to start.
+    - ``waiting`` counts the pending actions that a clean shutdown has saved for the next start.
+    - ``pool_problem`` is set if the file with these actions is unusable. The next start sets it aside and continues.
+
+    For compatibility with earlier releases, ``settled`` equals ``height``, ``unsettled`` is 0, and ``quarantined`` is
+    empty.
     """
 
     height: int = 0
@@ -59,23 +64,24 @@ class CheckReport:
 
     @property
     def is_whole(self) -> bool:
-        """True when nothing that is needed is wrong."""
+        """Whether all required data is present and correct, including the vote database."""
         return not (self.is_mendable or self.votes_problem)
 
     @property
     def is_mendable(self) -> bool:
-        """True when something is wrong that a repair may mend."""
+        """Whether blobs, index rows or blocks are damaged or missing, which a repair may be able to fix."""
         return bool(self.damaged or self.missing or self.index_problem_count or self.log_problem)
 
     def as_dict(self) -> dict[str, object]:
-        """Returns plain data for JSON."""
+        """Return the report as a JSON-serializable dict."""
         return {"whole": self.is_whole, **dataclasses.asdict(self)}
 
 
 def check(path: Path, *, files: FileSystem = LOCAL_FILES) -> CheckReport:
-    """Verifies the data folder of a node that does not run, or a copy; changes nothing in it, and need not be able to.
+    """Verify the data directory of a stopped node, or a copy of one, and return a report.
 
-    Raises what opening the folder raises, but for a damaged world file, which the report tells.
+    This writes nothing, so it works on read-only media. Damage to the databases is reported, not raised. Raises
+    NotFound if the path is not a data directory, FolderLocked if its node is running, and other errors of opening it.
     """
     try:
         with read_stopped_world(path, files=files) as world:
@@ -86,7 +92,8 @@ def check(path: Path, *, files: FileSystem = LOCAL_FILES) -> CheckReport:
         report, has_voted = CheckReport(log_problem=str(error)), False
     try:
         with read_votes(path, exclusive=True) if has_voted else VotesFile.temporary() as votes:
-            # Whoever has signed for a height had committed the one before.
+            # A validator that has signed for a height had committed the previous one, so the ledger must reach that
+            # far.
             if (signed := votes.highest) > report.height + 1:
                 gone = (
                     f"the blocks after {report.height} are gone, up to {signed - 1}: this node has signed for {signed}"
@@ -102,7 +109,7 @@ def check(path: Path, *, files: FileSystem = LOCAL_FILES) -> CheckReport:
 
 
 def _look_into(inventory: Inventory) -> CheckReport:
-    """Verifies every stored blob, and returns all that is wrong with a world file."""
+    """Verify every stored blob, and return a report of the problems in the world database."""
     inventory.examine()
     counts: Counter[str] = Counter()
     findings: list[Finding] = []

@@ -1,4 +1,4 @@
-"""Copy of a data folder, also while its node runs."""
+"""Take a consistent copy of a data directory, even while its node is running."""
 
 from __future__ import annotations
 
@@ -17,9 +17,10 @@ from agentworld_node.storage.world_file import WORLD_DB, WorldFile
 
 
 def copy_folder(path: Path, target: Path, *, files: FileSystem = LOCAL_FILES) -> int:
-    """Returns how many bytes the copy has that is now on the disk; the target must be new or empty.
+    """Copy a data directory to ``target``, sync the copy, and return its size in bytes.
 
-    What a node computes again, as saved states, is left out.
+    Caches that the node can recompute, such as past states, are not copied. Raises InvalidField unless the target is
+    absent or empty, and NotFound if ``path`` is not a data directory.
     """
     check_data_dir(path)
     if target.exists() and any(target.iterdir()):
@@ -28,7 +29,8 @@ def copy_folder(path: Path, target: Path, *, files: FileSystem = LOCAL_FILES) ->
     with typed_errors("copying the data folder", target):
         create_dirs(files, target)
         with read_world(path) as world, read_votes(path) as votes:
-            # The votes last: a node must never know less of these than of its blocks.
+            # Start reading the votes after the blocks. If the copy's votes were older than its blocks, a node that ran
+            # on it would not know everything that it had signed.
             world.begin_read()
             votes.begin_read()
             world.copy_to(unfinished)
@@ -44,7 +46,7 @@ def copy_folder(path: Path, target: Path, *, files: FileSystem = LOCAL_FILES) ->
             copied.note(**{IN_USE: ""})
             copied.checkpoint()
         sync_tree(target)
-        # So that nobody takes a part for the whole.
+        # The world database gets its name last, so that an interrupted copy is not mistaken for a complete one.
         os.replace(unfinished, target / WORLD_DB)
         files.sync_dir(target)
         return sum(item.stat().st_size for item in target.rglob("*") if item.is_file())

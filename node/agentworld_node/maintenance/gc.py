@@ -1,7 +1,7 @@
-"""Removal of blobs that no block, retained snapshot or pin needs.
+"""Garbage collection: delete the blobs that no block, retained snapshot or pin refers to.
 
-It goes in steps, as small as the room on the disk wants them, each of which gives it some back. What a crash leaves
-goes the next time.
+Blobs are deleted in batches, each of which returns some space to the file system. Deleting needs space for the WAL, so
+the batches get smaller while the disk is full. If a crash interrupts the collection, the next one finishes it.
 """
 
 from __future__ import annotations
@@ -22,14 +22,15 @@ from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
 from agentworld_node.storage.world_file import WorldFile
 
 AT_ONCE = 4096
-"""Blobs, and pages of the file, that go in one step."""
+"""The maximum number of blobs that one transaction deletes, and of database pages that it releases."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class CollectReport:
-    """What was removed, or would be in a dry run, and what is left.
+    """The amount of blobs that a garbage collection has deleted (or would, in a dry run), and the amount that remains.
 
-    ``quarantine_removed`` is empty and ``packs_rewritten`` is 0: only earlier releases had others there.
+    ``quarantine_removed`` and ``packs_rewritten`` are always zero. They stay in the JSON output for compatibility with
+    earlier releases.
     """
 
     removed: Amount
@@ -41,20 +42,22 @@ class CollectReport:
 
     @property
     def is_over_limit(self) -> bool:
-        """True when what is needed is more than the limit."""
+        """Whether the remaining blobs, all of which are required, still exceed ``max_bytes``."""
         return self.max_bytes is not None and self.left.bytes > self.max_bytes
 
     def as_dict(self) -> dict[str, object]:
-        """Returns plain data for JSON."""
+        """Return the report as a JSON-serializable dict."""
         return {"over_limit": self.is_over_limit, **dataclasses.asdict(self)}
 
 
 def collect(
     path: Path, *, max_bytes: int | None = None, dry_run: bool = False, files: FileSystem = LOCAL_FILES
 ) -> CollectReport:
-    """Removes what nothing needs; with a limit only until no more bytes are stored, those first that came first.
+    """Delete the unreferenced blobs in the data directory of a stopped node, and return a report.
 
-    Raises what opening the folder raises, and StateMismatch when what is needed cannot be found out.
+    With ``max_bytes``, blobs are deleted oldest first, and only until the total size is within that limit. Raises
+    StateMismatch if the manifest of a retained snapshot is unreadable, because its chunks would look unreferenced, and
+    the errors of opening the data directory.
     """
     check_data_dir(path)
     with read_stopped_world(path, files=files) if dry_run else _opened(path, files=files) as world:
@@ -75,7 +78,7 @@ def collect(
 
 
 def _remove(world: WorldFile, inventory: Inventory) -> None:
-    """Removes what was chosen, and gives the disk what is free in the file."""
+    """Delete the blobs that the inventory has selected, and return all free pages to the file system."""
     step, names = AT_ONCE, [""]
     while names or world.free_fraction > 0:
         try:
@@ -94,7 +97,10 @@ def _remove(world: WorldFile, inventory: Inventory) -> None:
 
 @contextmanager
 def _opened(path: Path, *, files: FileSystem) -> Iterator[WorldFile]:
-    """Opens the folder for removals, on a full disk without the saved states, which the node computes again."""
+    """Open a data directory for writing, and yield its world database.
+
+    If the disk is too full for that, the cache of past states is deleted first; the node recomputes it.
+    """
     try:
         folder = DataDir.open(path, files=files)
     except StorageFull:

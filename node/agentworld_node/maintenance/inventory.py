@@ -1,6 +1,8 @@
-"""What the blocks, snapshots and pins of a world file need, beside what it has.
+"""Compare the blobs that a world database's blocks, snapshots and pins require with the blobs that it stores.
 
-The lists are temporary tables beside those of the file: they may outgrow memory, and most questions are one query.
+The lists are temporary SQLite tables, because they may not fit in memory, and because most questions then take one
+query. ``needed`` has the required blobs, ``wrong`` the damaged and missing ones, and ``going`` the blobs that are
+selected for deletion.
 """
 
 from __future__ import annotations
@@ -40,7 +42,7 @@ FROM temp.wrong LEFT JOIN temp.needed USING (hash) WHERE number > ? ORDER BY num
 
 
 class Problem(enum.StrEnum):
-    """What can be wrong with a blob."""
+    """The reason why a blob is unusable."""
 
     damaged = "damaged"
     missing = "missing"
@@ -48,7 +50,7 @@ class Problem(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """A blob with which something is wrong: what it is of which block, or ``unreferenced``."""
+    """A damaged or missing blob, with its role (such as ``batch`` or ``unreferenced``) and its block's height."""
 
     hash: str
     problem: Problem
@@ -58,26 +60,28 @@ class Finding:
 
 @dataclass(frozen=True, slots=True)
 class Amount:
-    """A number of blobs and the bytes that they have together."""
+    """A number of blobs, and their total size in bytes."""
 
     blobs: int = 0
     bytes: int = 0
 
 
 class Inventory:
-    """What a world file needs, from the block ``first`` to that of ``height``.
+    """The blobs that a world database requires for its blocks, from height ``first`` to ``height``.
 
-    ``snapshots`` are the heights whose snapshots are retained, ``unread`` those of them whose manifests are damaged or
-    gone, so that what else they need is not known. ``problems`` say which rows do not fit the blocks, and
-    ``right_rows`` are those of blocks as they should be.
+    - ``snapshots`` lists the heights of the retained snapshots.
+    - ``unreadable_snapshots`` lists the retained snapshots whose manifest is damaged or missing. Their chunks are
+      unknown.
+    - ``problems`` describes the index rows that do not match the blocks.
+    - ``corrected_rows`` has the correct index row for each block whose rows must be rewritten.
     """
 
     def __init__(self, world: WorldFile):
-        """Reads all blocks, their receipts and the manifests, but no other blobs."""
+        """Build the list of required blobs. This reads all blocks, receipts and manifests, but no other blobs."""
         self.world = world
         self.first = int(world.fact(FIRST) or 1)
         self.height = self.first - 1
-        # A node that has not executed the first blocks needs the snapshot with which it has begun.
+        # A node that does not have the blocks from height 1 needs at least the snapshot from which it started.
         self.snapshots = world.snapshots() or ([world.fact(BEGUN_AT) or self.first] if self.first > 1 else [])
         self.unread: list[int] = []
         self.problems: list[str] = []
@@ -85,14 +89,14 @@ class Inventory:
         with world.raw_connection() as tables:
             tables.executescript(_TABLES)
             tables.execute("BEGIN")
-            # The first reason stays.
+            # If a blob is required for several reasons, the first one is kept.
             rows = ((bytes.fromhex(name), kind, height) for name, kind, height in self._needed())
             tables.executemany("INSERT OR IGNORE INTO temp.needed VALUES (?, ?, ?)", rows)
             tables.execute("INSERT OR IGNORE INTO temp.needed SELECT hash, kind, height FROM pinned")
             tables.execute("COMMIT")
 
     def _needed(self) -> Iterator[BlobRef]:
-        """Yields all that is needed but for pins, and looks at the rows."""
+        """Yield all required blobs except for pinned ones, and record problems with the index rows along the way."""
         if (genesis := self.world.fact(GENESIS)) is not None:
             yield BlobRef(genesis, "genesis", 0)
         parent = ""
@@ -104,7 +108,7 @@ class Inventory:
             try:
                 block = read_block(self.world, row)
             except AgentWorldError:
-                # Told with all other blobs that are damaged or missing.
+                # The block is unreadable. It is reported later, with all other damaged or missing blobs.
                 parts = ((row.block_hash, "block"), (row.batch_hash, "batch"), (row.certificate_hash, "certificate"))
                 yield from (BlobRef(name, kind, row.height) for name, kind in parts)
             else:
@@ -116,17 +120,21 @@ class Inventory:
         for height in self.snapshots:
             if not self.first <= height <= self.height:
                 self.problems.append(f"there is a snapshot of height {height}, and no such block")
-        # Those that earlier blocks have carried, too.
+        # This includes the membership directories that blocks below the first height have carried.
         yield from (BlobRef(row.hash, "directory", row.effective_height) for row in self.world.directories())
 
     def _right_row(self, row: BlockRow, block: WorldBlock) -> BlockRow:
-        """Returns the row that a block should have, and notes when it, or what goes with it, is not so."""
+        """Return the index row that a block should have.
+
+        A problem is recorded if the stored row differs, or if the block's receipts or membership directory are not
+        indexed.
+        """
         right, whole = row._replace(batch_hash=block.action_root, term=block.term, time_ms=block.timestamp_ms), True
         with contextlib.suppress(BlobNotFound, BlobCorrupt):
             receipts = read_receipts(self.world, block)
             right = right._replace(actions=len(receipts), refusals=sum(not item.ok for item in receipts))
             places = self.world.locate_actions(item.action_id for item in receipts)
-            # An action that came again was executed before.
+            # The row of a repeated action points to its earlier execution, so an earlier location is valid too.
             late = (row.height, len(receipts))
             whole = all(places.get(item.action_id, late) <= (row.height, item.position) for item in receipts)
         if (change := block.directory_change) is not None:
@@ -138,9 +146,10 @@ class Inventory:
         return right
 
     def _snapshot(self, block: WorldBlock) -> Iterator[BlobRef]:
-        """Yields what the snapshot of a block needs, if it is retained."""
+        """Yield the manifest and chunks of a block's snapshot, unless it is older than the retained ones."""
         reference, height = block.snapshot_ref, block.height
-        # A newer one may still be made: what there is of it stays, and what is not there is not missing.
+        # A snapshot after the newest recorded one may still be completed. Its stored blobs are kept, but its absent
+        # blobs do not count as missing.
         is_newer = height > max(self.snapshots, default=0)
         if reference is None or not (is_newer or height in self.snapshots):
             return
@@ -153,13 +162,16 @@ class Inventory:
         yield from (link for link in links if not is_newer or self.world.has(link.blob_hash))
 
     def examine(self) -> None:
-        """Reads every blob, and lists those that are damaged or missing."""
+        """Read every blob, and record the damaged and missing ones for ``findings``."""
         for name in self.world.damaged():
             self._execute("INSERT INTO temp.wrong (hash, problem) VALUES (?, 'damaged')", bytes.fromhex(name))
         self._execute(_MISSING)
 
     def findings(self) -> Iterator[Finding]:
-        """Yields what ``examine`` has found and nobody has mended; that may be done meanwhile."""
+        """Yield the damaged and missing blobs that ``verify_blobs`` has found, and that are not repaired yet.
+
+        The caller may repair blobs during the iteration.
+        """
         last = 0
         while rows := self._execute(_FINDINGS, last):
             for _, name, problem, kind, height in rows:
@@ -167,7 +179,7 @@ class Inventory:
             last = rows[-1][0]
 
     def mend(self, blobs: Mapping[str, bytes]) -> int:
-        """Stores those blobs that are damaged or missing, and returns how many that are."""
+        """Store the given blobs if they were found to be damaged or missing, and return how many were stored."""
         query = "DELETE FROM temp.wrong WHERE hash = ?"
         with self.world.raw_connection() as tables:
             wrong = [data for name, data in blobs.items() if tables.execute(query, (bytes.fromhex(name),)).rowcount]
@@ -175,21 +187,24 @@ class Inventory:
         return len(wrong)
 
     def choose(self, excess: int | None) -> Amount:
-        """Chooses what may go, those first that came first, until it has so many bytes; returns how much that is."""
+        """Select unreferenced blobs for deletion, oldest first, and return their number and size.
+
+        The selection stops once it has at least ``excess_bytes`` bytes. With None, all unreferenced blobs are selected.
+        """
         self._execute(_GOING)
         if excess is not None:
             self._execute("DELETE FROM temp.going WHERE before >= ?", excess)
         return Amount(*self._execute("SELECT count(*), coalesce(sum(size), 0) FROM temp.going")[0])
 
     def take(self, count: int) -> list[str]:
-        """Returns the next of those that were chosen, at most so many."""
+        """Remove up to ``count`` blobs from the selection for deletion, and return their content ids."""
         rows = self._execute("SELECT number, hash FROM temp.going ORDER BY number LIMIT ?", count)
         if rows:
             self._execute("DELETE FROM temp.going WHERE number <= ?", rows[-1][0])
         return [name.hex() for _, name in rows]
 
     def amount(self, *, unreferenced: bool = False) -> Amount:
-        """Returns how much is stored, in all or of what nothing needs."""
+        """Return the number and size of all stored blobs, or only of the unreferenced ones."""
         which = "WHERE hash NOT IN (SELECT hash FROM temp.needed)" if unreferenced else ""
         return Amount(*self._execute(f"SELECT count(*), coalesce(sum(size), 0) FROM blobs {which}")[0])  # noqa: S608
 

@@ -1,4 +1,7 @@
-"""Pins: what they name stays, whatever else is removed. They are made and removed while the node runs, too."""
+"""Pins, which protect blocks, snapshots and blobs from pruning and garbage collection.
+
+Pins can be added and removed while the node is running.
+"""
 
 from __future__ import annotations
 
@@ -25,22 +28,25 @@ MAX_NOTE = 200
 
 @dataclass(frozen=True, kw_only=True)
 class Pinned:
-    """A pin, how many blobs it keeps, and whether the block's snapshot, were there one, is no longer stored."""
+    """A pin, and the number of blobs that it protects.
+
+    ``without_snapshot`` is set if the pinned block has a snapshot that is no longer stored, and so was not pinned.
+    """
 
     pin: Pin
     blobs: int
     without_snapshot: bool = False
 
     def as_dict(self) -> dict[str, object]:
-        """Returns plain data for JSON."""
+        """Return the pin as a JSON-serializable dict."""
         return {**self.pin._asdict(), "blobs": self.blobs, "without_snapshot": self.without_snapshot}
 
 
 def add_pin(path: Path, target: str, *, note: str = "") -> Pinned:
-    """Pins a block by height or hash, a snapshot by the hash of its manifest, or any blob.
+    """Pin a block by height or hash, a snapshot by the hash of its manifest, or any other blob by its hash.
 
-    Raises InvalidField for something else, NotFound for a height or a hash that is not stored, BlobCorrupt when a part
-    is damaged, TooManyPins and Busy.
+    Raises InvalidField if the target is neither a height nor a hash or the note is too long, NotFound if the target is
+    not stored, BlobCorrupt if a part of it is damaged, TooManyPins at the limit, and Busy if the database stays locked.
     """
     if len(note) > MAX_NOTE:
         raise InvalidField(f"may have {MAX_NOTE} characters", field="--note", value=len(note))
@@ -52,14 +58,15 @@ def add_pin(path: Path, target: str, *, note: str = "") -> Pinned:
         root = links[0]
         pin = Pin(root.blob_hash, root.kind, root.height, note, unix_ms())
         with world.transaction():
-            # The node may have removed some meanwhile; from here on it does not.
+            # A running node may have deleted some of the blobs since the check above. It cannot do so during this
+            # transaction, and afterwards the pin protects them.
             if gone := world.lacking(names):
                 raise BlobNotFound(gone[0])
             return Pinned(pin=pin, blobs=world.pin(pin, links), without_snapshot=without_snapshot)
 
 
 def remove_pin(path: Path, target: str) -> Pin:
-    """Removes a pin, by its hash or the height of its block, and returns it; NotFound when there is none."""
+    """Delete a pin by its hash or its block's height, and return it. Raises NotFound if there is no such pin."""
     with _opened(path) as world:
         for pin in world.pins():
             if pin.hash == target or (pin.kind == "block" and target == str(pin.height)):
@@ -70,7 +77,7 @@ def remove_pin(path: Path, target: str) -> Pin:
 
 
 def list_pins(path: Path) -> list[Pinned]:
-    """Returns all pins of a data folder by id, and changes nothing in it."""
+    """Return all pins of a data directory, sorted by content id, without modifying the directory."""
     check_data_dir(path)
     with read_world(path) as world:
         return [Pinned(pin=pin, blobs=world.count_pinned(pin.hash)) for pin in world.pins()]
@@ -78,7 +85,10 @@ def list_pins(path: Path) -> list[Pinned]:
 
 @contextmanager
 def _opened(path: Path) -> Iterator[WorldFile]:
-    """Opens the world file to write into it, also while a node does."""
+    """Open the world database for writing without locking the data directory, so that the node may be running.
+
+    A format 1 directory is migrated first, which does require the node to be stopped.
+    """
     check_data_dir(path)
     if needs_migration(path):
         DataDir.open(path).close()
@@ -87,7 +97,10 @@ def _opened(path: Path) -> Iterator[WorldFile]:
 
 
 def _needed_by(world: WorldFile, target: str) -> tuple[list[BlobRef], bool]:
-    """Returns a block, a snapshot or another blob with all that it needs; True when the block's snapshot is gone."""
+    """Return the blobs that a pin of ``target`` must protect, and whether a block's snapshot had to be left out.
+
+    The first reference is the target itself. A block's snapshot is left out if it is no longer stored completely.
+    """
     if is_hash(target):
         row = find_block_row(world, target)
     elif target.isdecimal() and len(target) < 19:
@@ -105,18 +118,18 @@ def _needed_by(world: WorldFile, target: str) -> tuple[list[BlobRef], bool]:
             snapshot = _with_parts(world, block.snapshot_ref)
         except BlobNotFound:
             return links, True
-        # Its removal may have begun.
+        # Retention may have started to delete the snapshot.
         is_whole = world.has(*(link.blob_hash for link in snapshot))
         return [*links, *(snapshot if is_whole else ())], not is_whole
     return _with_parts(world, target), False
 
 
 def _with_parts(world: WorldFile, blob_hash: str) -> list[BlobRef]:
-    """Returns a blob, and if it is the manifest of a snapshot the chunks that this names."""
+    """Return a reference to a blob, followed by references to its chunks if it is a snapshot manifest."""
     data = world.get(blob_hash)
     try:
         manifest = decode(SnapshotManifest, data, limit=MANIFEST_LIMIT)
-    except AgentWorldError:  # it is something else
+    except AgentWorldError:  # the blob is not a manifest
         return [BlobRef(blob_hash, "blob", 0)]
     chunks = (BlobRef(chunk.content_hash, "chunk", manifest.epoch) for chunk in manifest.chunks)
     return [BlobRef(blob_hash, "manifest", manifest.epoch), *chunks]

@@ -1,7 +1,7 @@
-"""Repair of a data folder, from replicas and by executing its blocks again.
+"""Repair a data directory, by fetching blobs from replicas and by executing its blocks again.
 
-Opening the folder has left out what cannot be read. All else follows from the blocks; and whatever is put in place
-hashes to the id that they ask for, wherever it came from.
+Opening the directory already rebuilds a damaged database from its readable parts. The blocks then determine which blobs
+are required. Every restored blob must match the content id that a block refers to, so the replicas need not be trusted.
 """
 
 from __future__ import annotations
@@ -37,8 +37,9 @@ from agentworld_node.storage.world_file import WorldFile
 
 log = logging.getLogger(__name__)
 
+# The keys of ``RepairReport.mended`` that do not count blobs.
 BLOCKS, ROWS = COUNTED = ("blocks", "rows")
-ROUNDS = 5  # a mended manifest tells which chunks are missing, a mended block which rows
+ROUNDS = 5  # each round can reveal more: a restored manifest its missing chunks, and a restored block its rows
 NEW_VOTE_RECORD = (
     "the vote record cannot be repaired. Put votes.sqlite back if you have it; otherwise repeat this "
     "with --votes-lost, and the validator recovers its votes from the other members before it signs again"
@@ -51,10 +52,11 @@ GO_ON_WITHOUT = (
 
 @dataclass(frozen=True, kw_only=True)
 class RepairReport:
-    """What a repair has found and left.
+    """The result of a repair, with the check reports from before and after it.
 
-    ``mended`` counts blobs by where they came from, ``execution`` or the name of a source, and besides ``blocks`` that
-    were gone and ``rows`` that did not fit them. ``notes`` say why something could not be tried, and what to do.
+    ``mended`` counts the restored blobs by origin: ``execution``, or the name of a source. It also counts the
+    ``blocks`` that were fetched again, and the index ``rows`` that were rewritten. ``notes`` explains the steps that
+    could not be tried, and how the user can proceed.
     """
 
     before: CheckReport
@@ -63,7 +65,7 @@ class RepairReport:
     notes: tuple[str, ...]
 
     def as_dict(self) -> dict[str, object]:
-        """Returns plain data for JSON."""
+        """Return the report as a JSON-serializable dict."""
         return {
             "mended": self.mended,
             "notes": list(self.notes),
@@ -81,12 +83,14 @@ async def repair(
     votes_lost: bool = False,
     files: FileSystem = LOCAL_FILES,
 ) -> RepairReport:
-    """Mends the data folder of a node that does not run, as far as its blocks and the sources allow.
+    """Repair the data directory of a stopped node, as far as its own blocks and the sources allow.
 
-    ``genesis`` is needed where the folder has lost its own copy, ``sandbox`` where the world has modules. ``sources``
-    are others who may have the blobs, by name; none of them is trusted. With ``votes_lost`` the node may begin a new
-    file of votes. Raises what opening the folder raises, InvalidField for a genesis of another world, and StorageFull
-    or StorageFailed when the disk refuses.
+    ``genesis`` is needed if the directory has lost its own copy, and ``sandbox`` if the world has modules. ``sources``
+    maps names to untrusted replicas that may have the missing blobs. ``votes_lost`` allows the repair to start a new,
+    empty vote database.
+
+    Raises InvalidField if the genesis belongs to a different world, StorageFull or StorageFailed if a write fails, and
+    the errors of opening the data directory.
     """
     before = check(path, files=files)
     if before.is_whole and not before.damaged_unreferenced:
@@ -101,7 +105,7 @@ async def repair(
         rounds = 0
         while rounds < ROUNDS and await repairer.round(folder.world):
             rounds += 1
-        last = folder.votes.highest - 1  # whoever signs for a height has committed the one before
+        last = folder.votes.highest - 1  # a validator that has signed for a height had committed the previous one
         genesis = repairer.known_genesis(folder.world)
     if genesis is not None and last > 0:
         await repairer.regain_blocks(path, genesis, last, files=files)
@@ -118,7 +122,7 @@ async def repair(
 
 
 class _Repairer:
-    """Does one round after the other; ``mended`` and ``notes`` are those of all rounds."""
+    """Runs the steps of a repair, and accumulates the counts (``mended``) and the ``notes`` for the report."""
 
     def __init__(self, *, genesis: Genesis | None, sources: dict[str, WorldSource], sandbox: Sandbox | None):
         self._genesis = genesis
@@ -128,7 +132,7 @@ class _Repairer:
         self.notes: list[str] = []
 
     async def round(self, world: WorldFile) -> bool:
-        """Mends what is wrong with a world file, as far as it is known; True when that has changed anything."""
+        """Find and fix the currently detectable problems in a world database, and return whether anything changed."""
         inventory, before = Inventory(world), self.mended.total()
         inventory.examine()
         is_changed = world.delete(item.hash for item in inventory.findings() if item.kind == UNREFERENCED) > 0
@@ -149,14 +153,14 @@ class _Repairer:
 
     @contextmanager
     def _noting(self, what: str) -> Iterator[None]:
-        """Goes on behind what fails, with a note."""
+        """Add an error inside the block to the report's notes, prefixed with ``description``, instead of raising it."""
         try:
             yield
         except AgentWorldError as error:
             self.notes.append(f"{what}: {error}")
 
     async def _ask(self, name: str, inventory: Inventory) -> None:
-        """Takes from a source what it has of the blobs that are damaged or missing."""
+        """Fetch the damaged and missing blobs from the source ``name``. A source that fails is not asked again."""
         for finding in inventory.findings():
             try:
                 data = await self._sources[name].blob(finding.hash)
@@ -174,7 +178,9 @@ class _Repairer:
                 self.notes.append(f"{name} has other bytes for {finding.hash}")
 
     def _execute(self, inventory: Inventory) -> None:
-        """Executes those blocks again that gave what is damaged or missing, each from the snapshot before it."""
+        """Recompute damaged and missing results and snapshots, by replaying their blocks from the preceding
+        snapshot.
+        """
         wrong = defaultdict[str, set[int]](set)
         for item in inventory.findings():
             wrong[item.kind].add(item.height)
@@ -192,18 +198,19 @@ class _Repairer:
                 continue
             with self._noting(f"the blocks up to {max(here)} cannot be executed again"):
                 chain = recovery.start_chain(heights=starts[: starts.index(start) + 1])
-                # None behind one that is not here.
+                # Stop before the first block that is itself damaged or missing.
                 last = min([max(here), *(height - 1 for height in lost if height > chain.height)])
                 for bundle, execution in islice(recovery.replay(chain), last - chain.height):
                     world_id, height = bundle.block.world_id, bundle.block.height
                     self.mended["execution"] += inventory.mend(execution.blobs)
                     if height in cuts:
-                        # Also what earlier snapshots had already.
+                        # Build the full snapshot, because the execution omits the chunks that it shares with earlier
+                        # ones.
                         cut = build_snapshot(execution.tree, world_id=world_id, height=height, since=Tree.empty())
                         self.mended["execution"] += inventory.mend(cut.blobs)
 
     def known_genesis(self, world: WorldFile) -> Genesis | None:
-        """Returns the genesis document that was given, or that of the folder."""
+        """Return the genesis that the user gave, or else the stored one. Return None if neither is available."""
         if self._genesis is not None or (found := world.fact(GENESIS)) is None:
             return self._genesis
         try:
@@ -212,9 +219,10 @@ class _Repairer:
             return None
 
     async def regain_blocks(self, path: Path, genesis: Genesis, last: int, *, files: FileSystem) -> None:
-        """Opens the folder as its node does, which forgets the newest blocks from one on that is not here whole.
+        """Fetch the lost newest blocks, up to height ``last_height``, from the sources that have them.
 
-        Those up to the last one come from the sources, if they have them.
+        The ledger is opened as at a node's startup, which drops the first unreadable block after the snapshot and all
+        later ones.
         """
         with self._noting("the node cannot start"):
             ledger = Ledger.open(path, genesis, sandbox=self._sandbox, files=files)
@@ -228,7 +236,10 @@ class _Repairer:
                 await ledger.wait_until_idle()
 
     def votes_alone(self, path: Path, *, files: FileSystem) -> bool:
-        """True when the newest directory has one member: what it signed binds only the blocks that are here."""
+        """Return whether the latest membership directory has only one member.
+
+        Such a validator may start a new vote database safely, because its earlier votes only affect its own blocks.
+        """
         members = 0
         with (
             self._noting("who votes in this world cannot be found out"),
@@ -241,6 +252,6 @@ class _Repairer:
         return members == 1
 
     def begin_votes(self, path: Path, *, files: FileSystem) -> None:
-        """Lets the node begin anew with its votes."""
+        """Set the vote database aside, and create an empty one."""
         DataDir.open(path, reset_votes=True, files=files).close()
         self.notes.append("a new file of votes was begun; what is left of the old one stays beside it")
