@@ -39,7 +39,7 @@ def test_a_data_folder_is_whole_and_stays_as_it_is(stopped: Path) -> None:
     data = stopped / "nodes" / "relic-0" / "data"
     before = files_below(data)
     report = check(data)
-    assert (report.is_whole, report.height, report.snapshots, report.unreferenced.blobs) == (True, 10, (4, 8), 0)
+    assert (report.is_intact, report.height, report.snapshots, report.unreferenced.blobs) == (True, 10, (4, 8), 0)
     assert [(item.pin.height, item.pin.note) for item in list_pins(data)] == [(4, "kept")]
     assert files_below(data) == before
 
@@ -96,7 +96,7 @@ def test_nodes_of_the_release_read_the_configuration_that_is_written_today(stopp
 async def test_an_archive_is_imported(release: Path, tmp_path: Path) -> None:
     report = await import_archive(release / "export.tar", tmp_path / "data", sandbox=WasmSandbox())
     assert (report.height, report.state_root) == (10, STATE_ROOTS[release])
-    assert (await asyncio.to_thread(check, tmp_path / "data")).is_whole
+    assert (await asyncio.to_thread(check, tmp_path / "data")).is_intact
 
 
 def test_a_world_goes_on(release: Path, relic: Relic) -> None:

@@ -21,7 +21,7 @@ from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
 from agentworld_node.storage.format_v1 import needs_migration
 from agentworld_node.storage.votes_file import VotesFile
 
-KEPT_FINDINGS, KEPT_PROBLEMS = 1_000, 100
+MAX_REPORTED_FINDINGS, MAX_REPORTED_PROBLEMS = 1_000, 100
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -63,18 +63,18 @@ class CheckReport:
     first: int = 1
 
     @property
-    def is_whole(self) -> bool:
+    def is_intact(self) -> bool:
         """Whether all required data is present and correct, including the vote database."""
-        return not (self.is_mendable or self.votes_problem)
+        return not (self.needs_repair or self.votes_problem)
 
     @property
-    def is_mendable(self) -> bool:
+    def needs_repair(self) -> bool:
         """Whether blobs, index rows or blocks are damaged or missing, which a repair may be able to fix."""
         return bool(self.damaged or self.missing or self.index_problem_count or self.log_problem)
 
     def as_dict(self) -> dict[str, object]:
         """Return the report as a JSON-serializable dict."""
-        return {"whole": self.is_whole, **dataclasses.asdict(self)}
+        return {"whole": self.is_intact, **dataclasses.asdict(self)}
 
 
 def check(path: Path, *, files: FileSystem = LOCAL_FILES) -> CheckReport:
@@ -86,7 +86,7 @@ def check(path: Path, *, files: FileSystem = LOCAL_FILES) -> CheckReport:
     try:
         with read_stopped_world(path, files=files) as world:
             world.examine()
-            report = _look_into(Inventory(world))
+            report = _check_inventory(Inventory(world))
             has_voted = needs_migration(path) or world.fact(VOTED)
     except WorldFileDamaged as error:
         report, has_voted = CheckReport(log_problem=str(error)), False
@@ -94,11 +94,9 @@ def check(path: Path, *, files: FileSystem = LOCAL_FILES) -> CheckReport:
         with read_votes(path, exclusive=True) if has_voted else VotesFile.temporary() as votes:
             # A validator that has signed for a height had committed the previous one, so the ledger must reach that
             # far.
-            if (signed := votes.highest) > report.height + 1:
-                gone = (
-                    f"the blocks after {report.height} are gone, up to {signed - 1}: this node has signed for {signed}"
-                )
-                report = dataclasses.replace(report, log_problem=gone)
+            if (signed_height := votes.highest) > report.height + 1:
+                problem = f"the blocks after {report.height} are gone, up to {signed_height - 1}: this node has signed for {signed_height}"
+                report = dataclasses.replace(report, log_problem=problem)
     except StorageFailed as error:
         report = dataclasses.replace(report, votes_problem=str(error))
     try:
@@ -108,14 +106,14 @@ def check(path: Path, *, files: FileSystem = LOCAL_FILES) -> CheckReport:
     return dataclasses.replace(report, waiting=0 if pool is None else len(pool[1]))
 
 
-def _look_into(inventory: Inventory) -> CheckReport:
+def _check_inventory(inventory: Inventory) -> CheckReport:
     """Verify every stored blob, and return a report of the problems in the world database."""
     inventory.examine()
     counts: Counter[str] = Counter()
     findings: list[Finding] = []
     for finding in inventory.findings():
         counts[UNREFERENCED if finding.kind == UNREFERENCED else finding.problem] += 1
-        if len(findings) < KEPT_FINDINGS:
+        if len(findings) < MAX_REPORTED_FINDINGS:
             findings.append(finding)
     return CheckReport(
         height=inventory.height,
@@ -127,7 +125,7 @@ def _look_into(inventory: Inventory) -> CheckReport:
         missing=counts[Problem.missing],
         damaged_unreferenced=counts[UNREFERENCED],
         findings=tuple(findings),
-        index_problems=tuple(inventory.problems[:KEPT_PROBLEMS]),
+        index_problems=tuple(inventory.problems[:MAX_REPORTED_PROBLEMS]),
         index_problem_count=len(inventory.problems),
         first=inventory.first,
     )

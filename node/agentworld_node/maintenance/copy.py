@@ -16,7 +16,7 @@ from agentworld_node.storage.format_v1 import install_guard
 from agentworld_node.storage.world_file import WORLD_DB, WorldFile
 
 
-def copy_folder(path: Path, target: Path, *, files: FileSystem = LOCAL_FILES) -> int:
+def copy_data_dir(path: Path, target: Path, *, files: FileSystem = LOCAL_FILES) -> int:
     """Copy a data directory to ``target``, sync the copy, and return its size in bytes.
 
     Caches that the node can recompute, such as past states, are not copied. Raises InvalidField unless the target is

@@ -21,7 +21,7 @@ from agentworld_node.storage.errors import StorageFull
 from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
 from agentworld_node.storage.world_file import WorldFile
 
-AT_ONCE = 4096
+MAX_BATCH_SIZE = 4096
 """The maximum number of blobs that one transaction deletes, and of database pages that it releases."""
 
 
@@ -60,53 +60,53 @@ def collect(
     the errors of opening the data directory.
     """
     check_data_dir(path)
-    with read_stopped_world(path, files=files) if dry_run else _opened(path, files=files) as world:
+    with read_stopped_world(path, files=files) if dry_run else _open_for_writing(path, files=files) as world:
         inventory = Inventory(world)
-        if inventory.unread:
+        if inventory.unreadable_snapshots:
             raise StateMismatch(
-                f"what may go cannot be found out: the snapshot of height {inventory.unread[0]} cannot be read",
+                f"what may go cannot be found out: the snapshot of height {inventory.unreadable_snapshots[0]} cannot be read",
                 field="--node-data",
                 value=path,
                 remedy=f"mend it first: agentworld store repair --node-data {shlex.quote(str(path))}",
             )
         before = inventory.amount()
-        removed = inventory.choose(None if max_bytes is None else before.bytes - max_bytes)
+        removed = inventory.select_garbage(None if max_bytes is None else before.bytes - max_bytes)
         if not dry_run:
-            _remove(world, inventory)
+            _delete_selected(world, inventory)
     left = Amount(before.blobs - removed.blobs, before.bytes - removed.bytes)
     return CollectReport(removed=removed, left=left, max_bytes=max_bytes, dry_run=dry_run)
 
 
-def _remove(world: WorldFile, inventory: Inventory) -> None:
+def _delete_selected(world: WorldFile, inventory: Inventory) -> None:
     """Delete the blobs that the inventory has selected, and return all free pages to the file system."""
-    step, names = AT_ONCE, [""]
-    while names or world.free_fraction > 0:
+    batch_size, blob_hashes = MAX_BATCH_SIZE, [""]
+    while blob_hashes or world.free_fraction > 0:
         try:
             with world.transaction(durable=False):
-                names = inventory.take(step)
-                world.delete(names)
-                world.shrink(pages=step)
+                blob_hashes = inventory.pop_garbage(batch_size)
+                world.delete(blob_hashes)
+                world.shrink(pages=batch_size)
         except StorageFull:
-            if step == 1:
+            if batch_size == 1:
                 raise
-            step = max(1, step // 4)
+            batch_size = max(1, batch_size // 4)
         else:
-            step = min(2 * step, AT_ONCE)
+            batch_size = min(2 * batch_size, MAX_BATCH_SIZE)
         world.checkpoint()
 
 
 @contextmanager
-def _opened(path: Path, *, files: FileSystem) -> Iterator[WorldFile]:
+def _open_for_writing(path: Path, *, files: FileSystem) -> Iterator[WorldFile]:
     """Open a data directory for writing, and yield its world database.
 
     If the disk is too full for that, the cache of past states is deleted first; the node recomputes it.
     """
     try:
-        folder = DataDir.open(path, files=files)
+        data_dir = DataDir.open(path, files=files)
     except StorageFull:
         if not (path / STATES).exists():
             raise
         shutil.rmtree(path / STATES)
-        folder = DataDir.open(path, files=files)
-    with folder:
-        yield folder.world
+        data_dir = DataDir.open(path, files=files)
+    with data_dir:
+        yield data_dir.world

@@ -27,11 +27,11 @@ CREATE TEMP TABLE needed (hash BLOB PRIMARY KEY, kind TEXT NOT NULL, height INTE
 CREATE TEMP TABLE wrong (number INTEGER PRIMARY KEY, hash BLOB NOT NULL UNIQUE, problem TEXT NOT NULL);
 CREATE TEMP TABLE going (number INTEGER PRIMARY KEY, hash BLOB NOT NULL, size INTEGER NOT NULL, before INTEGER);
 """
-_MISSING = """
+_RECORD_MISSING = """
 INSERT OR IGNORE INTO temp.wrong (hash, problem)
 SELECT hash, 'missing' FROM temp.needed WHERE hash NOT IN (SELECT hash FROM blobs) ORDER BY height
 """
-_GOING = """
+_SELECT_GARBAGE = """
 INSERT INTO temp.going SELECT row_number() OVER lying, hash, size, sum(size) OVER lying - size
 FROM blobs WHERE hash NOT IN (SELECT hash FROM temp.needed) WINDOW lying AS (ORDER BY place, start)
 """
@@ -83,69 +83,74 @@ class Inventory:
         self.height = self.first - 1
         # A node that does not have the blocks from height 1 needs at least the snapshot from which it started.
         self.snapshots = world.snapshots() or ([world.fact(BEGUN_AT) or self.first] if self.first > 1 else [])
-        self.unread: list[int] = []
+        self.unreadable_snapshots: list[int] = []
         self.problems: list[str] = []
-        self.right_rows: list[BlockRow] = []
-        with world.raw_connection() as tables:
-            tables.executescript(_TABLES)
-            tables.execute("BEGIN")
+        self.corrected_rows: list[BlockRow] = []
+        with world.raw_connection() as connection:
+            connection.executescript(_TABLES)
+            connection.execute("BEGIN")
             # If a blob is required for several reasons, the first one is kept.
-            rows = ((bytes.fromhex(name), kind, height) for name, kind, height in self._needed())
-            tables.executemany("INSERT OR IGNORE INTO temp.needed VALUES (?, ?, ?)", rows)
-            tables.execute("INSERT OR IGNORE INTO temp.needed SELECT hash, kind, height FROM pinned")
-            tables.execute("COMMIT")
+            rows = ((bytes.fromhex(blob_hash), kind, height) for blob_hash, kind, height in self._required_blobs())
+            connection.executemany("INSERT OR IGNORE INTO temp.needed VALUES (?, ?, ?)", rows)
+            connection.execute("INSERT OR IGNORE INTO temp.needed SELECT hash, kind, height FROM pinned")
+            connection.execute("COMMIT")
 
-    def _needed(self) -> Iterator[BlobRef]:
+    def _required_blobs(self) -> Iterator[BlobRef]:
         """Yield all required blobs except for pinned ones, and record problems with the index rows along the way."""
         if (genesis := self.world.fact(GENESIS)) is not None:
             yield BlobRef(genesis, "genesis", 0)
-        parent = ""
+        parent_hash = ""
         for row in self.world.blocks(self.first):
             if row.height != self.height + 1:
                 self.problems.append(f"the blocks {self.height + 1} to {row.height - 1} are not there")
-                parent = ""
+                parent_hash = ""
             self.height = row.height
             try:
                 block = read_block(self.world, row)
             except AgentWorldError:
                 # The block is unreadable. It is reported later, with all other damaged or missing blobs.
                 parts = ((row.block_hash, "block"), (row.batch_hash, "batch"), (row.certificate_hash, "certificate"))
-                yield from (BlobRef(name, kind, row.height) for name, kind in parts)
+                yield from (BlobRef(blob_hash, kind, row.height) for blob_hash, kind in parts)
             else:
-                if parent not in ("", block.prev_block_hash):
+                if parent_hash not in ("", block.prev_block_hash):
                     self.problems.append(f"block {row.height} does not follow the one before it")
-                yield from block_refs(self._right_row(row, block), block)
-                yield from self._snapshot(block)
-            parent = row.block_hash
+                yield from block_refs(self._check_row(row, block), block)
+                yield from self._snapshot_refs(block)
+            parent_hash = row.block_hash
         for height in self.snapshots:
             if not self.first <= height <= self.height:
                 self.problems.append(f"there is a snapshot of height {height}, and no such block")
         # This includes the membership directories that blocks below the first height have carried.
         yield from (BlobRef(row.hash, "directory", row.effective_height) for row in self.world.directories())
 
-    def _right_row(self, row: BlockRow, block: WorldBlock) -> BlockRow:
+    def _check_row(self, row: BlockRow, block: WorldBlock) -> BlockRow:
         """Return the index row that a block should have.
 
         A problem is recorded if the stored row differs, or if the block's receipts or membership directory are not
         indexed.
         """
-        right, whole = row._replace(batch_hash=block.action_root, term=block.term, time_ms=block.timestamp_ms), True
+        expected, is_indexed = (
+            row._replace(batch_hash=block.action_root, term=block.term, time_ms=block.timestamp_ms),
+            True,
+        )
         with contextlib.suppress(BlobNotFound, BlobCorrupt):
             receipts = read_receipts(self.world, block)
-            right = right._replace(actions=len(receipts), refusals=sum(not item.ok for item in receipts))
-            places = self.world.locate_actions(item.action_id for item in receipts)
+            expected = expected._replace(actions=len(receipts), refusals=sum(not item.ok for item in receipts))
+            locations = self.world.locate_actions(item.action_id for item in receipts)
             # The row of a repeated action points to its earlier execution, so an earlier location is valid too.
-            late = (row.height, len(receipts))
-            whole = all(places.get(item.action_id, late) <= (row.height, item.position) for item in receipts)
+            past_end = (row.height, len(receipts))
+            is_indexed = all(
+                locations.get(item.action_id, past_end) <= (row.height, item.position) for item in receipts
+            )
         if (change := block.directory_change) is not None:
-            known = {(item.epoch, item.effective_height) for item in self.world.directories()}
-            whole = whole and (change.epoch, change.effective_height) in known
-        if not whole or right != row:
+            directories = {(item.epoch, item.effective_height) for item in self.world.directories()}
+            is_indexed = is_indexed and (change.epoch, change.effective_height) in directories
+        if not is_indexed or expected != row:
             self.problems.append(f"the rows of block {row.height} are not what it says")
-            self.right_rows.append(right)
-        return right
+            self.corrected_rows.append(expected)
+        return expected
 
-    def _snapshot(self, block: WorldBlock) -> Iterator[BlobRef]:
+    def _snapshot_refs(self, block: WorldBlock) -> Iterator[BlobRef]:
         """Yield the manifest and chunks of a block's snapshot, unless it is older than the retained ones."""
         reference, height = block.snapshot_ref, block.height
         # A snapshot after the newest recorded one may still be completed. Its stored blobs are kept, but its absent
@@ -153,19 +158,19 @@ class Inventory:
         is_newer = height > max(self.snapshots, default=0)
         if reference is None or not (is_newer or height in self.snapshots):
             return
-        links = [BlobRef(reference, "manifest", height)]
+        refs = [BlobRef(reference, "manifest", height)]
         try:
             manifest = load_manifest(reference, self.world.get)
-            links += [BlobRef(chunk.content_hash, "chunk", height) for chunk in manifest.chunks]
+            refs += [BlobRef(chunk.content_hash, "chunk", height) for chunk in manifest.chunks]
         except AgentWorldError:
-            self.unread += [] if is_newer else [height]
-        yield from (link for link in links if not is_newer or self.world.has(link.blob_hash))
+            self.unreadable_snapshots += [] if is_newer else [height]
+        yield from (ref for ref in refs if not is_newer or self.world.has(ref.blob_hash))
 
     def examine(self) -> None:
         """Read every blob, and record the damaged and missing ones for ``findings``."""
-        for name in self.world.damaged():
-            self._execute("INSERT INTO temp.wrong (hash, problem) VALUES (?, 'damaged')", bytes.fromhex(name))
-        self._execute(_MISSING)
+        for blob_hash in self.world.damaged():
+            self._execute("INSERT INTO temp.wrong (hash, problem) VALUES (?, 'damaged')", bytes.fromhex(blob_hash))
+        self._execute(_RECORD_MISSING)
 
     def findings(self) -> Iterator[Finding]:
         """Yield the damaged and missing blobs that ``verify_blobs`` has found, and that are not repaired yet.
@@ -174,40 +179,44 @@ class Inventory:
         """
         last = 0
         while rows := self._execute(_FINDINGS, last):
-            for _, name, problem, kind, height in rows:
-                yield Finding(name.hex(), Problem(problem), kind, height)
+            for _, key, problem, kind, height in rows:
+                yield Finding(key.hex(), Problem(problem), kind, height)
             last = rows[-1][0]
 
-    def mend(self, blobs: Mapping[str, bytes]) -> int:
+    def restore_blobs(self, blobs: Mapping[str, bytes]) -> int:
         """Store the given blobs if they were found to be damaged or missing, and return how many were stored."""
         query = "DELETE FROM temp.wrong WHERE hash = ?"
-        with self.world.raw_connection() as tables:
-            wrong = [data for name, data in blobs.items() if tables.execute(query, (bytes.fromhex(name),)).rowcount]
-        self.world.put(wrong)
-        return len(wrong)
+        with self.world.raw_connection() as connection:
+            restored = [
+                data
+                for blob_hash, data in blobs.items()
+                if connection.execute(query, (bytes.fromhex(blob_hash),)).rowcount
+            ]
+        self.world.put(restored)
+        return len(restored)
 
-    def choose(self, excess: int | None) -> Amount:
+    def select_garbage(self, excess_bytes: int | None) -> Amount:
         """Select unreferenced blobs for deletion, oldest first, and return their number and size.
 
         The selection stops once it has at least ``excess_bytes`` bytes. With None, all unreferenced blobs are selected.
         """
-        self._execute(_GOING)
-        if excess is not None:
-            self._execute("DELETE FROM temp.going WHERE before >= ?", excess)
+        self._execute(_SELECT_GARBAGE)
+        if excess_bytes is not None:
+            self._execute("DELETE FROM temp.going WHERE before >= ?", excess_bytes)
         return Amount(*self._execute("SELECT count(*), coalesce(sum(size), 0) FROM temp.going")[0])
 
-    def take(self, count: int) -> list[str]:
+    def pop_garbage(self, count: int) -> list[str]:
         """Remove up to ``count`` blobs from the selection for deletion, and return their content ids."""
         rows = self._execute("SELECT number, hash FROM temp.going ORDER BY number LIMIT ?", count)
         if rows:
             self._execute("DELETE FROM temp.going WHERE number <= ?", rows[-1][0])
-        return [name.hex() for _, name in rows]
+        return [key.hex() for _, key in rows]
 
     def amount(self, *, unreferenced: bool = False) -> Amount:
         """Return the number and size of all stored blobs, or only of the unreferenced ones."""
-        which = "WHERE hash NOT IN (SELECT hash FROM temp.needed)" if unreferenced else ""
-        return Amount(*self._execute(f"SELECT count(*), coalesce(sum(size), 0) FROM blobs {which}")[0])  # noqa: S608
+        condition = "WHERE hash NOT IN (SELECT hash FROM temp.needed)" if unreferenced else ""
+        return Amount(*self._execute(f"SELECT count(*), coalesce(sum(size), 0) FROM blobs {condition}")[0])  # noqa: S608
 
     def _execute(self, query: str, *values: object) -> list[Any]:
-        with self.world.raw_connection() as tables:
-            return tables.execute(query, values).fetchall()
+        with self.world.raw_connection() as connection:
+            return connection.execute(query, values).fetchall()

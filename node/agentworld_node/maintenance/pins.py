@@ -23,11 +23,11 @@ from agentworld_node.storage.errors import BlobNotFound
 from agentworld_node.storage.format_v1 import needs_migration
 from agentworld_node.storage.world_file import WORLD_DB, BlobRef, Pin, WorldFile
 
-MAX_NOTE = 200
+MAX_NOTE_LENGTH = 200
 
 
 @dataclass(frozen=True, kw_only=True)
-class Pinned:
+class PinInfo:
     """A pin, and the number of blobs that it protects.
 
     ``without_snapshot`` is set if the pinned block has a snapshot that is no longer stored, and so was not pinned.
@@ -42,32 +42,32 @@ class Pinned:
         return {**self.pin._asdict(), "blobs": self.blobs, "without_snapshot": self.without_snapshot}
 
 
-def add_pin(path: Path, target: str, *, note: str = "") -> Pinned:
+def add_pin(path: Path, target: str, *, note: str = "") -> PinInfo:
     """Pin a block by height or hash, a snapshot by the hash of its manifest, or any other blob by its hash.
 
     Raises InvalidField if the target is neither a height nor a hash or the note is too long, NotFound if the target is
     not stored, BlobCorrupt if a part of it is damaged, TooManyPins at the limit, and Busy if the database stays locked.
     """
-    if len(note) > MAX_NOTE:
-        raise InvalidField(f"may have {MAX_NOTE} characters", field="--note", value=len(note))
-    with _opened(path) as world:
-        links, without_snapshot = _needed_by(world, target)
-        names = [link.blob_hash for link in links]
-        for damaged in world.missing_or_corrupt(names)[:1]:
+    if len(note) > MAX_NOTE_LENGTH:
+        raise InvalidField(f"may have {MAX_NOTE_LENGTH} characters", field="--note", value=len(note))
+    with _open_for_writing(path) as world:
+        refs, without_snapshot = _blobs_to_pin(world, target)
+        blob_hashes = [ref.blob_hash for ref in refs]
+        for damaged in world.missing_or_corrupt(blob_hashes)[:1]:
             world.get(damaged)
-        root = links[0]
+        root = refs[0]
         pin = Pin(root.blob_hash, root.kind, root.height, note, unix_ms())
         with world.transaction():
             # A running node may have deleted some of the blobs since the check above. It cannot do so during this
             # transaction, and afterwards the pin protects them.
-            if gone := world.lacking(names):
-                raise BlobNotFound(gone[0])
-            return Pinned(pin=pin, blobs=world.pin(pin, links), without_snapshot=without_snapshot)
+            if missing := world.lacking(blob_hashes):
+                raise BlobNotFound(missing[0])
+            return PinInfo(pin=pin, blobs=world.pin(pin, refs), without_snapshot=without_snapshot)
 
 
 def remove_pin(path: Path, target: str) -> Pin:
     """Delete a pin by its hash or its block's height, and return it. Raises NotFound if there is no such pin."""
-    with _opened(path) as world:
+    with _open_for_writing(path) as world:
         for pin in world.pins():
             if pin.hash == target or (pin.kind == "block" and target == str(pin.height)):
                 world.unpin(pin.hash)
@@ -76,15 +76,15 @@ def remove_pin(path: Path, target: str) -> Pin:
     raise NotFound("is not pinned", field="pin", value=target, remedy=remedy)
 
 
-def list_pins(path: Path) -> list[Pinned]:
+def list_pins(path: Path) -> list[PinInfo]:
     """Return all pins of a data directory, sorted by content id, without modifying the directory."""
     check_data_dir(path)
     with read_world(path) as world:
-        return [Pinned(pin=pin, blobs=world.count_pinned(pin.hash)) for pin in world.pins()]
+        return [PinInfo(pin=pin, blobs=world.count_pinned(pin.hash)) for pin in world.pins()]
 
 
 @contextmanager
-def _opened(path: Path) -> Iterator[WorldFile]:
+def _open_for_writing(path: Path) -> Iterator[WorldFile]:
     """Open the world database for writing without locking the data directory, so that the node may be running.
 
     A format 1 directory is migrated first, which does require the node to be stopped.
@@ -96,7 +96,7 @@ def _opened(path: Path) -> Iterator[WorldFile]:
         yield world
 
 
-def _needed_by(world: WorldFile, target: str) -> tuple[list[BlobRef], bool]:
+def _blobs_to_pin(world: WorldFile, target: str) -> tuple[list[BlobRef], bool]:
     """Return the blobs that a pin of ``target`` must protect, and whether a block's snapshot had to be left out.
 
     The first reference is the target itself. A block's snapshot is left out if it is no longer stored completely.
@@ -111,20 +111,20 @@ def _needed_by(world: WorldFile, target: str) -> tuple[list[BlobRef], bool]:
         raise InvalidField("is neither a height nor a content id", field="pin", value=target)
     if row is not None:
         block = read_block(world, row)
-        links = block_refs(row, block)
+        refs = block_refs(row, block)
         if block.snapshot_ref is None:
-            return links, False
+            return refs, False
         try:
-            snapshot = _with_parts(world, block.snapshot_ref)
+            snapshot = _blob_with_chunks(world, block.snapshot_ref)
         except BlobNotFound:
-            return links, True
+            return refs, True
         # Retention may have started to delete the snapshot.
-        is_whole = world.has(*(link.blob_hash for link in snapshot))
-        return [*links, *(snapshot if is_whole else ())], not is_whole
-    return _with_parts(world, target), False
+        is_complete = world.has(*(ref.blob_hash for ref in snapshot))
+        return [*refs, *(snapshot if is_complete else ())], not is_complete
+    return _blob_with_chunks(world, target), False
 
 
-def _with_parts(world: WorldFile, blob_hash: str) -> list[BlobRef]:
+def _blob_with_chunks(world: WorldFile, blob_hash: str) -> list[BlobRef]:
     """Return a reference to a blob, followed by references to its chunks if it is a snapshot manifest."""
     data = world.get(blob_hash)
     try:

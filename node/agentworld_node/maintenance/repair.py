@@ -38,13 +38,13 @@ from agentworld_node.storage.world_file import WorldFile
 log = logging.getLogger(__name__)
 
 # The keys of ``RepairReport.mended`` that do not count blobs.
-BLOCKS, ROWS = COUNTED = ("blocks", "rows")
-ROUNDS = 5  # each round can reveal more: a restored manifest its missing chunks, and a restored block its rows
-NEW_VOTE_RECORD = (
+BLOCKS, ROWS = NON_BLOB_COUNTERS = ("blocks", "rows")
+MAX_ROUNDS = 5  # each round can reveal more: a restored manifest its missing chunks, and a restored block its rows
+LOST_VOTES_ADVICE = (
     "the vote record cannot be repaired. Put votes.sqlite back if you have it; otherwise repeat this "
     "with --votes-lost, and the validator recovers its votes from the other members before it signs again"
 )
-GO_ON_WITHOUT = (
+LOST_BLOCKS_ADVICE = (
     "When the node starts, it takes them from its peers or the bucket. If it then waits, as nobody has them any more, "
     "repeat this with --votes-lost: the validator then continues without them, and they are permanently lost"
 )
@@ -93,30 +93,32 @@ async def repair(
     the errors of opening the data directory.
     """
     before = check(path, files=files)
-    if before.is_whole and not before.damaged_unreferenced:
+    if before.is_intact and not before.damaged_unreferenced:
         return RepairReport(before=before, after=before, mended={}, notes=())
     repairer = _Repairer(genesis=genesis, sources=dict(sources or {}), sandbox=sandbox)
     if before.votes_problem:
-        if not (votes_lost or repairer.votes_alone(path, files=files)):
-            return RepairReport(before=before, after=before, mended={}, notes=(*repairer.notes, NEW_VOTE_RECORD))
-        repairer.begin_votes(path, files=files)
-    expected = None if genesis is None else genesis_hash(genesis)
-    with DataDir.open(path, genesis_hash=expected, force_check=True, files=files) as folder:
+        if not (votes_lost or repairer.is_sole_member(path, files=files)):
+            return RepairReport(before=before, after=before, mended={}, notes=(*repairer.notes, LOST_VOTES_ADVICE))
+        repairer.reset_votes(path, files=files)
+    expected_genesis = None if genesis is None else genesis_hash(genesis)
+    with DataDir.open(path, genesis_hash=expected_genesis, force_check=True, files=files) as data_dir:
         rounds = 0
-        while rounds < ROUNDS and await repairer.round(folder.world):
+        while rounds < MAX_ROUNDS and await repairer.run_round(data_dir.world):
             rounds += 1
-        last = folder.votes.highest - 1  # a validator that has signed for a height had committed the previous one
-        genesis = repairer.known_genesis(folder.world)
-    if genesis is not None and last > 0:
-        await repairer.regain_blocks(path, genesis, last, files=files)
+        committed_height = (
+            data_dir.votes.highest - 1
+        )  # a validator that has signed for a height had committed the previous one
+        genesis = repairer.known_genesis(data_dir.world)
+    if genesis is not None and committed_height > 0:
+        await repairer.refetch_blocks(path, genesis, committed_height, files=files)
     after = check(path, files=files)
-    if after.height < (newest := max(last, before.height)):
-        gone = f"the blocks after {after.height} are gone, up to {newest}"
-        if votes_lost and after.height < last:
-            repairer.begin_votes(path, files=files)
+    if after.height < (newest := max(committed_height, before.height)):
+        note = f"the blocks after {after.height} are gone, up to {newest}"
+        if votes_lost and after.height < committed_height:
+            repairer.reset_votes(path, files=files)
             after = dataclasses.replace(after, log_problem="")
-            gone += ", and this node goes on without them"
-        repairer.notes.append(gone if votes_lost else f"{gone}. {GO_ON_WITHOUT}")
+            note += ", and this node goes on without them"
+        repairer.notes.append(note if votes_lost else f"{note}. {LOST_BLOCKS_ADVICE}")
     notes = tuple(dict.fromkeys(repairer.notes))
     return RepairReport(before=before, after=after, mended=dict(repairer.mended), notes=notes)
 
@@ -131,35 +133,37 @@ class _Repairer:
         self.mended: Counter[str] = Counter()
         self.notes: list[str] = []
 
-    async def round(self, world: WorldFile) -> bool:
+    async def run_round(self, world: WorldFile) -> bool:
         """Find and fix the currently detectable problems in a world database, and return whether anything changed."""
-        inventory, before = Inventory(world), self.mended.total()
+        inventory, repaired_before = Inventory(world), self.mended.total()
         inventory.examine()
         is_changed = world.delete(item.hash for item in inventory.findings() if item.kind == UNREFERENCED) > 0
         if self._genesis is not None:
-            self.mended["the genesis file"] += inventory.mend({genesis_hash(self._genesis): encode(self._genesis)})
+            self.mended["the genesis file"] += inventory.restore_blobs(
+                {genesis_hash(self._genesis): encode(self._genesis)}
+            )
         for name in list(self._sources):
-            await self._ask(name, inventory)
-        self._execute(inventory)
-        for row in inventory.right_rows:
-            with self._noting(f"the rows of block {row.height} cannot be written"):
+            await self._fetch_blobs(name, inventory)
+        self._recompute_blobs(inventory)
+        for row in inventory.corrected_rows:
+            with self._note_errors(f"the rows of block {row.height} cannot be written"):
                 put_bundle(world, read_bundle(world, row))
                 self.mended[ROWS] += 1
         for height in set(inventory.snapshots) - set(world.snapshots()):
-            begun = world.block_at(height)
-            if begun is not None and has_snapshot(read_block(world, begun), world):
+            snapshot_row = world.block_at(height)
+            if snapshot_row is not None and has_snapshot(read_block(world, snapshot_row), world):
                 world.put_snapshot(height)
-        return is_changed or self.mended.total() > before
+        return is_changed or self.mended.total() > repaired_before
 
     @contextmanager
-    def _noting(self, what: str) -> Iterator[None]:
+    def _note_errors(self, description: str) -> Iterator[None]:
         """Add an error inside the block to the report's notes, prefixed with ``description``, instead of raising it."""
         try:
             yield
         except AgentWorldError as error:
-            self.notes.append(f"{what}: {error}")
+            self.notes.append(f"{description}: {error}")
 
-    async def _ask(self, name: str, inventory: Inventory) -> None:
+    async def _fetch_blobs(self, name: str, inventory: Inventory) -> None:
         """Fetch the damaged and missing blobs from the source ``name``. A source that fails is not asked again."""
         for finding in inventory.findings():
             try:
@@ -173,20 +177,25 @@ class _Repairer:
                 del self._sources[name]
                 return
             if content_id(data) == finding.hash:
-                self.mended[name] += inventory.mend({finding.hash: data})
+                self.mended[name] += inventory.restore_blobs({finding.hash: data})
             else:
                 self.notes.append(f"{name} has other bytes for {finding.hash}")
 
-    def _execute(self, inventory: Inventory) -> None:
+    def _recompute_blobs(self, inventory: Inventory) -> None:
         """Recompute damaged and missing results and snapshots, by replaying their blocks from the preceding
         snapshot.
         """
-        wrong = defaultdict[str, set[int]](set)
-        for item in inventory.findings():
-            wrong[item.kind].add(item.height)
-        cuts, lost = wrong["manifest"] | wrong["chunk"], wrong["block"] | wrong["batch"] | wrong["certificate"]
-        gaps = wrong["journal"] | wrong["segment"] | wrong["receipts"] | cuts
-        if not gaps:
+        heights_by_kind = defaultdict[str, set[int]](set)
+        for finding in inventory.findings():
+            heights_by_kind[finding.kind].add(finding.height)
+        snapshot_heights, lost_blocks = (
+            heights_by_kind["manifest"] | heights_by_kind["chunk"],
+            heights_by_kind["block"] | heights_by_kind["batch"] | heights_by_kind["certificate"],
+        )
+        replay_heights = (
+            heights_by_kind["journal"] | heights_by_kind["segment"] | heights_by_kind["receipts"] | snapshot_heights
+        )
+        if not replay_heights:
             return
         if (genesis := self.known_genesis(inventory.world)) is None:
             self.notes.append("the genesis document is not in the folder: name it with --genesis-file")
@@ -194,55 +203,55 @@ class _Repairer:
         recovery = Recovery(genesis, inventory.world, sandbox=self._sandbox)
         starts = [0, *inventory.snapshots]
         for start, end in pairwise([*starts, inventory.height]):
-            if not (here := [height for height in gaps if start < height <= end]):
+            if not (heights := [height for height in replay_heights if start < height <= end]):
                 continue
-            with self._noting(f"the blocks up to {max(here)} cannot be executed again"):
+            with self._note_errors(f"the blocks up to {max(heights)} cannot be executed again"):
                 chain = recovery.start_chain(heights=starts[: starts.index(start) + 1])
                 # Stop before the first block that is itself damaged or missing.
-                last = min([max(here), *(height - 1 for height in lost if height > chain.height)])
+                last = min([max(heights), *(height - 1 for height in lost_blocks if height > chain.height)])
                 for bundle, execution in islice(recovery.replay(chain), last - chain.height):
                     world_id, height = bundle.block.world_id, bundle.block.height
-                    self.mended["execution"] += inventory.mend(execution.blobs)
-                    if height in cuts:
+                    self.mended["execution"] += inventory.restore_blobs(execution.blobs)
+                    if height in snapshot_heights:
                         # Build the full snapshot, because the execution omits the chunks that it shares with earlier
                         # ones.
-                        cut = build_snapshot(execution.tree, world_id=world_id, height=height, since=Tree.empty())
-                        self.mended["execution"] += inventory.mend(cut.blobs)
+                        snapshot = build_snapshot(execution.tree, world_id=world_id, height=height, since=Tree.empty())
+                        self.mended["execution"] += inventory.restore_blobs(snapshot.blobs)
 
     def known_genesis(self, world: WorldFile) -> Genesis | None:
         """Return the genesis that the user gave, or else the stored one. Return None if neither is available."""
-        if self._genesis is not None or (found := world.fact(GENESIS)) is None:
+        if self._genesis is not None or (stored_hash := world.fact(GENESIS)) is None:
             return self._genesis
         try:
-            return decode(Genesis, world.get(found), limit=RECORD_LIMIT)
+            return decode(Genesis, world.get(stored_hash), limit=RECORD_LIMIT)
         except AgentWorldError:
             return None
 
-    async def regain_blocks(self, path: Path, genesis: Genesis, last: int, *, files: FileSystem) -> None:
+    async def refetch_blocks(self, path: Path, genesis: Genesis, last_height: int, *, files: FileSystem) -> None:
         """Fetch the lost newest blocks, up to height ``last_height``, from the sources that have them.
 
         The ledger is opened as at a node's startup, which drops the first unreadable block after the snapshot and all
         later ones.
         """
-        with self._noting("the node cannot start"):
+        with self._note_errors("the node cannot start"):
             ledger = Ledger.open(path, genesis, sandbox=self._sandbox, files=files)
             with contextlib.closing(ledger):
                 ledger.persistence.retries_writes = False
                 for name, source in self._sources.items():
-                    with self._noting(f"{name} does not give the newest blocks"):
-                        while ledger.height < last and (bundles := await source.blocks(ledger.height + 1)):
+                    with self._note_errors(f"{name} does not give the newest blocks"):
+                        while ledger.height < last_height and (bundles := await source.blocks(ledger.height + 1)):
                             for bundle in bundles:
                                 self.mended[BLOCKS] += await ledger.apply(bundle)
                 await ledger.wait_until_idle()
 
-    def votes_alone(self, path: Path, *, files: FileSystem) -> bool:
+    def is_sole_member(self, path: Path, *, files: FileSystem) -> bool:
         """Return whether the latest membership directory has only one member.
 
         Such a validator may start a new vote database safely, because its earlier votes only affect its own blocks.
         """
         members = 0
         with (
-            self._noting("who votes in this world cannot be found out"),
+            self._note_errors("who votes in this world cannot be found out"),
             read_stopped_world(path, files=files) as world,
         ):
             if carried := world.directories():
@@ -251,7 +260,7 @@ class _Repairer:
                 members = len(genesis.directory.members)
         return members == 1
 
-    def begin_votes(self, path: Path, *, files: FileSystem) -> None:
+    def reset_votes(self, path: Path, *, files: FileSystem) -> None:
         """Set the vote database aside, and create an empty one."""
         DataDir.open(path, reset_votes=True, files=files).close()
         self.notes.append("a new file of votes was begun; what is left of the old one stays beside it")

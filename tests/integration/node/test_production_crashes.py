@@ -107,6 +107,6 @@ def test_every_restart_reaches_the_root_of_a_run_without_crash(
         found = restarted(folder, history)
         assert found >= height, f"seed {seed}, life {life}: height {height} was acknowledged, {found} is there"
         height = found
-        assert check(folder).is_whole, f"seed {seed}, life {life}: {check(folder)}"
+        assert check(folder).is_intact, f"seed {seed}, life {life}: {check(folder)}"
     assert producer.life(folder, seed, WHOLE, 1)[0] == 0
     assert restarted(folder, history) == history.last

@@ -98,7 +98,7 @@ def test_a_command_that_is_killed_loses_nothing(
     assert ended == -signal.SIGKILL
     if command == "repair":
         run(folder, *words)
-    assert check(folder).is_whole
+    assert check(folder).is_intact
     collect(folder)
     assert contents(folder) == needed
     ledger = Ledger.open(folder, chain.genesis)

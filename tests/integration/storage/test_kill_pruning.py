@@ -43,7 +43,7 @@ async def test_a_node_that_is_killed_while_pruning_loses_no_block(
     victim = await asyncio.to_thread(subprocess.run, command, cwd=REPOSITORY, capture_output=True, timeout=120)
     assert victim.returncode == -signal.SIGKILL, victim.stdout + victim.stderr
 
-    assert check(data).is_whole
+    assert check(data).is_intact
     ledger = Ledger.open(data, chain.genesis)
     try:
         assert (ledger.height, ledger.chain.state_root) == (13, chain.state.state_root)

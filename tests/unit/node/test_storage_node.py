@@ -59,7 +59,7 @@ async def test_it_has_all_blocks_and_all_that_belongs_to_them(alone: MemoryWorld
         assert refused["error"]["code"] == "unsupported"
     await store.stop()
     folder = ledger._world.folder
-    assert (await asyncio.to_thread(check, folder)).is_whole
+    assert (await asyncio.to_thread(check, folder)).is_intact
 
     again = Ledger.open(folder, ledger.genesis, executes=False)
     assert again.chain == ledger.chain

@@ -19,11 +19,11 @@ from agentworld_node.config_files import read_genesis
 from agentworld_node.ledger.waiver import create_waiver
 from agentworld_node.maintenance.check import CheckReport
 from agentworld_node.maintenance.check import check as check_folder
-from agentworld_node.maintenance.copy import copy_folder
+from agentworld_node.maintenance.copy import copy_data_dir
 from agentworld_node.maintenance.gc import collect
 from agentworld_node.maintenance.inventory import Amount
-from agentworld_node.maintenance.pins import Pinned, add_pin, list_pins, remove_pin
-from agentworld_node.maintenance.repair import COUNTED
+from agentworld_node.maintenance.pins import PinInfo, add_pin, list_pins, remove_pin
+from agentworld_node.maintenance.repair import NON_BLOB_COUNTERS
 from agentworld_node.maintenance.repair import repair as repair_folder
 
 store_app = command_group(
@@ -50,7 +50,7 @@ def check(data: DataOption) -> Answer:
     """
     report = check_folder(data)
     return Answer(
-        report.as_dict(), lambda: _print_check_report(report, data), exit_code=0 if report.is_whole else NOT_VERIFIED
+        report.as_dict(), lambda: _print_check_report(report, data), exit_code=0 if report.is_intact else NOT_VERIFIED
     )
 
 
@@ -97,13 +97,15 @@ async def repair(
         )
 
     def print_text() -> None:
-        repaired = [(name if name in COUNTED else f"from {name}", count) for name, count in report.mended.items()]
+        repaired = [
+            (name if name in NON_BLOB_COUNTERS else f"from {name}", count) for name, count in report.mended.items()
+        ]
         print_pairs("Mended", repaired or [("nothing", 0)])
         for note in report.notes:
             console.print(f"[yellow]note[/] {escape(note)}")
         _print_check_report(report.after, data)
 
-    return Answer(report.as_dict(), print_text, exit_code=0 if report.after.is_whole else NOT_VERIFIED)
+    return Answer(report.as_dict(), print_text, exit_code=0 if report.after.is_intact else NOT_VERIFIED)
 
 
 @command(store_app)
@@ -147,7 +149,7 @@ def copy(
 
     Never run two nodes on copies of the same directory.
     """
-    size = copy_folder(data, target)
+    size = copy_data_dir(data, target)
     return Answer({"target": str(target), "bytes": size}, lambda: console.print(f"{target} has {size} bytes"))
 
 
@@ -204,7 +206,7 @@ def list_all_pins(data: DataOption) -> Answer:
     )
 
 
-def _describe_pin(pinned: Pinned) -> str:
+def _describe_pin(pinned: PinInfo) -> str:
     return f"{pinned.pin.kind} {pinned.pin.height}" if pinned.pin.height else pinned.pin.kind
 
 
@@ -240,9 +242,9 @@ def _print_check_report(report: CheckReport, data: Path) -> None:
         console.print(f"[red]blocks[/] {escape(report.log_problem)}")
     if report.votes_problem:
         console.print(f"[red]votes[/] {escape(report.votes_problem)}")
-    if report.is_whole:
+    if report.is_intact:
         console.print("[green]whole[/]: nothing is damaged, nothing is missing")
-    elif report.is_mendable:
+    elif report.needs_repair:
         console.print(f"mend it: {format_command('store', 'repair', NODE_DATA[0], data)}", markup=False)
 
 

@@ -195,7 +195,7 @@ async def test_no_table_grows_with_the_history(pruned: PruningWorld) -> None:
     # Twelve blocks later, both the snapshots and the pages are at the same phase.
     assert await row_counts(22) == await row_counts(34)
     await pruned.validator.stop()
-    assert check(pruned.world.material.node_folder("v0") / "data").is_whole
+    assert check(pruned.world.material.node_folder("v0") / "data").is_intact
 
 
 @pytest.mark.slow

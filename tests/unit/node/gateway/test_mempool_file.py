@@ -153,10 +153,10 @@ def test_store_check_counts_what_waits_and_tells_a_damaged_file_without_touching
     file = MempoolFile(tmp_path / "pool.cbor", "aurora")
     file.write(NEW)
     report = check(tmp_path)
-    assert (report.waiting, report.pool_problem, report.is_whole) == (2, "", True)
+    assert (report.waiting, report.pool_problem, report.is_intact) == (2, "", True)
     file.path.write_bytes(b"garbage")
     report = check(tmp_path)
-    assert (report.waiting, report.is_whole) == (0, True)
+    assert (report.waiting, report.is_intact) == (0, True)
     assert str(file.path) in report.pool_problem
     assert report.as_dict()["pool_problem"] == report.pool_problem
     with pytest.raises(PoolDamaged):

@@ -69,7 +69,7 @@ async def test_old_blocks_go_and_the_rest_is_whole(tmp_path: Path, chain: Chain)
         ledger.bundle(first - 1)
     ledger.close()
     report = check(tmp_path)
-    assert (report.is_whole, report.first, report.height) == (True, first, LAST)
+    assert (report.is_intact, report.first, report.height) == (True, first, LAST)
     assert report.unreferenced.blobs <= 1, "the empty list of receipts"
 
     again = opened(tmp_path, chain)
@@ -122,7 +122,7 @@ async def test_what_is_pinned_stays(tmp_path: Path, chain: Chain) -> None:
     assert ledger.first_height > pinned.pin.height
     assert ledger.has_blob(pinned.pin.hash)
     ledger.close()
-    assert (await asyncio.to_thread(check, tmp_path)).is_whole
+    assert (await asyncio.to_thread(check, tmp_path)).is_intact
 
 
 @pytest.mark.slow
@@ -172,7 +172,7 @@ async def test_history_that_comes_while_old_blocks_go_leaves_no_gap(
     found = [ledger.bundle(height) for height in range(ledger.first_height, ledger.height + 1)]
     assert found == chain.bundles[ledger.first_height - 1 : ledger.height]
     ledger.close()
-    assert (await asyncio.to_thread(check, tmp_path)).is_whole
+    assert (await asyncio.to_thread(check, tmp_path)).is_intact
 
 
 @pytest.mark.slow
@@ -187,7 +187,7 @@ async def test_the_history_can_be_added_again(tmp_path: Path, chain: Chain) -> N
     assert [ledger.bundle(height) for height in range(1, LAST + 1)] == chain.bundles
     ledger.close()
     report = await asyncio.to_thread(check, tmp_path)
-    assert (report.is_whole, report.unreferenced.blobs) == (True, 0)
+    assert (report.is_intact, report.unreferenced.blobs) == (True, 0)
 
     again = opened(tmp_path, chain, keeps_history=True)
     assert (again.first_height, again.chain) == (1, chain.state)

@@ -29,7 +29,7 @@ def test_a_copy_of_a_running_node_is_whole_and_stays_as_it_is(folder: Path, tmp_
     for place in (copy, folder):
         before = files_below(place)
         report = check(place)
-        assert (report.is_whole, report.height, report.snapshots) == (True, 13, (9, 12))
+        assert (report.is_intact, report.height, report.snapshots) == (True, 13, (9, 12))
         assert (report.stored.blobs, report.unreferenced.blobs) == (86, 0)
         assert files_below(place) == before
 
@@ -44,7 +44,7 @@ def test_every_kind_of_blob_is_missed(folder: Path, chain: Chain) -> None:
         lose_blob(folder, name)
     report = check(folder)
     assert {(item.hash, item.kind, item.height) for item in report.findings} == lost
-    assert (report.missing, report.damaged, report.is_whole) == (len(lost), 0, False)
+    assert (report.missing, report.damaged, report.is_intact) == (len(lost), 0, False)
 
 
 def test_damage_is_told_and_counts_only_where_the_blob_is_needed(folder: Path, chain: Chain) -> None:
@@ -52,11 +52,11 @@ def test_damage_is_told_and_counts_only_where_the_blob_is_needed(folder: Path, c
         (loose,) = world.put([b"nobody's"])
     flip_blob(folder, loose)
     report = check(folder)
-    assert (report.is_whole, report.damaged, report.damaged_unreferenced) == (True, 0, 1)
+    assert (report.is_intact, report.damaged, report.damaged_unreferenced) == (True, 0, 1)
     bad = needed_blobs(chain, 9)["manifest"]
     flip_blob(folder, bad)
     report = check(folder)
-    assert (report.is_whole, report.damaged, report.damaged_unreferenced) == (False, 1, 1)
+    assert (report.is_intact, report.damaged, report.damaged_unreferenced) == (False, 1, 1)
     assert (bad, "damaged", "manifest", 9) in [(it.hash, it.problem, it.kind, it.height) for it in report.findings]
 
 
@@ -75,7 +75,7 @@ def test_damage_is_told_and_counts_only_where_the_blob_is_needed(folder: Path, c
 def test_rows_that_do_not_fit_the_blocks_are_told(folder: Path, statement: str) -> None:
     change(folder, statement)
     report = check(folder)
-    assert (report.is_whole, report.index_problem_count, len(report.index_problems)) == (False, 1, 1)
+    assert (report.is_intact, report.index_problem_count, len(report.index_problems)) == (False, 1, 1)
 
 
 def test_a_damaged_page_is_told(folder: Path) -> None:
@@ -85,10 +85,10 @@ def test_a_damaged_page_is_told(folder: Path) -> None:
 
 def test_blocks_are_missed_that_the_node_must_have_had(folder: Path) -> None:
     sign_for(folder, 14)
-    assert check(folder).is_whole, "it has committed 13"
+    assert check(folder).is_intact, "it has committed 13"
     sign_for(folder, 16)
     report = check(folder)
-    assert (report.is_whole, report.log_problem.partition(":")[0]) == (False, "the blocks after 13 are gone, up to 15")
+    assert (report.is_intact, report.log_problem.partition(":")[0]) == (False, "the blocks after 13 are gone, up to 15")
 
 
 @pytest.mark.parametrize("how", ["gone", "empty", "damaged"])
@@ -99,7 +99,7 @@ def test_votes_that_are_lost_are_told(folder: Path, how: str) -> None:
     else:
         votes.write_bytes(b"") if how == "empty" else votes.unlink()
     report = check(folder)
-    assert (report.is_whole, "not known what this node has signed" in report.votes_problem) == (False, True)
+    assert (report.is_intact, "not known what this node has signed" in report.votes_problem) == (False, True)
 
 
 def test_votes_that_are_lost_with_a_part_of_their_log_are_told(folder: Path, tmp_path: Path) -> None:

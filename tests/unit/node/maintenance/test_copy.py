@@ -12,7 +12,7 @@ from agentworld_node.alerts.queue import AlertQueue
 from agentworld_node.ledger.data_dir import read_world
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.maintenance.check import check
-from agentworld_node.maintenance.copy import copy_folder
+from agentworld_node.maintenance.copy import copy_data_dir
 from agentworld_node.storage.sqlite_file import SqliteFile
 from agentworld_node.storage.world_file import WorldFile
 from tests.unit.core.ledger.chains import Chain
@@ -38,7 +38,7 @@ async def test_it_is_of_one_moment_whatever_the_node_commits_meanwhile(
         copy_to(file, path)
 
     monkeypatch.setattr(SqliteFile, "copy_to", copy_late)
-    size = await asyncio.to_thread(copy_folder, data, target)
+    size = await asyncio.to_thread(copy_data_dir, data, target)
     ledger.close()
     assert size == sum(path.stat().st_size for path in target.rglob("*") if path.is_file())
     assert {path.name for path in target.iterdir()} == {
@@ -49,7 +49,7 @@ async def test_it_is_of_one_moment_whatever_the_node_commits_meanwhile(
         "log",
     }
     report = check(target)
-    assert (report.is_whole, report.height) == (True, 6)
+    assert (report.is_intact, report.height) == (True, 6)
     await fill(target, chain)
     assert check(target).height == 13
 
@@ -58,7 +58,7 @@ def test_nothing_is_written_over(folder: Path, tmp_path: Path) -> None:
     (tmp_path / "full").mkdir()
     (tmp_path / "full" / "file").touch()
     with pytest.raises(InvalidField, match="not empty"):
-        copy_folder(folder, tmp_path / "full")
+        copy_data_dir(folder, tmp_path / "full")
 
 
 @pytest.mark.slow

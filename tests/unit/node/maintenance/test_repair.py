@@ -28,7 +28,7 @@ OF_EXECUTION = ("journal", "segment", "receipts", "manifest", "chunk")
 
 def assert_as_before(report: RepairReport, folder: Path, before: set[str], chain: Chain) -> None:
     """Nothing is wrong, every blob of before is back, and the node starts where it was."""
-    assert report.after.is_whole
+    assert report.after.is_intact
     assert check(folder) == report.after
     assert contents(folder) == before
     ledger = Ledger.open(folder, chain.genesis)
@@ -46,7 +46,7 @@ async def mended_from(replica: Path, folder: Path, **options: bool) -> RepairRep
 async def test_a_whole_folder_stays_as_it_is(folder: Path) -> None:
     before = files_below(folder)
     report = await repair(folder)
-    assert (report.mended, report.notes, report.before.is_whole) == ({}, (), True)
+    assert (report.mended, report.notes, report.before.is_intact) == ({}, (), True)
     assert files_below(folder) == before
 
 
@@ -138,7 +138,7 @@ async def test_a_node_that_began_at_a_snapshot_gets_one_again(tmp_path: Path, ch
     lose_blob(folder, needed_blobs(chain, 9)["manifest"])
     change(folder, "DELETE FROM snapshots")
     assert "no whole snapshot to start from" in str((await repair(folder)).notes)
-    assert (await mended_from(made_folder, folder)).after.is_whole
+    assert (await mended_from(made_folder, folder)).after.is_intact
     Ledger.open(folder, chain.genesis).close()
 
 
@@ -194,7 +194,7 @@ class TestNewestBlocks:
         lose_blob(folder, needed_blobs(chain, 13)["certificate"])
         flip_blob(folder, needed_blobs(chain, 13)["batch"])
         report = await repair(folder)
-        assert (report.after.height, report.after.is_whole) == (12, False)
+        assert (report.after.height, report.after.is_intact) == (12, False)
         assert "the blocks after 12 are gone, up to 13" in str(report.notes)
         report = await mended_from(made_folder, folder)
         assert report.mended == {"blocks": 1}
@@ -202,9 +202,9 @@ class TestNewestBlocks:
 
     async def test_a_person_lets_the_node_go_on_without_them(self, folder: Path, chain: Chain) -> None:
         sign_for(folder, 16)
-        assert not (await repair(folder)).after.is_whole
+        assert not (await repair(folder)).after.is_intact
         report = await repair(folder, votes_lost=True)
-        assert report.after.is_whole
+        assert report.after.is_intact
         assert "the blocks after 13 are gone, up to 15, and this node goes on without them" in report.notes
         ledger = Ledger.open(folder, chain.genesis)
         assert ledger.highest_voted_height == 0
@@ -220,7 +220,7 @@ class TestVotes:
         report = await repair(folder)
         assert report.after.votes_problem
         assert any("--votes-lost" in note for note in report.notes)
-        assert (await repair(folder, votes_lost=True)).after.is_whole
+        assert (await repair(folder, votes_lost=True)).after.is_intact
         assert how == "gone" or votes.with_name("votes.sqlite.damaged-1").read_bytes() == damaged
         Ledger.open(folder, chain.genesis).close()
 
@@ -229,7 +229,7 @@ class TestVotes:
         genesis = make_genesis(first_directory({"a": 1}))
         Ledger.open(tmp_path, genesis).close()
         (tmp_path / "votes.sqlite").unlink()
-        assert (await repair(tmp_path)).after.is_whole
+        assert (await repair(tmp_path)).after.is_intact
         Ledger.open(tmp_path, genesis).close()
 
 

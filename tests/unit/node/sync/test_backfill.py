@@ -81,7 +81,7 @@ async def test_it_comes_back_until_block_1(tmp_path: Path, chain: Chain, most: i
             assert it.ledger.block_events(height)["events"]
             action = chain.bundles[height - 1].batch.actions[0]
             assert it.ledger.receipt(action.action_id) == chain.executions[height - 1].receipts[0]
-    assert check(tmp_path).is_whole
+    assert check(tmp_path).is_intact
 
 
 async def test_who_has_the_recent_blocks_is_ready_before_older_ones_come(tmp_path: Path, chain: Chain) -> None:
