@@ -61,12 +61,14 @@ from agentworld_core.ordering.origins import (
 from agentworld_core.ordering.rate import RateLimit, RateLimiter
 from agentworld_core.ordering.turns import round_robin
 from agentworld_core.peer_scores import PeerScores
-from agentworld_core.world.actions import AGENT_REGISTER, ActorCache, check_actor, envelope_id
+from agentworld_core.world.actions import AGENT_REGISTER, check_actor, envelope_id
 from agentworld_node.action_verifier import ActionVerifier, Checked
 from agentworld_node.consensus.priority import ExecutionPriority
 from agentworld_node.consensus.validator import ValidatorRole
+from agentworld_node.gateway.deduplicator import Deduplicator
 from agentworld_node.gateway.gossip_queue import GossipQueue
 from agentworld_node.gateway.mempool_file import SavedAction
+from agentworld_node.gateway.waiters import CommitWaiters
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.metrics import Metrics
 from agentworld_node.network.interface import Network
@@ -92,7 +94,6 @@ gossiped.
 # The maximum number of actions for which clients may be waiting at the same time.
 MAX_AWAITED_ACTIONS = 50_000
 MESSAGE_LIMIT = 1024 * 1024
-MAX_CACHED_ACTORS = 20_000
 DEFERRED_CHUNK = 256
 """Deferred actions are admitted in chunks of about this size, so that they do not block the event loop."""
 DEFERRED_POLL_SECONDS = 0.25
@@ -766,89 +767,6 @@ class GatewayRole:
         self._own_actions.pop(action_id, None)
         self._drop_reasons[action_id] = error
         self._waiters.release([action_id])
-
-
-@dataclass(eq=False, kw_only=True)
-class Deduplicator:
-    """Filters out actions that are already in the mempool or committed."""
-
-    ledger: Ledger
-    mempool: Mempool
-
-    def __post_init__(self) -> None:
-        self._actors = ActorCache(self.ledger.chain.tree)
-
-    def actors(self) -> ActorCache:
-        """Return a cache of the actor records in the newest state.
-
-        The cache is replaced when the state changes, or when it exceeds ``MAX_CACHED_ACTORS`` entries.
-        """
-        state = self.ledger.chain.tree
-        if self._actors.state is not state or len(self._actors) > MAX_CACHED_ACTORS:
-            self._actors = ActorCache(state)
-        return self._actors
-
-    def filter_unseen(self, actions: Sequence[ActionEnvelope], *, since: int | None = None) -> list[ActionEnvelope]:
-        """Return the actions that are neither in the mempool nor committed.
-
-        ``since`` is a height at which the caller has already filtered these actions. If the ledger is still at that
-        height, only the mempool is checked.
-
-        A committed action has used up its nonce, unless it was refused and its key has no nonce record (an unregistered
-        actor, from protocol version 4 on). The ledger's index is therefore queried only if the nonce is unusable or
-        there is no record. An action that falsely claims the id of a committed one may pass as new here, and is caught
-        by verification.
-        """
-        not_pending = [action for action in actions if action.action_id not in self.mempool]
-        if since == self.ledger.height:
-            return not_pending
-        nonces = self.actors().nonces
-        candidates = []
-        for action in not_pending:
-            window = nonces(action.actor_id, action.public_key)
-            if not (window.low or window.used) or not window.usable(action.nonce):
-                candidates.append(action.action_id)
-        if not candidates:
-            return not_pending
-        committed = self.ledger.committed(candidates)
-        return [action for action in not_pending if action.action_id not in committed]
-
-
-class CommitWaiters:
-    """Lets clients wait until actions are committed or dropped, for up to ``limit`` actions in total."""
-
-    def __init__(self, limit: int):
-        self._limit = limit
-        self.count = 0
-        self._futures: dict[str, asyncio.Future[None]] = {}
-
-    async def wait(self, action_ids: Sequence[str], *, seconds: float) -> None:
-        """Wait until all of these actions are committed or dropped, but for at most ``seconds``.
-
-        Return immediately if the limit on awaited actions would be exceeded. Pass only pending actions: the future of
-        an action is kept until ``release`` is called for it, so any other would leak.
-        """
-        if not action_ids or self.count + len(action_ids) > self._limit:
-            return
-        self.count += len(action_ids)
-        try:
-            await asyncio.wait(
-                [self._futures.setdefault(action_id, asyncio.Future()) for action_id in action_ids], timeout=seconds
-            )
-        finally:
-            self.count -= len(action_ids)
-
-    def release(self, action_ids: Iterable[str]) -> None:
-        """Wake the clients that wait for these actions, which have been committed or dropped."""
-        for action_id in action_ids:
-            future = self._futures.pop(action_id, None)
-            if future is not None:
-                future.set_result(None)
-
-    def close(self) -> None:
-        """Wake all waiting clients, and make later calls of ``wait`` return immediately."""
-        self._limit = 0
-        self.release(list(self._futures))
 
 
 def _decode_each(payloads: Sequence[bytes]) -> list[tuple[ActionEnvelope, ...] | AgentWorldError]:

@@ -7,9 +7,9 @@ import asyncio
 import pytest
 
 from agentworld_core.consensus.events import WorkPending
-from agentworld_node.consensus import validator as validator_module
-from agentworld_node.consensus.validator import ConsensusInbox, ConsensusMessage
-from agentworld_node.gateway.gateway import CommitWaiters
+from agentworld_node.consensus import inbox as inbox_module
+from agentworld_node.consensus.inbox import ConsensusInbox, ConsensusMessage
+from agentworld_node.gateway.waiters import CommitWaiters
 from agentworld_node.metrics import Metrics
 
 
@@ -41,16 +41,16 @@ class TestConsensusInbox:
     async def test_a_flood_of_one_costs_only_itself(self) -> None:
         inbox, metrics = self.inbox("flood", "quiet")
         inbox.put_message(message("quiet", 1))
-        for number in range(10 * validator_module.MESSAGES_PER_PEER):
+        for number in range(10 * inbox_module.MESSAGES_PER_PEER):
             inbox.put_message(message("flood", number))
-        assert len(inbox) == validator_module.MESSAGES_PER_PEER + 1
+        assert len(inbox) == inbox_module.MESSAGES_PER_PEER + 1
         assert await inbox.take() == message("quiet", 1)
-        dropped = 9 * validator_module.MESSAGES_PER_PEER
+        dropped = 9 * inbox_module.MESSAGES_PER_PEER
         assert metrics.total("agentworld_messages_refused_total") == dropped
 
     async def test_large_messages_are_bounded_in_bytes_and_the_newest_stay(self) -> None:
         inbox, _ = self.inbox("a")
-        size = validator_module.BYTES_PER_PEER // 4
+        size = inbox_module.BYTES_PER_PEER // 4
         for number in range(20):
             inbox.put_message(message("a", number, kind="proposal", size=size))
         assert len(inbox) == 4

@@ -18,7 +18,8 @@ from agentworld_core.messages import PREVOTE, ProposalBody, Round, Vote, WorldHe
 from agentworld_core.signing import sign
 from agentworld_node.consensus import executor as executor_module
 from agentworld_node.consensus import validator as validator_module
-from agentworld_node.consensus.validator import INPUTS_PER_YIELD, ConsensusMessage
+from agentworld_node.consensus.inbox import ConsensusMessage
+from agentworld_node.consensus.validator import INPUTS_PER_YIELD
 from tests.effort import few_of
 from tests.memory_network import MemoryNetwork
 from tests.unit.node.material import Material, agent, member, next_epoch, registrations, revocation, signer

@@ -26,9 +26,10 @@ from agentworld_core.ordering.mempool import PendingAction
 from agentworld_core.world import actions as actions_module
 from agentworld_core.world.actions import envelope_id
 from agentworld_node import action_verifier
+from agentworld_node.gateway import deduplicator, gossip_queue
 from agentworld_node.gateway import gateway as gateway_module
-from agentworld_node.gateway import gossip_queue
-from agentworld_node.gateway.gateway import Accepted, Deduplicator
+from agentworld_node.gateway.deduplicator import Deduplicator
+from agentworld_node.gateway.gateway import Accepted
 from agentworld_node.gateway.gossip_queue import GossipQueue
 from tests.memory_network import MemoryNetwork
 from tests.unit.core.ledger.chains import Chain
@@ -406,7 +407,7 @@ class TestSubmission:
     async def test_the_actors_that_are_remembered_are_bounded_and_those_of_the_head(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(gateway_module, "MAX_CACHED_ACTORS", 10)
+        monkeypatch.setattr(deduplicator, "MAX_CACHED_ACTORS", 10)
         chain = Chain()
         async with rig(tmp_path, chain) as it:
             seen = Deduplicator(ledger=it.ledger, mempool=it.mempool)
