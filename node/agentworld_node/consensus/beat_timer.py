@@ -51,7 +51,9 @@ class BeatTimer:
         ``on_due`` is called when the beat becomes due or its schedule changes. ``passed_ms`` is the age of the newest
         block.
         """
-        previous, beat, speed = self._last_beat, last_beat(chain.tree), self._time_control.state.speed
+        previous = self._last_beat
+        beat = last_beat(chain.tree)
+        speed = self._time_control.state.speed
         if beat is not None:
             fire_at_ms = monotonic_ms() + max(beat.due_ms - chain.time_ms - passed_ms, 0) // speed
             if beat == previous:
@@ -74,8 +76,11 @@ class BeatTimer:
         This is normally the current world time. It is at least the time of a beat that is due, and stays before a
         postponed beat. While the world is paused, only the beats of a single step advance it.
         """
-        time_ms = max(chain.time_ms if self._time_control.state.paused else world_ms(chain), self.due_ms)
-        return time_before_beat(chain, time_ms) if self.is_postponed and not self.due_ms else time_ms
+        now_ms = chain.time_ms if self._time_control.state.paused else world_ms(chain)
+        time_ms = max(now_ms, self.due_ms)
+        if self.is_postponed and not self.due_ms:
+            return time_before_beat(chain, time_ms)
+        return time_ms
 
     @property
     def max_accepted_ms(self) -> int:
@@ -84,14 +89,15 @@ class BeatTimer:
         This is the time of the beat that is due on this node, or 0. The nodes of a local world share one machine and
         trust each other's timers, so they accept the next beat even before it is due.
         """
-        return self._last_beat.due_ms if self._time_control.is_enabled and self._last_beat is not None else self.due_ms
+        if self._time_control.is_enabled and self._last_beat is not None:
+            return self._last_beat.due_ms
+        return self.due_ms
 
     def _on_time_control_change(self) -> None:
         """Reschedule the beat after the world has been paused, resumed or stepped, or its speed has changed."""
         if self._last_beat is not None:
-            self._fire_at_ms = min(
-                self._fire_at_ms, monotonic_ms() + self._last_beat.every_ms // self._time_control.state.speed
-            )
+            interval_ms = self._last_beat.every_ms // self._time_control.state.speed
+            self._fire_at_ms = min(self._fire_at_ms, monotonic_ms() + interval_ms)
             self._reschedule()
             self._on_due()
 
@@ -99,9 +105,12 @@ class BeatTimer:
         """Clear the due beat and restart the timer. A paused world gets a timer only for the beats of a step."""
         if self._timer is not None:
             self._timer.cancel()
-        self.due_ms, self._timer, beat, control = 0, None, self._last_beat, self._time_control.state
+        self.due_ms = 0
+        self._timer = None
+        beat, control = self._last_beat, self._time_control.state
         if beat is not None and (not control.paused or beat.beat < control.beat):
-            fire_at_ms = max(control.open_ms if control.paused else self._fire_at_ms, self._retry_at_ms or 0)
+            scheduled_ms = control.open_ms if control.paused else self._fire_at_ms
+            fire_at_ms = max(scheduled_ms, self._retry_at_ms or 0)
             seconds = max(fire_at_ms - monotonic_ms(), 0) / 1000
             self._timer = asyncio.get_running_loop().call_later(seconds, self._fire, beat.due_ms)
 

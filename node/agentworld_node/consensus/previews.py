@@ -90,7 +90,8 @@ class PreviewRunner:
         if not (attempt.is_executing and is_same_block):
             self.discard()
             return None
-        self._attempt, attempt.outcome.is_proposed = None, True
+        self._attempt = None
+        attempt.outcome.is_proposed = True
         await attempt.finished.wait()
         self.metrics.count("agentworld_block_previews_total", outcome="discarded" if attempt.result is None else "used")
         return attempt.result

@@ -101,7 +101,8 @@ class Progress:
     def _update_active_since(self, view: HeightView | None) -> None:
         """Record the time at which a block became pending, or clear it if none is pending."""
         # A restarted node has no view until it reaches a quorum, so ask the executor instead.
-        if not (self.executor.has_work() if view is None else view.active):
+        is_active = self.executor.has_work() if view is None else view.active
+        if not is_active:
             self._active_since = None
         elif self._active_since is None:
             self._active_since = monotonic_ms()

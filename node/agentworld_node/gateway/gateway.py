@@ -207,7 +207,13 @@ class GatewayRole:
                 results.append(Accepted(original, duplicate=True))
                 continue
             try:
-                error = errors[id(action)] if id(action) in errors else refusal or _original_dropped_error()
+                if id(action) in errors:
+                    error = errors[id(action)]
+                elif refusal is not None:
+                    error = refusal
+                else:
+                    # The action skipped verification as a duplicate, but its original has been dropped since.
+                    error = _original_dropped_error()
                 error = error or self.check_timestamp(action.timestamp_ms)
                 if error is None and source and action.actor_id not in blocked_actors:
                     self._charge_rate_limit(action, blocked_actors)
@@ -217,7 +223,7 @@ class GatewayRole:
                 results.append(Accepted(entry))
             except AgentWorldError as refused:
                 self.metrics.count("agentworld_actions_refused_total", code=refused.code)
-                # the traceback would refer to this list, and form a reference cycle
+                # Drop the traceback, which would refer to this list and form a reference cycle.
                 results.append(refused.with_traceback(None))
                 continue
             origin = (0, entry.sender)
@@ -262,10 +268,8 @@ class GatewayRole:
         rate_key, now_ms = f"{action.actor_id} {action.public_key.hex()}", monotonic_ms()
         if not self._rate_limiter.take(rate_key, now_ms=now_ms):
             wait_ms = max(1, self._rate_limiter.wait_ms(rate_key, now_ms=now_ms))
-            message, remedy = (
-                f"{action.actor_id} may submit {rate} actions a second",
-                f"send it again after {wait_ms} ms",
-            )
+            message = f"{action.actor_id} may submit {rate} actions a second"
+            remedy = f"send it again after {wait_ms} ms"
             blocked_actors[action.actor_id] = RateLimited(message, remedy=remedy, retry_after_ms=wait_ms)
 
     async def wait_committed(self, results: Sequence[SubmitResult], *, seconds: float) -> list[SubmitResult]:
@@ -273,7 +277,7 @@ class GatewayRole:
 
         After ``seconds``, or immediately if too many clients are waiting, return the results as they are at that time.
         """
-        accepted = [item.receipt for item in results if isinstance(item, Accepted)]
+        accepted = [result.receipt for result in results if isinstance(result, Accepted)]
         pending_ids = [receipt.action.action_id for receipt in accepted if isinstance(receipt, PendingAction)]
         # Some actions may have been committed or dropped since their submission.
         await self._waiters.wait([action_id for action_id in pending_ids if action_id in self.mempool], seconds=seconds)
@@ -376,7 +380,9 @@ class GatewayRole:
             return result
         action_id = result.receipt.action.action_id
         receipt = self._lookup(action_id)
-        return dataclasses.replace(result, receipt=receipt) if receipt else self._drop_reasons.get(action_id) or result
+        if receipt:
+            return dataclasses.replace(result, receipt=receipt)
+        return self._drop_reasons.get(action_id) or result
 
     # Verification and admission
 

@@ -214,7 +214,8 @@ class LeaseWatch:
                 if not (received_event or error_logged or self._stopped.is_set()):
                     log.info("Lease %s cannot be watched, and is only read from time to time: %s", self._name, error)
                     error_logged = True
-            error_logged = error_logged and not received_event
+            if received_event:
+                error_logged = False  # the watch has worked, so log its next failure again
             self._stopped.wait(REQUEST_TIMEOUT_SECONDS)
 
     def _notify(self) -> bool:

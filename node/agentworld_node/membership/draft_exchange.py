@@ -157,9 +157,10 @@ class DraftExchange:
                     "has expired", field="expires_at_ms", value=expires_at_ms, remedy=remedy, reason=EXPIRED
                 )
         elif not -MAX_FUTURE_MS <= now_ms - document.revoked_at_ms < DRAFT_LIFETIME_MS:
-            message, reason = (
-                ("is 14 days ago", EXPIRED) if document.revoked_at_ms < now_ms else ("is yet to come", EARLY)
-            )
+            if document.revoked_at_ms < now_ms:
+                message, reason = "is 14 days ago", EXPIRED
+            else:
+                message, reason = "is yet to come", EARLY
             raise StateMismatch(
                 message, field="revoked_at_ms", value=document.revoked_at_ms, remedy=remedy, reason=reason
             )
@@ -171,7 +172,8 @@ class DraftExchange:
         removes the signatures of keys that are no longer valid.
         """
         state = (self.ledger.chain.directories[-1].directory.epoch, len(self.ledger.revocations))
-        has_changed, self._verified_state = state != self._verified_state, state
+        has_changed = state != self._verified_state
+        self._verified_state = state
         oldest_ms = monotonic_ms() - DRAFT_TTL_MS
         self._entries = {draft_id: entry for draft_id, entry in self._entries.items() if entry.received_ms > oldest_ms}
         for draft_id, entry in list(self._entries.items()):

@@ -316,11 +316,16 @@ class RevocationComparer:
         """Compare every member's revocations with this node's, and update ``report``, the metrics and the audit log."""
         refused = self._checkpoints.refused.copy()
         self._checkpoints.refused.clear()
-        now, merged, members = unix_ms(), 0, []
+        now = unix_ms()
+        merged = 0
+        members = []
         previous_reports = {member_report.node_id: member_report for member_report in self.report.members}
         for member in self._other_members():
             member_id = member.member_id
-            state, fetched = ("rejected", 0) if member_id in refused else await self._compare_member(member, spec)
+            if member_id in refused:
+                state, fetched = "rejected", 0
+            else:
+                state, fetched = await self._compare_member(member, spec)
             merged += fetched
             self.metrics.count("agentworld_comparisons_total", outcome=state)
             member_report = previous_reports.get(member_id)
@@ -330,12 +335,8 @@ class RevocationComparer:
                 )
             if member_report is None or member_report.state != state:
                 if member_report is not None or state != "in_sync":
-                    log.log(
-                        logging.INFO if state == "in_sync" else logging.WARNING,
-                        "revocations of %s: %s",
-                        member_id,
-                        state,
-                    )
+                    level = logging.INFO if state == "in_sync" else logging.WARNING
+                    log.log(level, "revocations of %s: %s", member_id, state)
                 member_report = MemberRevocations(node_id=member_id, state=state, since_ms=now)
             members.append(member_report)
         self._checkpoints.newest.retain({member.member_id for member in self._latest_directory().members})
@@ -359,4 +360,5 @@ class RevocationComparer:
         result = await self.revocations.reconcile(member.peer_id)
         if result is None:
             return "silent", 0
-        return "in_sync" if result.in_sync else "diverged", result.merged
+        state = "in_sync" if result.in_sync else "diverged"
+        return state, result.merged
