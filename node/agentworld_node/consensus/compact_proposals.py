@@ -146,9 +146,7 @@ class OfferExchange:
             self.deliver(supplier_id, proposal)
 
     def _read_batch(self, content_id: str) -> bytes | None:
-        """Return the encoded batch with this content id for a peer's request, or None if this node does not serve
-        it.
-        """
+        """Return the encoded batch of actions that a peer has requested, or None if this node does not serve it."""
         batch = self._batches.served.get(content_id)
         if batch is None:
             return None

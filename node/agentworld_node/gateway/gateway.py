@@ -324,9 +324,7 @@ class GatewayRole:
         return to_retry
 
     def pending_actions(self) -> list[SavedAction]:
-        """Return the mempool's actions in arrival order, in the form that ``restore_actions`` accepts after a
-        restart.
-        """
+        """Return the mempool's actions in arrival order, in the form in which they are saved over a restart."""
         now_ms = monotonic_ms()
         return [
             SavedAction(
@@ -469,9 +467,7 @@ class GatewayRole:
     # Gossip
 
     async def _announce_origins(self, entries: Sequence[PendingAction], *, again: bool = False) -> None:
-        """Gossip which client and sender the signing keys of these actions belong to, so that peers can queue
-        fairly.
-        """
+        """Gossip the client and the sender of each action's signing key, so that peers can queue actions fairly."""
         keys = [(entry.action.public_key, self._client_of(entry), entry.sender) for entry in entries]
         for origins in self._announcer.announce(keys, now_ms=monotonic_ms(), again=again):
             await self.network.publish(self._origins_topic, encode(origins))
@@ -739,9 +735,7 @@ class GatewayRole:
             self._drop(action.action_id, error)
 
     def _drop_expired(self) -> None:
-        """Drop the actions that have been pending for too long, so that this node stops proposing and gossiping
-        them.
-        """
+        """Drop the actions that have been pending for too long. This node stops proposing and gossiping them."""
         expired = self.mempool.expire(monotonic_ms())
         for action in expired:
             self._drop(action.action_id, _expired_error(action.action_id, self.mempool.limits.expiry_ms))
