@@ -87,7 +87,7 @@ class DataDir:
                 raise wrong_genesis_error(path, stored_genesis, genesis_hash)
             with typed_errors("writing into the data folder", path):
                 install_guard(path, files=files)
-            world.note(**{VOTED: "yes", IN_USE: copy_id})
+            world.set_facts(**{VOTED: "yes", IN_USE: copy_id})
             stack.pop_all()
         return cls(path, world, votes, lock)
 
@@ -104,7 +104,7 @@ class DataDir:
             stack.callback(self.votes.close)
             stack.callback(self.world.close)
             try:
-                self.world.note(**{IN_USE: "damaged" if self.world.is_damaged else ""})
+                self.world.set_facts(**{IN_USE: "damaged" if self.world.is_damaged else ""})
             except AgentWorldError as error:
                 log.warning("%s is read once when it is opened again: %s", self.path, error)
 

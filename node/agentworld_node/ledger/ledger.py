@@ -227,7 +227,7 @@ class Ledger:
             if world.fact(GENESIS) is None or not world.has(expected_genesis):
                 with world.transaction():
                     world.put([encode(genesis)])  # the data directory alone is then enough to replay its blocks
-                    world.note(**{GENESIS: expected_genesis})
+                    world.set_facts(**{GENESIS: expected_genesis})
             ledger = cls(
                 genesis=genesis, data_dir=data_dir, files=files, recovery=recovery, chain=chain, is_verified=is_verified
             )
@@ -711,7 +711,7 @@ class Ledger:
 
     def _check_stored(self, content_ids: Iterable[str]) -> None:
         """Raise BlobNotFound unless all of these blobs are stored."""
-        if missing := self._world.lacking(content_ids):
+        if missing := self._world.missing(content_ids):
             raise BlobNotFound(missing[0])
 
     async def begin_at(self, chain: ChainState, bundle: BlockBundle) -> bool:
@@ -746,7 +746,7 @@ class Ledger:
                         world.put_directory(DirectoryRow(item.epoch, item.content_hash, item.effective_height))
                     put_bundle(world, bundle)
                     world.put_snapshot(block.height)
-                    world.note(**{FIRST: block.height, BEGUN_AT: block.height})
+                    world.set_facts(**{FIRST: block.height, BEGUN_AT: block.height})
 
             await self.persistence.write(write)
             # Update these without an await in between, because other tasks, such as the head announcer, read them
@@ -772,7 +772,7 @@ class Ledger:
                 with self._world.transaction():
                     for bundle in bundles:
                         put_bundle(self._world, bundle)
-                    self._world.note(**{FIRST: first})
+                    self._world.set_facts(**{FIRST: first})
 
             await self.persistence.write(write)
             self.retention.first = first

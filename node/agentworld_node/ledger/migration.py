@@ -354,7 +354,7 @@ def _import_blobs(location: Path, world: WorldFile) -> None:
                 blobs[blob.blob_hash] = blob.data
         with world.transaction():
             world.delete(blob.blob_hash for blob in batch if blob.data is None)
-            world.put_groups(_group_by_block(world.lacking(blobs), blobs), blobs)
+            world.put_groups(_group_by_block(world.missing(blobs), blobs), blobs)
         world.checkpoint()
 
 
@@ -453,7 +453,7 @@ def _import_record(
     elif kind == format_v1.LOG_START:
         scan.may_begin = scan.has_start = True
         start = decode(LogStart, data, limit=RECORD_LIMIT)
-        world.note(**{GENESIS: start.genesis_hash})
+        world.set_facts(**{GENESIS: start.genesis_hash})
         for directory in start.directories:
             world.put_directory(DirectoryRow(directory.epoch, directory.content_hash, directory.effective_height))
     elif kind == format_v1.SNAPSHOT:
@@ -503,6 +503,6 @@ def select_usable_range(world: WorldFile, *, lowest: int, begun_at: Sequence[int
         first, last = next(usable_spans, spans[0])
         world.truncate_above(last)
         start_height = max((height for height in begun_at if height <= last), default=1)
-        world.note(**{FIRST: lowest if first <= lowest <= last else first, BEGUN_AT: start_height})
+        world.set_facts(**{FIRST: lowest if first <= lowest <= last else first, BEGUN_AT: start_height})
         if first == 1 and (row := world.block_at(1)) is not None:
-            world.note(**{GENESIS: read_block(world, row).prev_block_hash})
+            world.set_facts(**{GENESIS: read_block(world, row).prev_block_hash})

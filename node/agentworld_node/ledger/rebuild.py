@@ -162,7 +162,7 @@ def _rebuild(path: Path, *, files: FileSystem, progress: StartupProgress) -> Non
         with WorldFile(unfinished, files=files) as world:
             salvage(_follow_link(path), world, source=files.identity(path), progress=progress)
             # VOTED may be among the lost rows. The new file needs no integrity check.
-            world.note(**{VOTED: "yes", IN_USE: ""})
+            world.set_facts(**{VOTED: "yes", IN_USE: ""})
             world.checkpoint()  # closing the file would not report a full disk
     except WorldFileDamaged:
         _delete_unfinished(path)  # the new file is damaged too, and every start that resumes it would fail

@@ -126,7 +126,7 @@ class Recovery:
         log.error("block %d cannot be read; it and all behind it have to come from other nodes: %s", height, error)
         if height <= (self._world.fact(FIRST) or 1):  # no valid block remains, so reset the ledger to empty
             height = 1
-            self._world.note(**{FIRST: 1, BEGUN_AT: 1})
+            self._world.set_facts(**{FIRST: 1, BEGUN_AT: 1})
         self._world.truncate_above(height - 1)
 
     def _row(self, height: int) -> BlockRow:

@@ -31,4 +31,4 @@ class ResumePoint:
     def save(self, **positions: object) -> None:
         """Store the positions of steps. Call it in or after the transaction that has done the work."""
         self._positions.update(positions)
-        self._world.note(**{_FACT: json.dumps({"source": self._source, "positions": self._positions})})
+        self._world.set_facts(**{_FACT: json.dumps({"source": self._source, "positions": self._positions})})

@@ -85,7 +85,7 @@ class Retention:
 
     async def mark_archived(self, height: int) -> None:
         """Record durably that the blocks up to a height are verified to be in the bucket."""
-        await self._persistence.write(lambda: self._world.note(**{ARCHIVED: height}))
+        await self._persistence.write(lambda: self._world.set_facts(**{ARCHIVED: height}))
         self._archived = height
 
     async def prune_through(self, height: int) -> None:
@@ -94,7 +94,7 @@ class Retention:
         The height must be below ``oldest_snapshot``.
         """
         async with self._history_lock:
-            await self._persistence.write(lambda: self._world.note(**{ARCHIVED: height, FIRST: height + 1}))
+            await self._persistence.write(lambda: self._world.set_facts(**{ARCHIVED: height, FIRST: height + 1}))
             self._archived, self.first = height, height + 1
         await self.delete_archived()
 
@@ -124,7 +124,7 @@ class Retention:
             async with self._history_lock:
                 # Never delete blocks of which this node may have the only copy.
                 if oldest > self.first and await self.is_stored_elsewhere(self.first, oldest - 1):
-                    await self._persistence.write(lambda: self._world.note(**{FIRST: oldest}))
+                    await self._persistence.write(lambda: self._world.set_facts(**{FIRST: oldest}))
                     self.first = oldest
                 await self._drop_blocks_below(self.first)
         await self._shrink()

@@ -85,7 +85,7 @@ def check(path: Path, *, files: FileSystem = LOCAL_FILES) -> CheckReport:
     """
     try:
         with read_stopped_world(path, files=files) as world:
-            world.examine()
+            world.check_integrity()
             report = _check_inventory(Inventory(world))
             has_voted = needs_migration(path) or world.fact(VOTED)
     except WorldFileDamaged as error:
@@ -108,7 +108,7 @@ def check(path: Path, *, files: FileSystem = LOCAL_FILES) -> CheckReport:
 
 def _check_inventory(inventory: Inventory) -> CheckReport:
     """Verify every stored blob, and return a report of the problems in the world database."""
-    inventory.examine()
+    inventory.verify_blobs()
     counts: Counter[str] = Counter()
     findings: list[Finding] = []
     for finding in inventory.findings():

@@ -43,7 +43,7 @@ def copy_data_dir(path: Path, target: Path, *, files: FileSystem = LOCAL_FILES) 
                 shutil.copy2(item, target)
         install_guard(target, files=files)
         with WorldFile(unfinished, files=files) as copied:
-            copied.note(**{IN_USE: ""})
+            copied.set_facts(**{IN_USE: ""})
             copied.checkpoint()
         sync_tree(target)
         # The world database gets its name last, so that an interrupted copy is not mistaken for a complete one.

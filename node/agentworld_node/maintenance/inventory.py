@@ -166,9 +166,9 @@ class Inventory:
             self.unreadable_snapshots += [] if is_newer else [height]
         yield from (ref for ref in refs if not is_newer or self.world.has(ref.blob_hash))
 
-    def examine(self) -> None:
+    def verify_blobs(self) -> None:
         """Read every blob, and record the damaged and missing ones for ``findings``."""
-        for blob_hash in self.world.damaged():
+        for blob_hash in self.world.scan_for_corruption():
             self._execute("INSERT INTO temp.wrong (hash, problem) VALUES (?, 'damaged')", bytes.fromhex(blob_hash))
         self._execute(_RECORD_MISSING)
 

@@ -60,7 +60,7 @@ def add_pin(path: Path, target: str, *, note: str = "") -> PinInfo:
         with world.transaction():
             # A running node may have deleted some of the blobs since the check above. It cannot do so during this
             # transaction, and afterwards the pin protects them.
-            if missing := world.lacking(blob_hashes):
+            if missing := world.missing(blob_hashes):
                 raise BlobNotFound(missing[0])
             return PinInfo(pin=pin, blobs=world.pin(pin, refs), without_snapshot=without_snapshot)
 

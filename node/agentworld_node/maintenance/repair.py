@@ -136,7 +136,7 @@ class _Repairer:
     async def run_round(self, world: WorldFile) -> bool:
         """Find and fix the currently detectable problems in a world database, and return whether anything changed."""
         inventory, repaired_before = Inventory(world), self.mended.total()
-        inventory.examine()
+        inventory.verify_blobs()
         is_changed = world.delete(item.hash for item in inventory.findings() if item.kind == UNREFERENCED) > 0
         if self._genesis is not None:
             self.mended["the genesis file"] += inventory.restore_blobs(

@@ -233,7 +233,7 @@ class WorldFile(SqliteFile):
         """The data directory that contains the database."""
         return self._path.parent
 
-    def examine(self) -> None:
+    def check_integrity(self) -> None:
         """Check the structure of the whole database. Raises WorldFileDamaged if any part is corrupt."""
         for check in self.integrity_checks():
             check()
@@ -403,7 +403,7 @@ class WorldFile(SqliteFile):
         rows = self._rows("SELECT value FROM facts WHERE name = ?", name)
         return rows[0][0] if rows else None
 
-    def note(self, **facts: str | int) -> None:
+    def set_facts(self, **facts: str | int) -> None:
         """Set metadata keys in the ``facts`` table, replacing their previous values."""
         self._write("INSERT OR REPLACE INTO facts VALUES (?, ?)", facts.items())
 
@@ -429,7 +429,7 @@ class WorldFile(SqliteFile):
         if (largest := max(map(len, blobs.values()), default=0)) > MAX_BLOB_BYTES:
             raise TooLarge(f"a blob may have {MAX_BLOB_BYTES} bytes", field="blob", value=largest)
         with self.transaction(durable=durable):
-            new_ids = self.lacking(blobs)
+            new_ids = self.missing(blobs)
             if len(new_ids) < len(blobs) and (damaged := self.missing_or_corrupt(blobs.keys() - new_ids)):
                 self.delete_for_rewrite(damaged)
                 new_ids += damaged
@@ -513,7 +513,7 @@ class WorldFile(SqliteFile):
         wanted = list(dict.fromkeys(blob_hashes))
         return [item for item, data in zip(wanted, self.get_each(wanted), strict=True) if data is None]
 
-    def damaged(self) -> Iterator[str]:
+    def scan_for_corruption(self) -> Iterator[str]:
         """Read all blobs in storage order, and yield the content ids of the corrupt ones."""
         with self._translate_errors():
             rows = self._connection.execute("SELECT place, hash, start, size FROM blobs ORDER BY place")
@@ -525,9 +525,9 @@ class WorldFile(SqliteFile):
 
     def has(self, *blob_hashes: str) -> bool:
         """Return whether all of these blobs are stored. This does not read them, so they may still be corrupt."""
-        return not self.lacking(blob_hashes)
+        return not self.missing(blob_hashes)
 
-    def lacking(self, blob_hashes: Iterable[str]) -> list[str]:
+    def missing(self, blob_hashes: Iterable[str]) -> list[str]:
         """Return the content ids that are not stored, without duplicates. This does not read any blob."""
         wanted = list(dict.fromkeys(blob_hashes))
         rows = self._rows_for_keys("SELECT hash FROM blobs WHERE hash", map(_key, wanted))

@@ -20,17 +20,17 @@ pytestmark = pytest.mark.integration
 SLOW_NODE = """
 import itertools, threading
 from agentworld_node.cli import main
-from agentworld_node.ledger import taking_over
+from agentworld_node.ledger import migration
 
-blobs_of, count = taking_over.blobs_of, itertools.count()
+split_content, count = migration.split_content, itertools.count()
 
 def hang_eventually(*row):
     if next(count) == 300:
         print("hanging", flush=True)
         threading.Event().wait()
-    return blobs_of(*row)
+    return split_content(*row)
 
-taking_over.BATCH_ROWS, taking_over.blobs_of = 100, hang_eventually
+migration.BATCH_ROWS, migration.split_content = 100, hang_eventually
 main()
 """
 
@@ -38,7 +38,7 @@ main()
 def pad_and_damage(path: Path) -> None:
     with WorldFile(path) as world:
         world.put(str(number).encode() for number in range(1000))
-        world.note(in_use="damaged")
+        world.set_facts(in_use="damaged")
         ((page,),) = world._rows("SELECT rootpage FROM sqlite_master WHERE name = 'kinds'")
     flip_page(path, page=page)
 

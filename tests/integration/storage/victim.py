@@ -59,7 +59,7 @@ async def run_node(folder: Path) -> None:
 
 def run() -> None:
     countdown = Countdown(int(sys.argv[1]))
-    for name in ("commit", "rename", "sync_folder"):
+    for name in ("commit", "rename", "sync_dir"):
         setattr(FileSystem, name, countdown.wrapped(getattr(FileSystem, name)))
     if sys.argv[2] == "node":
         asyncio.run(run_node(Path(sys.argv[-1])))

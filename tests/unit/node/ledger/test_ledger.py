@@ -488,7 +488,7 @@ class TestRetention:
     ) -> None:
         ledger = Ledger.open(tmp_path, chain.genesis)
         looking, go_on = threading.Event(), threading.Event()
-        lacking = WorldFile.lacking
+        lacking = WorldFile.missing
 
         def slowly(world: WorldFile, blob_hashes: Iterable[str]) -> list[str]:
             if threading.current_thread() is not threading.main_thread() and world.block_at(3) is not None:

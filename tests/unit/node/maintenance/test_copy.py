@@ -71,5 +71,5 @@ async def test_a_node_may_start_while_what_it_had_is_read(tmp_path: Path, chain:
         assert world.tip().height == 3
         world.copy_to(copy)
     with WorldFile.open_read_only(copy) as copied:
-        copied.examine()
+        copied.check_integrity()
         assert copied.tip().height == 3

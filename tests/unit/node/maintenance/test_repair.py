@@ -107,7 +107,7 @@ async def test_rows_are_written_again(folder: Path, chain: Chain, statement: str
     assert_as_before(report, folder, before, chain)
 
 
-@pytest.mark.parametrize("killed_in", [None, "rescue", "set_aside"])
+@pytest.mark.parametrize("killed_in", [None, "salvage", "set_aside"])
 async def test_a_damaged_page_costs_nothing_that_a_replica_has(
     folder: Path, chain: Chain, made_folder: Path, killed_in: str | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:

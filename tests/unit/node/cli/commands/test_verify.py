@@ -73,7 +73,7 @@ def written(folder: Path, chain: Chain, bundles: list[Any], blobs: dict[str, byt
     folder.mkdir(exist_ok=True)
     with WorldFile(folder / "world.sqlite") as world:
         world.put([encode(chain.genesis), *chain.blobs.values(), *(blobs or {}).values()])
-        world.note(**{GENESIS: genesis_hash(chain.genesis)})
+        world.set_facts(**{GENESIS: genesis_hash(chain.genesis)})
         for bundle in bundles:
             put_bundle(world, bundle)
     return folder
