@@ -63,6 +63,9 @@ def canary_pod(
     environment = [item for item in container["env"] if item["name"] != REQUIRED_FORMAT_VARIABLE]
     if data_format:
         environment.append({"name": REQUIRED_FORMAT_VARIABLE, "value": str(data_format)})
+    resources = container["resources"]
+    if not full_resources:
+        resources = _additional_resources(running_container.get("resources") or {}, resources)
     overrides = {
         "hostname": COMPONENT,
         "subdomain": None,
@@ -73,9 +76,7 @@ def canary_pod(
                 **{key: container[key] for key in copied_fields},
                 "args": ["version"],
                 "env": environment,
-                "resources": container["resources"]
-                if full_resources
-                else _additional_resources(running_container.get("resources") or {}, container["resources"]),
+                "resources": resources,
             }
         ],
         "volumes": [volume for volume in spec["volumes"] if "persistentVolumeClaim" in volume and keeps_volume],
@@ -145,4 +146,6 @@ def describe_failure(canary: Object) -> str:
     for condition in status.get("conditions") or []:
         if condition.get("type") == "PodScheduled" and condition.get("reason") == "Unschedulable":
             return f"no machine takes it: {str(condition.get('message'))[:300].rstrip('. ')}"
-    return str(status.get("message") or status.get("reason") or "it failed") if status.get("phase") == "Failed" else ""
+    if status.get("phase") == "Failed":
+        return str(status.get("message") or status.get("reason") or "it failed")
+    return ""

@@ -126,7 +126,8 @@ class WorldFacts(ObservedWorld):
             f"kubectl -n {world.namespace} get {config_map} -o jsonpath='{{.binaryData.{entry}}}' | base64 -d > {file};"
             # Pass the patch on stdin. An argument is limited to 128 KiB, and a genesis with modules is larger.
             f""" {super().how_to_sign(draft)}; then put it back: printf '{{"binaryData":{{"{file}":"%s"}}}}'"""
-            f' "$(base64 -w0 {file})" | kubectl -n {world.namespace} patch {config_map} --type merge --patch-file /dev/stdin'
+            f' "$(base64 -w0 {file})" | kubectl -n {world.namespace} patch {config_map} --type merge'
+            " --patch-file /dev/stdin"
         )
 
     def how_to_restore(self) -> str:

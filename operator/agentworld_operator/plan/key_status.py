@@ -38,24 +38,14 @@ def key_status(
         for generation in reversed(generations.keys)
     ]
     unknown_ids = _unknown_key_ids(facts, key)
-    rotating, revocations = (
-        _rotating_condition(facts, key, generations, rotation),
-        _revocations_condition(facts, key, unknown_ids),
-    )
+    rotating = _rotating_condition(facts, key, generations, rotation)
+    revocations = _revocations_condition(facts, key, unknown_ids)
     ready = _ready_condition(facts, key, active)
     wait = _pending_wait(facts, generations, ready=ready, rotating=rotating, revocations=revocations)
     deadline_ms = keep_deadline(status.get("progressDeadline"), now_ms=facts.now_ms) if wait is not None else None
     overdue = wait if deadline_ms is not None and facts.now_ms >= deadline_ms else None
     degraded = _degraded_condition(facts, key, generations, overdue=overdue, referenced_key_id=referenced_key_id)
     conditions = [ready, rotating, revocations, degraded]
-    # If the key is lost, keep these fields, so that the user can see which key to restore.
-    active_fields = {name: status.get(name, "") for name in ("activeKeyId", "activeGeneration", "publicKey")}
-    if active is not None or key.name not in facts.membership.lost:
-        active_fields = {
-            "activeKeyId": active.entry.key_id if active else "",
-            "activeGeneration": active.entry.generation if active else "",
-            "publicKey": active.entry.public_key.hex() if active else "",
-        }
     next_rotation_at_ms = next_rotation_ms(
         key.spec, generations.ring(facts.membership.active.get(key.name, "")), now_ms=facts.now_ms
     )
@@ -63,7 +53,7 @@ def key_status(
         MembershipKeyStatus,
         {
             **base_status(stored, conditions, now_ms=facts.now_ms),
-            **active_fields,
+            **_active_key_fields(facts, key, active, status),
             "keys": rows,
             "nextRotationTime": timestamp(next_rotation_at_ms) if next_rotation_at_ms is not None else "",
             "progressDeadline": timestamp(deadline_ms) if deadline_ms is not None else "",
@@ -73,6 +63,19 @@ def key_status(
     # The rows were built newest first, so that truncating a long list keeps the newest. Show them oldest first.
     result.get("keys", []).reverse()
     return result
+
+
+def _active_key_fields(
+    facts: WorldFacts, key: MembershipKey, active: StoredKey | None, stored_status: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Return the status fields that identify the generation which signs now, or no fields if there is none."""
+    if active is not None:
+        entry = active.entry
+        return {"activeKeyId": entry.key_id, "activeGeneration": entry.generation, "publicKey": entry.public_key.hex()}
+    if key.name in facts.membership.lost:
+        # Keep the stored values, so that the user can see which key to restore.
+        return {name: stored_status.get(name, "") for name in ("activeKeyId", "activeGeneration", "publicKey")}
+    return {}
 
 
 def _generation_row(

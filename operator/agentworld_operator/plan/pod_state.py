@@ -203,20 +203,7 @@ def _diagnose(pod: Object, status: Mapping[str, Any], template: str, volume_node
             )
     for condition in status.get("conditions") or []:
         if condition.get("type") == "PodScheduled" and condition.get("reason") == "Unschedulable":
-            scheduler_message = str(condition.get("message"))
-            if is_volume_unreachable(scheduler_message) and claim_of(pod):
-                return reasons.UNSCHEDULABLE, _describe_unreachable_volume(
-                    pod, scheduler_message, template, volume_node
-                )
-            storage_hint = (
-                "storage, "
-                if "persistentvolume" in scheduler_message.lower() or "storageclass" in scheduler_message.lower()
-                else ""
-            )
-            return reasons.UNSCHEDULABLE, (
-                f"pod {name_of(pod)} finds no place: {scheduler_message[:300].rstrip('. ')}. Add what is missing, or change"
-                f" {storage_hint}resources, nodeSelector, affinity or tolerations in {template}"
-            )
+            return reasons.UNSCHEDULABLE, _describe_unschedulable(pod, condition, template, volume_node)
     return "", ""
 
 
@@ -265,12 +252,11 @@ def stranded_since_ms(pod: Object) -> int | None:
     conditions = (pod.get("status") or {}).get("conditions") or []
     scheduled: Mapping[str, Any] = next((item for item in conditions if item.get("type") == "PodScheduled"), {})
     message = str(scheduled.get("message"))
-    is_stranded = (
-        scheduled.get("reason") == "Unschedulable"
-        and is_volume_unreachable(message)
-        and not _POD_DOES_NOT_FIT.search(message)
-    )
-    return milliseconds_of(scheduled.get("lastTransitionTime")) or None if is_stranded and claim_of(pod) else None
+    if scheduled.get("reason") != "Unschedulable" or not claim_of(pod):
+        return None
+    if not is_volume_unreachable(message) or _POD_DOES_NOT_FIT.search(message):
+        return None
+    return milliseconds_of(scheduled.get("lastTransitionTime")) or None
 
 
 def claim_of(pod: Object) -> str:
@@ -279,13 +265,21 @@ def claim_of(pod: Object) -> str:
     return next((str(claim["claimName"]) for claim in claims if claim.get("claimName")), "")
 
 
-def _describe_unreachable_volume(pod: Object, scheduler_message: str, template: str, volume_node: str) -> str:
-    """Return a message that says why a pod cannot reach its volume. ``with_recovery_advice`` adds further options."""
-    if _VOLUME_GONE.search(scheduler_message):
+def _describe_unschedulable(pod: Object, condition: Mapping[str, Any], template: str, volume_node: str) -> str:
+    """Return a message that says why a pod cannot be scheduled, according to its PodScheduled condition.
+
+    If the pod cannot reach its volume, ``with_recovery_advice`` adds further options later.
+    """
+    scheduler_message = str(condition.get("message"))
+    cause = scheduler_message[:300].rstrip(". ")
+    if claim_of(pod) and _VOLUME_GONE.search(scheduler_message):
+        return f"the volume of pod {name_of(pod)} is gone, only its claim is here: {cause}"
+    if claim_of(pod) and _VOLUME_ELSEWHERE.search(scheduler_message):
         return (
-            f"the volume of pod {name_of(pod)} is gone, only its claim is here: {scheduler_message[:300].rstrip('. ')}"
+            f"the volume of pod {name_of(pod)} is on a machine that does not take it: {cause}. Bring that machine back"
+            f" (after a drain: `kubectl uncordon {volume_node or 'NODE'}`), or allow it in {template}"
         )
-    return (
-        f"the volume of pod {name_of(pod)} is on a machine that does not take it: {scheduler_message[:300].rstrip('. ')}. Bring that"
-        f" machine back (after a drain: `kubectl uncordon {volume_node or 'NODE'}`), or allow it in {template}"
-    )
+    fields = "resources, nodeSelector, affinity or tolerations"
+    if "persistentvolume" in scheduler_message.lower() or "storageclass" in scheduler_message.lower():
+        fields = f"storage, {fields}"
+    return f"pod {name_of(pod)} finds no place: {cause}. Add what is missing, or change {fields} in {template}"

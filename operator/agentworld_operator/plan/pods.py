@@ -162,8 +162,8 @@ def follower_deployment(topology: Topology, kind: str, image: Image) -> Object:
             },
         },
         "spec": pod_spec,
-        # The first part of this hash covers the user's spec and the image. The second covers everything that we generate.
     }
+    # The first part of this hash covers the user's spec and the image. The second covers the whole pod template.
     hash_annotation = {TEMPLATE_HASH: f"{follower_hash(topology, kind, image)}.{digest_of(pod_template)}"}
     return {
         "apiVersion": "apps/v1",

@@ -174,7 +174,8 @@ def disruption_budget(
     tolerates = tolerated_faults(weights.values(), world.spec.consensus.fault_model)
     if topology.party:
         own_ids = [node.node_id for node in topology.nodes]
-        all_member_ids, weights = [*weights], {name: weight for name, weight in weights.items() if name in own_ids}
+        all_member_ids = [*weights]
+        weights = {name: weight for name, weight in weights.items() if name in own_ids}
         # While the membership directory is unknown, allow one eviction at a time.
         tolerates = 1 if directory is None else _count_evictable(directory, weights, all_member_ids)
     if tolerates < 1:
@@ -204,10 +205,12 @@ def _count_evictable(directory: Directory, own: Mapping[str, int], present: Iter
 
     ``own`` has their weights by id, and ``present`` has the ids of the members that can vote.
     """
-    others, heaviest_first = [name for name in present if name not in own], sorted(own, key=lambda name: -own[name])
-    return sum(
-        is_quorum(directory, [*others, *heaviest_first[evicted:]]) for evicted in range(1, len(heaviest_first) + 1)
-    )
+    others = [member_id for member_id in present if member_id not in own]
+    heaviest_first = sorted(own, key=lambda member_id: -own[member_id])
+    evicted = 0
+    while evicted < len(own) and is_quorum(directory, [*others, *heaviest_first[evicted + 1 :]]):
+        evicted += 1
+    return evicted
 
 
 def network_policies(
@@ -238,15 +241,16 @@ def network_policies(
     egress = [_dns_rule(), {"to": peers, "ports": [*p2p, _port(HTTP_PORT)]}, *_party_egress_rules(remote_addresses)]
     # The address of the API server is unknown, so the rule can restrict only the ports.
     api_server = [{"ports": [_port(number) for number in api_server_ports]}] if _lease_names(topology) else []
-    ingress = [
+    ingress: list[Object] = [
         {"from": peers, "ports": [*p2p, _port(HTTP_PORT)]},
         {
             "from": [_operator_peer(operator_namespace), *(dict(reader) for reader in readers)],
             "ports": [_port(HTTP_PORT)],
         },
-        # Other parties may connect from any address, and a load balancer may hide their source address.
-        *([{"ports": p2p}] if any(node.address for node in topology.nodes) else []),
     ]
+    if any(node.address for node in topology.nodes):
+        # Other parties may connect from any address, and a load balancer may hide their source address.
+        ingress.append({"ports": p2p})
     validator_egress = [*egress, *api_server, *(dict(rule) for rule in sinks)]
     policies = [_policy(topology, f"{world.name}-validators", "validator", ingress=ingress, egress=validator_egress)]
     for kind in follower_kinds(topology):

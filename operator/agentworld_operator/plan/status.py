@@ -216,7 +216,8 @@ def _validator_counts(facts: WorldFacts) -> dict[str, Any]:
     if facts.directory is None:
         return {name: value for name, value in counts.items() if name not in ("quorum", "tolerates")}
     weights = {member.member_id: member.weight for member in facts.directory.members}
-    return {**counts, "votes": f"{sum(weights.get(name, 0) for name in facts.available)}/{sum(weights.values())}"}
+    available_weight = sum(weights.get(member_id, 0) for member_id in facts.available)
+    return {**counts, "votes": f"{available_weight}/{sum(weights.values())}"}
 
 
 def _party_rows(facts: WorldFacts, before: Sequence[Mapping[str, Any]]) -> Sequence[Mapping[str, Any]]:

@@ -44,7 +44,10 @@ def plan_growth(storage: VolumeSpec, claim: Object, status: NodeStatus | None) -
     if size >= limit:
         return Growth(blocker=f"has reached storage.maxSize, {storage.max_size}: raise it")
     larger = size + max(size // 2, GIB)
-    return Growth(request=storage.max_size if larger >= limit else f"{-(-larger // MIB)}Mi")
+    if larger >= limit:
+        return Growth(request=storage.max_size)
+    mebibytes = (larger + MIB - 1) // MIB
+    return Growth(request=f"{mebibytes}Mi")
 
 
 def describe_pending_resize(claim: Object) -> str:

@@ -86,33 +86,44 @@ async def adopt_orphaned_objects(scope: WorldScope) -> AdoptionResult:
     A new World is blocked while any orphaned objects exist and have not been adopted. A World that has had a genesis is
     never blocked, and ignores the objects that its annotation does not name.
     """
-    world, initialized, orphans_by_uid = scope.world, scope.was_initialized, _find_orphaned_objects(scope.applier)
+    world, orphans_by_uid = scope.world, _find_orphaned_objects(scope.applier)
     requested_uid = world.metadata.annotations.get(ADOPT, "").strip()
+    if not scope.was_initialized:
+        blocker = _find_blocker(scope, orphans_by_uid, requested_uid)
+        if blocker is not None:
+            return AdoptionResult(blocker=blocker)
+    if requested_uid in orphans_by_uid:
+        return AdoptionResult(adopted=await _adopt(scope, orphans_by_uid[requested_uid]))
+    return AdoptionResult()
+
+
+def _find_blocker(
+    scope: WorldScope, orphans_by_uid: dict[str, list[Object]], requested_uid: str
+) -> tuple[str, str] | None:
+    """Return the reason and message if a new World can neither adopt orphaned objects nor start afresh, or None."""
+    world = scope.world
     # An object that still has its old owner is about to be deleted by the garbage collector.
     orphans = [obj for objects in orphans_by_uid.values() for obj in objects]
     being_deleted = [f"{obj['kind']} {name_of(obj)}" for obj in orphans if is_deleting(obj) or owner_of(obj)]
-    if being_deleted and not initialized:
+    if being_deleted:
         message = f"what was made for a former World {world.name} is still being deleted: {listing(being_deleted)}"
-        return AdoptionResult(blocker=(reasons.STARTING, message))
+        return reasons.STARTING, message
     if requested_uid in orphans_by_uid:
-        problem = "" if initialized else _explain_blocker(orphans_by_uid[requested_uid], world)
-        if problem:
-            return AdoptionResult(blocker=(reasons.FORMER_WORLD, problem))
-        newest_ms = max(
-            milliseconds_of(obj["metadata"].get("creationTimestamp")) for obj in orphans_by_uid[requested_uid]
-        )
-        if not initialized and 0 <= scope.now_ms - newest_ms < RESTORE_GRACE_MS:
-            return AdoptionResult(blocker=(reasons.STARTING, "what the former World has left is still being restored"))
-        return AdoptionResult(adopted=await _adopt(scope, orphans_by_uid[requested_uid]))
-    if initialized or not (orphans_by_uid or requested_uid):
-        return AdoptionResult()
+        requested = orphans_by_uid[requested_uid]
+        if problem := _explain_blocker(requested, world):
+            return reasons.FORMER_WORLD, problem
+        newest_ms = max(milliseconds_of(obj["metadata"].get("creationTimestamp")) for obj in requested)
+        if 0 <= scope.now_ms - newest_ms < RESTORE_GRACE_MS:
+            return reasons.STARTING, "what the former World has left is still being restored"
+        return None
     if orphans_by_uid:
-        return AdoptionResult(blocker=(reasons.FORMER_WORLD, _describe_options(orphans_by_uid, world)))
-    message = (
-        f"nothing of the World with uid {requested_uid}, which the annotation {ADOPT} names, is here. Restore its Secrets,"
-        " ConfigMaps and volumes from a backup, or remove the annotation to begin a new world"
-    )
-    return AdoptionResult(blocker=(reasons.FORMER_WORLD, message))
+        return reasons.FORMER_WORLD, _describe_options(orphans_by_uid, world)
+    if requested_uid:
+        return reasons.FORMER_WORLD, (
+            f"nothing of the World with uid {requested_uid}, which the annotation {ADOPT} names, is here. Restore its"
+            " Secrets, ConfigMaps and volumes from a backup, or remove the annotation to begin a new world"
+        )
+    return None
 
 
 def _find_orphaned_objects(applier: Applier) -> dict[str, list[Object]]:
@@ -200,8 +211,8 @@ def _describe_options(orphans_by_uid: dict[str, list[Object]], world: World) -> 
     summary = f"a former World {world.name} lies here, and nothing is made beside it"
     # This text follows the command after a "#", so that a shell ignores it if the user copies the whole line.
     details = (
-        f"{_summarize(orphans_by_uid[uid])}. To begin a new world, give it another name; docs/kubernetes.md says how to delete"
-        " the former one for good"
+        f"{_summarize(orphans_by_uid[uid])}. To begin a new world, give it another name; docs/kubernetes.md says how"
+        " to delete the former one for good"
     )
     if genesis_by_uid[uid] is None and world.spec.join is None:
         return (
@@ -214,9 +225,10 @@ def _describe_options(orphans_by_uid: dict[str, list[Object]], world: World) -> 
 
 def _summarize(objects: list[Object]) -> str:
     """Return the number of objects in words, with separate counts for the kinds that cannot be created again."""
-    counts = Counter(_KIND_DESCRIPTIONS.get(obj["kind"], "") if is_irreplaceable(obj) else "" for obj in objects)
-    parts = [f"{counts[noun]} {noun}" for noun in _KIND_DESCRIPTIONS.values() if counts[noun]]
-    parts += [f"{counts['']} other objects"] if counts[""] else []
+    counts = Counter(obj["kind"] for obj in objects if is_irreplaceable(obj))
+    parts = [f"{counts[kind]} {description}" for kind, description in _KIND_DESCRIPTIONS.items() if counts[kind]]
+    if others := len(objects) - counts.total():
+        parts.append(f"{others} other objects")
     return ", ".join(parts)
 
 
@@ -230,9 +242,8 @@ async def _adopt(scope: WorldScope, objects: list[Object]) -> str:
     validators_with_volume = [
         label(claim, VALIDATOR_LABEL) for claim in applier.owned("PersistentVolumeClaim").values()
     ]
+    # A validator that already has a volume keeps it. With an older volume, it could forget its votes and vote twice.
     adopted = [
-        # A validator that already has a volume keeps it. The older volume lacks its latest votes, so it could vote
-        # twice.
         obj
         for obj in objects
         if obj["kind"] != "PersistentVolumeClaim" or label(obj, VALIDATOR_LABEL) not in validators_with_volume

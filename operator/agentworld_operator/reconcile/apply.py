@@ -235,10 +235,10 @@ class Applier:
     def _record_foreign(self, live: Object) -> None:
         """Add an object to ``foreign``, with a hint on adoption if it belongs to an earlier World of this name."""
         uid = annotated_world_uid(live)
-        former = (
-            f" (made for a former World: agentworld.dev/adopt={uid} takes it up)" if not self._is_owned(live) else ""
-        )
-        self.foreign.append(f"{live['kind']} {name_of(live)}{former if uid else ''}")
+        description = f"{live['kind']} {name_of(live)}"
+        if uid and not self._is_owned(live):
+            description += f" (made for a former World: agentworld.dev/adopt={uid} takes it up)"
+        self.foreign.append(description)
 
 
 def covers(live: Any, desired: Any) -> bool:

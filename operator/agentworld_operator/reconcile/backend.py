@@ -75,10 +75,11 @@ class KubernetesBackend:
     def ring(self, key: str) -> KeyRing:
         """Return the generations of a MembershipKey, together with the id of the active one."""
         validator = self._validator_of_key[key]
-        key_dir = self._applier.get("Secret", objects.key_dir_secret(validator)) if validator else None
-        return self.stored_keys[key].ring(
-            key_id_in(key_dir, "active") if validator else self._active_governance_keys.get(key, "")
-        )
+        if validator:
+            active_key_id = key_id_in(self._applier.get("Secret", objects.key_dir_secret(validator)), "active")
+        else:
+            active_key_id = self._active_governance_keys.get(key, "")
+        return self.stored_keys[key].ring(active_key_id)
 
     def signers(self, key: str) -> Mapping[int, Ed25519Signer]:
         """Return the private keys of a MembershipKey that have not been destroyed, by generation."""
@@ -252,7 +253,7 @@ class KubernetesBackend:
         """Return the signed documents in the membership ConfigMap. A damaged entry is logged and skipped."""
         config = self._applier.get_owned("ConfigMap", objects.membership_config(self._world.name))
         directory, revocations = None, {}
-        for name, data in sorted(data_of(config, "binaryData").items()) if config is not None else ():
+        for name, data in sorted(data_of(config or {}, "binaryData").items()):
             try:
                 if name == files.DIRECTORY_FILE:
                     directory = decode(Directory, data)
@@ -318,7 +319,7 @@ def _labels_and_annotations(desired: Object) -> Object:
 def keys_in(secret: Object | None) -> dict[str, Ed25519Signer]:
     """Return the private keys in any entry of a Secret, by key id. Entries that are not keys are ignored."""
     signers = {}
-    for entry, data in data_of(secret).items() if secret is not None else ():
+    for entry, data in data_of(secret or {}).items():
         with contextlib.suppress(InvalidField):
             signer = Ed25519Signer.from_pem(data, field=entry)
             signers[signer.key_id] = signer

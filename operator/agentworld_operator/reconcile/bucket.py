@@ -125,17 +125,15 @@ class _RestorePointSearch:
                 own_ids = await _boundary_block_ids(BucketSource(store, genesis_hash), point.height)
         with self._open(source_bucket, _FROM_FIELD) as store:
             source = BucketSource(store, genesis_hash)
-            if not _has_own_continuation(
-                own_ids, {height: await source.block_id(height) for height in own_ids}, point.height
-            ):
+            source_ids = {height: await source.block_id(height) for height in own_ids}
+            if not _has_own_continuation(own_ids, source_ids, point.height):
                 handoff = await self._build_handoff(source, point, user_keys)
                 return dataclasses.replace(handoff, past=RestoreSpec(from_=source_bucket, height=point.height))
         # The world was restored from this point before, has committed blocks since, and has been lost again.
         with self._open(own_bucket or source_bucket, _STORE_FIELD) as store:
             source = BucketSource(store, genesis_hash)
-            return await self._build_handoff(
-                source, await find_restore_point(source, height=None, identity=identity), user_keys
-            )
+            newest_point = await find_restore_point(source, height=None, identity=identity)
+            return await self._build_handoff(source, newest_point, user_keys)
 
     async def _build_handoff(
         self, source: BucketSource, point: RestorePoint, user_keys: Mapping[str, Ed25519Signer]
@@ -161,7 +159,9 @@ async def _boundary_block_ids(source: BucketSource, height: int) -> dict[int, st
     exist.
     """
     tip = await source.tip()
-    heights = [] if tip is None else [min(tip.height, height), *range(height + 1, min(tip.height, height + 1) + 1)]
+    if tip is None:
+        return {}
+    heights = [height, height + 1] if tip.height > height else [tip.height]
     return {number: await source.block_id(number) for number in heights}
 
 
@@ -171,8 +171,8 @@ def _has_own_continuation(own_ids: Mapping[int, str | None], source_ids: Mapping
     The first two arguments are block ids by height, in the own bucket and in the bucket to restore from. Raise
     InvalidField if the own bucket has blocks that the restored world would contradict.
     """
-    for number in (number for number in own_ids if number <= height):
-        if own_ids[number] != source_ids[number]:
+    for number, own_id in own_ids.items():
+        if number <= height and own_id != source_ids[number]:
             message = (
                 f"the bucket has other blocks of this world, up to {number} at least, which do not lead to {height}"
             )

@@ -85,13 +85,17 @@ async def delete_departed_validators(scope: WorldScope, directory: Directory) ->
     still_members = [
         label(secret, VALIDATOR_LABEL) for secret in validator_secrets if key_id_in(secret, "active") in trusted_ids
     ]
-    staying, departed = [*scope.validators, *orphaned_pods(scope), *still_members], []
+    staying = [*scope.validators, *orphaned_pods(scope), *still_members]
+    departed = []
     for name in orphaned_pods(scope):
         pod = scope.applier.children["Pod"][name]
         if find_member(directory, annotation(pod, NODE_ID)) is None:
             await scope.applier.delete(pod)
             departed.append(name)
-    for kind in ("Secret", "PersistentVolumeClaim") if scope.world.spec.deletion_policy == "Delete" else ("Secret",):
+    kinds = ["Secret"]
+    if scope.world.spec.deletion_policy == "Delete":
+        kinds.append("PersistentVolumeClaim")
+    for kind in kinds:
         for obj in scope.applier.owned(kind).values():
             validator = label(obj, VALIDATOR_LABEL)
             if validator and validator not in staying:
@@ -110,6 +114,7 @@ async def clear_force_annotations(scope: WorldScope, nodes: NodeObservation, dep
     max_height = max((status.head.height for status in nodes.statuses.values()), default=0)
     if annotation(raw_world, CONTINUE_AT) and max(nodes.reached, scope.status_height) <= max_height:
         await applier.remove_annotation(raw_world, CONTINUE_AT)
+
     leaving = [name for name, node in scope.validators.items() if node.leaving]
     staying_ids = [node.node_id for node in scope.topology.members]
     staying_ids += nodes.membership.elsewhere
@@ -119,6 +124,7 @@ async def clear_force_annotations(scope: WorldScope, nodes: NodeObservation, dep
         for raw in (raw_world, *(raw_validators[name] for name in leaving if name in raw_validators)):
             if annotation(raw, FORCE_REMOVE):
                 await applier.remove_annotation(raw, FORCE_REMOVE)
+
     confirmed_ids = {key_id for status in nodes.statuses.values() for key_id in status.revoked}
     for key in scope.topology.keys:
         requested_ids = {entry.key_id for entry in key.spec.revoked}.difference(nodes.membership.revocations.unknown)

@@ -82,8 +82,9 @@ class StatusThrottle:
     def due_ms(self, now_ms: int) -> int:
         """Return the earliest time of the next throttled write, in Unix milliseconds."""
         last_ms = next(reversed(self._written_at_ms.values()), 0)
-        # If the clock was set back, the last write is in the future. That must not block all further writes.
-        return max(last_ms + THROTTLE_INTERVAL_MS, now_ms) if last_ms <= now_ms else now_ms
+        if last_ms > now_ms:
+            return now_ms  # the clock was set back, which must not block all further writes
+        return max(last_ms + THROTTLE_INTERVAL_MS, now_ms)
 
     def forget_others(self, uids: Collection[str]) -> None:
         """Drop the entries of all resources except the ones with these uids."""

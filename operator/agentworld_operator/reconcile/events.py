@@ -101,12 +101,11 @@ def key_events(stored: Object, status: Mapping[str, Any]) -> Iterator[EventRecor
 
 def _invalid_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> Iterator[EventRecord]:
     """Yield a warning if Ready reports an invalid manifest, key or genesis with a new reason or message."""
-    old, new = (
-        (item.get("reason"), item.get("message"))
-        for item in (condition_of(before, reasons.READY), condition_of(status, reasons.READY))
-    )
-    if new != old and new[0] in (reasons.INVALID_SPEC, reasons.INVALID_KEY, reasons.INVALID_GENESIS):
-        yield EventRecord(str(new[0]), str(new[1]), type=WARNING)
+    old_ready, ready = condition_of(before, reasons.READY), condition_of(status, reasons.READY)
+    reason, message = ready.get("reason"), ready.get("message")
+    has_changed = (reason, message) != (old_ready.get("reason"), old_ready.get("message"))
+    if has_changed and reason in (reasons.INVALID_SPEC, reasons.INVALID_KEY, reasons.INVALID_GENESIS):
+        yield EventRecord(str(reason), str(message), type=WARNING)
 
 
 def _sequencer_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> Iterator[EventRecord]:
@@ -122,24 +121,23 @@ def _party_events(before: Mapping[str, Any], status: Mapping[str, Any], *, own_p
 
     The events of this party's members are derived from their Validators.
     """
-    old_members, new_members = (
-        [name for row in item.get("parties") or [] if row["name"] != own_party for name in row["members"]]
-        for item in (before, status)
-    )
-    for name in (name for name in new_members if old_members and name not in old_members):
-        yield EventRecord(reasons.VALIDATOR_JOINED, f"{name}, of another party, is a member of the directory")
-    for name in (name for name in old_members if name not in new_members):
-        yield EventRecord(reasons.VALIDATOR_LEFT, f"{name}, of another party, has left the directory")
+    old_members, new_members = _other_members(before, own_party), _other_members(status, own_party)
+    for name in new_members:
+        # The members in the first status have not joined just now.
+        if old_members and name not in old_members:
+            yield EventRecord(reasons.VALIDATOR_JOINED, f"{name}, of another party, is a member of the directory")
+    for name in old_members:
+        if name not in new_members:
+            yield EventRecord(reasons.VALIDATOR_LEFT, f"{name}, of another party, has left the directory")
     known_hashes = [row.get("hash") for row in before.get("evidence") or []]
-    for row in (
-        row
-        for row in status.get("evidence") or []
-        if row["hash"] not in known_hashes and row["validator"] in new_members
-    ):
-        message = (
-            f"{row['validator']}, of another party, signed twice at height {row['height']} (evidence {row['hash']})"
-        )
-        yield EventRecord(reasons.EQUIVOCATION, message, type=WARNING)
+    for row in status.get("evidence") or []:
+        if row["hash"] not in known_hashes and row["validator"] in new_members:
+            offense = f"signed twice at height {row['height']} (evidence {row['hash']})"
+            yield EventRecord(reasons.EQUIVOCATION, f"{row['validator']}, of another party, {offense}", type=WARNING)
+
+
+def _other_members(status: Mapping[str, Any], own_party: str) -> list[str]:
+    return [name for row in status.get("parties") or [] if row["name"] != own_party for name in row["members"]]
 
 
 def _revocation_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> Iterator[EventRecord]:

@@ -101,22 +101,23 @@ async def ensure_genesis(scope: WorldScope, *, acting: bool) -> GenesisResult:
     if config_map is not None:
         if acting:
             await delete_genesis_pod(scope)
-        unsigned_rekey = await _collect_rekey_signatures(scope) if acting else None
-        return (
-            _load_and_verify(scope, config_map) if unsigned_rekey is None else GenesisResult(unsigned=(unsigned_rekey,))
-        )
+            unsigned_rekey = await _collect_rekey_signatures(scope)
+            if unsigned_rekey is not None:
+                return GenesisResult(unsigned=(unsigned_rekey,))
+        return _load_and_verify(scope, config_map)
     if not acting:
         return GenesisResult()
+    if scope.was_initialized:
+        recovered = await _recover(scope)
+        # A party whose own nodes do not have the genesis can still get it from the other parties.
+        if recovered.genesis is not None or not scope.topology.party:
+            return recovered
     if not scope.topology.party:
-        return await (_recover(scope) if scope.was_initialized else _create(scope))
-    if scope.was_initialized and (recovered := await _recover(scope)).genesis is not None:
-        return recovered
+        return await _create(scope)
     genesis_or_advice = await obtain_shared_genesis(scope)
-    return (
-        GenesisResult(next_step=genesis_or_advice)
-        if isinstance(genesis_or_advice, str)
-        else await _store(scope, genesis_or_advice)
-    )
+    if isinstance(genesis_or_advice, str):
+        return GenesisResult(next_step=genesis_or_advice)
+    return await _store(scope, genesis_or_advice)
 
 
 async def _collect_rekey_signatures(scope: WorldScope) -> Draft | None:
@@ -125,13 +126,16 @@ async def _collect_rekey_signatures(scope: WorldScope) -> Draft | None:
     Return the draft while it lacks signatures, because the world cannot continue until then. Otherwise return None.
     """
     stored = files.read_rekey(scope.applier.get_owned("ConfigMap", objects.rekey_config(scope.world.name)))
-    if stored is None or not stored[1].lacks():
+    if stored is None:
         return None
-    draft = merge_stored_signatures(scope.backend, scope.topology, stored[1])
+    height, stored_draft = stored
+    if not stored_draft.lacks():
+        return None
+    draft = merge_stored_signatures(scope.backend, scope.topology, stored_draft)
     if draft.lacks():
         await scope.backend.save_unsigned({draft.file_name: draft.encode()})
         return draft
-    await scope.applier.ensure(files.rekey_config_map(scope.world.metadata, draft, after=stored[0]))
+    await scope.applier.ensure(files.rekey_config_map(scope.world.metadata, draft, after=height))
     return None
 
 

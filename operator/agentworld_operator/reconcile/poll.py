@@ -125,9 +125,10 @@ def select_authentic(
     """
 
     def is_authentic(name: str, status: NodeStatus) -> bool:
-        has_expected_id = (
-            status.node_id == validators[name] if name in validators else status.node_id not in validators.values()
-        )
+        if name in validators:
+            has_expected_id = status.node_id == validators[name]
+        else:
+            has_expected_id = status.node_id not in validators.values()
         has_allowed_identity = name not in identities or status.peer_id in ("", *identities[name])
         return has_expected_id and has_allowed_identity and status.genesis_hash in ("", genesis_hash)
 

@@ -44,7 +44,15 @@ from agentworld_operator.resources.status import merge_patch, milliseconds_of
 
 log = logging.getLogger(__name__)
 
-_PROGRESS_FIELDS = {"head", "lag", "lastSeenTime", "reconcile", "storage.bucketHeight", "storage.bucketTime"}
+_PROGRESS_FIELDS = {
+    "head",
+    "lag",
+    "lastSeenTime",
+    "parties.height",
+    "reconcile",
+    "storage.bucketHeight",
+    "storage.bucketTime",
+}
 """The status fields that change while a world does nothing but commit blocks."""
 
 
@@ -169,12 +177,16 @@ def _differs_only_in_progress(context: Context, stored: Object, status: Mapping[
     """Return whether a new status differs from the stored one, and only in fields that change with new blocks."""
     before = context.status_cache.with_written_status(stored).get("status") or {}
     patch = merge_patch(before, status)
-    old, new = ([{**row, "height": 0} for row in item.get("parties") or []] for item in (before, status))
-    if old == new and patch.pop("parties", None):
-        patch["head"] = None
+    # The patch replaces a list as a whole, so check whether only the heights in this one have changed.
+    if _parties_without_heights(before) == _parties_without_heights(status) and (rows := patch.pop("parties", None)):
+        patch["parties.height"] = rows
     storage = patch.pop("storage", None) or {}
     changed = {*patch, *(f"storage.{name}" for name in storage)}
     return bool(changed) and _PROGRESS_FIELDS.issuperset(changed)
+
+
+def _parties_without_heights(status: Mapping[str, Any]) -> list[dict[str, Any]]:
+    return [{**row, "height": 0} for row in status.get("parties") or []]
 
 
 def degraded_reason_of(status: Mapping[str, Any]) -> str:
@@ -190,27 +202,37 @@ async def report_invalid(context: Context, snapshot: ApiSnapshot) -> None:
     """
     world, members = snapshot.raw_world, [*snapshot.raw_validators.values(), *snapshot.raw_keys.values()]
     writes_world_last = _has_failed(world)
-    for raw in [*members, world] if writes_world_last else [world, *members]:
-        error = snapshot.invalid.get(f"{raw['kind']} {name_of(raw)}")
-        if error is not None:
-            message = "; ".join(str(violation) for violation in error.violations)
-        elif raw["kind"] == "World":
-            message = "; ".join(str(invalid) for invalid in snapshot.invalid.values())
-        else:
-            outdated = "the World has an invalid manifest, so changes are not applied; see its conditions"
-            await _write_status(
-                context, raw, outdated_status(raw, reasons.INVALID_SPEC, outdated, now_ms=context.now_ms())
-            )
-            context.refreshed.add(uid_of(raw))
-            continue
-        status = invalid_status(raw, reasons.INVALID_SPEC, message, now_ms=context.now_ms())
-        events = world_events if raw["kind"] == "World" else key_events
-        if raw is world and writes_world_last:
-            await _write_problem_annotation(context, raw, status)
-        await _write_status(context, raw, status, [*events(context.status_cache.with_written_status(raw), status)])
-        context.refreshed.add(uid_of(raw))
-        if raw is world and not writes_world_last:
-            await _write_problem_annotation(context, raw, status)
+    if writes_world_last:
+        for member in members:
+            await _report_invalid_member(context, snapshot, member)
+    error = snapshot.invalid.get(f"World {name_of(world)}")
+    problems = error.violations if error is not None else snapshot.invalid.values()
+    message = "; ".join(str(problem) for problem in problems)
+    status = invalid_status(world, reasons.INVALID_SPEC, message, now_ms=context.now_ms())
+    if writes_world_last:
+        await _write_problem_annotation(context, world, status)
+    events = [*world_events(context.status_cache.with_written_status(world), status)]
+    await _write_status(context, world, status, events)
+    context.refreshed.add(uid_of(world))
+    if not writes_world_last:
+        await _write_problem_annotation(context, world, status)
+        for member in members:
+            await _report_invalid_member(context, snapshot, member)
+
+
+async def _report_invalid_member(context: Context, snapshot: ApiSnapshot, member: Object) -> None:
+    """Write the validation errors of a Validator or MembershipKey into its status, or mark it as outdated."""
+    error = snapshot.invalid.get(f"{member['kind']} {name_of(member)}")
+    if error is None:
+        message = "the World has an invalid manifest, so changes are not applied; see its conditions"
+        status = outdated_status(member, reasons.INVALID_SPEC, message, now_ms=context.now_ms())
+        events = []
+    else:
+        message = "; ".join(str(violation) for violation in error.violations)
+        status = invalid_status(member, reasons.INVALID_SPEC, message, now_ms=context.now_ms())
+        events = [*key_events(context.status_cache.with_written_status(member), status)]
+    await _write_status(context, member, status, events)
+    context.refreshed.add(uid_of(member))
 
 
 async def report_failure(context: Context, namespace: str, name: str, cause: str) -> None:

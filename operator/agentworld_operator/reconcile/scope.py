@@ -121,7 +121,10 @@ class WorldScope:
         For any other world, the result is empty.
         """
         stored = files.read_rekey(self.applier.get_owned("ConfigMap", objects.rekey_config(self.world.name)))
-        return Renewal.of(stored[0], cast("Directory", stored[1].document)) if stored else Renewal()
+        if stored is None:
+            return Renewal()
+        height, draft = stored
+        return Renewal.of(height, cast("Directory", draft.document))
 
 
 def was_initialized(applier: Applier, raw_world: Mapping[str, Any]) -> bool:

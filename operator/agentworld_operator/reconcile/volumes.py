@@ -124,10 +124,11 @@ async def _delete_if_unbound_and_outdated(scope: WorldScope, node: NodePlan, cla
     if claim["spec"].get("volumeName") or (claim.get("status") or {}).get("phase") != "Pending":
         return False
     storage = scope.topology.validator(node.name).spec.storage
-    desired_class, chosen_class = storage.storage_class_name, annotation(claim, CHOSEN_CLASS)
+    desired_class, claim_class = storage.storage_class_name, annotation(claim, CHOSEN_CLASS)
+    if desired_class and not claim_class:
+        claim_class = claim["spec"].get("storageClassName", "")
     size = requested_storage(claim) or storage.size
-    same_class = desired_class == (chosen_class or (desired_class and claim["spec"].get("storageClassName", "")))
-    if same_class and bytes_of(size) == bytes_of(storage.size):
+    if claim_class == desired_class and bytes_of(size) == bytes_of(storage.size):
         if desired_class:
             # The API server fills in the default class, so record that the user has chosen this class explicitly.
             await scope.applier.annotate(claim, {CHOSEN_CLASS: desired_class})

@@ -77,11 +77,8 @@ async def ensure_implied_resources(scope: WorldScope) -> tuple[str, ...]:
     rotation.
     """
     overruled: list[str] = []
-    for resource in scope.topology.implied:
-        newest = scope.backend.stored_keys[resource.name].newest if isinstance(resource, MembershipKey) else None
-        if isinstance(resource, MembershipKey) and newest is not None:
-            spec = dataclasses.replace(resource.spec, generation=newest.spec_generation)
-            resource = dataclasses.replace(resource, spec=spec)  # noqa: PLW2901
+    for planned in scope.topology.implied:
+        resource = _with_stored_generation(scope, planned) if isinstance(planned, MembershipKey) else planned
         stored = await scope.applier.ensure(implied_manifest(scope.world.metadata, resource))
         # If this reconcile has just changed the Validator, the snapshot is outdated, so leave the comparison to the
         # next.
@@ -91,6 +88,14 @@ async def ensure_implied_resources(scope: WorldScope) -> tuple[str, ...]:
                 f"Validator {validator.name} {path}" for path in changed_fields(validator.spec, resource.spec)
             ]
     return tuple(overruled)
+
+
+def _with_stored_generation(scope: WorldScope, key: MembershipKey) -> MembershipKey:
+    """Return a MembershipKey with the ``spec.generation`` for which its newest stored key was created, if any."""
+    newest = scope.backend.stored_keys[key.name].newest
+    if newest is None:
+        return key
+    return dataclasses.replace(key, spec=dataclasses.replace(key.spec, generation=newest.spec_generation))
 
 
 async def ensure_workloads(scope: WorldScope, nodes: NodeObservation, sinks: Sinks) -> WorkloadResult:
@@ -125,11 +130,9 @@ async def _record_reached_height(scope: WorldScope, nodes: NodeObservation) -> N
     awaiting_pod.clear()
     awaiting_pod.update(missing)
     height, recorded = nodes.reached, scope.recorded_height
-    if (
-        scope.genesis_config_map
-        and height
-        and (not recorded or height < recorded or (has_new_start and height > recorded))
-    ):
+    if not scope.genesis_config_map or not height or height == recorded:
+        return
+    if not recorded or height < recorded or has_new_start:
         await scope.applier.annotate(scope.genesis_config_map, {REACHED_HEIGHT: str(height)})
 
 
@@ -152,10 +155,9 @@ async def _ensure_shared_objects(scope: WorldScope, nodes: NodeObservation, sink
     )
     # The pod of a deleted Validator runs until it has left the membership directory. It needs its configuration file if
     # its container restarts.
-    leaving = orphaned_pods(scope)
-    config["data"].update(
-        {f"{name}.json": old_files[f"{name}.json"] for name in leaving if f"{name}.json" in old_files}
-    )
+    for name in orphaned_pods(scope):
+        if f"{name}.json" in old_files:
+            config["data"][f"{name}.json"] = old_files[f"{name}.json"]
     desired = [
         config,
         services.peers_service(topology),
@@ -212,7 +214,8 @@ async def _ensure_leases(scope: WorldScope, nodes: NodeObservation, *, keep: lis
     """
     applier, leaving = scope.applier, orphaned_pods(scope)
     terms = [max(status.writer_term, status.head.term) for status in nodes.statuses.values()]
-    last_term, had_lease = max([*terms, scope.last_sequencer.term]), scope.sequencer_lease is not None
+    last_term = max([*terms, scope.last_sequencer.term])
+    had_lease = scope.sequencer_lease is not None
     leases = services.leases(scope.topology, last_term=last_term)
     for obj in leases:
         await applier.create(obj)
@@ -305,7 +308,8 @@ def _should_run(scope: WorldScope, nodes: NodeObservation, node: NodePlan) -> bo
     directory = nodes.membership.in_force
     if scope.topology.is_suspended(node):
         return False
-    return not (node.leaving and directory is not None and find_member(directory, node.node_id) is None)
+    has_left = node.leaving and directory is not None and find_member(directory, node.node_id) is None
+    return not has_left
 
 
 def _is_dead_end(pod: Object, *, outdated: bool, now_ms: int) -> bool:
