@@ -80,8 +80,7 @@ def canary_pod(
             }
         ],
         "volumes": [volume for volume in spec["volumes"] if "persistentVolumeClaim" in volume and keeps_volume],
-        # Drop pod anti-affinity, because the running pod would repel the canary, but will be gone when its successor
-        # starts.
+        # With pod anti-affinity, the running pod would repel the canary, although it will not repel its successor.
         "affinity": {key: value for key, value in spec.get("affinity", {}).items() if key != "podAntiAffinity"},
     }
     return {
@@ -93,9 +92,7 @@ def canary_pod(
 
 
 def _additional_resources(current: Mapping[str, Any], desired: Mapping[str, Any]) -> dict[str, dict[str, str]]:
-    """Return container resources with the desired limits, and with requests for only the increase over the current
-    ones.
-    """
+    """Return container resources that have the desired limits, but request only the increase over ``current``."""
     before, after = ({**(item.get("limits") or {}), **(item.get("requests") or {})} for item in (current, desired))
     increase = {
         name: _format_quantity(max(_parse_amount(value) - _parse_amount(before.get(name, "0")), Fraction(0)))
@@ -128,9 +125,7 @@ def is_expired(canary: Object, *, now_ms: int) -> bool:
 
 
 def describe_failure(canary: Object) -> str:
-    """Return why a canary shows that the validator's next pod would not start, or ``""`` if it has not failed so
-    far.
-    """
+    """Return why a canary has failed or cannot start, or an empty string if it shows no problem so far."""
     status, image = canary.get("status") or {}, image_of(canary)
     for container in status.get("containerStatuses") or []:
         waiting = (container.get("state") or {}).get("waiting") or {}

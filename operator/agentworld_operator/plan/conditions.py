@@ -102,7 +102,7 @@ def _cluster_faults(facts: WorldFacts) -> Iterator[tuple[str, str]]:
 
 
 def _rollout_findings(facts: WorldFacts) -> Iterator[Condition]:
-    """Yield the Progressing finding of a rollout: True while it is under way, and False while it is held."""
+    """Yield the Progressing finding of a rollout: True while it is in progress, and False while it is held."""
     step, names = facts.rollout_step, listing(facts.outdated)
     if step is None:
         return

@@ -48,7 +48,7 @@ class WorldFacts(ObservedWorld):
     module_errors: tuple[InvalidField, ...]
     """The errors in the modules or the initial state that keep the genesis from being created."""
     next_step: str
-    """What a party without a genesis waits for and what the user must do, or an empty string."""
+    """The instructions for the user while a party of a shared world has no genesis, or an empty string."""
     card: str
     """The signed card with which a party introduces itself to the other parties, or an empty string."""
     evidence: Mapping[str, Equivocation]
@@ -56,7 +56,7 @@ class WorldFacts(ObservedWorld):
     bucket_height: int | None
     """The last block in the bucket if the operator has read it, which it does only while no validator runs."""
     transfer_wait: str
-    """What a requested transfer of the sequencer's Lease waits for, or an empty string."""
+    """The reason why a requested transfer of the sequencer's Lease has not finished, or an empty string."""
     volume_problems: Mapping[str, tuple[str, str]]
     """The reason and message for each validator whose volume is nearly full or stuck."""
     rollout_step: RolloutStep | None
@@ -66,7 +66,7 @@ class WorldFacts(ObservedWorld):
 
     @property
     def storage(self) -> StorageSummary:
-        """The summary of who stores the blocks. For a hibernated World, it uses the height read from the bucket."""
+        """The state of the copies of the blocks. For a hibernated World, it uses the height read from the bucket."""
         summary = super().storage
         if self.bucket_height is None:
             return summary

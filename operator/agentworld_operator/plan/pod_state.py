@@ -105,12 +105,9 @@ RESTART_GRACE_MS = 180_000
 
 
 def is_restarting(pod: PodState, *, now_ms: int) -> bool:
-    """Return whether a validator's pod is in a normal restart: recently deleted or not ready yet, and without an
-    error.
-    """
+    """Return whether a validator's pod was recently deleted or created, is not up yet, and shows no error."""
     is_up = pod.exists and pod.started and pod.was_ready
-    # The age may be negative, because a reconcile reads its clock before it creates the pod, and the API server has its
-    # own clock.
+    # The age may be negative, because ``now_ms`` is read before the pod is created, and from another clock.
     return not (pod.reason or is_up) and abs(now_ms - pod.since_ms) < RESTART_GRACE_MS
 
 
@@ -121,9 +118,7 @@ def peer_port(pod: Mapping[str, Any]) -> int | None:
 
 
 def is_rolling(deployment: Mapping[str, Any]) -> bool:
-    """Return whether a Deployment still has pods of an older template, unless it is stuck because new pods are
-    refused.
-    """
+    """Return whether a Deployment is replacing old pods. One that is stuck because new pods are refused is not."""
     status = deployment.get("status") or {}
     is_stuck = replica_failure_of(deployment) and not replaces_in_place(deployment)
     return status.get("replicas", 0) > status.get("updatedReplicas", 0) and not is_stuck
@@ -183,9 +178,7 @@ def _was_ready(status: Mapping[str, Any], ready: Mapping[str, Any]) -> bool:
 
 
 def _diagnose(pod: Object, status: Mapping[str, Any], template: str, volume_node: str) -> tuple[str, str]:
-    """Return the reason and message if a pod cannot pull its image, crashes or is unschedulable, or two empty
-    strings.
-    """
+    """Return the reason and message for a failed image pull, a crash or failed scheduling, or two empty strings."""
     for container in [*(status.get("initContainerStatuses") or []), *(status.get("containerStatuses") or [])]:
         waiting = (container.get("state") or {}).get("waiting") or {}
         if waiting.get("reason") in PULL_FAILURES:
@@ -241,9 +234,7 @@ def _describe_crash(container: Mapping[str, Any], pod: Object, template: str) ->
 
 
 def is_volume_unreachable(scheduler_message: str) -> bool:
-    """Return whether a scheduler message says that a pod's volume is gone, or is on a machine that cannot take the
-    pod.
-    """
+    """Return whether the scheduler says that a pod's volume is gone, or on a machine that cannot take the pod."""
     return bool(_VOLUME_GONE.search(scheduler_message) or _VOLUME_ELSEWHERE.search(scheduler_message))
 
 

@@ -131,8 +131,7 @@ def follower_deployment(topology: Topology, kind: str, image: Image) -> Object:
     name, spec = objects.follower_name(world.name, kind), follower_spec(world, kind)
     template, file = spec.template, f"{files.follower_id(topology, kind)}.json"
     container = _node_container(topology, image, template, file, _common_mounts())
-    # This is a variable instead of an argument, because the World may pin an older image that would reject the
-    # argument.
+    # Use an environment variable, because the World may pin an older image that would reject a new argument.
     container["env"].append({"name": "AGENTWORLD_DRAIN_SECONDS", "value": str(DRAIN_SECONDS)})
     make_identity = ["keys", "generate", "--force", f"{files.DATA_DIR}/{files.IDENTITY_FILE}"]
     identity = _container(topology, image, template, "identity", make_identity)
@@ -206,8 +205,8 @@ def genesis_pod(topology: Topology, image: Image) -> Object:
 def template_hash(topology: Topology, node: NodePlan, image: Image) -> str:
     """Return the hash that tells whether a validator's pod is outdated.
 
-    It covers the image, the pod template, the node's configuration and restart requests. It does not cover the parts of
-    the pod that only the operator's code determines, so an operator upgrade alone restarts no validator.
+    It covers the image, the pod template, the node's configuration and restart requests. It omits the rest of the
+    pod, so that a new operator which builds pods differently does not restart every validator.
     """
     validator = topology.validator(node.name)
     config = files.config_file(files.validator_config(topology, node))

@@ -81,8 +81,7 @@ def _opens_peer_port(service: ServiceSpec) -> TypeGuard[ObserverServiceSpec]:
 
 
 def peer_address(service: Mapping[str, Any] | None, host_ips: Iterable[str]) -> str:
-    """Return the ``host:port`` at which nodes outside the cluster reach a Service's peer port, or ``""`` if there is
-    none.
+    """Return the ``host:port`` at which nodes outside the cluster reach a Service's peer port, or an empty string.
 
     ``host_ips`` are the addresses of the Kubernetes nodes that run the Service's pods. They are used for a NodePort.
     """
@@ -112,8 +111,7 @@ def validator_services(topology: Topology) -> list[Object]:
         port = {"name": "p2p", "port": number, "targetPort": "p2p", "protocol": "TCP"}
         spec = {
             "type": join.service.type,
-            # A validator becomes ready only after it has connected to its peers, so they must be able to reach it
-            # earlier.
+            # A validator becomes ready only after it has connected to its peers, so they must reach it earlier.
             "publishNotReadyAddresses": True,
             "selector": {**selector(world.name, "validator"), VALIDATOR_LABEL: node.name},
             "ports": [{**port, "nodePort": number} if node.address and join.service.type == "NodePort" else port],
@@ -305,9 +303,7 @@ def _dns_rule() -> Object:
 
 
 def _party_egress_rules(addresses: Iterable[str]) -> list[Object]:
-    """Return an egress rule that opens the ports of these addresses to any host, because policies cannot match
-    names.
-    """
+    """Return an egress rule for the ports of these addresses on any host, because policies cannot match names."""
     numbers = sorted({_port_of(address) for address in addresses})
     return [{"ports": [_port(number) for number in numbers]}] if numbers else []
 
@@ -384,8 +380,7 @@ def _lease_names(topology: Topology, *nodes: NodePlan) -> list[str]:
 
 
 def leases(topology: Topology, *, last_term: int) -> list[Object]:
-    """Build the Leases that a World's validators renew, without a holder. They are only created, and never applied
-    again.
+    """Build the Leases that a World's validators renew, without a holder. They are created once and never applied.
 
     The term of a Lease is its ``leaseTransitions`` + 1. The sequencer's Lease starts at ``last_term``, which is 0 if it
     has never been held.

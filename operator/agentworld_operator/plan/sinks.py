@@ -116,8 +116,7 @@ def _service_of(host: str, namespace: str) -> Reference | None:
 def _egress_rule(
     host: str, port: int, service: Reference | None, referenced: Mapping[Reference, Object | None]
 ) -> Rule | None:
-    """Return the egress rule that lets validators reach a host, or None if its URL is invalid or its Service is
-    missing.
+    """Return the egress rule that lets validators reach a host, or None for an invalid URL or a missing Service.
 
     A NetworkPolicy cannot match host names, so the rule for an external name opens its port to all addresses.
     """
@@ -131,8 +130,7 @@ def _egress_rule(
         if live is UNREADABLE:
             return {"to": [namespace_peer]}
         if spec.get("selector"):
-            # Policies apply after a Service's address has been translated, so the rule must name its pods and target
-            # port.
+            # Policies apply after address translation, so the rule must name the Service's pods and target port.
             target_ports = [
                 item.get("targetPort", port) for item in spec.get("ports") or [] if item.get("port") == port
             ]

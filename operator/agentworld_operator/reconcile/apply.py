@@ -43,7 +43,7 @@ class AppliedVersions:
         self._versions: dict[str, str] = {}
 
     def is_unchanged(self, live: Mapping[str, Any]) -> bool:
-        """Return whether nobody has changed the object since the operator last applied it."""
+        """Return whether the object has not changed since the operator last applied it."""
         version = live["metadata"].get("resourceVersion")
         return version is not None and self._versions.get(uid_of(live)) == version
 
@@ -147,8 +147,7 @@ class Applier:
         return True
 
     async def set_owners(self, *, retain: bool) -> None:
-        """Set the owner references of all owned objects, including restored ones, and of the objects created from now
-        on.
+        """Set the owner references of all owned objects, including restored ones and ones that are created later.
 
         The garbage collector deletes objects together with the World that owns them. With ``retain``, the objects that
         cannot be created again (keys, volumes, genesis) get no owner. They then survive the World's deletion even while

@@ -113,8 +113,7 @@ class KubernetesBackend:
                 await self._applier.patch(live, {"metadata": _labels_and_annotations(desired), "data": desired["data"]})
             self._reload_key(key.name)
             return
-        # Nothing is lost if no generation was ever stored and the user has yet to provide the key in
-        # ``spec.secretRef``.
+        # If no generation was ever stored and the key comes from spec.secretRef, the user has yet to provide it.
         if self.stored_keys[key.name].keys or not key.spec.secret_ref:
             raise await self._lost_key_error(key, trusted[0])
 

@@ -155,9 +155,7 @@ class _RestorePointSearch:
 
 
 async def _boundary_block_ids(source: BucketSource, height: int) -> dict[int, str | None]:
-    """Return the ids of a bucket's last block up to ``height`` and of block ``height + 1``, by height, if they
-    exist.
-    """
+    """Return the ids of a bucket's blocks ``height`` and ``height + 1``, or of its last block if it ends earlier."""
     tip = await source.tip()
     if tip is None:
         return {}

@@ -40,9 +40,7 @@ class StatusCache:
         self._statuses: BoundedDict[str, tuple[str, Mapping[str, Any]]] = BoundedDict(max_size=MAX_CACHED_STATUSES)
 
     def with_written_status(self, stored: Object) -> Object:
-        """Return a resource with the unpruned status that the operator wrote, unless it has changed since that
-        write.
-        """
+        """Return a resource with the unpruned status that we wrote, unless it has changed since that write."""
         version, status = self._statuses.get(uid_of(stored), (None, None))
         return stored if version != stored["metadata"]["resourceVersion"] else {**stored, "status": status}
 
@@ -141,9 +139,7 @@ class Context:
     """The namespace and uid of each World that was deleted with deletionPolicy Delete and has yet to be cleaned up."""
 
     def with_empty_caches(self) -> Context:
-        """Return a copy with its own empty caches for one World, so that they can be dropped when the World is
-        deleted.
-        """
+        """Return a copy with empty caches for one World, so that they can be dropped together with that World."""
         return dataclasses.replace(
             self,
             applied_versions=AppliedVersions(),

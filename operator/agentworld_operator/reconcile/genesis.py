@@ -83,7 +83,7 @@ class GenesisResult:
     unsigned: tuple[Draft, ...] = ()
     """The draft that waits for signatures: the genesis, or the membership directory of a restore with new keys."""
     next_step: str = ""
-    """What a party of a shared world waits for, and what the user must do."""
+    """The instructions for the user while a party of a shared world waits for its genesis."""
 
     @functools.cached_property
     def genesis_hash(self) -> str:

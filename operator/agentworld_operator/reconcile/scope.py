@@ -41,8 +41,9 @@ class WorldScope:
 
     @functools.cached_property
     def backend(self) -> KubernetesBackend:
-        """The World's keys and node clients. It reads the Secrets on first use, so adoption and restore must not use
-        it.
+        """The World's keys and node clients.
+
+        It reads the Secrets on first use. Adoption and restore must therefore not use it, because they add Secrets.
         """
         return KubernetesBackend(self.context, self.applier, self.topology)
 

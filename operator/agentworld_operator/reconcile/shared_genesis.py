@@ -40,7 +40,7 @@ def check_pinned_genesis(scope: WorldScope, genesis: Genesis) -> None:
 
 
 async def obtain_shared_genesis(scope: WorldScope) -> Genesis | str:
-    """Return a party's genesis, or a message that says what it waits for and what the user must do.
+    """Return a party's genesis, or a message for the user that explains why it is not available yet.
 
     This also creates the validators' Services, and the ConfigMap through which the user submits documents.
     """

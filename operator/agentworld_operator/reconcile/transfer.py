@@ -55,7 +55,7 @@ class _Refused(Exception):
 
 
 async def reconcile_transfer(scope: WorldScope, nodes: NodeObservation) -> TransferResult:
-    """Carry out the transfer that the World's annotation requests, if any. Return what it still waits for."""
+    """Carry out the transfer that the World's annotation requests, if any, and return its state."""
     raw_world = scope.snapshot.raw_world
     annotation_value = (raw_world["metadata"].get("annotations") or {}).get(TRANSFER_TO)
     if annotation_value is None:

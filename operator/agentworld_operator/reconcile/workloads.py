@@ -80,8 +80,7 @@ async def ensure_implied_resources(scope: WorldScope) -> tuple[str, ...]:
     for planned in scope.topology.implied:
         resource = _with_stored_generation(scope, planned) if isinstance(planned, MembershipKey) else planned
         stored = await scope.applier.ensure(implied_manifest(scope.world.metadata, resource))
-        # If this reconcile has just changed the Validator, the snapshot is outdated, so leave the comparison to the
-        # next.
+        # If we have just changed the Validator, the snapshot is outdated. The next reconcile compares it.
         if stored is not None and stored is scope.snapshot.raw_validators.get(resource.name):
             validator = next(item for item in scope.snapshot.validators if item.name == resource.name)
             overruled += [
@@ -283,8 +282,7 @@ async def _ensure_pod(scope: WorldScope, node: NodePlan, *, claim: str, shared_r
         if node.name not in scope.backend.peer_ids or not claim or applier.foreign:
             return False
         if not key_revision:
-            # The validator's key is lost. Start it with an empty key directory, so that it can report which keys the
-            # nodes trust.
+            # The key is lost. Start the node without one, so that it can report which keys the world trusts.
             await applier.create(files.key_dir_secret(scope.world.metadata, node.name, {}, ""))
         desired = validator_pod(topology, node, image, claim=claim)
         desired["metadata"]["annotations"] |= revision
