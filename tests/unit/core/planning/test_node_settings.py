@@ -26,16 +26,16 @@ REQUIRED_WITH = {"storage.pruneToBucket": {"objectStore": {"bucket": "worlds", "
 def values(check: Check, path: str) -> Iterator[tuple[str, Any]]:
     """Yields paths of fields, each with several values that set it; some of them break a rule between fields."""
     schema = check.schema
-    if isinstance(check.of, type):
-        fields = fields_of(check.of)
+    if isinstance(check.nested, type):
+        fields = fields_of(check.nested)
         needed = [name for name, field in fields.items() if field.default is dataclasses.MISSING]
         others = {name: next(values(fields[name].check, ""))[1] for name in needed}
         for name, field in fields.items():
             yield from ((at, {**others, name: value}) for at, value in values(field.check, f"{path}.{name}"))
         if not fields:
             yield path, {}
-    elif schema["type"] == "array" and check.of:
-        yield from ((at, [value]) for at, value in values(check.of, f"{path}[]"))
+    elif schema["type"] == "array" and check.nested:
+        yield from ((at, [value]) for at, value in values(check.nested, f"{path}[]"))
     else:
         texts = [{"a": "b"}] if schema["type"] == "object" else schema.get("enum", TEXTS)
         numbers = [schema["minimum"], schema["maximum"], schema["minimum"] + 1] if "minimum" in schema else ()
