@@ -1,4 +1,4 @@
-"""Folder of a new world that appears whole or not at all."""
+"""Create the directory of a new world atomically, so that it appears either complete or not at all."""
 
 from __future__ import annotations
 
@@ -14,12 +14,14 @@ from agentworld_node.storage.filesystem import LOCAL_FILES, sync_tree, take_lock
 
 @contextmanager
 def new_folder(folder: Path, *, keep: str = "") -> Iterator[Path]:
-    """Yield a hidden folder that gets its name when it is complete, and is removed otherwise.
+    """Yield a hidden temporary directory, and rename it to ``folder`` on success or delete it on failure.
 
-    The entry named ``keep`` survives a failure or a kill, so that the next attempt can resume its work.
+    The entry named ``keep`` survives a failure or a kill, so that the next attempt can resume its work. Raise
+    InvalidField if ``folder`` exists and is not an empty directory.
     """
     target = folder.absolute()
-    with typed_errors("looking into the folder of the world", target):  # else it would pass for an error of the bucket
+    # Without this, an OSError would be mistaken for an error of the bucket.
+    with typed_errors("looking into the folder of the world", target):
         is_used = target.exists() and (not target.is_dir() or any(target.iterdir()))
     if is_used:
         remedy = "name a new folder with --data, or move away what is there"
@@ -38,7 +40,7 @@ def new_folder(folder: Path, *, keep: str = "") -> Iterator[Path]:
             LOCAL_FILES.sync_dir(target.parent)
     except BaseException:
         if keep and (temporary / keep).exists():
-            with suppress(OSError):  # the original error matters more, and the next attempt clears the folder again
+            with suppress(OSError):  # The original error matters more, and the next attempt clears the directory again.
                 _clear(temporary, keep)
         else:
             shutil.rmtree(temporary, ignore_errors=True)
@@ -48,5 +50,6 @@ def new_folder(folder: Path, *, keep: str = "") -> Iterator[Path]:
 
 
 def _clear(temporary: Path, keep: str) -> None:
+    """Delete everything in the temporary directory except its lock file and the entry named ``keep``."""
     for path in [path for path in temporary.iterdir() if path.name not in ("lock", keep)]:
         shutil.rmtree(path) if path.is_dir() else path.unlink()

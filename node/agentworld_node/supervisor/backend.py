@@ -1,4 +1,4 @@
-"""Backend of the control plane for a world on this machine."""
+"""The supervisor's implementation of the ``Backend`` interface, which it shares with the operator."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ log = logging.getLogger(__name__)
 
 
 class MachineHome:
-    """Gives the membership driver the keys and documents of a folder (``agentworld_control.backend.Home``)."""
+    """Gives the membership reconciler access to the keys and documents in a world directory, and to the local nodes.
+
+    It implements ``agentworld_control.backend.Backend``. One instance serves one reconcile.
+    """
 
     def __init__(self, folder: WorldFolder, poller: StatusPoller, topology: Topology):
         self._folder = folder
@@ -32,7 +35,10 @@ class MachineHome:
         self._node_ids = {node.name: node.node_id for node in topology.nodes}
 
     async def recover(self, key: MembershipKey, trusted: Sequence[KeyEntry]) -> None:
-        """Copies the lost keys of a validator back from the folder of its node."""
+        """Recover a validator's lost private keys from the copies in its node's key directory.
+
+        Raise InvalidField, naming the lost file, if there is no copy or if the key does not belong to a validator.
+        """
         node_id = self._node_ids.get(key.spec.validator, "")
         if node_id and self._folder.recover_keys(key.name, node_id, [entry.key_id for entry in trusted]):
             log.warning("the keys of %s were gone, and come back from the folder of %s", key.name, node_id)
@@ -44,36 +50,36 @@ class MachineHome:
         raise InvalidField(f"{lost} is gone", remedy=remedy)
 
     async def make_key(self, key: MembershipKey, generation: int) -> None:
-        """Makes the private key of a generation, or notes the public one of a key that is kept elsewhere."""
+        """Create the private key of a generation, or only record the public key if the private key is held offline."""
         if key.spec.public_key:
             self._folder.note_public_key(key.name, generation, key.spec.public_key, asked=key.spec.generation)
         else:
             self._folder.make_key(key.name, generation, asked=key.spec.generation)
 
     async def save_rotation(self, key: str, progress: RotationProgress, active_key_id: str) -> None:
-        """Stores how far a rotation is, and which generation signs."""
+        """Store the progress of a MembershipKey's rotation, and the ID of the key that it currently signs with."""
         self._folder.save_rotation(key, progress, active_key_id)
 
     async def write_key_folder(self, node: NodePlan, signers: Mapping[int, Ed25519Signer], active_key_id: str) -> None:
-        """Writes the key folder of a validator."""
+        """Write these private keys to a validator's key directory, and mark the one that the validator signs with."""
         self._folder.write_key_folder(node.node_id, signers, active_key_id)
 
     async def destroy_keys(self, key: str, key_ids: Collection[str]) -> None:
-        """Deletes private keys."""
+        """Delete the given private keys of a MembershipKey. Their public keys stay in the key ring."""
         self._folder.destroy_keys(key, key_ids)
 
     async def store(self, signed: SignedDocuments) -> None:
-        """Stores the signed documents."""
+        """Store the signed revocations and the pending membership directory."""
         self._folder.save_signed(signed)
 
     def unsigned(self) -> Mapping[str, bytes]:
-        """Returns the files that waited for signatures when this pass began."""
+        """Return the drafts that were waiting for signatures when this reconcile started, by file name."""
         return self._unsigned
 
     async def save_unsigned(self, files: Mapping[str, bytes]) -> None:
-        """Leaves these files alone there."""
+        """Replace the stored drafts with ``files``, except for files that have changed since this reconcile started."""
         self._folder.save_unsigned(files, before=self._unsigned)
 
     def client(self, node: str) -> GatewayClient:
-        """Returns the connection to a node."""
+        """Return an API client for the node with this resource name, which must have been polled."""
         return self._poller.client(self._node_ids[node])

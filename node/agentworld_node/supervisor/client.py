@@ -1,4 +1,4 @@
-"""Client of a supervisor's control endpoint, and waiting for results."""
+"""The HTTP client for a supervisor's control endpoint."""
 
 from __future__ import annotations
 
@@ -21,31 +21,41 @@ REQUEST_SECONDS = 30.0
 
 
 class ControlClient:
-    """Talks to the supervisor that a record names; typed errors, no retries."""
+    """Sends requests to the control endpoint of the running supervisor that ``record`` describes.
+
+    Requests are not retried. An unreachable supervisor raises NotAvailable, and a rejected request raises InvalidField
+    or RefusedManifests.
+    """
 
     def __init__(self, record: SupervisorRecord):
         self._record = record
 
     async def world(self) -> WorldState:
-        """Returns the state of the world."""
+        """Return the current status of the world."""
         return WorldState.from_dict(await self._request("GET", "/v1/world"))
 
     async def apply(self, given: Sequence[Given], *, dry_run: bool = False) -> Applied:
-        """Hands manifests over and returns what became of each; RefusedManifests when nothing did."""
+        """Apply manifests to the running world, or only validate them with ``dry_run``, and return the outcome of each.
+
+        If any of them is invalid, raise RefusedManifests; none is applied then.
+        """
         documents = [{"source": item.source, "manifest": item.manifest} for item in given]
         answer = await self._request("POST", "/v1/apply", {"documents": documents, "dry_run": dry_run})
         return Applied(tuple(Outcome(**item) for item in answer["outcomes"]), tuple(answer["notices"]))
 
     async def time(self, wish: dict[str, Any]) -> dict[str, Any]:
-        """Holds time as ``TimeKeeper.change`` does, and returns how it goes then."""
+        """Send a request to pause, step, run or change the speed of the world, and return the resulting time state.
+
+        ``TimeController.change`` describes the request.
+        """
         return await self._request("POST", "/v1/time", wish)
 
     async def share(self, wish: Wish) -> dict[str, str]:
-        """Has the world shared as wished, and returns its links."""
+        """Start, change or stop sharing the world with guests, and return its share links."""
         return await self._request("POST", "/v1/share", dataclasses.asdict(wish))
 
     async def stop(self) -> None:
-        """Asks the supervisor to stop everything; it does so after it has answered."""
+        """Ask the supervisor to stop all nodes and exit. This returns before the shutdown is complete."""
         await self._request("POST", "/v1/stop")
 
     async def _request(self, method: str, path: str, body: dict[str, Any] | None = None) -> dict[str, Any]:
@@ -66,6 +76,7 @@ class ControlClient:
 
 
 def _error(fields: dict[str, Any]) -> AgentWorldError:
+    """Rebuild an exception from the JSON body of an error response."""
     if "complaints" in fields:
         complaints = [Complaint(item["source"], item["object"], _error(item)) for item in fields["complaints"]]
         return RefusedManifests(complaints)

@@ -1,4 +1,9 @@
-"""HTTP control endpoint of the supervisor."""
+"""The supervisor's HTTP control endpoint, which commands such as ``agentworld apply`` and ``agentworld down`` use.
+
+It listens on a free loopback port. Every request needs a bearer token, which the supervisor writes with the URL to
+``supervisor.json``, so only a user who can read the world directory can control the world. The one exception is
+``/v1/time``, which the world's web page may call without the token.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +52,9 @@ class Controllable(Protocol):
 
 
 class ControlServer:
-    """Control endpoint of one supervisor: answers ``apply``, ``world``, ``time``, ``share`` and ``stop``."""
+    """The HTTP server through which commands read a supervisor's status, apply manifests, control time, share and
+    stop.
+    """
 
     def __init__(self, supervisor: Controllable):
         self.token = secrets.token_urlsafe(32)
@@ -55,7 +62,7 @@ class ControlServer:
         self._runner: web.AppRunner | None = None
 
     async def start(self) -> str:
-        """Listens on a free port of the loopback address, unless it does already, and returns the URL."""
+        """Start listening on a free loopback port, unless the server is already running, and return its URL."""
         if self._runner is not None:
             return f"http://{LOOPBACK}:{self._runner.addresses[0][1]}"
         app = web.Application(middlewares=[errors_as_json, self._guard], client_max_size=MAX_BODY_BYTES)
@@ -75,12 +82,15 @@ class ControlServer:
         return f"http://{LOOPBACK}:{self._runner.addresses[0][1]}"
 
     async def stop(self) -> None:
-        """Closes the endpoint."""
+        """Stop the server, if it was started."""
         if self._runner is not None:
             await self._runner.cleanup()
 
     @web.middleware
     async def _guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        """Raise Unauthorized unless the request has the bearer token or is a time control request from the world's
+        page.
+        """
         given = request.headers.get("Authorization", "").removeprefix("Bearer ")
         has_token = hmac.compare_digest(given.encode(errors="surrogateescape"), self.token.encode())
         if not has_token and not self._is_of_page(request):
@@ -88,10 +98,10 @@ class ControlServer:
         return await handler(request)
 
     def _is_of_page(self, request: web.Request) -> bool:
-        """True when the world's own page wants to hold time, in a browser of this machine.
+        """Return whether this is a time control request from the world's own web page, in a browser on this machine.
 
-        No other site can make a browser name this origin. And who comes to the gateway from elsewhere, by a shared link
-        or a proxy, does not come to this port.
+        No other site can make a browser send the gateway's origin. A remote user who reaches the gateway through a
+        share link or a proxy cannot reach this loopback port.
         """
         if request.path != "/v1/time":
             return False
@@ -99,6 +109,7 @@ class ControlServer:
         return bool(gateway) and request.headers.get("Origin") in (gateway, gateway.replace(LOOPBACK, "localhost"))
 
     async def _let_page_read(self, request: web.Request, response: web.StreamResponse) -> None:
+        """Add the CORS header that lets the world's web page read the response to its time control request."""
         if self._is_of_page(request):
             response.headers["Access-Control-Allow-Origin"] = request.headers["Origin"]
 
@@ -133,7 +144,7 @@ class ControlServer:
 
 
 def _read_request(body: object) -> tuple[list[tuple[str, object]], bool]:
-    """Returns the documents with their sources, and whether they are only to be tried."""
+    """Validate the body of an apply request, and return its (source, manifest) pairs and its dry-run flag."""
     if not isinstance(body, dict):
         raise InvalidField("must be an object", field="body", value=body)
     for name in body:

@@ -1,7 +1,8 @@
-"""Desired state of a world on one machine, merged from manifests.
+"""Merge manifests into the desired state of a local world, and validate the result.
 
-The rules are those of the API server (``planning.changes``) and, because here all objects are known at once, also those
-that a cluster can only report afterwards as conditions: a plan that cannot start is not applied.
+The validation covers the rules that the Kubernetes API server enforces, such as immutable fields. Because all objects
+are known at once here, it also covers errors that the operator can only report afterwards as conditions. Manifests for
+a world that could not start are therefore rejected before they are applied.
 """
 
 from __future__ import annotations
@@ -28,33 +29,34 @@ CREATED, CONFIGURED, UNCHANGED = "created", "configured", "unchanged"
 
 @dataclass(frozen=True)
 class DesiredState:
-    """The manifests of one world; the World itself is among them."""
+    """All manifests of one world: exactly one World, and any Validators and MembershipKeys."""
 
     items: tuple[Given, ...]
 
     def manifests(self) -> list[dict[str, Any]]:
-        """Returns the manifests as they were given, for storing."""
+        """Return the manifests as the plain dictionaries that the user provided, for storing."""
         return [item.manifest for item in self.items]
 
     @property
     def world(self) -> World:
-        """The World."""
+        """The parsed World resource."""
         return next(item.resource for item in self.items if isinstance(item.resource, World))
 
     @property
     def validators(self) -> tuple[Validator, ...]:
-        """The Validators that a person has declared."""
+        """The Validators that the user has declared, without those that the World's replica count implies."""
         return tuple(item.resource for item in self.items if isinstance(item.resource, Validator))
 
     @property
     def keys(self) -> tuple[MembershipKey, ...]:
-        """The MembershipKeys that a person has declared."""
+        """The MembershipKeys that the user has declared, without the implied ones."""
         return tuple(item.resource for item in self.items if isinstance(item.resource, MembershipKey))
 
     def topology(self, existing: Iterable[str] = ()) -> Topology:
-        """Returns the plan of the world; ``existing`` are the node ids of validators that have a folder already.
+        """Plan the world's nodes and keys from the manifests.
 
-        Those that nothing declares any more were made for a replica: they count as leaving.
+        ``existing`` are the IDs of the validators that already have a node directory. Any of them that is neither
+        declared nor within the replica count is left over from a scale-down, and is planned as leaving.
         """
         declared = [validator.spec.validator_id for validator in self.validators]
         wanted = [f"{self.world.name}-{number}" for number in range(self.world.spec.validators.replicas)]
@@ -64,7 +66,7 @@ class DesiredState:
 
 @dataclass(frozen=True)
 class Outcome:
-    """What applying one manifest did to the object."""
+    """The effect of applying one manifest: ``change`` is "created", "configured" or "unchanged", as in kubectl."""
 
     kind: str
     name: str
@@ -73,7 +75,7 @@ class Outcome:
 
 @dataclass(frozen=True)
 class Applied:
-    """What applying manifests did: one outcome an object, and what a person should know about them."""
+    """The result of applying manifests: one outcome for each object, and warnings to show to the user."""
 
     outcomes: tuple[Outcome, ...]
     notices: tuple[str, ...]
@@ -88,11 +90,14 @@ def declare(
     directory: Directory | None = None,
     unknown_key_ids: Collection[str] = (),
 ) -> tuple[DesiredState, list[Outcome]]:
-    """Returns the world with the given manifests merged in and what became of each; raises RefusedManifests.
+    """Merge manifests into the current desired state, and return the new state and the outcome for each manifest.
 
-    ``settled`` says that the world has its genesis. ``signing_keys`` gives, by name of a Validator that has signed
-    already, the MembershipKey whose folder its keys are in. ``directory`` has the members of the world that runs.
-    ``unknown_key_ids`` are the revoked ids that match no key, and may be removed again.
+    Raise RefusedManifests if the result is invalid. The other arguments describe the existing world:
+
+    - ``has_genesis`` is whether it has a genesis, which makes some fields immutable.
+    - ``signing_keys`` maps the name of each Validator that has already signed to the MembershipKey that holds its keys.
+    - ``directory`` is its membership directory, against which the removal of validators is checked.
+    - ``unknown_key_ids`` are the revoked key IDs that match no key, and may therefore be removed from ``spec.revoked``.
     """
     check_installed(given)
     complaints: list[Complaint] = []
@@ -121,13 +126,14 @@ def declare(
 
 
 def check_installed(given: Sequence[Given]) -> None:
-    """Raises RefusedManifests for a World that asks for libp2p where there is none."""
+    """Raise RefusedManifests if a World enables libp2p and the libp2p package is not installed."""
     for item in given:
         if isinstance(item.resource, World) and item.resource.spec.network.libp2p and (says := libp2p_notice()):
             raise RefusedManifests([Complaint(item.source, str(item), InvalidField(says, field="spec.network.libp2p"))])
 
 
 def _check_times(item: Given) -> list[Complaint]:
+    """Return a complaint for each invalid timestamp in the ``spec.revoked`` of a MembershipKey."""
     if not isinstance(item.resource, MembershipKey):
         return []
     complaints = []
@@ -140,7 +146,10 @@ def _check_times(item: Given) -> list[Complaint]:
 
 
 def _check_revoked(before: DesiredState | None, items: Iterable[Given]) -> list[Complaint]:
-    """Refuses more revoked keys than a directory can hold: an entry cannot be taken back."""
+    """Return a complaint if the manifests revoke more keys than a membership directory can hold.
+
+    This must be caught before they are applied, because a revocation cannot be withdrawn.
+    """
     known = {entry.key_id for key in (before.keys if before else ()) for entry in key.spec.revoked}
     revoked = set(known)
     for item in items:
@@ -157,6 +166,7 @@ def _check_revoked(before: DesiredState | None, items: Iterable[Given]) -> list[
 
 
 def _check_worlds(items: list[Given]) -> list[Complaint]:
+    """Return complaints unless there is exactly one World and all other resources refer to it."""
     worlds = [item for item in items if isinstance(item.resource, World)]
     if not worlds:
         missing = InvalidField("there is no World among the manifests", remedy="give one; `agentworld init` writes one")
@@ -184,6 +194,9 @@ def _check_worlds(items: list[Given]) -> list[Complaint]:
 
 
 def _check_plan(declared: DesiredState, signing_keys: Mapping[str, str]) -> list[Complaint]:
+    """Return complaints about invalid names and topologies, and about validators that switch to another
+    MembershipKey.
+    """
     world = next(item for item in declared.items if isinstance(item.resource, World))
     complaints = []
     for item in declared.items:
@@ -209,9 +222,12 @@ def _check_plan(declared: DesiredState, signing_keys: Mapping[str, str]) -> list
 
 
 def _check_leaving(before: DesiredState | None, after: DesiredState, directory: Directory) -> list[Complaint]:
-    """Refuses to let more members go than the quorum can lose, by the rule that the plan of the directory follows."""
+    """Return a complaint if the change removes more validators than the quorum can lose, unless it is forced.
+
+    This is the same rule that the membership planner applies later.
+    """
     if after.world.spec.join is not None:
-        return []  # the other parties decide
+        return []  # in a shared world, the other parties decide
     members = [member.member_id for member in directory.members]
     topology = after.topology(members)
     leaving = _absent(members, topology)
@@ -232,16 +248,18 @@ def _check_leaving(before: DesiredState | None, after: DesiredState, directory: 
 
 
 def _absent(members: Iterable[str], topology: Topology) -> list[str]:
+    """Return the IDs of the members that the topology no longer plans as members."""
     staying = {node.node_id for node in topology.members}
     return [name for name in members if name not in staying]
 
 
 def _surplus(world: World, name: str) -> Validator:
+    """Build the implied Validator for a former replica, so that the planner treats it as leaving."""
     metadata = Metadata(name=name, labels={IMPLIED_LABEL: "true", WORLD_LABEL: world.name})
     return Validator(metadata=metadata, spec=ValidatorSpec(world=world.name, validator_id=name))
 
 
-# Manifest fields without effect on one machine, reported one by one.
+# The manifest fields that only have an effect on Kubernetes. Each one that is set gets a warning.
 
 _FOR_CLUSTERS: Mapping[type[Resource], tuple[str, ...]] = {
     World: (
@@ -258,6 +276,7 @@ _FOR_CLUSTERS: Mapping[type[Resource], tuple[str, ...]] = {
     Validator: ("spec.identity", *(f"spec.{name}" for name in fields_of(ValidatorTemplate))),
     MembershipKey: ("spec.secretRef",),
 }
+# The local equivalent of some of these fields, which is appended to their warning.
 _INSTEAD = {
     "spec.identity.secretRef": ": the identity is the node's identity.pem",
     "spec.secretRef": ": the key is the file g<generation>.pem of the key's folder",
@@ -265,12 +284,12 @@ _INSTEAD = {
 
 
 def unsupported_fields(resource: Resource) -> list[str]:
-    """Returns a sentence for each field that is set and that only a cluster can follow."""
+    """Return a warning for each field of a resource that is set but only has an effect on Kubernetes."""
     subject = f"{type(resource).__name__} {resource.name}"
     return [f"{subject}: {path} has no meaning on one machine{_INSTEAD.get(path, '')}" for path in _unused(resource)]
 
 
 def _unused(resource: Resource) -> list[str]:
-    """Returns the path of each field that is set and that only a cluster can follow."""
+    """Return the path of each field of a resource that is set but only has an effect on Kubernetes."""
     found = ["metadata.namespace"] if resource.metadata.namespace != Metadata(name="x").namespace else []
     return found + [path for path in changed_fields(resource.spec) if path.startswith(_FOR_CLUSTERS[type(resource)])]

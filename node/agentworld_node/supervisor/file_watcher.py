@@ -1,4 +1,4 @@
-"""Files that a person edits: when a new content of them is there, whole."""
+"""Detect by polling when the user has finished saving a file or one of its dependencies."""
 
 from __future__ import annotations
 
@@ -6,16 +6,20 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 GONE_LOOKS = 20
-"""After how many looks in a row a file that is not there is gone, and not only between two steps of an editor."""
+"""The number of consecutive polls after which a missing file counts as deleted, and not as being replaced by an
+editor.
+"""
 
+# The modification time, size and inode of each watched file, or None for a file that is missing or empty.
 _Seen = list[tuple[int, int, int] | None]
 
 
 class Saves:
-    """What is saved in a file and in those that it needs, each time once; ``look`` is for a few times a second.
+    """Reports each completed save of a file or of its dependencies once. Call ``poll`` a few times per second.
 
-    Editors write a file in several steps, or put another in its place: what changes between two looks is not ready,
-    and an empty or missing file is none yet. One that is needed may be missing: that it comes is a change.
+    Editors write a file in several steps, or replace it with another one. A change is therefore reported only when
+    nothing has changed between two polls, and never while the main file is missing or empty. ``dependencies`` returns
+    the other files to watch. They may be missing, and the creation of one counts as a change.
     """
 
     def __init__(self, file: Path, needs: Callable[[Path], Sequence[Path]]):
@@ -27,7 +31,10 @@ class Saves:
         self._missing = 0
 
     def look(self) -> bool:
-        """Returns True when something has been saved since it did so last."""
+        """Check the files, and return whether a save has completed since this method last returned True.
+
+        The initial content also counts as a save.
+        """
         now = [_seen(path) for path in self._paths]
         if now != self._last:
             self._paths = [self._file, *self._needs(self._file)]
@@ -41,16 +48,17 @@ class Saves:
         return True
 
     def again(self) -> None:
-        """Lets what was taken last count as saved anew."""
+        """Forget the last reported save, so that ``poll`` reports the current content again."""
         self._taken = []
 
     @property
     def has_gone(self) -> bool:
-        """True once, when the last look found that the file does not come back."""
+        """Whether the latest poll concluded that the main file has been deleted. It is true for that one poll only."""
         return self._missing == GONE_LOOKS
 
 
 def _seen(path: Path) -> tuple[int, int, int] | None:
+    """Return the modification time, size and inode of a file, or None if it is missing or empty."""
     try:
         found = path.stat()
     except OSError:

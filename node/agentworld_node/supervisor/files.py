@@ -1,4 +1,4 @@
-"""File helpers."""
+"""File system helpers for the world directory: atomic writes, a check for link support, and directory locks."""
 
 from __future__ import annotations
 
@@ -15,9 +15,10 @@ from agentworld_core.errors import InvalidField
 
 
 def write_file(path: Path, data: bytes, *, within: Path | None = None) -> bool:
-    """Makes a file hold these bytes, whole or not at all, for its owner alone; True when it did not before.
+    """Atomically write a file that only its owner can read, and return False if it already had this content.
 
-    Folders on the way to it are made, but not ``within``: when that is gone, FileNotFoundError is raised.
+    Missing parent directories are created, except for ``within``. If that directory is gone, FileNotFoundError is
+    raised.
     """
     if _holds(path, data):
         return False
@@ -30,17 +31,21 @@ def write_file(path: Path, data: bytes, *, within: Path | None = None) -> bool:
 
 
 def _holds(path: Path, data: bytes) -> bool:
+    """Return whether a file contains exactly ``data``. A directory at this path is moved aside."""
     try:
         return path.read_bytes() == data
     except IsADirectoryError:
         os.replace(path, path.with_name(f"{path.name}.unusable"))
         return False
     except (FileNotFoundError, PermissionError):
-        return False  # ours takes the place of another user's
+        return False  # an unreadable file of another user is replaced too
 
 
 def check_links(folder: Path) -> None:
-    """Raises InvalidField for a disk without symbolic or hard links: the writer lease and new keys are made of them."""
+    """Raise InvalidField if the file system of ``folder`` does not support both hard and symbolic links.
+
+    The sequencer's lease and the creation of key files depend on them.
+    """
     probe = folder / f".links.{secrets.token_hex(4)}"
     links = [probe.with_suffix(".hard"), probe.with_suffix(".symbolic")]
     try:
@@ -63,7 +68,7 @@ def check_links(folder: Path) -> None:
 
 @contextlib.contextmanager
 def locked(folder: Path) -> Iterator[None]:
-    """Waits until nobody else has a folder locked, and keeps it so; raises OSError."""
+    """Hold an exclusive ``flock`` on a directory, waiting until it is available. Raise OSError on failure."""
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX)

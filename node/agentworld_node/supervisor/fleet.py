@@ -1,4 +1,6 @@
-"""Node processes of a local world: configurations, ports and processes, pass by pass."""
+"""Manage the node processes of a local world: write their configurations, assign their ports, and start and stop
+them.
+"""
 
 from __future__ import annotations
 
@@ -23,21 +25,24 @@ from agentworld_node.supervisor.ports import LOOPBACK, free_port, is_free
 from agentworld_node.supervisor.processes import NodeProcess, bound_log, end_leftover
 from agentworld_node.supervisor.world_dir import WorldFolder
 
-_EVERYWHERE = "0.0.0.0"  # noqa: S104 - for a validator that other parties are to reach
+_EVERYWHERE = "0.0.0.0"  # noqa: S104 - other parties must reach this validator
 
 
 def listening_at(address: str) -> tuple[str, int]:
-    """Returns host and port on which a node listens that other parties reach at an address, if at any; 0: any port."""
+    """Return the host and port to bind for a node that announces ``address`` to other parties.
+
+    An empty address gives the loopback host and port 0, which stands for any free port.
+    """
     host, port = split_address(address) if address else (LOOPBACK, 0)
-    # The address may be that of a router in front of this machine.
+    # The announced host may be a router in front of this machine, so we cannot bind to it.
     return LOOPBACK if host in (LOOPBACK, "localhost") else _EVERYWHERE, port
 
 
 class Fleet:
-    """Runs the nodes of one world.
+    """Configures, starts and stops the node processes of one world.
 
-    Clients use ``entry_port``, 0 for any free one. The first gateway listens there, or without one the first validator.
-    It keeps the port while it runs, whoever is added.
+    Clients connect to ``entry_port``; pass 0 for any free port. The first gateway listens on it, or the first validator
+    if there is no gateway. That node keeps the port for as long as it runs, even if other nodes are added.
     """
 
     def __init__(self, home: WorldFolder, *, entry_port: int):
@@ -51,45 +56,45 @@ class Fleet:
 
     @property
     def configs(self) -> tuple[NodeConfig, ...]:
-        """The configurations of all nodes that have a folder."""
+        """The configurations of all local nodes, whether they are running or not."""
         return tuple(self._configs.values())
 
     @property
     def validators(self) -> tuple[str, ...]:
-        """The ids of the Validators that have a folder, running or not, with those that do not vote."""
+        """The IDs of all configured validators, including stopped and non-voting ones."""
         return tuple(config.node_id for config in self.configs if config.key_folder)
 
     @property
     def gateway_url(self) -> str:
-        """Where clients reach the world."""
+        """The URL at which clients reach the world, or "" before the nodes are configured."""
         config = self._configs.get(self._entry)
         return "" if config is None else f"http://{LOOPBACK}:{config.http_port}"
 
     def process(self, node_id: str) -> NodeProcess | None:
-        """Returns the process of a node, None when it is not to run."""
+        """Return the managed process of a node, or None if the node has not been started or was stopped."""
         return self._processes.get(node_id)
 
     def is_restarting(self, node_id: str) -> bool:
-        """True for a moment after a node was started, unless it has failed since."""
+        """Return whether a node was started recently and has not failed, so that it is not expected to respond yet."""
         process = self.process(node_id)
         return process is not None and process.is_young and not process.trouble
 
     def is_outdated(self, node_id: str) -> bool:
-        """True when a node runs with another configuration than it has now."""
+        """Return whether a node's configuration has changed since its process was started."""
         return node_id in self._processes and self._configs[node_id] != self._started_with[node_id]
 
     def log_file(self, node_id: str) -> Path:
-        """Returns where the node's output goes."""
+        """Return the path of the file that receives a node's output."""
         return self._home.node_folder(node_id) / "log"
 
     async def end_leftovers(self) -> list[str]:
-        """Ends nodes that a killed supervisor left behind, and returns their ids."""
+        """Terminate the node processes that a killed supervisor has left running, and return their node IDs."""
         folders = {config.node_id: self._home.node_folder(config.node_id) for config in self.configs}
         ended = await asyncio.gather(*(end_leftover(folder) for folder in folders.values()))
         return [node_id for node_id, was_running in zip(folders, ended, strict=True) if was_running]
 
     def check_entry_port(self) -> None:
-        """Raises InvalidField when another program has the port that clients are to use."""
+        """Raise InvalidField if the port for clients is in use by another program."""
         if not is_free(self._entry_port):
             raise InvalidField(
                 "is taken by another program",
@@ -99,9 +104,9 @@ class Fleet:
             )
 
     def configure(self, topology: Topology, nodes: Iterable[NodePlan], directory: Directory | None = None) -> None:
-        """Writes the configurations of these nodes of the plan, what all follow, and where all listen.
+        """Assign ports to these nodes, and write their configurations, the shared settings and the list of peers.
 
-        Where other parties listen says the newest ``directory`` that is known.
+        ``directory`` is the latest known membership directory, which provides the addresses of other parties.
         """
         if directory is not None:
             self._elsewhere = remote_peer_entries(topology, directory)
@@ -115,9 +120,10 @@ class Fleet:
         self._save()
 
     async def run(self, wanted: Iterable[NodePlan], *, may_restart: bool, needed: Collection[str] = ()) -> bool:
-        """Starts what is wanted and stops everything else; a changed node is restarted, one a call, if allowed.
+        """Start the ``wanted`` nodes, stop all others, and restart at most one node whose configuration has changed.
 
-        Those that are ``needed`` run on for now. Returns True while there was something to do.
+        Nothing is restarted unless ``may_restart`` is true, and the node IDs in ``postponed`` are not restarted in this
+        call. Return whether a node was started or stopped, or is due for a restart.
         """
         names = {node.node_id for node in wanted}
         surplus = [node_id for node_id in self._processes if node_id not in names]
@@ -127,7 +133,7 @@ class Fleet:
             self._start(node_id)
         stale = [node_id for node_id in sorted(names) if self.is_outdated(node_id)]
         if self._entry in names and not self._is_at_entry(self._entry) and is_free(self._entry_port):
-            stale.append(self._entry)  # who had the port of the clients has left
+            stale.append(self._entry)  # the node that had the port for clients has left
         stale = [node_id for node_id in stale if node_id not in needed]
         if stale and may_restart:
             await self._stop(stale[:1])
@@ -135,22 +141,23 @@ class Fleet:
         return bool(surplus or missing or stale)
 
     async def forget(self, node_id: str, *, data: bool) -> None:
-        """Takes a node that has left out of the world; its data goes too where that is asked for."""
+        """Stop a node that has left the world and delete its configuration, and optionally its data directory."""
         await self._stop([node_id] if node_id in self._processes else [])
         self._configs.pop(node_id, None)
         self._home.remove_node(node_id, data=data)
         self._save()
 
     async def bound_logs(self) -> None:
-        """Keeps the logs of the nodes that run within their bound."""
+        """Rotate the log of each running node if it has exceeded the size limit."""
         for node_id in list(self._processes):
             await asyncio.to_thread(bound_log, self.log_file(node_id))
 
     async def stop(self) -> None:
-        """Stops every node."""
+        """Stop all nodes and wait until they have exited."""
         await self._stop(list(self._processes))
 
     def _config_of(self, topology: Topology, node: NodePlan) -> NodeConfig:
+        """Build a node's configuration with local paths. It keeps its previous ports; a new node gets 0 for now."""
         folder = self._home.node_folder(node.node_id)
         settings = build_node_config(topology, node)
         known = self._configs.get(node.node_id)
@@ -175,12 +182,14 @@ class Fleet:
         return self._configs[node_id].http_port == self._entry_port
 
     def _settled(self, config: NodeConfig) -> NodeConfig:
-        """Returns the configuration with ports; those of a node that runs stay, others must be free now."""
+        """Return the configuration with ports assigned. A running node keeps its ports, and any other node gets free
+        ones.
+        """
         process = self._processes.get(config.node_id)
         if process is not None and process.pid is not None:
             return config
         others = [other for other in self.configs if other.node_id != config.node_id]
-        # One that stands still has its ports, too: it would be answered for by who takes them.
+        # The ports of stopped nodes stay reserved. Otherwise, requests for such a node would reach another one.
         taken = {0, self._entry_port, *(port for other in others for port in (other.http_port, other.p2p_port))}
 
         def settled(port: int) -> int:
@@ -192,7 +201,10 @@ class Fleet:
         )
 
     def _prepare(self, node_id: str) -> None:
-        """Runs before each start of a node: a port that was taken since is exchanged for a free one."""
+        """Replace any port that another program has taken, and record the configuration.
+
+        This runs before each start.
+        """
         config = self._settled(self._configs[node_id])
         if config != self._configs[node_id]:
             self._configs[node_id] = config

@@ -1,6 +1,7 @@
-"""Folder of a new world that begins with the state of another one, which ``agentworld up`` then starts.
+"""Create the directory of a fork: a new world that starts from the state of another one.
 
-``up`` makes its keys and its genesis, as for any new world. Until then there is nothing that could be half done.
+The directory gets only the manifests, the state and the modules. ``agentworld up`` later creates the keys and the
+genesis, as for any new world, so a fork is never left half initialized.
 """
 
 from __future__ import annotations
@@ -23,7 +24,10 @@ from agentworld_node.supervisor.world_dir import EDITABLE, ORIGIN, WorldFolder
 
 
 def genesis_spec(first: FirstState, modules: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
-    """Returns ``spec.genesis`` of a World with this state and modules, whose files are those of ``fill``."""
+    """Build the ``spec.genesis`` of a forked World, which refers to the files that ``write_fork`` creates.
+
+    ``modules`` are the manifests of the modules that the fork starts with.
+    """
     named = [
         {
             "moduleId": manifest["module_id"],
@@ -43,9 +47,10 @@ def fill(
     *,
     sandbox: Sandbox,
 ) -> None:
-    """Makes a folder a world that has not begun; raises RefusedManifests when it could not begin so.
+    """Write the manifests, initial state and modules of a fork into a new world directory.
 
-    ``modules`` are manifests with their code.
+    ``modules`` are (module manifest, WebAssembly code) pairs. Raise RefusedManifests if no valid genesis could be built
+    from the files.
     """
     write_file(folder / ORIGIN / _state_file(first), encode(first))
     for manifest, code in modules:
@@ -66,4 +71,5 @@ def _state_file(first: FirstState) -> str:
 
 
 def _artifact(file: str) -> dict[str, Any]:
+    """Build the reference to a file in the ``origin`` directory, which stands in for a ConfigMap of that name."""
     return {"configMapKeyRef": {"name": ORIGIN, "key": file}}

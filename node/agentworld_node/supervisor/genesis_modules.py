@@ -1,4 +1,12 @@
-"""Find the modules of a genesis."""
+"""Find the modules and the initial state that a World's ``spec.genesis`` refers to, in local files.
+
+On Kubernetes they come from ConfigMaps. Here, a ConfigMap is either among the manifests, or it is a directory of the
+same name next to the World's manifest, which is read as ``kubectl create configmap NAME --from-file=DIR`` would read
+it.
+
+A blob that is referenced by its content ID is searched for in the directory of the World's manifest, in its
+subdirectories, and in the ConfigMaps that have the artifact label that the operator also requires.
+"""
 
 from __future__ import annotations
 
@@ -25,11 +33,15 @@ _SUFFIXES = (".wasm", ".json", STATE_SUFFIX)
 
 
 def first_modules(world: Given, config_maps: Iterable[ConfigMap]) -> tuple[GenesisModule, ...]:
-    """Returns the modules and the state that a new world is to begin with; RefusedManifests says why not."""
+    """Load and validate the modules and the initial state for the genesis of a new World.
+
+    Raise RefusedManifests if any of them is missing or invalid.
+    """
     genesis = world.resource.spec.genesis if isinstance(world.resource, World) else GenesisSpec()
     if not (genesis.modules or genesis.state):
         return ()
-    from agentworld_sandbox import WasmSandbox  # the engine is loaded only where there is code to check
+    # Imported lazily, so that the WebAssembly engine is loaded only if there is code to validate.
+    from agentworld_sandbox import WasmSandbox
 
     modules, problems = find_modules(genesis, config_maps, Path(world.source).parent, sandbox=WasmSandbox())
     if problems:
@@ -40,9 +52,9 @@ def first_modules(world: Given, config_maps: Iterable[ConfigMap]) -> tuple[Genes
 def find_modules(
     genesis: GenesisSpec, config_maps: Iterable[ConfigMap], folder: Path, *, sandbox: Sandbox
 ) -> tuple[tuple[GenesisModule, ...], tuple[InvalidField, ...]]:
-    """Returns the modules and the state that a genesis names, and everything that is wrong with them.
+    """Return the modules and the initial state that ``spec.genesis`` refers to, and all problems with them.
 
-    ``folder`` is that of the World's manifest. Raises InvalidField for a file that cannot be read.
+    ``folder`` is the directory of the World's manifest. Raise InvalidField if a file cannot be read.
     """
     given = list(config_maps)
     sources = {item.name: item.source for item in given}
@@ -61,14 +73,16 @@ def find_modules(
 
 
 def _folder(folder: Path, key: str = "") -> ArtifactSource:
-    """Returns the modules and manifests of a folder, and the file that is named by its key."""
+    """Read the modules, module manifests and state files in a directory, and the file named ``key`` whatever its
+    suffix.
+    """
     files: dict[str, bytes] = {}
     try:
         inside = sorted(folder.iterdir(), key=lambda path: (path.name != key, path.name))
         paths = [path for path in inside if (path.suffix in _SUFFIXES or path.name == key) and path.is_file()]
         for path in paths[:MAX_CODE_FILES]:
             with path.open("rb") as file:
-                # One byte more than is allowed is enough to be refused as too large.
+                # Reading one byte more than the limit is enough for the file to be rejected as too large.
                 files[path.name] = file.read((GENESIS_LIMIT if path.suffix == STATE_SUFFIX else MAX_FILE_BYTES) + 1)
     except OSError as error:
         raise InvalidField(f"cannot be read: {error.strerror}", field="spec.genesis.modules", value=folder) from error

@@ -1,4 +1,4 @@
-"""Prepare the nodes of a party for another copy of their genesis, after a founding that split."""
+"""Prepare a party's nodes to switch to another genesis, if the founders ended up with differently signed copies."""
 
 from __future__ import annotations
 

@@ -28,12 +28,12 @@ class Interface:
 
     @property
     def is_vpn(self) -> bool:
-        """True for a tunnel, which only members of the VPN can reach."""
+        """Whether this is a tunnel, which only members of the VPN can reach."""
         return self.is_point_to_point or _VPN_NAME.match(self.name) is not None
 
     @property
     def is_bridge(self) -> bool:
-        """True for a network of containers or virtual machines, which other machines cannot reach."""
+        """Whether this is a network of containers or virtual machines, which other machines cannot reach."""
         return _BRIDGE_NAME.match(self.name) is not None
 
     def __str__(self) -> str:
@@ -60,7 +60,7 @@ def list_interfaces() -> list[Interface]:
 
 
 def default_address() -> str:
-    """Return the address at which a world is shared unless the user names one."""
+    """Return the IPv4 address at which a world is shared by default. Raise NotAvailable if none can be detected."""
     remedy = "agentworld share --at ADDRESS"
     if sys.platform != "linux":
         raise NotAvailable("the address of this machine is detected only on Linux", remedy=remedy)
@@ -70,6 +70,7 @@ def default_address() -> str:
 
 
 def _read_interface(name: str) -> Interface | None:
+    """Query an interface with ioctls. Return None if it is loopback, is not running, or has no IPv4 address."""
     request = name.encode().ljust(40, b"\0")
     with socket.socket(type=socket.SOCK_DGRAM) as handle:
         try:

@@ -1,4 +1,12 @@
-"""Lock and record of a running supervisor, by which commands find it."""
+"""Lock a world directory for one supervisor, and let other commands find that supervisor.
+
+The supervisor holds an ``flock`` on the file ``lock``, which the kernel releases when the process exits. It also writes
+a record, ``supervisor.json``, with the URL and token of its control endpoint. A killed supervisor leaves its record
+behind, so a record is valid only while the lock is held.
+
+On Linux, the open lock files in ``/proc`` also reveal supervisors that have no record, or whose directory was deleted
+or copied.
+"""
 
 from __future__ import annotations
 
@@ -23,25 +31,28 @@ from agentworld_node.supervisor.status import known_fields
 RECORD = "supervisor.json"
 LOCK = "lock"
 DELETED = " (deleted)"
-"""What Linux puts behind the path of an open file that has been deleted."""
+"""The suffix that Linux appends in ``/proc`` to the path of an open file that has been deleted."""
 
 
 class AlreadyRuns(AgentWorldError):
-    """Another supervisor runs the world of this folder."""
+    """Another supervisor is already running the world in this directory."""
 
     code: ClassVar[str] = "already_runs"
     http_status: ClassVar[int] = 409
 
 
 class FolderGone(AgentWorldError):
-    """The folder of a world that runs was deleted, moved or replaced."""
+    """The directory of a running world was deleted, moved or replaced."""
 
     code: ClassVar[str] = "folder_gone"
 
 
 @dataclass(frozen=True, kw_only=True)
 class SupervisorRecord:
-    """Where a supervisor answers, with the secret that says a caller may read its folder."""
+    """The contents of ``supervisor.json``: a running supervisor's process ID, and the URL and token of its endpoint.
+
+    By presenting the token, a caller proves that it can read the world directory.
+    """
 
     pid: int
     url: str
@@ -52,14 +63,14 @@ class SupervisorRecord:
 
 
 class Lock:
-    """Held by the one supervisor of a folder for as long as its process lives."""
+    """An exclusive file lock that ensures that only one supervisor runs in a world directory."""
 
     def __init__(self, folder: Path):
         self._folder = folder
         self._descriptor: int | None = None
 
     def acquire(self) -> None:
-        """Takes the lock or raises AlreadyRuns that names the process that has it."""
+        """Take the lock and write our process ID into the file. Raise AlreadyRuns if another process holds the lock."""
         try:
             descriptor = os.open(self._folder / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
             if not _locks(descriptor):
@@ -78,9 +89,10 @@ class Lock:
         self._descriptor = descriptor
 
     def check(self, witness: Path) -> None:
-        """Raises FolderGone when the folder is not the one that was locked.
+        """Raise FolderGone if the world directory is no longer the one that was locked.
 
-        A lock file that alone was deleted is made again: ``witness`` is a file that is there as long as the folder is.
+        ``marker`` is a file that exists as long as the directory does. If it is still there and only the lock file was
+        deleted, the lock is created and taken again.
         """
         if self.is_held():
             return
@@ -96,7 +108,7 @@ class Lock:
         )
 
     def is_held(self) -> bool:
-        """True while the lock file of the folder is the one that this process holds."""
+        """Return whether this process holds the lock, and the lock file has not been deleted or replaced since."""
         if self._descriptor is None:
             return False
         mine = os.fstat(self._descriptor)
@@ -105,22 +117,22 @@ class Lock:
         except (FileNotFoundError, NotADirectoryError):
             return False
         except OSError:
-            return True  # of a disk that does not answer nothing is known
+            return True  # an I/O error does not mean that the file is gone
         return (there.st_dev, there.st_ino) == (mine.st_dev, mine.st_ino)
 
     def release(self) -> None:
-        """Gives the lock back; the end of the process does the same."""
+        """Release the lock if it is held. The exit of the process releases it too."""
         if self._descriptor is not None:
             os.close(self._descriptor)
             self._descriptor = None
 
 
 def is_running(folder: Path) -> bool:
-    """True while a supervisor holds the lock of a folder."""
+    """Return whether a supervisor currently holds the lock of a world directory."""
     try:
         descriptor = os.open(folder / LOCK, os.O_RDONLY | os.O_CLOEXEC)
     except (FileNotFoundError, NotADirectoryError, PermissionError):
-        return False  # where we may not look, none of ours runs
+        return False  # none of our supervisors can run in a directory that we cannot read
     try:
         fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -131,40 +143,46 @@ def is_running(folder: Path) -> bool:
 
 
 def write_record(folder: Path, record: SupervisorRecord) -> None:
-    """Says where this supervisor answers, readable by its owner alone."""
+    """Write ``supervisor.json``, readable only by its owner, so that other commands can reach the control endpoint."""
     write_file(folder / RECORD, (json.dumps(dataclasses.asdict(record), indent=2) + "\n").encode(), within=folder)
 
 
 def remove_record(folder: Path) -> None:
-    """Takes the record away at the end."""
+    """Delete ``supervisor.json`` from a world directory, if it exists."""
     (folder / RECORD).unlink(missing_ok=True)
 
 
 def find_supervisor(folder: Path) -> SupervisorRecord | None:
-    """Returns the record of the supervisor that runs in a folder; one that a dead supervisor left counts as none."""
+    """Return the record of the supervisor that is running in a world directory, or None if there is no valid one."""
     if not is_running(folder):
         return None
     record = _read(folder / RECORD)
-    # One that was killed leaves its record, which is still there when the next one has just taken the lock.
+    # A killed supervisor leaves its record behind, and it is still there just after the next one has taken the lock.
     return record if record is not None and _lives(record.pid) else None
 
 
 def open_locks() -> Iterator[tuple[int, str]]:
-    """Yields process and path of every lock file that a process of this user holds open, as /proc has it, if any."""
+    """Yield the process ID and path of every file named ``lock`` that one of this user's processes has open.
+
+    This reads ``/proc``, and yields nothing on a system without it.
+    """
     for link in glob.iglob("/proc/[0-9]*/fd/*"):
-        with contextlib.suppress(OSError):  # it has been closed
+        with contextlib.suppress(OSError):  # the descriptor has just been closed
             if (path := os.readlink(link)).removesuffix(DELETED).endswith(f"/{LOCK}"):
                 yield int(link.split("/")[2]), path
 
 
 def orphans(folder: Path) -> list[int]:
-    """Returns the supervisors whose folder was at this path and has been deleted; they end by themselves."""
+    """Return the process IDs of the supervisors that still run although their directory at this path was deleted.
+
+    Such a supervisor also exits by itself once it notices.
+    """
     lost = f"{folder.resolve() / LOCK}{DELETED}"
     return sorted({pid for pid, path in open_locks() if path == lost and pid != os.getpid()})
 
 
 def holders(folder: Path) -> list[int]:
-    """Returns the supervisor that holds the lock of a folder, by what the lock file and the system say."""
+    """Return the process ID in a world directory's lock file, as a list, if that process really has the file open."""
     try:
         noted = (folder / LOCK).read_text().strip()
     except OSError:
@@ -174,7 +192,10 @@ def holders(folder: Path) -> list[int]:
 
 
 def running_copies(folder: Path, witness: str) -> list[tuple[int, Path]]:
-    """Returns process and folder of supervisors that run this very world elsewhere; the file ``witness`` tells."""
+    """Return the process ID and directory of each other supervisor that runs a copy of the world in ``folder``.
+
+    A directory counts as a copy if its file at the relative path ``marker`` has the same content as ours.
+    """
     mine, found = (folder / witness).read_bytes(), []
     for pid, path in open_locks():
         other = Path(path).parent
@@ -185,7 +206,10 @@ def running_copies(folder: Path, witness: str) -> list[tuple[int, Path]]:
 
 
 def running_supervisor(folder: Path) -> SupervisorRecord:
-    """Returns the record of the supervisor that runs in a folder, or raises NotAvailable that says how to start one."""
+    """Return the record of the supervisor that is running in a world directory.
+
+    If there is none or it is still starting, raise NotAvailable with instructions for the user.
+    """
     record = find_supervisor(folder)
     if record is not None:
         return record
@@ -207,7 +231,10 @@ def running_supervisor(folder: Path) -> SupervisorRecord:
 
 
 def _locks(descriptor: int) -> bool:
-    """Takes the exclusive lock; who only looks whether it is held has it shared for an instant, hence several tries."""
+    """Try to take the exclusive lock, and return whether that succeeded.
+
+    It retries for 0.2 seconds, because ``is_running`` briefly takes a shared lock to test it.
+    """
     for _ in range(10):
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -224,12 +251,12 @@ def _lives(pid: int) -> bool:
     except ProcessLookupError:
         return False
     except PermissionError:
-        return True  # of another user
+        return True  # the process belongs to another user
     return True
 
 
 def _read(path: Path) -> SupervisorRecord | None:
-    """Returns the record, None where there is none that can be used; that of another version may have more fields."""
+    """Return the record in a file, or None if it is missing or invalid. Fields from other releases are ignored."""
     try:
         return SupervisorRecord(**known_fields(SupervisorRecord, json.loads(path.read_text())))
     except (OSError, ValueError, TypeError, AttributeError):

@@ -1,7 +1,9 @@
-"""Manifests and module files from folders, read as ``kubectl apply`` reads them.
+"""Read manifests from files and directories, as ``kubectl apply`` does.
 
-Everything that is wrong in any of them is reported at once, each with its file, object, field, value and remedy.
-Objects of other APIs, which one folder may hold for Kubernetes, are left out and named.
+All errors in all files are reported together, each with its file, object, field, value and remedy.
+
+A directory may also contain objects of other APIs, which are meant for Kubernetes. Of these, only the ConfigMaps and
+Secrets that a World refers to are read. Each of the others is skipped with a notice.
 """
 
 from __future__ import annotations
@@ -34,14 +36,14 @@ SUFFIXES = (".yaml", ".yml", ".json")
 
 @dataclass(frozen=True)
 class Complaint:
-    """One thing that is wrong with what was given: where it stands, about which object, and what."""
+    """One error in the manifests, with the file (``source``) and the object (``subject``) in which it was found."""
 
     source: str
     subject: str
     error: AgentWorldError
 
     def as_dict(self) -> dict[str, object]:
-        """The JSON form: source and object beside the error's own fields."""
+        """Return the JSON form: the fields of the error, plus ``source`` and ``object``."""
         return {"source": self.source, "object": self.subject, **self.error.as_dict()}
 
     def __str__(self) -> str:
@@ -49,7 +51,7 @@ class Complaint:
 
 
 class RefusedManifests(AgentWorldError):
-    """Manifests are refused as a whole; ``complaints`` lists everything that is wrong with them."""
+    """A set of manifests was rejected, and none of them was applied. ``complaints`` lists all of the errors."""
 
     code: ClassVar[str] = "invalid_manifest"
 
@@ -59,7 +61,7 @@ class RefusedManifests(AgentWorldError):
         super().__init__(f"nothing was applied because of {count}")
 
     def as_dict(self) -> dict[str, object]:
-        """Adds the list of complaints."""
+        """Return the JSON form of the error, including the list of complaints."""
         return {**super().as_dict(), "complaints": [complaint.as_dict() for complaint in self.complaints]}
 
     def __str__(self) -> str:
@@ -68,7 +70,9 @@ class RefusedManifests(AgentWorldError):
 
 @dataclass(frozen=True)
 class Given:
-    """A manifest of ours as it was given, parsed, with where it came from."""
+    """An agent-world manifest in its original form and as a parsed resource, with the name of the file that it came
+    from.
+    """
 
     manifest: dict[str, Any]
     resource: Resource
@@ -85,7 +89,10 @@ class Given:
 
 @dataclass(frozen=True)
 class ConfigMap:
-    """A ConfigMap that was given among the manifests; blobs of a genesis are looked for in one with the label."""
+    """A ConfigMap among the manifests, which may contain modules for a genesis.
+
+    ``has_label`` is whether it has the artifact label, which means that it is also searched for blobs by content ID.
+    """
 
     name: str
     has_label: bool
@@ -94,9 +101,11 @@ class ConfigMap:
 
 @dataclass(frozen=True)
 class Reading:
-    """What a set of files holds: our manifests, ConfigMaps that a World names, a sentence about each other object.
+    """The parsed contents of a set of manifest files.
 
-    ``secrets`` are the entries of Secrets that a World names, by the file in which a node finds them.
+    ``manifests`` are the agent-world resources, and ``notices`` has a message for each skipped object of another API.
+    ``config_maps`` and ``secrets`` are limited to those that a World refers to. ``secrets`` is keyed by the name of the
+    file from which the nodes read each entry.
     """
 
     given: tuple[Given, ...]
@@ -106,7 +115,10 @@ class Reading:
 
 
 def read_manifests(paths: Iterable[Path]) -> Reading:
-    """Returns all manifests of files and of the YAML and JSON files of folders, or raises RefusedManifests."""
+    """Read and validate the manifests in these files, and in the YAML and JSON files of these directories.
+
+    Raise RefusedManifests with all errors, or if there is no manifest at all.
+    """
     complaints: list[Complaint] = []
     documents = _all_documents(paths, complaints)
     if not documents and not complaints:
@@ -125,7 +137,10 @@ def read_manifests(paths: Iterable[Path]) -> Reading:
 
 
 def documents_in(paths: Iterable[Path]) -> list[tuple[str, object]]:
-    """Returns the objects of such files, each with where it stands; raises RefusedManifests for what is no YAML."""
+    """Return a (source file, document) pair for each object in these files and directories, without validating it.
+
+    Raise RefusedManifests if a file is missing or is not valid YAML.
+    """
     complaints: list[Complaint] = []
     documents = _all_documents(paths, complaints)
     if complaints:
@@ -134,14 +149,17 @@ def documents_in(paths: Iterable[Path]) -> list[tuple[str, object]]:
 
 
 def secret_entries(document: object) -> dict[str, bytes]:
-    """Returns the entries of the manifest of a Secret, none for any other object."""
+    """Return the decoded entries of a Secret's manifest, or an empty dictionary for any other document."""
     if not isinstance(document, dict) or document.get("kind") != "Secret":
         return {}
     return _entries(document, texts="stringData", encoded="data")
 
 
 def parse_documents(documents: Iterable[tuple[str, object]], complaints: Iterable[Complaint] = ()) -> Reading:
-    """Returns the parsed manifests of (source, document) pairs; raises RefusedManifests, adding to these complaints."""
+    """Parse (source file, document) pairs into manifests, and collect the ConfigMaps and Secrets that a World needs.
+
+    Raise RefusedManifests if there are errors. Earlier errors can be passed in ``complaints`` to be reported with them.
+    """
     found = list(complaints)
     given: dict[tuple[str, str], Given] = {}
     foreign: list[tuple[str, Any]] = []
@@ -173,7 +191,10 @@ def parse_documents(documents: Iterable[tuple[str, object]], complaints: Iterabl
 def _take_secrets(
     foreign: list[tuple[str, Any]], worlds: list[World], complaints: list[Complaint]
 ) -> tuple[dict[str, bytes], list[tuple[str, Any]]]:
-    """Returns what nodes need of Secrets, and the objects that are no such Secrets."""
+    """Return the entries of Secrets that the Worlds need, by file name, and the remaining foreign objects.
+
+    Errors are appended to ``complaints``.
+    """
     needed = [secret for world in worlds for secret in world.spec.secrets]
     found, others = {}, []
     for source, document in foreign:
@@ -181,7 +202,7 @@ def _take_secrets(
         try:
             entries = _entries(document, texts="stringData", encoded="data") if wanted else {}
         except InvalidField as error:
-            error.value = None  # what is secret is not shown
+            error.value = None  # never show a secret value in an error message
             complaints.append(Complaint(source, _name_of(document), error))
             continue
         found.update({item.file_name: entries[item.key] for item in wanted if item.key in entries})
@@ -192,7 +213,10 @@ def _take_secrets(
 def _sort_foreign(
     foreign: list[tuple[str, Any]], worlds: list[World], complaints: list[Complaint]
 ) -> tuple[list[ConfigMap], list[str]]:
-    """Returns the ConfigMaps in which modules of a genesis are looked for, and a sentence about everything else."""
+    """Return the ConfigMaps that may contain the Worlds' genesis modules, and a notice for every other foreign object.
+
+    Errors are appended to ``complaints``.
+    """
     specs = [world.spec.genesis for world in worlds]
     config_maps, notices = [], []
     for source, document in foreign:
@@ -207,6 +231,7 @@ def _sort_foreign(
 
 
 def _files(paths: Iterable[Path], complaints: list[Complaint]) -> Iterator[Path]:
+    """Yield the files that the paths name, replacing each directory with the manifest files directly inside it."""
     for path in paths:
         if path == STANDARD_INPUT:
             yield path
@@ -242,13 +267,17 @@ def _documents(path: Path, complaints: list[Complaint]) -> list[object]:
 
 
 def _items(document: object) -> list[object]:
+    """Return the items of a document of kind ``List``, or else the document itself as the only item."""
     if isinstance(document, dict) and document.get("kind") == "List" and isinstance(document.get("items"), list):
         return list(document["items"])
     return [document]
 
 
 def _is_foreign(document: object) -> bool:
-    """True for an object of another API; of one of our kinds, or without a version, it is a mistaken one of ours."""
+    """Return whether a document belongs to another Kubernetes API group.
+
+    A document of one of our kinds, or without an ``apiVersion``, is treated as a faulty manifest of ours instead.
+    """
     if not isinstance(document, dict) or document.get("kind") in KINDS:
         return False
     version = document.get("apiVersion")
@@ -262,7 +291,7 @@ def _name_of(document: Any) -> str:
 
 
 def is_wanted(document: Mapping[str, Any], specs: Iterable[GenesisSpec]) -> bool:
-    """True for a ConfigMap that one of these names, or in which the blobs of one are looked for."""
+    """Return whether a document is a ConfigMap that a genesis spec names, or that may contain one of its blobs."""
     metadata = document.get("metadata")
     if document.get("kind") != "ConfigMap" or not isinstance(metadata, Mapping):
         return False
@@ -273,16 +302,18 @@ def is_wanted(document: Mapping[str, Any], specs: Iterable[GenesisSpec]) -> bool
 
 
 def read_config_map(document: Mapping[str, Any]) -> ConfigMap:
-    """Returns the ConfigMap of a manifest that is wanted; raises InvalidField that names the value that is none."""
+    """Parse the manifest of a ConfigMap that ``is_genesis_config_map`` has accepted. Raise InvalidField for a bad
+    entry.
+    """
     files = _entries(document, texts="data", encoded="binaryData")
     name = str(document["metadata"]["name"])
     return ConfigMap(name, _has_label(document["metadata"]), ArtifactSource(f"ConfigMap {name}", files))
 
 
 def _entries(document: Mapping[str, Any], *, texts: str, encoded: str) -> dict[str, bytes]:
-    """Returns the entries of a ConfigMap or Secret as bytes."""
+    """Return the entries of a ConfigMap or Secret as bytes, from its plain text field and its base64 field."""
     files: dict[str, bytes] = {}
-    for field in (encoded, texts):  # as for Kubernetes, the text counts where both hold an entry
+    for field in (encoded, texts):  # as in Kubernetes, plain text wins if both fields have an entry
         values = document.get(field) or {}
         if not isinstance(values, Mapping):
             raise InvalidField("must be a mapping", field=field, value=values)

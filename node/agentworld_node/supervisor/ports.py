@@ -1,4 +1,4 @@
-"""Allocate TCP ports on the loopback address."""
+"""Allocate TCP ports for nodes on the loopback address."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ _numbers = itertools.count(secrets.randbelow(HIGHEST - LOWEST))
 
 
 def free_port() -> int:
-    """Returns a TCP port of the loopback address that is free now, and that stays the node's when it is restarted.
+    """Return a loopback TCP port that is free now. Raise NotAvailable if none is found.
 
-    It lies below the ports that the system gives to outgoing connections: one of those may have been given away by the
-    time the node listens.
+    The port is below the system's ephemeral range. A port in that range could be given to an outgoing connection before
+    the node starts listening, or while it restarts.
     """
     for _ in range(_TRIES):
-        # Each port is given once: the one before may be free only because its node does not listen yet.
+        # The counter never repeats a recent port, which may look free only because its node is not listening yet.
         port = LOWEST + next(_numbers) % (HIGHEST - LOWEST)
         if is_free(port):
             return port
@@ -31,9 +31,12 @@ def free_port() -> int:
 
 
 def is_free(port: int) -> bool:
-    """True when a server could listen on the port now."""
+    """Return whether a server could listen on this loopback port now.
+
+    Raise NotAvailable if the machine has no loopback address.
+    """
     with socket.socket() as probe:
-        # As servers do: connections that are still closing do not hold the port.
+        # Servers set this option too, so that connections in TIME_WAIT do not block the port.
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             probe.bind((LOOPBACK, port))

@@ -1,7 +1,8 @@
-"""Node processes and their ports: started, restarted, stopped.
+"""Start, restart and stop node processes, and read and rotate their logs.
 
-A supervisor that was killed leaves nodes behind, which end by themselves when they see that it is gone. The next
-supervisor does not wait for that: it ends those whose process id and start time its folder names.
+If a supervisor is killed, its nodes keep running until they notice that it is gone. The next supervisor does not wait
+for that. It terminates them by the process ID and start time in each node's pid file. The start time guards against a
+reused process ID.
 """
 
 from __future__ import annotations
@@ -27,17 +28,21 @@ PARENT_VARIABLE = "AGENTWORLD_PARENT_PID"
 STOP_SECONDS = 25.0
 FIRST_BACKOFF_SECONDS = 0.25
 MAX_BACKOFF_SECONDS = 15.0
+# A node counts as recently started for this long. If it runs for longer, its restart backoff is reset.
 STEADY_SECONDS = 30.0
 MAX_LOG_BYTES = 32 * 1024 * 1024
 MIN_FREE_BYTES = 64 * 1024
 POLL_SECONDS = 0.05
 
 _DAMAGE = re.compile(r"error \((newer_format|votes_missing)\)")
-"""What a node says that no other start can change."""
+"""Matches the errors of a node that no restart can fix."""
 
 
 class NodeProcess:
-    """One node as a child process; it is started again with growing pauses until ``stop``."""
+    """Runs one node as a child process, and restarts it with exponential backoff until ``stop`` is called.
+
+    ``prepare`` is called before each start. ``last_error`` describes the most recent exit or failed start.
+    """
 
     def __init__(self, node_id: str, folder: Path, *, command: Sequence[str], prepare: Callable[[], None]):
         self.node_id = node_id
@@ -52,26 +57,28 @@ class NodeProcess:
         self.starts = 0
         self.trouble = ""
         self.is_stuck = False
-        """True when waiting alone will not help: its data is damaged, or it has ended twice with the same words."""
+        """Whether restarts will not help: the node's data is unusable, or it has failed quickly with the same error
+        again.
+        """
 
     @property
     def pid(self) -> int | None:
-        """The process id while the node runs."""
+        """The process ID, or None if the node is not running at the moment."""
         process = self._process
         return process.pid if process is not None and process.returncode is None else None
 
     @property
     def is_young(self) -> bool:
-        """True while the node may not answer yet because it was started a moment ago."""
+        """Whether the node was started less than 30 seconds ago, or not yet, so that it may not respond yet."""
         return self.starts == 0 or time.monotonic() - self._started_at < STEADY_SECONDS
 
     def start(self) -> None:
-        """Starts the node and keeps it running."""
+        """Start a background task that launches the node and restarts it whenever it exits."""
         self._started_at = time.monotonic()
         self._keeper = asyncio.create_task(self._keep_running(), name=f"keep-{self.node_id}")
 
     async def stop(self) -> None:
-        """Asks the node to end, waits, and ends it by force after 25 seconds."""
+        """Stop the node with SIGTERM and wait for it to exit. Kill it if that takes more than 25 seconds."""
         self._stopping.set()
         process = self._process
         if process is not None and process.returncode is None:
@@ -83,22 +90,24 @@ class NodeProcess:
                 process.kill()
                 await process.wait()
         if self._keeper is not None:
-            # It ends by itself, unless it pauses before another start.
+            # The task ends by itself, unless it is sleeping before a restart.
             self._keeper.cancel()
             await asyncio.gather(self._keeper, return_exceptions=True)
         if process is not None and (_noted(self._pid_file) or (0, ""))[0] == process.pid:
-            # Another world may have taken the place of a folder that was deleted.
+            # Delete only our own pid file. If the world directory was deleted, another world may now be using the path.
             self._pid_file.unlink(missing_ok=True)
 
     async def _keep_running(self) -> None:
-        """Runs the node again and again; an error is kept in ``trouble``, and ends nothing."""
+        """Run the node and restart it with backoff until it is stopped. Errors are stored in ``last_error``, not
+        raised.
+        """
         backoff = Backoff(initial=FIRST_BACKOFF_SECONDS, maximum=MAX_BACKOFF_SECONDS)
         loop = asyncio.get_running_loop()
         while not self._stopping.is_set():
             started, said_before = loop.time(), _size(self.log_file)
             try:
                 code = await self._run_once()
-                # Who is killed has not said why.
+                # A process that got SIGKILL had no chance to log the cause.
                 killed = "from another process, or for lack of memory"
                 why = killed if code == -signal.SIGKILL else last_words(self.log_file, since=said_before)
                 trouble = f"ended with {_ending(code)}: {why}"
@@ -117,7 +126,7 @@ class NodeProcess:
             backoff.increase()
 
     async def _run_once(self) -> int:
-        """Starts the node and returns how it has ended."""
+        """Start the node process, wait until it exits, and return its exit code (negative for a signal)."""
         self._prepare()
         with self.log_file.open("ab") as output:
             process = self._process = await asyncio.create_subprocess_exec(
@@ -125,7 +134,8 @@ class NodeProcess:
                 stdin=asyncio.subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,
-                # Of a session of its own, so that Ctrl-C reaches the supervisor alone; the node ends when it is gone.
+                # In its own session, the node does not receive Ctrl-C; only the supervisor does. The node exits by
+                # itself if the supervisor is gone.
                 start_new_session=True,
                 env={**os.environ, PARENT_VARIABLE: str(os.getpid())},
             )
@@ -135,33 +145,37 @@ class NodeProcess:
             noted = {"pid": process.pid, "started": start_time(process.pid)}
             write_file(self._pid_file, json.dumps(noted).encode(), within=self._pid_file.parent)
         except OSError as error:
-            # Only the successor of a supervisor that is killed would miss it, and not for long.
+            # The pid file is needed only if this supervisor is killed, and then the node soon exits by itself.
             log.warning("node %s runs, but %s cannot be written: %s", self.node_id, self._pid_file, error.strerror)
         return await process.wait()
 
 
 def last_words(log_file: Path, *, since: int = 0) -> str:
-    """Returns what a process that has ended said last; on a full disk it could not say anything."""
+    """Return the likely cause of a process's exit: the last line of its log after the byte offset ``since``.
+
+    If there is no such line, report a full disk if that is why the process could not write.
+    """
     said = last_line(log_file, since=since)
     return said or full_disk(log_file.parent) or "it said nothing"
 
 
 def full_disk(folder: Path) -> str:
-    """Returns what to say of a folder on a disk without room; empty where there is some."""
+    """Return an error message if the disk of ``folder`` is full, or an empty string if it has free space."""
     if shutil.disk_usage(folder).free >= MIN_FREE_BYTES:
         return ""
     return f"there is no room on the disk of {folder}; free space or enlarge the volume"
 
 
 def bound_log(path: Path) -> None:
-    """Puts the lines of a log aside when there are too many, also while a process appends to it.
+    """Copy a log that exceeds the size limit to ``NAME.1`` and truncate it, even while a process is appending to it.
 
-    Lines written in the very moment of it are lost, as are old ones where the disk has no room for them twice.
+    Lines that are written between the copy and the truncation are lost. If the disk has no room for the copy, the old
+    lines are lost too.
     """
     if _size(path) <= MAX_LOG_BYTES:
         return
     aside = path.with_name(f"{path.name}.1")
-    aside.unlink(missing_ok=True)  # first, because its room may be needed
+    aside.unlink(missing_ok=True)  # deleted first, because the copy may need its space
     try:
         shutil.copy(path, aside)
     except OSError as error:
@@ -171,31 +185,37 @@ def bound_log(path: Path) -> None:
 
 
 async def end_leftover(folder: Path) -> bool:
-    """Ends the node process that an earlier supervisor left behind in this node folder; True when there was one."""
+    """Terminate the process that an earlier supervisor left running in a node directory, and return whether there was
+    one.
+    """
     noted = _noted(folder / "pid")
     if noted is None or start_time(noted[0]) != noted[1] or not _runs_in(folder, noted[0]):
-        # If one runs all the same, it sees by itself that its supervisor is gone.
+        # If a node is running nonetheless, it exits by itself when it notices that its supervisor is gone.
         return False
     await _end(*noted)
     return True
 
 
 async def end_supervisors(pids: Iterable[int]) -> None:
-    """Stops supervisors, and with them their nodes."""
+    """Terminate these supervisor processes, which also stops their nodes, and wait until they have exited."""
     started = {pid: start_time(pid) for pid in pids}
     await asyncio.gather(*(_end(pid, known) for pid, known in started.items() if known is not None))
 
 
 def _runs_in(folder: Path, pid: int) -> bool:
-    """True unless a process belongs to the original of a folder that was copied while it ran."""
+    """Return whether a process was started with the configuration file in this node directory.
+
+    If a running world was copied, the pid files in the copy name the processes of the original, which must be left
+    alone.
+    """
     try:
         return os.fsencode(folder / "config.json") in Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
-    except OSError:  # it has ended, or the system has no /proc
+    except OSError:  # the process has exited, or the system has no /proc
         return False
 
 
 def _noted(path: Path) -> tuple[int, str] | None:
-    """Returns the process id and start time that a pid file notes, None when it cannot be used."""
+    """Return the process ID and start time in a pid file, or None if the file is missing or invalid."""
     try:
         noted = json.loads(path.read_text())
         return int(noted["pid"]), str(noted["started"])
@@ -204,21 +224,27 @@ def _noted(path: Path) -> tuple[int, str] | None:
 
 
 def start_time(pid: int) -> str | None:
-    """Returns when a process was started, in ticks since boot, which distinguishes a process id that is used again."""
+    """Return the start time of a process in clock ticks since boot, or None if it is not running.
+
+    The start time distinguishes a process from a later one that reuses its ID.
+    """
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     except OSError:
         return None
-    # A zombie has ended; who started it has yet to notice.
+    # A zombie has already exited; its parent just has not reaped it yet.
     return None if fields[0] == "Z" else fields[19]
 
 
 def last_line(path: Path, *, since: int = 0, limit: int = 4096) -> str:
-    """Returns the last line of a log that is not empty, cut to 500 characters; ``since`` is where to begin."""
+    """Return the last non-empty line of a log, truncated to 500 characters, or "" if there is none.
+
+    Only the last ``limit`` bytes are read, and none before the byte offset ``since``.
+    """
     try:
         with path.open("rb") as file:
             size = file.seek(0, os.SEEK_END)
-            # A log that is shorter than before has been cut since.
+            # If the log is shorter than that offset, it has been rotated in the meantime.
             file.seek(max(since if since <= size else 0, size - limit))
             lines = file.read().decode(errors="replace").splitlines()
     except OSError:
@@ -227,6 +253,7 @@ def last_line(path: Path, *, since: int = 0, limit: int = 4096) -> str:
 
 
 async def _end(pid: int, started: str) -> None:
+    """Send SIGTERM and then SIGKILL to a process that is not our child, waiting for its exit after each signal."""
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGKILL):
         try:
@@ -234,7 +261,8 @@ async def _end(pid: int, started: str) -> None:
         except ProcessLookupError:
             return
         deadline = loop.time() + STOP_SECONDS
-        while start_time(pid) == started and loop.time() < deadline:  # noqa: ASYNC110 - not our child: no event
+        # only a child's exit can be awaited
+        while start_time(pid) == started and loop.time() < deadline:  # noqa: ASYNC110
             await asyncio.sleep(POLL_SECONDS)
 
 

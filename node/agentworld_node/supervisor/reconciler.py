@@ -1,7 +1,11 @@
-"""Driver of a world on one machine: one pass from the current to the desired state.
+"""Reconcile a world on this machine, from its manifests to its node processes.
 
-A pass asks the nodes, drives keys and members one step further, and starts and stops processes. Nothing is remembered
-that matters: a supervisor that is killed anywhere continues with its next first pass.
+The supervisor calls ``WorldReconciler.initialize`` until the world has a signed genesis, and then ``run_once`` in a
+loop. A reconcile polls the nodes once, advances key and membership changes by one step, and starts and stops processes.
+Each step returns its own result, and the input of the status is assembled from them in one place.
+
+The reconcile is level-triggered and keeps no essential state in memory. If the supervisor is killed at any point, its
+successor continues from the files in the world directory and the statuses of the nodes.
 """
 
 from __future__ import annotations
@@ -44,7 +48,7 @@ from agentworld_node.supervisor.world_dir import UNSIGNED, WorldFolder
 log = logging.getLogger(__name__)
 
 NOTE_AGAIN_MS = 60_000
-"""How old the note of the height that the world has reached may be while it makes blocks."""
+"""The longest time for which the stored height may lag behind while the world produces blocks."""
 
 Fault = tuple[str, str]
 """The reason and message of a Degraded condition that only the supervisor can detect, such as a crashing process."""
@@ -64,7 +68,7 @@ class ObservedLocalWorld(ObservedWorld):
         return skew.describe("this machine's clock")
 
     def roll_waits(self, node: NodePlan) -> str:
-        """Returns what a node waits for before it is started anew: the other parties of a shared world."""
+        """Return why a validator's restart must wait for the other parties of a shared world, or "" if it need not."""
         if self.directory is None:
             return ""
         step = wait_for_other_parties(self.directory, node.node_id, present=self.present, now_ms=self.now_ms)
@@ -81,14 +85,17 @@ class ReconcileResult:
     """The result of one reconcile, from which the status of the world is built."""
 
     observed: ObservedLocalWorld
-    """The world after the membership step, and before any process was started or stopped."""
+    """The nodes' statuses and the result of the membership step, before any process was started or stopped."""
     faults: tuple[Fault, ...]
     acted: bool
     """Whether the reconcile changed processes or members, or postponed a restart, so another should follow soon."""
 
 
 class WorldDriver:
-    """Runs the passes of one world; ``declared`` may be exchanged between two of them."""
+    """Initializes one world on this machine and repeatedly reconciles its nodes, keys and members with its manifests.
+
+    The caller may replace ``declared``, the desired state, between two reconciles.
+    """
 
     def __init__(self, home: WorldFolder, fleet: Fleet, poller: StatusPoller, declared: DesiredState):
         self.declared = declared
@@ -102,10 +109,11 @@ class WorldDriver:
         self._complaint = ""
 
     def found(self, modules: Sequence[GenesisModule] = ()) -> Genesis | Draft:
-        """Makes what a world begins with: identities, keys, genesis with its modules. What exists stays as it is.
+        """Create the world's missing network identities, keys, node configurations and genesis, and return the genesis.
 
-        A Draft waits for signatures of keys that are kept elsewhere: the genesis, or the directory that brings new
-        validators into a world that was restored without the keys of the old ones.
+        Existing keys, identities and an existing genesis are left unchanged. ``modules`` go into a new genesis. Return
+        a Draft instead if a document still needs signatures from offline governance keys. That document is either the
+        genesis, or the membership directory that rekeys a world that was restored without its validators' keys.
         """
         topology = self.declared.topology(self._fleet.validators)
         self._make_material(topology)
@@ -206,23 +214,27 @@ class WorldDriver:
         )
 
     def _reached(self, world: World, answers: Collection[NodeStatus], directory: Directory | None) -> int:
-        """Returns a height that the world is known to have had, unless a person lets it go on from an older one."""
+        """Return the highest block height that the world is known to have reached, and store it from time to time.
+
+        The result is lower than the stored height only if the user has accepted a loss of blocks with an annotation.
+        """
         noted = self._home.reached()
         known = max(noted, reached_height(answers, directory))
         self._reached_last = height_to_have(known, answers, world.metadata.annotations)
-        # Not each height, which would write to the disk again and again.
+        # Storing every height would write to the disk on every reconcile. So the height is stored only if it has
+        # dropped or doubled, or if the save interval has passed.
         if not noted <= self._reached_last < 2 * noted or monotonic_ms() - self._noted_ms > NOTE_AGAIN_MS:
             self.note_reached()
         return self._reached_last
 
     def note_reached(self) -> None:
-        """Notes the height that the world has reached, as it does before the nodes stop and now and then."""
+        """Store the highest known block height on disk. This is done periodically, and before the nodes are stopped."""
         if self._reached_last != self._home.reached():
             self._home.save_reached(self._reached_last)
         self._noted_ms = monotonic_ms()
 
     def unsigned(self, draft: Draft) -> ObservedLocalWorld:
-        """Returns what is known of a world that begins when a document has been signed."""
+        """Return the observed state of a world that cannot start until ``draft`` has enough signatures."""
         seen = self._look(self.declared.topology(self._fleet.validators))
         return ObservedLocalWorld(
             topology=seen.topology,
@@ -236,7 +248,7 @@ class WorldDriver:
         )
 
     def _make_material(self, topology: Topology) -> None:
-        """Makes the first keys, identities and key folders."""
+        """Create any missing initial keys, network identities and validator key directories."""
         self._home.make_first_keys(topology)
         for node in topology.nodes:
             self._home.identity(node.node_id)
@@ -245,7 +257,10 @@ class WorldDriver:
                 self._home.write_key_folder(node.node_id, self._home.signers(node.key), active)
 
     def _keep_keys(self, topology: Topology) -> None:
-        """Gives nodes the keys of the world for its bucket, signed by governance; made again only after a change."""
+        """Update the signed and encrypted key backup that the nodes upload to the world's bucket.
+
+        The backup is rewritten only if it has changed. If encryption is unavailable, log a warning once and continue.
+        """
         before, home = self._home.sealed_keys(), self._home
         kept = home.kept([strip_to_manifest(manifest) for manifest in self.declared.manifests()], topology)
         try:
@@ -269,7 +284,11 @@ class WorldDriver:
         return {node.name: peer_id_of(self._home.identity(node.node_id).public_key) for node in topology.nodes}
 
     def _look(self, topology: Topology) -> Observation:
-        """Returns what nodes and files say; one of another world, which may have taken a port, does not count."""
+        """Return the observed state of the world from the latest poll and the stored files.
+
+        The status of a node with another genesis is left out. Such a node belongs to another world and may have taken
+        over a port.
+        """
         answers = {report.node_id: report for report in self._poller.reachable()}
         found = {node.name: answers[node.node_id] for node in topology.nodes if node.node_id in answers}
         known_at = self._home.members_known_at()
@@ -283,16 +302,22 @@ class WorldDriver:
         )
 
     async def _run_nodes(self, seen: ObservedLocalWorld) -> bool:
+        """Delete the nodes that have left, write the other nodes' configurations, and start, stop or restart processes.
+
+        Return whether a process was started or stopped, or is still due for a restart.
+        """
         topology = seen.topology
         staying = [node for node in topology.nodes if not has_left(node, seen)]
         left = [node for node in topology.nodes if node not in staying]
         gone = [node.node_id for node in left if node.name not in [item.name for item in self.declared.validators]]
         planned = [node.node_id for node in topology.nodes]
-        # Validators are planned until they have left; a gateway or observer goes as soon as there are fewer replicas.
+        # A validator stays in the topology until it has left the membership directory. A gateway or observer drops out
+        # as soon as the number of replicas is lowered.
         gone += [config.node_id for config in self._fleet.configs if config.node_id not in planned]
         for node_id in gone:
             await self._fleet.forget(node_id, data=topology.world.spec.deletion_policy == "Delete")
-        # Also while nodes are behind: they need the newest addresses to catch up.
+        # The directory is stored even while our nodes are behind, because they need the latest addresses of the other
+        # parties to catch up.
         if topology.party and seen.directory is not None:
             self._home.save_last_directory(seen.directory)
         self._fleet.configure(topology, staying, self._home.last_directory())
@@ -305,7 +330,10 @@ class WorldDriver:
 
 
 def has_left(node: NodePlan, seen: ObservedLocalWorld) -> bool:
-    """True when a node that should leave is no member any more, neither now nor in the epoch that is on its way."""
+    """Return whether a leaving validator is absent from both the active and the pending membership directory.
+
+    The result is False for a node that is not leaving, and while the active directory is unknown.
+    """
     current, pending = seen.membership.in_force, seen.membership.pending
     if not node.leaving or current is None:
         return False

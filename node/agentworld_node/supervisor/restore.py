@@ -1,6 +1,7 @@
-"""A world made again from its bucket: on this machine, or as manifests for a cluster, whose nodes then do the same.
+"""Restore a world from its bucket, either into a local world directory or as manifests for Kubernetes.
 
-Nothing of the bucket is believed: all blocks are checked from the genesis on, as those of any other source.
+The bucket is untrusted, so all blocks are verified from the genesis on, like those of any other source. A local restore
+also executes them. On Kubernetes, the nodes fetch and execute the blocks themselves once the manifests are applied.
 """
 
 from __future__ import annotations
@@ -44,19 +45,24 @@ from agentworld_node.supervisor.resumable_verification import verify_resumably
 from agentworld_node.supervisor.world_dir import WorldFolder
 
 _REPLAYED = "replayed"
-"""The folder with the blocks that have been replayed so far. Everything else is quick to create again."""
+"""The subdirectory with the blocks replayed so far.
+
+It survives a failed restore; everything else is quick to recreate.
+"""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Plan:
-    """What is to be restored: the copy, and the manifests with which the world goes on."""
+    """The input of a restore: the verified restore point in the bucket, and the manifests that the world resumes
+    with.
+    """
 
     copy: RestorePoint
     reading: Reading
 
     @property
     def world(self) -> World:
-        """The World."""
+        """The World resource among the manifests."""
         return DesiredState(self.reading.given).world
 
 
@@ -67,9 +73,11 @@ async def plan(
     height: int | None,
     identity: str | None,
 ) -> Plan:
-    """Returns what can be made of a bucket and of the manifests that a person gives; these count more than its own.
+    """Find the restore point at ``height`` (None for the newest), and choose the manifests to resume with.
 
-    ``identity`` opens the keys. Raises a typed error that says what is missing.
+    The user's ``documents``, given as (source, manifest) pairs, override the bucket's manifests of the same kind and
+    name. ``identity`` is the age key that decrypts the key backups. Raise an AgentWorldError that explains what is
+    missing.
     """
     copy = await find_restore_point(source, height=height, identity=identity)
     given = {_identity(document) for _, document in documents}
@@ -83,7 +91,11 @@ async def plan(
 
 
 def _named_manifests(copy: RestorePoint, documents: Sequence[tuple[str, object]]) -> Sequence[Mapping[str, Any]]:
-    """Returns manifests for what the directory names and a person has not given, where governance signed no copy."""
+    """Build manifests from the membership directory, for a bucket in which governance has signed no key backup.
+
+    Only the manifests that are missing from the user's ``documents`` are built. Return nothing if no backup could be
+    decrypted.
+    """
     if not copy.opened:
         return ()
     given, own = parse_documents(documents).given, []
@@ -94,24 +106,31 @@ def _named_manifests(copy: RestorePoint, documents: Sequence[tuple[str, object]]
 
 
 def _identity(document: object) -> tuple[object, object]:
+    """Return the kind and name of an unvalidated manifest."""
     values = document if isinstance(document, Mapping) else {}
     return values.get("kind"), (values.get("metadata") or {}).get("name")
 
 
 def _without_wish(manifest: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns a manifest without ``spec.restore``, which only an operator fulfils."""
+    """Return a copy of a manifest without ``spec.restore``, which only the operator acts on."""
     spec = {name: value for name, value in (manifest.get("spec") or {}).items() if name != "restore"}
     return {**manifest, "spec": spec}
 
 
 def _going_on(reading: Reading, copy: RestorePoint) -> Reading:
-    """Returns the manifests of a world that goes on behind its copy, and leaves later blocks in the bucket alone."""
+    """Adapt the manifests so that the world resumes from the restore point without overwriting later blocks in the
+    bucket.
+
+    Any old ``spec.restore`` is removed. If the bucket has later blocks, the world gets a new prefix to write to, and a
+    ``spec.restore`` that names the old location.
+    """
 
     def changed(manifest: Mapping[str, Any]) -> dict[str, Any]:
         spec = _without_wish(manifest)["spec"]
         store = (spec.get("storage") or {}).get("objectStore")
         if store and copy.is_past:
-            # Somebody may have gone back to this block before, and those blocks stay too.
+            # The prefix includes the time, because the world may have been restored to this height before, and the
+            # blocks of that attempt must be preserved too.
             folder = f"since-{copy.height}-{timestamp(unix_ms()).replace(':', '')}"
             prefix = "/".join(filter(None, [store.get("prefix", "").strip("/"), folder]))
             spec["storage"] = {**spec["storage"], "objectStore": {**store, "prefix": prefix}}
@@ -134,10 +153,11 @@ async def restore_world(
     sandbox: Sandbox,
     progress: Callable[[int, int], None],
 ) -> VerificationReport:
-    """Returns what was proved of the blocks, once the folder has a world that ``agentworld up`` goes on with.
+    """Restore a world from its bucket into a new world directory, and return the verification report of its blocks.
 
-    ``keys`` is a folder with keys that a person has kept. With ``new_keys`` the validators get others where theirs
-    are lost, which governance has to sign before the world starts. Whatever goes wrong, there is no folder then.
+    ``agentworld up`` can then resume the world. ``keys`` is the user's own copy of the world's key directory, if there
+    is one. With ``new_keys``, validators whose keys are lost get new ones, which governance must sign before the world
+    starts. On any error, ``folder`` is not created.
     """
     with new_folder(folder, keep=_REPLAYED) as temporary:
         home = WorldFolder(temporary)
@@ -160,7 +180,7 @@ async def restore_world(
             kept, renewal = rekey_validators(home.kept((), topology), topology, newest, now_ms=unix_ms())
             home.take_up(kept)
             home.save_renewal(renewal)
-        # The others take the blocks from this one.
+        # Import the blocks into one node only. The other nodes sync from it.
         nodes = topology.staying
         first = next((node for node in nodes if "storage" in node.roles), nodes[0])
         return await import_world(
@@ -176,7 +196,9 @@ async def restore_world(
 
 
 def _kept_in(keys: Path, topology: Topology) -> KeyBackup:
-    """Returns the keys in a folder that a person has kept, which stays as it is."""
+    """Read the user's copy of a key directory as a key backup. It works on a temporary copy, so the original is
+    unchanged.
+    """
     with typed_errors("reading the keys", keys), tempfile.TemporaryDirectory() as folder:
         shutil.copytree(keys, Path(folder) / "keys")
         return WorldFolder(Path(folder)).kept((), topology)
@@ -192,9 +214,10 @@ async def manifests_of(
     trusted_genesis: str | None,
     progress: Callable[[int, int], None],
 ) -> list[dict[str, Any]]:
-    """Returns what a cluster needs to begin from the bucket, whose blocks are checked, but not executed, before.
+    """Verify the bucket's blocks without executing them, and return the manifests that restore the world on Kubernetes.
 
-    A World that names no bucket of its own only reads the one at ``place``, and leaves it as it is.
+    ``location`` is the address of the bucket. A World that has no bucket of its own only reads from there, and never
+    writes to it. ``keys`` and ``new_keys`` are as for ``restore_world``.
     """
     copy, world = found.copy, found.world
     past = None if world.spec.storage.object_store else RestoreSpec(from_=place, height=copy.height)
@@ -209,6 +232,6 @@ async def manifests_of(
     restored = RestoreHandoff(
         genesis=genesis, kept=kept, revocations=revocations, height=copy.height, past=past, renewal=renewal
     )
-    # The World comes last: it would begin anew without the Secret.
+    # The World comes last. If it were applied before the Secret with the restored data, it would start as a new world.
     others = sorted((item.manifest for item in found.reading.given), key=lambda item: item["kind"] == "World")
     return [restored.manifest(world.name), *identity_secrets(resources, kept), *others]

@@ -44,7 +44,10 @@ class _Position:
 async def verify_resumably(
     source: WorldSource, *, up_to: int, trusted_genesis: str | None, progress: Callable[[int, int], None]
 ) -> None:
-    """Verify the blocks up to a height without executing them. Raise the errors of ``Verifier.verify``."""
+    """Verify a source's blocks up to a height without executing them, resuming an interrupted earlier run.
+
+    ``progress`` is called with the verified height and the target height. Raise the errors of ``Verifier.verify``.
+    """
     verifier = Verifier(await source.genesis(), trusted_genesis=trusted_genesis)
     path = user_data_dir() / ".verifying" / verifier.genesis_hash
     position = _load(path)
@@ -100,6 +103,7 @@ def _save(path: Path, verifier: Verifier) -> bool:
 
 
 def _load(path: Path) -> _Position | None:
+    """Return the saved position, or None if there is none or it cannot be read."""
     try:
         match decode_value(path.read_bytes()):
             case [int(height), str(block_hash), int(actions), list(entries)]:

@@ -1,4 +1,4 @@
-"""The self-signed certificates of a shared world: one for each address at which the world has been shared.
+"""The self-signed TLS certificates of share links: one for each address at which the world has been shared.
 
 A link ends with the fingerprint of the certificate. Each address therefore keeps its certificate, so that the links for
 the home network work again when a laptop returns from the office.
@@ -23,9 +23,10 @@ _VALIDITY = datetime.timedelta(days=800)  # Apple's systems accept at most 825 d
 
 
 def server_context(folder: Path, host: str, now: datetime.datetime) -> tuple[ssl.SSLContext, bytes]:
-    """Return a TLS context for an address and the SHA-256 of its certificate.
+    """Return a TLS server context for the IP address ``host``, and the SHA-256 fingerprint of its certificate.
 
-    The certificate is created if it is missing, damaged or expired.
+    The self-signed certificate is stored in the world directory ``folder``. It is created if it is missing, damaged or
+    expired.
     """
     file, context = _file_for(folder, host), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     certificate = _read(file)
@@ -40,7 +41,7 @@ def server_context(folder: Path, host: str, now: datetime.datetime) -> tuple[ssl
 
 
 def public_pem(folder: Path, host: str) -> str:
-    """Return the certificate for an address as PEM, without its private key."""
+    """Return the certificate for an IP address as PEM, without its private key. Raise NotAvailable if there is none."""
     file = _file_for(folder, host)
     if (certificate := _read(file)) is None:
         remedy = "create it again: agentworld share --off, then agentworld share"
@@ -49,6 +50,9 @@ def public_pem(folder: Path, host: str) -> str:
 
 
 def _file_for(folder: Path, host: str) -> Path:
+    """Return the certificate file for an address: ``share.pem`` for the first one, and ``share.HOST.pem`` for
+    others.
+    """
     first, own = folder / "share.pem", folder / f"share.{host}.pem"
     if own.exists():
         return own

@@ -1,4 +1,9 @@
-"""Invitations into a world of this machine: their secrets, the certificate, and where the door is."""
+"""Share links, through which guests on other machines watch or play in a local world.
+
+There are two links with one secret each: ``look`` gives read access, and ``play`` also allows actions. The secrets and
+the address are stored in ``share.json``, so that the links stay the same across restarts. The share proxy
+(``share_proxy``) checks the secrets.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +29,12 @@ PORT = 8443
 
 @dataclass(frozen=True, kw_only=True)
 class Wish:
-    """How a world is to be shared; without ``at`` and ``public`` the door is where it was before."""
+    """A request to start, change or stop sharing a world with guests.
+
+    ``at`` is the local address to listen on (``HOST``, ``HOST:PORT`` or ``auto``), and ``public`` is the HTTPS URL of
+    the user's own reverse proxy. If both are empty, the previous address is used. ``renew`` replaces the secrets, which
+    invalidates the old links, and ``off`` stops sharing.
+    """
 
     at: str = ""
     public: str = ""
@@ -33,17 +43,24 @@ class Wish:
 
 
 class Invitations:
-    """Opens and closes the door of a world, and keeps in its folder what makes the links the same each time."""
+    """Starts and stops a world's share proxy, and stores the settings that keep its share links stable across
+    restarts.
+    """
 
     def __init__(self, folder: Path, gateway: Callable[[], str]):
         self._folder, self._file, self._gateway = folder, folder / "share.json", gateway
         self._door: Door | None = None
         self._open: dict[str, str] = {}
         self.links: dict[str, str] = {}
-        """``look`` and ``play``; and the ``fingerprint`` of the certificate, or where a proxy has to lead ``to``."""
+        """The URLs ``look`` and ``play``, and either the certificate's ``fingerprint`` or a reverse proxy's target,
+        ``to``.
+        """
 
     async def follow(self, wish: Wish) -> None:
-        """Does what is wished; a typed error says why not."""
+        """Start, restart or stop the share proxy as requested, and store its settings.
+
+        Raise an AgentWorldError if the address is unusable or the settings cannot be stored.
+        """
         if wish.off and not wish.renew:
             return await self.close()
         kept, before = self._kept(wish), self._open
@@ -55,7 +72,8 @@ class Invitations:
                 await self._begin(kept, is_fixed=":" in kept["at"])
             write_atomically(self._file, json.dumps(kept).encode(), mode=0o600)
         except InvalidField:
-            if before and not wish.renew:  # a mistyped address does not shut out who is there
+            # Return to the previous address, so that a typo does not lock out the current guests.
+            if before and not wish.renew:
                 await self._begin(before, is_fixed=True)
             raise
         except OSError as error:
@@ -64,12 +82,17 @@ class Invitations:
         return None
 
     async def close(self) -> None:
-        """Lets nobody in any more."""
+        """Stop the share proxy and disconnect all guests. The stored secrets stay valid for the next start."""
         door, self._door, self._open, self.links = self._door, None, {}, {}
         if door is not None:
             await door.close()
 
     def _kept(self, wish: Wish) -> dict[str, str]:
+        """Return the address and secrets to share with: the stored or default settings, updated by the request.
+
+        Raise InvalidField for an invalid address, and for a damaged ``share.json`` unless the request renews the
+        secrets.
+        """
         new = {"look": secrets.token_urlsafe(16), "play": secrets.token_urlsafe(16)}
         kept = {"at": "auto", "public": "", "port": str(PORT), **new}
         try:
@@ -95,6 +118,10 @@ class Invitations:
         return kept
 
     async def _begin(self, kept: dict[str, str], *, is_fixed: bool) -> None:
+        """Start the share proxy and build the links, writing the port that was bound back to ``settings``.
+
+        If the port is in use and ``is_port_fixed`` is false, any free port is used instead.
+        """
         from agentworld_node.supervisor.share_certificate import server_context  # x509 is slow to import
 
         host, now = kept["host"], datetime.datetime.now(datetime.UTC)
@@ -113,7 +140,7 @@ class Invitations:
         self._door, self._open = Door(mine, self._gateway), kept
         await self._door.open(listening, context)
         start = kept["public"] or f"https://{here}"
-        # By the end of a link, programs know the certificate.
+        # The link ends with the certificate's fingerprint, so that client programs can pin the certificate.
         end = f".{urlsafe_b64encode(digest).decode().rstrip('=')}" if digest else ""
         self.links = {name: f"{start}/invite/{secret}{end}" for name, secret in mine.items()}
         self.links |= {"fingerprint": digest.hex(":").upper()} if digest else {"to": f"http://{here}"}

@@ -1,6 +1,8 @@
-"""The door of a shared world: a server in its supervisor that passes on to the gateway what an invitation allows.
+"""The share proxy: a reverse proxy in the supervisor that forwards guests' requests to the world's gateway.
 
-The gateway stays on loopback. Nobody is trusted for his address, so that a proxy before the door opens nothing.
+The gateway itself listens only on loopback. Every request needs the secret of a share link, either in its path or in a
+cookie, and only an allowlist of paths is forwarded. No client is trusted because of its IP address, so putting another
+proxy in front of this one does not bypass the check.
 """
 
 from __future__ import annotations
@@ -34,13 +36,17 @@ from agentworld_node.api.limits import (
 from agentworld_node.api.requests import errors_as_json
 
 GUESTS = "127.0.0.2"
-"""Where guests come from for the gateway: what it allows one address, they cannot take from programs of the host.
-Only Linux has this address by itself."""
+"""The source address of forwarded requests, so that guests cannot use up the gateway's per-address limits of local
+programs.
+
+Only Linux has this address by default.
+"""
 YEAR_SECONDS = 365 * 24 * 3600
 # While a guest does not read, the connection to the gateway buffers up to one read from its socket.
 UPSTREAM_BUFFER_BYTES = 256 * 1024 + 2 * READ_BUFFER_BYTES
 
 _LINK = re.compile(r"/invite/(?P<secret>[^/.]*)[^/]*(?P<path>/.*)?")
+# The paths that every guest may read.
 _TO_LOOK = re.compile(
     r"/|/page/[^/]+|/openapi\.json|/v1/(actions|blobs|blocks|consensus|description|directories|events|evidence|genesis"
     r"|head|revocations|state|status|time|timeline|writer)(/.*)?"
@@ -52,7 +58,11 @@ _NOT_INVITED = """<!doctype html>
 
 
 class Door:
-    """Lets in who has one of ``secrets``, which are named ``look`` and ``play``."""
+    """A reverse proxy that gives guests with a valid share link restricted access to the world's gateway.
+
+    ``secrets`` has two entries: ``look`` allows reading, and ``play`` also allows submitting actions. ``gateway``
+    returns the gateway's current URL.
+    """
 
     def __init__(self, secrets: Mapping[str, str], gateway: Callable[[], str]):
         self._secrets, self._gateway = secrets, gateway
@@ -75,17 +85,21 @@ class Door:
         )
 
     async def open(self, listening: socket.socket, context: ssl.SSLContext | None) -> None:
-        """Answers at a socket from now on."""
-        self._cookie = f"agentworld-{listening.getsockname()[1]}"  # browsers send it to all ports of a host
+        """Start serving on a listening socket, with TLS unless ``context`` is None."""
+        # The name includes the port, because browsers send a cookie to all ports of a host.
+        self._cookie = f"agentworld-{listening.getsockname()[1]}"
         await self._runner.setup()
         await web.SockSite(self._runner, listening, ssl_context=context).start()
 
     async def close(self) -> None:
-        """Ends all connections, also streams."""
+        """Stop serving and close all connections, including event streams."""
         await self._runner.cleanup()
         await self._session.close()
 
     async def _answer(self, request: web.Request) -> web.StreamResponse:
+        """Authenticate a guest by the secret in the link or cookie, and forward the request if that secret permits
+        it.
+        """
         link = _LINK.fullmatch(request.rel_url.raw_path)
         secret = link["secret"] if link else request.cookies.get(self._cookie, "")
         path = (link["path"] or "/") if link else request.rel_url.raw_path
@@ -96,7 +110,7 @@ class Door:
         if may is None:
             raise Unauthorized("this world is open only by a link of its host", remedy="ask for a new one")
         if link and path == "/":
-            # So the secret leaves the address bar, and no script can read it.
+            # Move the secret into a cookie and redirect, so that it leaves the address bar and no script can read it.
             answer = web.Response(status=303, headers={"Location": "../../" if link["path"] else "../"})
             answer.set_cookie(self._cookie, secret, max_age=YEAR_SECONDS, secure=True, httponly=True, samesite="Lax")
             return answer
@@ -108,7 +122,8 @@ class Door:
         return await self._pass_on(request, path, may)
 
     async def _pass_on(self, request: web.Request, path: str, may: str) -> web.StreamResponse:
-        # As it was written: what is decoded or shortened could be another path than the one that was allowed.
+        """Forward a request to the gateway, and stream the response back within the connection's memory budget."""
+        # Forward the raw path. Decoding or normalizing it could produce a different path from the one that was allowed.
         url = type(request.rel_url)(f"{self._gateway()}{path}?{request.rel_url.raw_query_string}", encoded=True)
         headers = {name: request.headers[name] for name in _PASSED if name in request.headers} | {"Via": "1.1 door"}
         body = await self._limits.body(request) if request.method == "POST" else None
@@ -131,5 +146,5 @@ class Door:
             if not answer.prepared:
                 raise NotAvailable("the gateway does not answer", remedy="try again in some seconds") from error
             if request.transport is not None:
-                request.transport.abort()  # half an answer must not look whole
+                request.transport.abort()  # a truncated response must not look complete
         return answer

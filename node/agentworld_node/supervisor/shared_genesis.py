@@ -1,7 +1,11 @@
-"""How a party on one machine comes by its genesis: it founds the world with others, or asks a node for it.
+"""Obtain the genesis of a shared world, by signing it together with the other founders or by fetching it from a node.
 
-All signatures go through the founder, so that there is one genesis: its hash covers who has signed its directory. Nodes
-of a running world answer the same request with theirs. Nobody is believed: the invitation has the hash.
+The hash of a genesis covers its signatures, so two differently signed copies would be two worlds. All signatures are
+therefore collected by one party, the one that runs ``agentworld found``. The other founders repeatedly fetch its draft
+and send back their signatures.
+
+The nodes of a running world respond to the same request with their genesis, which is how later parties obtain it. No
+peer is trusted: the response must match the genesis hash in the invitation.
 """
 
 from __future__ import annotations
@@ -33,16 +37,19 @@ from agentworld_node.sync.clocks import measure_offset, serve_time
 from agentworld_node.sync.genesis_check import FOUNDING
 
 MAX_DRAFT_BYTES = 4 * MIB
-"""A genesis travels in one request."""
+"""The size limit of a genesis draft, which must fit into a single network request."""
 ANSWER_SECONDS = 30.0
 STARTS_SECONDS = 120.0
-"""With the last signature the founder leaves the meeting, and answers again once its node has started."""
+"""The timeout when sending signatures. After the last one, the collector is unreachable until its node has started."""
 POLL_SECONDS = 0.25
 PEERS_ASKED_FOR_VOTES, VOTES_SECONDS = 3, 5.0
 
 
 class Meeting:
-    """A party among the others before its world begins, with the identity and address of its first validator."""
+    """Exchanges a shared world's genesis and its signatures with other parties, before this party's nodes run.
+
+    It uses the network identity and the address of the party's first validator.
+    """
 
     def __init__(self, network: Network, home: WorldFolder, topology: Topology):
         self._network = network
@@ -50,7 +57,11 @@ class Meeting:
         self._signers = governance_signers(home, topology)
 
     async def collect(self, draft: Draft, *, waits: Callable[[Draft], None]) -> Genesis:
-        """Returns a genesis once enough founders have signed it, by ``agentworld join`` or in ``unsigned``."""
+        """Serve a genesis draft to the other founders, and return the genesis once enough of them have signed it.
+
+        Signatures arrive over the network from ``agentworld join``, or in the draft's file in ``unsigned/``.
+        ``on_waiting`` is called with the current draft on every poll.
+        """
 
         async def answer(peer_id: str, data: bytes) -> bytes:
             nonlocal draft
@@ -64,7 +75,7 @@ class Meeting:
         return cast("Genesis", draft.document)
 
     def _store(self, draft: Draft, received: Draft | None) -> Draft:
-        """Merge the file in ``unsigned`` and a received copy into the draft, then store and return the result.
+        """Merge the stored file and a received copy into the draft, then store and return the result.
 
         No party sees a complete genesis before it is on disk. Otherwise a founder that crashed would complete another
         one, with other signatures, after its restart.
@@ -73,14 +84,15 @@ class Meeting:
         merged = draft.merged(read_draft(files[name], file=name)) if name in files else draft
         merged = self._signed_by_founder(merged if received is None else merged.merged(received))
         self._home.save_unsigned({name: merged.encode()}, before=files)
-        # If a person has signed the file meanwhile, it was not overwritten. The next poll merges it.
+        # If a user has signed the file in the meantime, it was not overwritten. The next poll merges it.
         return merged if self._home.unsigned().get(name) == merged.encode() else draft
 
     def _signed_by_founder(self, draft: Draft) -> Draft:
-        """Sign the first round at once, and the second round only as its last signer.
+        """Add the collecting party's signatures: to the membership directory at once, but to the genesis itself only
+        last.
 
-        The draft that others see then lacks at least two signatures. So a party that signs a copy of the file cannot
-        complete a second genesis while the others complete one here.
+        The draft that others see is then missing at least two signatures. So a party that signs a copy of the file
+        cannot complete a second genesis while the others complete one here.
         """
         signed = self._signed(draft)
         if signed.is_final:
@@ -89,7 +101,11 @@ class Meeting:
         return dataclasses.replace(draft, document=dataclasses.replace(genesis, directory=with_own.directory))
 
     async def ask(self, invitation: Invitation, copy: Draft | None = None) -> Draft:
-        """Returns the genesis of an invitation as a peer has it; the founder takes the signatures of a copy."""
+        """Fetch the genesis that an invitation names from any connected peer. It may still be missing signatures.
+
+        ``signed_draft`` is sent with the request, so that the collecting party can merge its signatures. Raise
+        HashMismatch if the peers have a different genesis, and NotAvailable if none responds in time.
+        """
         loop, wrong = asyncio.get_running_loop(), None
         deadline = loop.time() + (ANSWER_SECONDS if copy is None else STARTS_SECONDS)
         while loop.time() < deadline:
@@ -99,7 +115,7 @@ class Meeting:
                     data = await self._network.request(peer_id, FOUNDING, data, timeout=ANSWER_SECONDS)
                     draft = read_draft(data, file=peer_id)
                 except AgentWorldError:
-                    continue  # another founder, which asks like this one
+                    continue  # this peer may be another founder that is also fetching the genesis
                 found = draft.document
                 if isinstance(found, Genesis) and invitation.genesis_hash in map(
                     genesis_hash, (found, strip_signatures(found))
@@ -131,7 +147,7 @@ class Meeting:
         return EarlyVotes()
 
     async def compare_clocks(self, directory: Directory) -> list[str]:
-        """Return a sentence for each wrong clock among this machine and the connected members."""
+        """Measure the clock offsets to the connected members, and return a warning for each clock that is wrong."""
         members = [member for member in directory.members if member.peer_id in self._network.connected()]
         measured = await asyncio.gather(*(measure_offset(self._network, member.peer_id) for member in members))
         offsets = {one.member_id: offset for one, offset in zip(members, measured, strict=True) if offset is not None}
@@ -140,7 +156,11 @@ class Meeting:
         return [skew.describe("this machine's clock" if skew.node_id == own else "") for skew in skews]
 
     async def agree(self, invitation: Invitation, draft: Draft, *, waits: Callable[[Draft], None]) -> Genesis:
-        """Returns the genesis once it is complete; a founder signs it meanwhile, as often as that takes."""
+        """Send this party's signatures to the collecting party until the genesis is complete, and return the genesis.
+
+        A draft that is already complete is returned at once. ``on_waiting`` is called with the current draft before
+        each attempt.
+        """
         while draft.lacks():
             waits(draft)
             await asyncio.sleep(POLL_SECONDS)
@@ -148,14 +168,20 @@ class Meeting:
         return cast("Genesis", draft.document)
 
     def _signed(self, draft: Draft) -> Draft:
-        """Returns a genesis with the signature of this party, unless it is complete."""
+        """Return the draft signed with all of this party's eligible governance keys.
+
+        A complete genesis is unchanged.
+        """
         signers = [signer for signer in self._signers if draft.may_sign(signer.key_id)]
         return functools.reduce(Draft.signed, signers, draft)
 
 
 @asynccontextmanager
 async def meeting(home: WorldFolder, topology: Topology, peers: Sequence[str]) -> AsyncIterator[Meeting]:
-    """Yields a meeting that dials these addresses, and may be dialled: one of two parties may be behind a router."""
+    """Start a temporary network endpoint for exchanging the genesis with the parties at the addresses ``peers``.
+
+    It both dials and accepts connections, because one of two parties may be behind a NAT router.
+    """
     first = topology.members[0]
     host, port = listening_at(first.address)
     config = NetworkConfig(seed=home.identity(first.node_id).seed, listen_host=host, listen_port=port)
@@ -171,7 +197,11 @@ async def meeting(home: WorldFolder, topology: Topology, peers: Sequence[str]) -
 
 
 async def pinned_genesis(home: WorldFolder, topology: Topology) -> Genesis:
-    """Returns the genesis that ``spec.join`` names, from its peers; whether it is valid is not checked yet."""
+    """Fetch the genesis that ``spec.join.genesisHash`` pins from ``spec.join.peers``. The caller must still validate
+    it.
+
+    Raise InvalidField if either field is not set.
+    """
     spec = topology.world.spec
     if spec.join is None or not spec.join.genesis_hash or not spec.join.peers:
         remedy = (

@@ -1,4 +1,7 @@
-"""State of a local world as the control endpoint, the live table and ``agentworld status`` show it."""
+"""The status of a local world, as the control endpoint returns it and the live table and ``agentworld status`` show it.
+
+The dataclasses are serialized to JSON by field name, so their fields are a released interface.
+"""
 
 from __future__ import annotations
 
@@ -12,14 +15,17 @@ from agentworld_control import conditions as reasons
 from agentworld_core.dataclass import dataclass
 
 UNSIGNED_PHASE = "Unsigned"
-"""Phase of a world whose genesis waits for signatures."""
+"""The phase of a world that cannot start until its genesis or its rekey draft has enough signatures."""
 ANSWERING = ("Voting", "Serving", "Lagging", "Waiting", "Syncing", "Draining")
-"""Phases of a node that runs and answers."""
+"""The phases of a node that is running and responds to requests."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class NodeState:
-    """One node: its process, and what it said last; ``stuck`` when it ends at each start with the same words."""
+    """The status of one local node: the state of its process, and the values that it last reported.
+
+    ``stuck`` means that restarting will not help, for example because the node exits with the same error every time.
+    """
 
     name: str
     node_id: str
@@ -36,14 +42,17 @@ class NodeState:
     message: str = ""
     stuck: bool = False
     is_loading: bool = False
-    """Whether it is making progress with its data directory, as ``message`` describes."""
+    """Whether the node is loading its data directory and making progress, which ``message`` describes."""
     regaining: bool = False
-    """Whether it is restoring blocks from the bucket."""
+    """Whether the node is restoring blocks from the bucket."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class MemberState:
-    """A member that another party runs: ``Voting``, ``Waiting`` for a quorum, ``Lagging`` or ``Away``."""
+    """The status of a validator that another party of a shared world runs.
+
+    ``phase`` is ``Voting``, ``Waiting`` (for a quorum), ``Lagging`` or ``Away`` (not connected).
+    """
 
     node_id: str
     party: str
@@ -55,7 +64,11 @@ class MemberState:
 
 @dataclass(frozen=True, kw_only=True)
 class MembershipKeyState:
-    """One MembershipKey: its generations as (key id, generation, state), and what its rotation waits for."""
+    """The status of one MembershipKey.
+
+    Each of ``generations`` has a ``key_id``, a ``generation`` and a ``state``. ``waits_for`` explains why a rotation is
+    waiting, if it is.
+    """
 
     name: str
     purpose: str
@@ -67,7 +80,9 @@ class MembershipKeyState:
 
 @dataclass(frozen=True)
 class RevocationState:
-    """One revoked key and who has not confirmed it."""
+    """The status of one revoked key: the number of nodes that have applied the revocation, and the nodes that have
+    not.
+    """
 
     key_id: str
     reason: str
@@ -77,9 +92,11 @@ class RevocationState:
 
 @dataclass(frozen=True, kw_only=True)
 class WorldState:
-    """A whole world; ``problems`` need a person, ``notes`` say what is being waited for, or is good to know.
+    """The status of a whole world, with its nodes, keys and health.
 
-    Both begin with the reason that ``conditions`` have for it, which are spelt as on Kubernetes.
+    ``problems`` require action by the user. ``notes`` describe waits and other useful information. Both start with the
+    reason of the matching entry in ``conditions``, which are spelled as on Kubernetes. ``settled`` means that the world
+    has converged on its manifests.
     """
 
     world: str
@@ -116,9 +133,10 @@ class WorldState:
 
     @property
     def runs(self) -> bool:
-        """True when the world decides and clients are served, or when it rests because a person wants it to.
+        """Whether startup is complete: the world has a quorum and serves clients, or the user has hibernated it.
 
-        A party runs when its nodes do: the others come when they come.
+        A party of a shared world only needs its own nodes to be running, because it cannot control when the other
+        parties start.
         """
         if self.party and self.nodes and not any(node.phase in ("Starting", "Failed") for node in self.nodes):
             return True
@@ -127,11 +145,13 @@ class WorldState:
 
     @property
     def obstacle(self) -> str:
-        """Why the world cannot run, however long one waits; empty while it may."""
+        """A description of the fault that keeps the world from running however long one waits, or "" if there is
+        none.
+        """
         if self.phase == UNSIGNED_PHASE:
             return "; ".join(self.problems)
         lost = [str(row["message"]) for row in self.conditions if row["reason"] == reasons.BLOCKS_LOST]
-        # A node that is starting may have the blocks, and so may the bucket.
+        # A node that is still starting may have the blocks, and so may the bucket.
         if lost and not any(node.phase == "Starting" or node.regaining for node in self.nodes):
             return lost[0]
         stuck = [node for node in self.nodes if node.stuck]
@@ -142,7 +162,7 @@ class WorldState:
 
     @staticmethod
     def from_dict(data: Mapping[str, Any]) -> WorldState:
-        """Returns the state of a JSON form; that of another version may have more fields, or fewer."""
+        """Parse a status from its JSON form, which may come from a release with more or fewer fields."""
         fields = known_fields(WorldState, data)
         kinds = {"nodes": NodeState, "keys": MembershipKeyState, "revocations": RevocationState, "others": MemberState}
         for name, cls in kinds.items():
@@ -152,13 +172,13 @@ class WorldState:
 
 
 def known_fields(cls: type[Any], data: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns the fields that a class of this version has, with its lists as tuples."""
+    """Return the entries of ``data`` that are fields of the dataclass ``cls``, with lists converted to tuples."""
     names = {field.name for field in dataclasses.fields(cls)}
     return {name: tuple(item) if isinstance(item, list) else item for name, item in data.items() if name in names}
 
 
 def differences(before: WorldState, after: WorldState) -> list[str]:
-    """Returns a sentence for each change that a person who watches wants to read; heights are not among them."""
+    """Return a line of text for each notable change between two statuses of a world. New block heights are left out."""
     lines: list[str] = []
     old_nodes = {node.node_id: node for node in before.nodes}
     for node in after.nodes:
@@ -173,7 +193,7 @@ def differences(before: WorldState, after: WorldState) -> list[str]:
     lines += [
         f"{item.node_id}: {item.phase.lower()}" for item in after.others if old_others.get(item.node_id) != item.phase
     ]
-    # Where members propose in turn, another one writes each block.
+    # In a shared world the members propose in turn, so this would print a line for every block.
     if after.writer and not after.party and (after.writer, after.term) != (before.writer, before.term):
         lines.append(f"{after.writer} writes, term {after.term}")
     if after.epoch > before.epoch > 0:
@@ -195,10 +215,14 @@ def differences(before: WorldState, after: WorldState) -> list[str]:
 
 
 def _has_advanced(before: NodeState, after: NodeState) -> bool:
+    """Return whether a node that is loading its data has made enough progress to change its rounded progress
+    message.
+    """
     return after.is_loading and round_progress(before.message) != round_progress(after.message)
 
 
 def _revocation_lines(before: WorldState, after: WorldState) -> list[str]:
+    """Return a line for each revocation that is new, or whose list of unconfirmed nodes has changed."""
     lines = []
     known = {revocation.key_id: revocation for revocation in before.revocations}
     for revocation in after.revocations:

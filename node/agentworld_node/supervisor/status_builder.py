@@ -1,4 +1,8 @@
-"""Summary of a pass for people and programs."""
+"""Build the status of a local world from the result of a reconcile.
+
+The health checks that the supervisor shares with the operator produce findings. Each finding becomes part of a
+condition, and most also become a line of text: a problem if the user must act, and otherwise a note.
+"""
 
 from __future__ import annotations
 
@@ -22,13 +26,17 @@ from agentworld_node.supervisor.reconciler import Fault, ObservedLocalWorld, Rec
 from agentworld_node.supervisor.status import MembershipKeyState, MemberState, NodeState, RevocationState, WorldState
 from agentworld_node.supervisor.status_poller import StatusPoller
 
+# The node phases in which a world can count as settled.
 _AT_REST = ("Voting", "Serving", "Suspended", "Stopped")
 _ELSEWHERE = (reasons.AS_EXPECTED, reasons.STARTING, reasons.NODES_UNREACHABLE, reasons.NODES_PENDING, reasons.ROTATION)
-"""Reasons that change all the time while a world starts or a key rotates: the rows of nodes and keys tell of them."""
+"""Reasons that get no note. They change constantly during a start or a key rotation, and the node and key rows show
+them.
+"""
 
-# Reasons of Degraded that are notes and not problems, because commands that wait for the world to settle fail on a
-# problem. Validators that are away or slow may come back by themselves. A world with a wrong clock, a nearly full state
-# or a postponed beat must still start, because only a running world can get a higher limit or corrected rules.
+# These reasons of the Degraded condition become notes and not problems, because commands that wait for the world to
+# settle fail on a problem. Unreachable or slow validators may recover by themselves. A world with a wrong clock, a
+# nearly full state or a postponed beat must still start, because only a running world can get a higher limit or
+# corrected rules.
 _WARNINGS = (
     reasons.NODES_NOT_READY,
     reasons.QUORUM_LOST,
@@ -42,7 +50,10 @@ _WARNINGS = (
 def summarize(
     result: ReconcileResult, fleet: Fleet, poller: StatusPoller, *, base: WorldState, other_faults: Sequence[Fault] = ()
 ) -> WorldState:
-    """Returns the state of the world after a pass; ``base`` is the one before it."""
+    """Build the status of the world after a reconcile.
+
+    ``base`` is the previous status. ``other_faults`` are faults that the caller has detected outside the reconcile.
+    """
     seen = result.observed
     spec, directory, pending = seen.topology.world.spec, seen.directory, seen.membership.pending
     nodes = tuple(_node(node, seen, fleet, poller) for node in seen.topology.nodes)
@@ -75,7 +86,7 @@ def summarize(
         party=seen.topology.party,
         others=tuple(_others(seen)),
         nodes=nodes,
-        # Without a node in sync there is no plan, and no key changes either.
+        # While no node is in sync there is no plan. No key changes then either, so the previous rows still apply.
         keys=tuple(_key(name, rotation, seen) for name, rotation in plan.rotations.items()) if plan else base.keys,
         revocations=revocations,
         notes=(*state.notes, *_waits(seen), *rolls, *_not_backed_up(storage)),
@@ -87,7 +98,11 @@ def summarize(
 
 
 def with_findings(base: WorldState, seen: ObservedLocalWorld, *, faults: Sequence[Fault] = ()) -> WorldState:
-    """Returns a state with what is wrong with the world or under way, as conditions and in words."""
+    """Run the health checks, and return a copy of ``base`` with the resulting conditions, deadlines, problems and
+    notes.
+
+    ``faults`` are additional reasons for the Degraded condition.
+    """
     before = {row["type"]: row for row in base.conditions}
     found = evaluate_health(seen, before, found=[true(reasons.DEGRADED, *fault) for fault in faults])
     deadlines = check_deadlines(seen, found, base.waits)
@@ -95,7 +110,7 @@ def with_findings(base: WorldState, seen: ObservedLocalWorld, *, faults: Sequenc
     problems = [item for item in found if item.type == reasons.DEGRADED and item.reason not in _WARNINGS]
     told = [*_ELSEWHERE, *(item.reason for item in problems)]
     if any(item.reason == reasons.QUORUM_LOST for item in found):
-        told += [NO_QUORUM, reasons.OTHERS_AWAY]  # they name the same validators again
+        told += [NO_QUORUM, reasons.OTHERS_AWAY]  # they would name the same validators again
     return dataclasses.replace(
         base,
         conditions=tuple(serialize_conditions(merge_findings(found), before, now_ms=seen.now_ms)),
@@ -131,6 +146,7 @@ def _node(node: NodePlan, seen: ObservedLocalWorld, fleet: Fleet, poller: Status
 
 
 def _others(seen: ObservedLocalWorld) -> Iterator[MemberState]:
+    """Yield the status of each member that another party runs, as the local nodes see it."""
     phases = dict.fromkeys(seen.available, "Waiting") | dict.fromkeys(seen.present, "Voting")
     for member in seen.directory.members if seen.directory else ():
         views = [one for status in seen.statuses.values() for one in status.members if one.node_id == member.member_id]
@@ -149,6 +165,7 @@ def _others(seen: ObservedLocalWorld) -> Iterator[MemberState]:
 def _phase(
     node: NodePlan, seen: ObservedLocalWorld, fleet: Fleet, report: NodeStatus, *, startup: Startup | None
 ) -> tuple[str, str]:
+    """Return the phase of a node, and a message that explains it (possibly empty)."""
     process = fleet.process(node.node_id)
     if seen.is_suspended(node):
         return "Stopped" if seen.topology.world.spec.hibernated else "Suspended", ""
@@ -169,6 +186,7 @@ def _phase(
 
 
 def _validator_phase(node: NodePlan, seen: ObservedLocalWorld, report: NodeStatus) -> tuple[str, str]:
+    """Return the phase and message of a voting validator that has responded to the latest poll."""
     if not seen.is_member(node):
         return "Syncing", "votes when it is admitted" if seen.topology.party else "joins when it has caught up"
     if report.voting and report.in_sync:
@@ -205,7 +223,10 @@ def _revocations(seen: ObservedLocalWorld) -> Iterator[RevocationState]:
 
 
 def _waits(seen: ObservedLocalWorld) -> Iterator[str]:
-    """Yields what single keys and disks wait for; without numbers, which change all the time."""
+    """Yield a note for each key rotation that is waiting, and for each node that is fetching missing blocks or blobs.
+
+    The notes contain no counts, which would make them change on every reconcile.
+    """
     for name, rotation in seen.membership.plan.rotations.items() if seen.membership.plan else ():
         if isinstance(rotation.step, Wait) and rotation.step.reason not in ("NotAMember", "AnotherChangePending"):
             yield f"rotation of {name}: {_wait_text(rotation.step)}"
@@ -215,7 +236,7 @@ def _waits(seen: ObservedLocalWorld) -> Iterator[str]:
 
 
 def _not_backed_up(storage: StorageSummary) -> Iterator[str]:
-    """Yields what is wrong with the bucket, which keeps no change of the world from being done."""
+    """Yield a note if the bucket backup has a problem. It is only a note, because it blocks no change to the world."""
     if storage.bucket_problem:
         yield f"{reasons.NOT_BACKED_UP}: {storage.bucket_problem}"
 
@@ -225,7 +246,7 @@ def _wait_text(wait: Wait) -> str:
 
 
 def _is_settled(result: ReconcileResult, nodes: Sequence[NodeState], revocations: Sequence[RevocationState]) -> bool:
-    """True when nothing is to be done or waited for but time."""
+    """Return whether the world has converged on its manifests, apart from waits that only need time to pass."""
     seen = result.observed
     if seen.topology.world.spec.paused or seen.topology.world.spec.hibernated:
         return all(node.phase in _AT_REST for node in nodes)

@@ -1,4 +1,4 @@
-"""Status reports of the nodes."""
+"""Poll the status of a world's local nodes over HTTP."""
 
 from __future__ import annotations
 
@@ -18,7 +18,11 @@ REQUEST_SECONDS = 3.0
 
 
 class StatusPoller:
-    """Asks all nodes at once; ``reports`` keeps the last status of each, also of one that does not answer now."""
+    """Polls all local nodes concurrently and keeps their latest statuses.
+
+    ``reports`` has the last known status of every node, even of one that no longer responds. ``answered`` holds the IDs
+    of the nodes that responded to the latest poll.
+    """
 
     def __init__(self) -> None:
         self.reports: dict[str, NodeStatus] = {}
@@ -29,7 +33,7 @@ class StatusPoller:
         self._session: aiohttp.ClientSession | None = None
 
     async def poll(self, configs: Iterable[NodeConfig]) -> None:
-        """Brings ``reports`` up to date; nodes that are no longer among the configurations are forgotten."""
+        """Request the status of each configured node, and forget the nodes that are not in ``configs``."""
         self._ports = {config.node_id: config.http_port for config in configs}
         answers = await asyncio.gather(*map(self._ask, self._ports))
         by_node = dict(zip(self._ports, answers, strict=True))
@@ -37,7 +41,9 @@ class StatusPoller:
         self.take({node_id: None if isinstance(answer, Startup) else answer for node_id, answer in by_node.items()})
 
     def take(self, answers: Mapping[str, NodeStatus | None]) -> None:
-        """Notes what each node has answered, None for no answer."""
+        """Record the results of a poll by node ID. None means no response, and leaves the node's previous status in
+        place.
+        """
         self.answered = frozenset(node_id for node_id, answer in answers.items() if answer is not None)
         self.reports = {
             node_id: answer or self.reports.get(node_id) or NodeStatus(node_id=node_id)
@@ -45,25 +51,28 @@ class StatusPoller:
         }
 
     def reachable(self) -> list[NodeStatus]:
-        """Returns the status of each node that answered this time, those with the highest head first."""
+        """Return the statuses of the nodes that responded to the latest poll, highest block height first."""
         found = [self.reports[node_id] for node_id in self.answered]
         return sorted(found, key=lambda status: (-status.head.height, status.node_id))
 
     def client(self, node_id: str) -> GatewayClient:
-        """Returns the client of a node that has been observed."""
+        """Return an API client, without retries, for a node that was included in the latest poll."""
         if self._session is None:
-            self._session = aiohttp.ClientSession()  # which wants an event loop
+            self._session = aiohttp.ClientSession()  # created lazily, because it needs a running event loop
         url = f"http://{LOOPBACK}:{self._ports[node_id]}"
         return GatewayClient(url, patience=0.0, request_timeout=REQUEST_SECONDS, session=self._session)
 
     async def close(self) -> None:
-        """Closes all connections."""
+        """Close the connections to all nodes."""
         if self._session is not None:
             await self._session.close()
 
     async def _ask(self, node_id: str) -> NodeStatus | Startup | None:
+        """Return a node's status, its startup progress if it is still loading its data, or None if it does not
+        respond.
+        """
         try:
             status = NodeStatus.from_json(await self.client(node_id).status())
         except AgentWorldError as error:
             return Startup.from_error(error)
-        return status if status.node_id == node_id else None  # another one may have taken the port
+        return status if status.node_id == node_id else None  # another node may have taken over the port

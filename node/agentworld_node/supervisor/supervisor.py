@@ -1,4 +1,12 @@
-"""Supervisor of one world on one machine: one lock, one loop, one control endpoint."""
+"""The supervisor process, which runs one world on this machine.
+
+``Supervisor.run`` locks the world directory, merges the given manifests into the stored ones, and creates or fetches
+the genesis. It then reconciles the world in a loop until it is asked to stop. Meanwhile, other commands reach it
+through its control endpoint.
+
+A failed reconcile is reported in the status and retried, and the nodes keep running. The supervisor exits by itself
+only if its world directory is deleted, moved or replaced.
+"""
 
 from __future__ import annotations
 
@@ -61,13 +69,15 @@ PASS_SECONDS = 1.0
 BUSY_PASS_SECONDS = 0.25
 COPIES_SECONDS = 30.0
 OUT = "supervisor.out"
-"""Where a supervisor in the background prints to."""
+"""The file in the world directory that receives the output of a supervisor that runs in the background."""
 
 
 class Supervisor:
-    """Supervises one world; ``run`` returns after ``stop``, when everything it started has ended.
+    """Runs one world on this machine: starts its nodes, reconciles them with the manifests, and publishes its status.
 
-    ``port`` is that of the clients; None takes the one they had before, or that of the World's gateway service.
+    ``folder`` is the world directory. ``port`` is the port for clients. With None, it is the port of the previous run,
+    or else that of the World's gateway service; with 0, it is the previous port if that is free, or else any free one.
+    ``on_state`` is called with the status after each reconcile.
     """
 
     def __init__(
@@ -95,7 +105,7 @@ class Supervisor:
         self._sharing = asyncio.Lock()
 
     async def share(self, wish: Wish) -> None:
-        """Opens or closes the door for guests; the state has their links."""
+        """Start, change or stop sharing the world with guests, and put the current share links into ``state``."""
         async with self._sharing:
             try:
                 await self._invitations.follow(wish)
@@ -103,7 +113,7 @@ class Supervisor:
                 self.state = dataclasses.replace(self.state, shared=self._invitations.links)
 
     def stop(self) -> None:
-        """Begins a clean stop; calling it again changes nothing."""
+        """Request a graceful shutdown. Further calls have no effect."""
         self._stopping.set()
         self._wake.set()
 
@@ -115,18 +125,20 @@ class Supervisor:
         ready: Callable[[Applied], None] = lambda _applied: None,
         share: Wish | None = None,
     ) -> None:
-        """Applies the manifests and runs the world; raises a typed error, before anything runs, when it may not.
+        """Apply the manifests and run the world until ``stop`` is called and all of its processes have exited.
 
-        ``config_maps`` are those in which the World may have modules to begin with. ``ready`` is called once when the
-        world has its genesis and its processes are about to start.
+        Raise an AgentWorldError, before any node starts, if the world cannot run. ``config_maps`` may contain the
+        modules of a new world's genesis. ``ready`` is called once, when the world has its genesis and its processes are
+        about to start.
         """
-        # Of a world whose folder was deleted under it: its ports are free again when it has ended.
+        # A previous supervisor may still be running although its directory at this path was deleted. It must exit
+        # first, because its nodes occupy the ports.
         await end_supervisors(orphans(self._home.folder))
         self._home.prepare()
         self._lock.acquire()
         control = ControlServer(self)
         try:
-            # The record of a supervisor that was killed names an address where nothing answers.
+            # A supervisor that was killed has left a record with a URL at which nothing listens.
             remove_record(self._home.folder)
             self._declared, outcomes = self._merge(given)
             modules = self._first_modules(self._declared, config_maps)
@@ -162,7 +174,11 @@ class Supervisor:
     async def _until_signed(
         self, driver: WorldDriver, fleet: Fleet, modules: Sequence[GenesisModule], control: ControlServer
     ) -> Genesis | None:
-        """Returns the genesis once enough people have signed it, None when asked to stop before."""
+        """Wait until the genesis or rekey draft has enough signatures, and return the genesis.
+
+        The control endpoint runs meanwhile, and the status names the missing signatures. Return None if the supervisor
+        is asked to stop first.
+        """
         before = dataclasses.replace(self.state, world=self._declared.world.name, gateway=fleet.gateway_url)
         self.state = before
         self._on_state(before)
@@ -185,14 +201,20 @@ class Supervisor:
         return None
 
     def preview(self, given: Sequence[Given], *, config_maps: Sequence[ConfigMap] = ()) -> Applied:
-        """Returns what ``run`` would begin with, or raises what it would raise; writes nothing and starts nothing."""
+        """Validate the manifests and the port as ``run`` does, and return the changes that ``run`` would apply.
+
+        Raise the errors that ``run`` would raise for them. Nothing is written or started.
+        """
         declared, outcomes = self._merge(given)
         self._first_modules(declared, config_maps)
         self._new_fleet(declared).check_entry_port()
         return Applied(outcomes, self._notices(declared, given))
 
     def apply(self, given: Sequence[Given], *, dry_run: bool = False) -> Applied:
-        """Merges manifests into those that run; RefusedManifests changes nothing."""
+        """Merge manifests into the desired state, store it and trigger a reconcile. With ``dry_run``, only validate.
+
+        If the manifests are rejected, raise RefusedManifests or InvalidField and change nothing.
+        """
         declared, outcomes = self._merge(given)
         applied = Applied(outcomes, self._notices(declared, given))
         if not dry_run:
@@ -203,12 +225,17 @@ class Supervisor:
         return applied
 
     def _merge(self, given: Sequence[Given]) -> tuple[DesiredState, tuple[Outcome, ...]]:
-        """Returns the manifests that run, or ran last, with these merged in, and what became of each of these."""
+        """Return the current or stored desired state with these manifests merged in, and the outcome for each of them.
+
+        Raise RefusedManifests or InvalidField if the result is invalid or does not match the stored genesis.
+        """
         genesis = self._home.genesis()
         before = self._declared if self._declared.items else self._stored(given)
         has_world = any(isinstance(item.resource, World) for item in given)
         if genesis is None and has_world and before is not None and before.world.spec.join is not None:
-            before = None  # that of a card, which names no world yet
+            # The stored manifests were only written for a party card and name no world yet, so the new World replaces
+            # them.
+            before = None
         signing: dict[str, str] = {}
         directory = self._directory
         if genesis is not None:
@@ -218,7 +245,8 @@ class Supervisor:
                 signing = {node.name: node.key for node in topology.nodes if node.node_id in existing}
                 directory = directory or _expected(genesis.directory, topology)
             else:
-                # The manifests are lost: those that are given must not take validators or their keys out unseen.
+                # The stored manifests are lost. The validators and their keys are inferred from the node directories
+                # instead, so that the new manifests cannot remove them unnoticed.
                 signing = {name: key for name in existing if (key := self._home.signs_with(name)) is not None}
                 members = [Member(member_id=name, peer_id="", keys=(), weight=1, roles=()) for name in existing]
                 directory = dataclasses.replace(genesis.directory, members=tuple(members))
@@ -248,7 +276,11 @@ class Supervisor:
         return declared, tuple(outcomes)
 
     def _stored(self, given: Sequence[Given]) -> DesiredState | None:
-        """Returns what was applied last; None without it, or when it cannot be used and the World is given again."""
+        """Return the desired state that is stored in the world directory, or None if there is none.
+
+        An invalid stored state is ignored with a warning if ``manifests`` include a World. Otherwise its error is
+        raised.
+        """
         path = self._home.folder / "world.json"
         try:
             stored = self._home.manifests()
@@ -260,12 +292,18 @@ class Supervisor:
             return None
 
     def _first_modules(self, declared: DesiredState, config_maps: Sequence[ConfigMap]) -> tuple[GenesisModule, ...]:
-        """Returns the modules and the state that a new world is to begin with; RefusedManifests says why not."""
+        """Return the modules and initial state for a new world's genesis, or nothing if the genesis already exists.
+
+        Raise RefusedManifests if they are missing or invalid.
+        """
         world = next(item for item in declared.items if isinstance(item.resource, World))
         return first_modules(world, config_maps) if self._home.genesis() is None else ()
 
     async def _take_genesis(self, topology: Topology) -> None:
-        """Gives a party the genesis that its manifest names; raises a typed error where the folder has another."""
+        """Fetch and store the genesis that ``spec.join`` pins, if this is a party of a shared world that has none yet.
+
+        Raise an AgentWorldError if the fetched or stored genesis does not match the manifest.
+        """
         spec, stored = topology.world.spec, self._home.genesis()
         if spec.join is not None:
             self._home.make_first_keys(topology)
@@ -275,6 +313,7 @@ class Supervisor:
                 self._home.save_genesis(genesis)
 
     def _notices(self, declared: DesiredState, given: Sequence[Given]) -> tuple[str, ...]:
+        """Return the warnings to show for the applied manifests, such as ignored fields and unknown revoked key IDs."""
         genesis = self._home.genesis()
         lines = [line for item in given for line in unsupported_fields(item.resource)]
         if any(isinstance(item.resource, World) for item in given):
@@ -304,6 +343,7 @@ class Supervisor:
         return [warnings[node_id] for node_id in own if node_id in warnings]
 
     def _new_fleet(self, declared: DesiredState) -> Fleet:
+        """Create the fleet of node processes, with the port for clients chosen as the class docstring describes."""
         port, last = self._port, last_port(self._home.folder, declared.world.name)
         if port is None:
             port = last or declared.world.spec.gateway.service.port
@@ -312,17 +352,19 @@ class Supervisor:
         return Fleet(self._home, entry_port=port)
 
     async def _run_world(self, driver: WorldDriver, fleet: Fleet, control: ControlServer) -> None:
+        """Reconcile in a loop until a stop is requested or the world directory disappears, then stop all nodes."""
         try:
             url = await control.start()
-            with contextlib.suppress(OSError):  # of a full disk the pass tells
-                if self._declared.world.spec.join is None:  # nodes with a hold believe each other's clocks
+            with contextlib.suppress(OSError):  # the reconcile reports a full disk
+                # Nodes that find a time control file trust each other's clocks, which is unsafe in a shared world.
+                if self._declared.world.spec.join is None:
                     self.time.begin(url)
             while not self._stopping.is_set():
                 self._wake.clear()
                 await self._check_folder(fleet)
                 busy = await self._pass(driver, fleet)
                 self._on_state(self.state)
-                with contextlib.suppress(OSError):  # of a full disk the pass tells
+                with contextlib.suppress(OSError):  # the reconcile reports a full disk
                     self._say_where(control, url)
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(BUSY_PASS_SECONDS if busy else PASS_SECONDS):
@@ -330,7 +372,7 @@ class Supervisor:
         finally:
             self.state = dataclasses.replace(self.state, phase="Stopping", settled=False)
             self._on_state(self.state)
-            with contextlib.suppress(OSError):  # a full disk
+            with contextlib.suppress(OSError):  # a full disk must not prevent the shutdown
                 driver.note_reached()
             await fleet.stop()
             if self._lock.is_held():
@@ -339,16 +381,23 @@ class Supervisor:
             await self._poller.close()
 
     async def _check_folder(self, fleet: Fleet) -> None:
-        """Raises FolderGone when the folder of the world has been deleted, moved or replaced."""
+        """Raise FolderGone if the world directory has been deleted, moved or replaced.
+
+        If only single files are missing, recreate the lock file and the stored manifests.
+        """
         if not self._lock.is_held() or not self._home.is_whole(config.node_id for config in fleet.configs):
-            # The deletion may still be going on: until it is over, nothing is made again.
+            # A recursive deletion may still be in progress. Wait for it, so that we do not recreate files in a
+            # directory that is being deleted.
             await asyncio.sleep(PASS_SECONDS)
             self._lock.check(self._home.genesis_file)
-            with contextlib.suppress(SystemRefused):  # of a full disk the pass tells
+            with contextlib.suppress(SystemRefused):  # the reconcile reports a full disk
                 self._home.save_manifests(self._declared.manifests())
 
     async def _pass(self, driver: WorldDriver, fleet: Fleet) -> bool:
-        """Takes the world one step further; True while there is more to do. Nothing that goes wrong ends the world."""
+        """Run one reconcile, update ``state``, and return whether the next reconcile should follow soon.
+
+        An exception is reported as a Degraded condition and not raised, so that it never stops the world.
+        """
         driver.declared = self._declared
         try:
             await fleet.bound_logs()
@@ -371,16 +420,20 @@ class Supervisor:
         self._unknown_key_ids = membership.revocations.unknown
         self.state = summarize(result, fleet, self._poller, base=self.state, other_faults=copies)
         if driver.declared is not self._declared:
-            # Manifests came during the pass, which does not know them.
+            # New manifests were applied during this reconcile, so its result does not reflect them yet.
             self.state = dataclasses.replace(self.state, settled=False)
         return result.acted or not self.state.settled
 
     async def _copies(self) -> list[str]:
-        """Returns a sentence for each copy of this world that runs beside it; looks for them now and then."""
+        """Return a warning for each copy of this world's directory that another supervisor on this machine is running.
+
+        The search is repeated only every 30 seconds, and its result is cached in between.
+        """
         now = time.monotonic()
         if now >= self._next_look:
             self._next_look = now + COPIES_SECONDS
-            # Other parties have the same genesis, and other keys.
+            # Copies are recognized by an identical file. The other parties of a shared world have the same genesis too,
+            # so a party compares a network identity instead.
             topology, witness = self._declared.topology(), self._home.genesis_file.name
             witness = f"keys/identities/{topology.members[0].node_id}.copy" if topology.party else witness
             found = await asyncio.to_thread(running_copies, self._home.folder, witness)
@@ -392,6 +445,7 @@ class Supervisor:
         return self._copied
 
     def _say_where(self, control: ControlServer, url: str) -> None:
+        """Write ``supervisor.json``, which tells other commands the URL and token of the control endpoint."""
         record = SupervisorRecord(
             pid=os.getpid(),
             url=url,
@@ -404,7 +458,10 @@ class Supervisor:
 
 
 def _expected(directory: Directory, topology: Topology) -> Directory:
-    """Returns a directory with the members that a world should have which does not run yet."""
+    """Return a copy of a membership directory with the members and fault model that the topology plans.
+
+    It stands in for the active directory when manifests are validated before any node has reported one.
+    """
     members = [
         Member(member_id=node.node_id, peer_id="", keys=(), weight=node.weight, roles=node.roles)
         for node in topology.members

@@ -1,4 +1,8 @@
-"""Pause, step and speed of a world of this machine, as its supervisor sets them."""
+"""Pause, step and speed up a local world.
+
+The supervisor writes the requested state to ``time.json`` in the world directory, and every node watches that file. A
+step lets the waiting actions into a paused world, and then allows one beat (the periodic timer event of the modules).
+"""
 
 from __future__ import annotations
 
@@ -16,14 +20,23 @@ from agentworld_node.time_control import PAUSED_POLL_SECONDS, TIME_FILE, TimeSta
 
 WISHES = ("pause", "step", "run")
 SPEEDS = (1, 2, 5, 10)
-"""A block has one beat at most, and a world that says nothing else has ten blocks and one beat in a second."""
+"""The allowed speed factors.
+
+A block has at most one beat, and by default there are ten blocks and one beat per second.
+"""
 OPEN_MS = 300
-"""So long a step lets actions in before its beat: all that wait, also of clients that are just asking again."""
+"""How long a step admits actions before its beat.
+
+This covers all waiting actions, even from clients that are retrying.
+"""
 STEP_SECONDS = 20.0
 
 
 class TimeKeeper:
-    """The only writer of a world's hold; it takes one wish after the other."""
+    """Pauses, steps and speeds up a world by writing its time control file.
+
+    It is the only writer of that file, and handles one request at a time.
+    """
 
     def __init__(self, folder: Path):
         self._file = folder / TIME_FILE
@@ -31,17 +44,25 @@ class TimeKeeper:
         self._turn = asyncio.Lock()
 
     def begin(self, control: str) -> None:
-        """Lets time go as usual, whatever an earlier run has left; raises OSError."""
+        """Reset the world to run at normal speed, whatever an earlier run has left in the file.
+
+        ``control`` is the URL of the control endpoint, which the nodes pass on to clients. Raise OSError if the file
+        cannot be written.
+        """
         self.end()
         self._hold = TimeState(control=control)
         write_file(self._file, encode_time_state(self._hold))
 
     def end(self) -> None:
-        """Removes the hold."""
+        """Delete the time control file."""
         self._file.unlink(missing_ok=True)
 
     async def change(self, wish: object, gateway: str) -> dict[str, Any]:
-        """Follows ``{"do": ..., "speed": ...}``, where each may be left out; returns how time goes then."""
+        """Apply a time control request, and return the resulting time state as the gateway at this URL reports it.
+
+        The request is ``{"do": "pause" | "step" | "run", "speed": N}``, and both keys are optional. Raise InvalidField
+        for any other request, and TimedOut if the beat of a step does not happen.
+        """
         if not isinstance(wish, dict) or wish.keys() - {"do", "speed"}:
             raise InvalidField("must be an object of do and speed", field="body", value=wish)
         for name, known in (("do", WISHES), ("speed", SPEEDS)):
@@ -55,6 +76,7 @@ class TimeKeeper:
             return await client.time()
 
     async def _step(self, client: GatewayClient) -> None:
+        """Admit the waiting actions to a paused world, and wait for one more beat if the world has beats."""
         beat = (await client.time())["beat"]
         self._set(open_ms=monotonic_ms() + OPEN_MS, beat=0 if beat is None else beat + 1)
         await asyncio.sleep(OPEN_MS / 1000)

@@ -1,4 +1,8 @@
-"""Wait for a supervisor."""
+"""Wait for a supervisor to start its world, to converge on new manifests, or to stop.
+
+Each function returns on success, and raises early if further waiting cannot help. Loading or restoring a long history
+can take any amount of time, so the timeouts restart whenever a node makes progress with it.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +31,7 @@ START_SECONDS = 90.0
 SETTLE_SECONDS = 180.0
 STOP_SECONDS = 60.0
 PROBLEM_SECONDS = 30.0
-"""How long the same problems may last before a change that was applied counts as failed."""
+"""How long the same problems may persist before an applied change is reported as failed."""
 
 MAX_LOADING_RESTARTS = 2
 """A node that has crashed more often may never finish loading, so its progress no longer extends a deadline."""
@@ -36,13 +40,15 @@ POLL_SECONDS = 0.2
 
 
 class WorldFailed(AgentWorldError):
-    """The world does not come to what was asked for, however long one waits."""
+    """The world cannot reach the requested state without action by the user, so waiting longer will not help."""
 
     code: ClassVar[str] = "world_failed"
 
 
 class _LongWork:
-    """Detects the work of nodes that grows with the history. Deadlines count from the last time that it advanced."""
+    """Tracks the nodes' progress in loading or restoring their data, so that a timeout can restart while it
+    advances.
+    """
 
     def __init__(self, on_progress: Callable[[str], None] = lambda _line: None):
         self._on_progress = on_progress
@@ -50,7 +56,7 @@ class _LongWork:
         self._restored_heights: dict[str, int] = {}
 
     def advances(self, state: WorldState) -> bool:
-        """Return whether any node has made progress since the last call, and report it."""
+        """Return whether any node has made progress since the last call, and pass new progress to the callback."""
         has_advanced = False
         for node in state.nodes:
             # A node that is loading has a deadline of its own, after which it reports that it is stalled.
@@ -76,10 +82,11 @@ async def until_running(
     *,
     on_progress: Callable[[str], None] = lambda _line: None,
 ) -> WorldState:
-    """Returns the state of a world that was started in the background, once it has a quorum and its gateway answers.
+    """Wait until a world that was started in the background has a quorum and serves clients, and return its status.
 
-    ``out`` is where the supervisor, which is ``process``, writes to. ``on_progress`` gets a line now and then
-    while a node is loading or restoring its data.
+    ``process`` is the supervisor, and ``output_file`` receives its output. ``on_progress`` is called with a line of
+    text from time to time while a node is loading or restoring its data. Raise NotAvailable if the supervisor exits,
+    WorldFailed if the world cannot start, and TimedOut after 90 seconds without progress.
     """
     loop = asyncio.get_running_loop()
     began = loop.time()
@@ -97,7 +104,7 @@ async def until_running(
                 began = loop.time()
             obstacle = state.obstacle
         elif loop.time() - began > PROBLEM_SECONDS:
-            obstacle = full_disk(folder)  # it cannot even write where it answers
+            obstacle = full_disk(folder)  # the supervisor may be unable to write supervisor.json
         if obstacle:
             remedy = f"the supervisor goes on trying; `agentworld down --data {shlex.quote(str(folder))}` ends it"
             raise WorldFailed(f"the world does not run: {obstacle}", remedy=remedy)
@@ -106,15 +113,22 @@ async def until_running(
 
 
 def _ended(out: Path) -> NotAvailable:
-    """Returns why a supervisor has ended that wrote to this file; a reset deletes the file."""
+    """Build the error for a supervisor that has exited, from the last line of its output file.
+
+    A missing file means that the world was reset, because a reset deletes it.
+    """
     if not out.exists():
         return NotAvailable("the world was reset while it started", remedy="start it again")
-    why = re.sub(r"^error \([a-z_]+\) ", "", last_words(out))  # this is an error itself
+    why = re.sub(r"^error \([a-z_]+\) ", "", last_words(out))  # Strip the prefix, because the new error gets its own.
     return NotAvailable(f"the supervisor ended: {why}", remedy=f"see {out}")
 
 
 async def until_settled(client: ControlClient) -> WorldState:
-    """Returns the state of the world when it is as its manifests say."""
+    """Wait until the world has converged on its manifests, and return its status.
+
+    Raise WorldFailed if the world is blocked or has the same problems for 30 seconds, and TimedOut after 180 seconds
+    without progress in loading or restoring data.
+    """
     loop = asyncio.get_running_loop()
     began = since = loop.time()
     problems: tuple[str, ...] = ()
@@ -135,13 +149,18 @@ async def until_settled(client: ControlClient) -> WorldState:
 
 
 async def stop_world(folder: Path) -> bool:
-    """Stops the supervisor of a folder, returns when it has ended; False when the folder had been deleted under it."""
+    """Stop the supervisor of a world directory, and wait until it has exited.
+
+    Return False if the directory had been deleted while the supervisor was running, and True otherwise. Raise
+    NotAvailable if no supervisor is running, and TimedOut if it does not exit in time.
+    """
     lost = [] if is_running(folder) else orphans(folder)
     if lost:
         await end_supervisors(lost)
         return False
     silent = [] if find_supervisor(folder) is not None else holders(folder)
-    if silent:  # it is still starting, or the disk has no room for where it answers
+    # The supervisor has not published its control endpoint, because it is still starting or the disk is full.
+    if silent:
         await end_supervisors(silent)
         return True
     await ControlClient(running_supervisor(folder)).stop()
@@ -155,5 +174,6 @@ async def stop_world(folder: Path) -> bool:
 
 
 def _what_is_wrong(state: WorldState) -> str:
+    """Join the world's problems, node messages and notes into the remedy of an error."""
     nodes = [f"{node.node_id}: {node.phase.lower()}, {node.message}" for node in state.nodes if node.message]
     return "; ".join([*state.problems, *nodes, *state.notes]) or "see `agentworld status`"

@@ -1,32 +1,32 @@
-"""Folder of a local world: keys, genesis and node folders.
+"""The world directory, in which the supervisor stores a world's manifests, keys, genesis and node data.
 
 ::
 
-    world.json                    the manifests as last applied
-    world.yaml, origin/           of a world that goes on from another one, or is shared: its manifests, for a person
-                                  to edit, and the state and the modules from which the genesis is made
-    genesis.cbor                  made once, never changed
-    lease.json.<version>          the writer lease, and the last versions before
-    reconcile.json.<version>      the lease of the node that compares the revocations of all
-    peers.json                    all nodes and where they listen
-    gateway.json                  the port of the clients
-    settings.json                 what all nodes follow while they run
-    time.json                     whether the world is paused, and how fast it runs
-    share.json, share*.pem        the secrets of the links for guests, and a certificate for each address
-    secrets/                      what nodes need of Secrets, for the owner alone
-    keys/<key>/                   a MembershipKey: g<n>.pem, and ring.json, what is known of the generations
-    keys/identities/              a copy of each network identity
-    revocations/<key id>.cbor     signed statements
-    next-directory.cbor           the epoch that waits for a block or for signatures, if one does
-    directory.cbor                of a party: the epoch that was in force last, for the addresses of the others
-    renewal.cbor                  that with which a restored world gets new validators, while it lacks signatures
-    unsigned/                     documents that wait for signatures, where all signers find them
-    nodes/<node>/config.json      what the node starts from
+    world.json                    the manifests that were last applied
+    world.yaml, origin/           for a forked or shared world: its manifests for the user to edit, and the state
+                                  and modules from which the genesis is built
+    genesis.cbor                  the genesis, which is written once and never changed
+    lease.json.<version>          the sequencer's lease, with a few earlier versions
+    reconcile.json.<version>      the lease of the node that compares the revocations of all nodes
+    peers.json                    all nodes and their addresses
+    gateway.json                  the port for clients
+    settings.json                 the settings that all nodes reload while they run
+    time.json                     whether the world is paused, and its speed
+    share.json, share*.pem        the secrets of the share links, and a TLS certificate for each address
+    secrets/                      the entries of Secrets that the nodes need, readable only by the owner
+    keys/<key>/                   a MembershipKey: a private key g<n>.pem per generation, and metadata in ring.json
+    keys/identities/              a backup copy of each node's network identity
+    revocations/<key id>.cbor     signed revocations
+    next-directory.cbor           the pending membership directory, if one is waiting for a block or for signatures
+    directory.cbor                for a party: the latest known membership directory, with the others' addresses
+    renewal.cbor                  the draft that gives a restored world new validator keys, until it is fully signed
+    unsigned/                     drafts that are waiting for signatures, where all signers can find them
+    nodes/<node>/config.json      the node's startup configuration
     nodes/<node>/identity.pem     its network identity
-    nodes/<node>/keys/            its key folder: g<n>.pem and active
-    nodes/<node>/data/            its blocks, and what it has signed
+    nodes/<node>/keys/            its key directory: g<n>.pem, and the ID of its signing key in the file "active"
+    nodes/<node>/data/            its data directory, with its blocks and the record of its votes
     nodes/<node>/log              its output
-    supervisor.json, lock         of the supervisor that runs
+    supervisor.json, lock         the control endpoint and the lock of the running supervisor
 """
 
 from __future__ import annotations
@@ -78,7 +78,10 @@ _T = TypeVar("_T")
 
 
 class WorldFolder:
-    """Reads and writes the folder of one world; every file is replaced whole or not at all."""
+    """Reads and writes the files of one local world: manifests, genesis, keys and node configurations.
+
+    Every file is replaced atomically. A damaged file that can be recreated is moved aside and treated as missing.
+    """
 
     def __init__(self, folder: Path):
         self.folder = folder.absolute()
@@ -91,7 +94,10 @@ class WorldFolder:
         self._genesis: tuple[bytes, Genesis] | None = None
 
     def prepare(self) -> None:
-        """Makes the folder; refuses one that holds something else than a world."""
+        """Create the world directory if it is missing.
+
+        Raise InvalidField if it cannot be used, or if it contains unrelated files and no world.
+        """
         try:
             self.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
             strangers = [path.name for path in self.folder.iterdir() if not _OWN_NAMES.fullmatch(path.name)]
@@ -106,17 +112,20 @@ class WorldFolder:
             )
 
     def clear(self) -> list[str]:
-        """Deletes the world but its manifests, so that another begins here; returns what is not of a world and stays.
+        """Delete the world except for its manifests, and return the names of the unrelated files, which are left in
+        place.
 
-        The keys go too: what they have signed for the old world would count as lies in a new one of the same name.
+        The keys are deleted too. In a new world of the same name, the votes that they signed for the old one would
+        count as equivocation.
         """
         bin_folder = self.folder / _DELETED
-        shutil.rmtree(bin_folder, ignore_errors=True)  # of a time that was interrupted
+        shutil.rmtree(bin_folder, ignore_errors=True)  # left over if an earlier call was interrupted
         bin_folder.mkdir(mode=0o700)
         staying = ("world.json", EDITABLE, ORIGIN, "lock", _DELETED)
         inside = [path for path in sorted(self.folder.iterdir()) if path.name not in staying]
         own = [path for path in inside if _MADE_HERE.fullmatch(path.name)]
-        # Out of the way first, which takes no time, so that an interruption leaves no half of a world.
+        # Move everything aside before deleting it. Renaming is almost instant, so an interruption of the slow deletion
+        # does not leave a partial world.
         for path in own:
             path.rename(bin_folder / path.name)
         shutil.rmtree(bin_folder)
@@ -124,22 +133,25 @@ class WorldFolder:
         return [path.name for path in inside if path not in own]
 
     def is_whole(self, node_ids: Iterable[str]) -> bool:
-        """True while everything is there that a running world needs from the start."""
+        """Return whether the stored manifests, the genesis and the network identities of these nodes all exist."""
         identities = [self.node_folder(node_id) / "identity.pem" for node_id in node_ids]
         return all(path.exists() for path in (self.folder / "world.json", self.genesis_file, *identities))
 
     def node_folder(self, node_id: str) -> Path:
-        """The folder of a node."""
+        """Return the path of the directory with a node's configuration, keys, data and log."""
         return self.folder / "nodes" / node_id
 
-    # The world
+    # Manifests, genesis and governance documents
 
     def manifests(self) -> list[dict[str, Any]]:
-        """Returns the manifests as last applied; empty before the first time."""
+        """Return the manifests that were last applied, or an empty list if there are none yet.
+
+        Raise InvalidField if the file is damaged, and NewerFormat if a later release wrote it.
+        """
         path = self.folder / "world.json"
         try:
             stored = json.loads(path.read_text())
-            if isinstance(stored, dict) and "format" in stored:  # it was a list as long as there was one format
+            if isinstance(stored, dict) and "format" in stored:  # format 1 is a plain list without a version
                 raise NewerFormat("the folder of the world", stored["format"], known=1, field=str(path))
             return list(stored)
         except FileNotFoundError:
@@ -150,14 +162,15 @@ class WorldFolder:
             raise _damaged(path, error, remedy) from error
 
     def save_manifests(self, manifests: Iterable[Mapping[str, Any]]) -> None:
-        """Stores the applied manifests."""
+        """Store the applied manifests in ``world.json``."""
         self._write_json(self.folder / "world.json", list(manifests))
 
     def genesis(self) -> Genesis | None:
-        """Returns the genesis, None before it was made."""
+        """Return the stored genesis, or None if there is none yet. Raise InvalidField if the file is damaged."""
         try:
             data = self.genesis_file.read_bytes()
-            if self._genesis is None or self._genesis[0] != data:  # with a state, it takes its time
+            # Cached, because a genesis with an initial state is slow to decode.
+            if self._genesis is None or self._genesis[0] != data:
                 self._genesis = data, decode(Genesis, data, limit=GENESIS_LIMIT)
             return self._genesis[1]
         except FileNotFoundError:
@@ -168,11 +181,13 @@ class WorldFolder:
             ) from error
 
     def save_genesis(self, genesis: Genesis) -> None:
-        """Stores the genesis; a world has one for ever."""
+        """Store the genesis. Raise InvalidField if the world already has one, or if its nodes have blocks of a lost
+        one.
+        """
         if self.genesis_file.exists():
             raise InvalidField("has a genesis already", field=str(self.folder))
         if next(self.folder.glob("nodes/*/data/log"), None) is not None:
-            # Another genesis would begin another world, which these nodes refuse.
+            # A new genesis would start a different world, which these nodes would reject.
             raise InvalidField(
                 "is missing, and the nodes have blocks of its world",
                 field=str(self.genesis_file),
@@ -181,7 +196,9 @@ class WorldFolder:
         self._write(self.genesis_file, encode(genesis))
 
     def signed(self) -> SignedDocuments:
-        """Returns the revocations that were signed or learned of here, and the directory that may wait for a block."""
+        """Return the stored revocations, whether signed here or received from nodes, and any pending membership
+        directory.
+        """
         paths = sorted((self.folder / "revocations").glob("*.cbor"))
         found = [self._read(path, lambda data: decode(Revocation, data)) for path in paths]
         return SignedDocuments(
@@ -190,7 +207,10 @@ class WorldFolder:
         )
 
     def save_signed(self, signed: SignedDocuments) -> None:
-        """Stores the documents before any node receives them; the first revocation of a key stays."""
+        """Store revocations and the pending membership directory. Call this before sending them to any node.
+
+        A stored revocation is never overwritten. The stored directory is deleted if ``signed`` has none.
+        """
         for statement in signed.revocations.values():
             path = self.folder / "revocations" / f"{statement.key_id}.cbor"
             if not path.exists():
@@ -202,22 +222,35 @@ class WorldFolder:
             self._write(path, encode(signed.directory))
 
     def last_directory(self) -> Directory | None:
-        """Returns the newest directory that a party has seen, for the addresses in it."""
+        """Return the latest membership directory that this party of a shared world has stored, or None.
+
+        It provides the addresses of the other parties.
+        """
         return self._read(self.folder / "directory.cbor", lambda data: decode(Directory, data))
 
     def save_last_directory(self, directory: Directory) -> None:
-        """Notes where the other parties are: by the next start the founders may all have moved. The newest stays."""
+        """Store a party's latest membership directory, unless one with the same or a later epoch is already stored.
+
+        The next start needs its addresses, because by then all founders may have moved from the addresses in the
+        genesis.
+        """
         known = self.last_directory()
         if known is None or known.epoch < directory.epoch:
             self._write(self.folder / "directory.cbor", encode(directory))
 
     def renewal(self) -> Draft | None:
-        """Returns the directory of new validators that this world cannot start without, until it is complete."""
+        """Return the draft that gives a restored world new validator keys, or None if no such draft needs signatures.
+
+        The world cannot start until this membership directory is fully signed.
+        """
         path = self.folder / "renewal.cbor"
         return self._read(path, lambda data: read_draft(data, file=str(path)))
 
     def save_renewal(self, draft: Draft) -> None:
-        """Stores the directory of new validators; once all have signed it, it is for the nodes."""
+        """Store the draft of the membership directory that gives a restored world new validator keys.
+
+        Once the draft is fully signed, write it to the nodes' settings instead, and delete the draft file.
+        """
         path = self.folder / "renewal.cbor"
         if draft.lacks():
             self._write(path, draft.encode())
@@ -227,19 +260,24 @@ class WorldFolder:
         path.unlink(missing_ok=True)
 
     def unsigned(self) -> dict[str, bytes]:
-        """Returns the files that wait for signatures, by name."""
+        """Return the contents of the drafts that are waiting for signatures, by file name."""
         paths = sorted((self.folder / UNSIGNED).glob("[!.]*.cbor"))
         found = {path.name: self._read(path, bytes) for path in paths}
         return {name: data for name, data in found.items() if data is not None}
 
     def save_unsigned(self, files: Mapping[str, bytes], *, before: Mapping[str, bytes]) -> None:
-        """Leaves these files alone there; one that is no longer as it was ``before`` stays for the next pass."""
+        """Replace the stored drafts with exactly ``files``, except for files that have changed concurrently.
+
+        ``before`` is the result of an earlier call of ``unsigned``. A file that differs from it, for example because a
+        user has just signed it, is preserved for the next reconcile.
+        """
         folder = self.folder / UNSIGNED
         if files == before or (before and not folder.exists()):
             return
         try:
             folder.mkdir(mode=0o700, exist_ok=True)
-            with locked(folder):  # as `governance sign` does: it must not write between this look and what follows
+            # `agentworld governance sign` takes the same lock, so it cannot write between our read and our writes.
+            with locked(folder):
                 now = self.unsigned()
                 for name in [name for name in {**now, **files} if now.get(name) == before.get(name)]:
                     if name in files:
@@ -252,7 +290,7 @@ class WorldFolder:
     # Keys
 
     def signers(self, key: str) -> dict[int, Ed25519Signer]:
-        """Returns the signers of a MembershipKey by generation."""
+        """Return the stored private keys of the MembershipKey named ``key``, by generation number."""
         found = {}
         for path in sorted((self.folder / "keys" / key).glob("g*.pem")):
             if path.stem[1:].isdecimal():
@@ -260,12 +298,12 @@ class WorldFolder:
         return found
 
     def all_signers(self) -> list[Ed25519Signer]:
-        """Returns the signers of every generation of every MembershipKey."""
+        """Return the stored private keys of all generations of all MembershipKeys."""
         folders = sorted((self.folder / "keys").glob("*"))
         return [signer for folder in folders for signer in self.signers(folder.name).values()]
 
     def destroy_keys(self, key: str, key_ids: Collection[str]) -> None:
-        """Destroys private keys that nothing trusts any more; what they were stays known."""
+        """Delete the given private keys of a MembershipKey, and keep their public keys in its ``ring.json``."""
         for number, signer in self.signers(key).items():
             if signer.key_id in key_ids:
                 folder, noted = self.folder / "keys" / key, self._notes(key)
@@ -275,17 +313,23 @@ class WorldFolder:
                 self._parsed.clear()
 
     def make_key(self, key: str, generation: int, *, asked: int) -> Ed25519Signer:
-        """Makes the key of a generation, for which ``spec.generation`` was ``asked``, or returns it when it exists."""
+        """Return the private key of one generation of a MembershipKey, creating it first if it does not exist.
+
+        ``asked`` is the ``spec.generation`` of the manifest at this time, which is recorded with a new key.
+        """
         path = self.folder / "keys" / key / f"g{generation}.pem"
         if not path.exists():
             noted = self._notes(key)
             self._write_json(path.with_name("ring.json"), noted | {"asked": noted["asked"] | {str(generation): asked}})
-            os.stat(self.folder)  # raises where it was deleted, so that no piece of it is made again
+            os.stat(self.folder)  # Raises if the world directory was deleted, so that we do not recreate a part of it.
             key_files.save(key_files.generate(), path)
         return key_files.load(path)
 
     def make_first_keys(self, topology: Topology) -> None:
-        """Makes the keys that a world or a party begins with; later on, what nodes trust decides which are made."""
+        """Create the missing initial keys of a new world or party. Do nothing once there is a genesis.
+
+        From then on, the membership reconcile decides which keys to create, based on the keys that the nodes trust.
+        """
         for key in () if self.genesis() is not None else keys_in_use(topology):
             number = key.spec.generation
             if key.spec.public_key:
@@ -295,7 +339,11 @@ class WorldFolder:
                 self.make_key(key.name, number, asked=number)
 
     def note_public_key(self, key: str, generation: int, public_key: str, *, asked: int) -> None:
-        """Notes a generation whose private half is kept elsewhere; InvalidField for the key of another generation."""
+        """Record the public key of a generation whose private key is held offline.
+
+        ``asked`` is the ``spec.generation`` of the manifest. Raise InvalidField if another generation already uses this
+        key.
+        """
         noted, known = self._notes(key), self.ring(key).by_id(key_id_of(bytes.fromhex(public_key)))
         if known is not None and known.generation != generation:
             raise key_reuse_error(key, known.key_id, generation)
@@ -306,7 +354,11 @@ class WorldFolder:
         )
 
     def recover_keys(self, key: str, node_id: str, trusted: Collection[str]) -> bool:
-        """Copies these keys, where a node has them, into the folder of its MembershipKey; False when it has none."""
+        """Copy a MembershipKey's missing private keys back from a node's key directory, and return whether any was
+        copied.
+
+        Only the keys whose IDs are in ``trusted`` are copied.
+        """
         found = False
         for path in sorted((self.node_folder(node_id) / "keys").glob("g*.pem")):
             with contextlib.suppress(AgentWorldError):
@@ -317,7 +369,9 @@ class WorldFolder:
         return found
 
     def kept(self, manifests: Sequence[Mapping[str, Any]], topology: Topology) -> KeyBackup:
-        """Returns what the world cannot be made again without, besides its blocks."""
+        """Return the manifests, keys and network identities that are needed, besides the blocks, to restore the
+        world.
+        """
         return KeyBackup(
             manifests=manifests,
             keys={key.name: BackedUpKey(self.ring(key.name), self.signers(key.name)) for key in topology.keys},
@@ -325,7 +379,7 @@ class WorldFolder:
         )
 
     def take_up(self, kept: KeyBackup) -> None:
-        """Stores the keys and identities of a world that is restored here."""
+        """Write the keys and network identities from a key backup into this world directory."""
         for name, key in kept.keys.items():
             for number, signer in key.signers.items():
                 self._write(self.folder / "keys" / name / f"g{number}.pem", signer.pem())
@@ -341,16 +395,21 @@ class WorldFolder:
             self._write(self.folder / "keys" / "identities" / f"{node_id}.copy", identity.pem())
 
     def lost_key(self, key: str, generation: int) -> Path:
-        """Returns where a key was that is gone: the newest that was made here, or that of a generation."""
+        """Return the path of a MembershipKey's lost private key file, for use in an error message.
+
+        This is the newest generation that was created here if its file is missing, and otherwise ``generation``.
+        """
         made = [int(number) for number in self._notes(key)["asked"]]
         folder = self.folder / "keys" / key
         newest = folder / f"g{max(made, default=generation)}.pem"
         return folder / f"g{generation}.pem" if newest.exists() else newest
 
     def ring(self, key: str) -> KeyRing:
-        """Returns the generations of a MembershipKey: the keys that there are, and what was stored about them.
+        """Return the key ring of a MembershipKey: its public keys by generation, its active key and its rotation
+        progress.
 
-        What was stored may be lost: the newest key then counts as the active one, and waits begin again.
+        If the metadata in ``ring.json`` is lost, the newest key becomes the active one, and the waits of a rotation
+        start again.
         """
         noted = self._notes(key)
         public_keys = {int(number): bytes.fromhex(text) for number, text in noted["ended"].items()}
@@ -364,17 +423,22 @@ class WorldFolder:
         return ring if active is None else dataclasses.replace(ring, active_key_id=active.key_id)
 
     def save_rotation(self, key: str, progress: RotationProgress, active_key_id: str) -> None:
-        """Stores how far a rotation is, and which generation signs, beside the keys themselves."""
+        """Store the progress of a MembershipKey's rotation and the ID of its signing key in its ``ring.json``."""
         asked = {str(number): asked for number, asked in self.ring(key).asked.items()}
         known = {"asked": asked, "active_key_id": active_key_id, "progress": dataclasses.asdict(progress)}
         self._write_json(self.folder / "keys" / key / "ring.json", self._notes(key) | known)
 
     def _notes(self, key: str) -> dict[str, Any]:
-        """Returns what ``ring.json`` notes about a key; empty where it is lost, or cannot be used."""
+        """Return the contents of a MembershipKey's ``ring.json``, or empty defaults if it is missing or damaged.
+
+        ``asked`` maps each generation to the ``spec.generation`` for which it was created. ``ended`` holds the public
+        keys of the generations whose private keys were deleted or are held offline.
+        """
 
         def read(text: bytes) -> dict[str, Any]:
             found: dict[str, Any] = {"asked": {}, "ended": {}, "active_key_id": "", "progress": {}} | json.loads(text)
             progress = {name: value for name, value in found["progress"].items() if name in _PROGRESS}
+            # These conversions only validate the entries: they raise if the file is damaged.
             _ = [(int(number), int(asked)) for number, asked in found["asked"].items()]
             _ = [(int(number), key_id_of(bytes.fromhex(public_key))) for number, public_key in found["ended"].items()]
             return found | {"progress": progress}
@@ -384,23 +448,25 @@ class WorldFolder:
     # Nodes
 
     def node_configs(self) -> list[NodeConfig]:
-        """Returns the configurations of all nodes that have a folder, in the order of their ids."""
+        """Return the stored configurations of all nodes, sorted by node ID."""
         folders = sorted((self.folder / "nodes").glob("*/config.json"))
         configs = [self.node_config(path.parent.name) for path in folders]
         return [config for config in configs if config is not None]
 
     def node_config(self, node_id: str) -> NodeConfig | None:
-        """Returns the configuration of a node as last written."""
+        """Return the stored configuration of a node, or None if it is missing or damaged."""
 
         def read(text: bytes) -> NodeConfig:
-            # Settings that another version knows are written again from the manifests anyway.
+            # Ignore fields from other releases. The configuration is regenerated from the manifests anyway.
             stored = json.loads(text)
             return NodeConfig.from_dict({name: value for name, value in stored.items() if name in _SETTINGS})
 
         return self._read(self.node_folder(node_id) / "config.json", read)
 
     def save_node_configs(self, configs: Iterable[NodeConfig], elsewhere: Iterable[Mapping[str, Any]] = ()) -> None:
-        """Writes the configurations of all nodes, and where each of them listens, and those of other parties."""
+        """Write each node's ``config.json``, and ``peers.json`` with the addresses of these nodes and of
+        ``remote_peers``.
+        """
         peers = []
         for config in configs:
             self._write_json(self.node_folder(config.node_id) / "config.json", config.to_dict())
@@ -411,11 +477,14 @@ class WorldFolder:
         self._write_json(self.peers_file, [*peers, *elsewhere])
 
     def save_entry_port(self, port: int) -> None:
-        """Notes the port at which clients reach the world; ``last_port`` returns it."""
+        """Store the port at which clients reach the world, so that ``last_port`` can return it later."""
         self._write_json(self.folder / GATEWAY, {"port": port})
 
     def save_settings(self, settings: NodeSettings) -> None:
-        """Writes what all nodes follow while they run, but for the height that the world has reached, and its keys."""
+        """Write the settings that all nodes reload while they run, with the local paths filled in.
+
+        The stored height, key backup and rekey directory are in the same file, and are preserved.
+        """
         lease, secrets_folder = str(self.folder / "reconcile.json"), str(self.secrets_folder)
         before = self._settings()
         here = dataclasses.replace(
@@ -429,24 +498,28 @@ class WorldFolder:
         self._write_json(self.settings_file, here.to_dict())
 
     def reached(self) -> int:
-        """Returns a height that the world is known to have had; 0 before its first block."""
+        """Return the stored block height that the world is known to have reached, or 0 before its first block."""
         return self._settings().reached
 
     def members_known_at(self) -> int:
-        """Returns the height from which on nodes know who is a member: the next block may yet bring new validators."""
+        """Return the block height that a node must have reached before its view of the membership can be relied on.
+
+        This is the stored height, or, in a rekeyed world, at least that of the block that introduces the new validator
+        keys.
+        """
         settings = self._settings()
         return max(settings.reached, settings.renewal.height + 1 if settings.renewal.directory else 0)
 
     def save_reached(self, height: int) -> None:
-        """Notes a height that the world is known to have had."""
+        """Store a block height that the world is known to have reached."""
         self._write_json(self.settings_file, dataclasses.replace(self._settings(), reached=height).to_dict())
 
     def sealed_keys(self) -> SealedKeys:
-        """Returns the keys of the world as its bucket has them."""
+        """Return the encrypted key backup that the nodes upload to the bucket. It is empty if there is none."""
         return self._settings().sealed
 
     def save_sealed_keys(self, sealed: SealedKeys) -> None:
-        """Gives nodes the keys of the world for its bucket."""
+        """Write the encrypted key backup to the nodes' settings, so that they upload it to the bucket."""
         self._write_json(self.settings_file, dataclasses.replace(self._settings(), sealed=sealed).to_dict())
 
     def _settings(self) -> NodeSettings:
@@ -454,9 +527,10 @@ class WorldFolder:
         return NodeSettings() if known is None else known
 
     def keep_secrets(self, given: Mapping[str, bytes], secrets: Collection[SecretEntry]) -> list[str]:
-        """Stores these entries of Secrets, and nothing else; returns a sentence for each one that was never given.
+        """Store the entries of Secrets that the nodes need, and return a message for each one that is still missing.
 
-        Nodes read them again whenever they use them.
+        ``contents`` holds new values by file name. ``secrets`` lists all entries that are needed; any other stored
+        entry is deleted. The nodes read an entry again each time they use it.
         """
         needed = {item.file_name: item for item in secrets}
         for path in self.secrets_folder.glob("[!.]*"):
@@ -467,7 +541,7 @@ class WorldFolder:
         return self.missing_secrets(secrets)
 
     def missing_secrets(self, secrets: Iterable[SecretEntry]) -> list[str]:
-        """Returns a sentence for each of these entries of Secrets that was never given."""
+        """Return a message for each of these entries of Secrets that is not stored in the world directory."""
         return [
             f"there is no entry {item.key} of Secret {item.name} here, which the World names: give its manifest"
             " together with that of the World"
@@ -476,9 +550,10 @@ class WorldFolder:
         ]
 
     def identity(self, node_id: str) -> Ed25519Signer:
-        """Returns the network identity of a node, made at the first call.
+        """Return the private key that identifies a node on the network, creating it on first use.
 
-        There is a copy of it with the keys: a small world cannot decide about a node with another identity.
+        A lost identity is restored from a backup copy under ``keys/identities``. A new identity would require a
+        membership change, for which a small world has no quorum without this node.
         """
         path, copy = self.node_folder(node_id) / "identity.pem", self.folder / "keys" / "identities" / f"{node_id}.copy"
         known = self._read(path, lambda data: self._parse(data, field=str(path)))
@@ -489,7 +564,9 @@ class WorldFolder:
         return known
 
     def write_key_folder(self, node_id: str, generations: Mapping[int, Ed25519Signer], active: str) -> None:
-        """Makes a node's key folder hold these keys with this one active."""
+        """Write exactly these private keys to a node's key directory, and mark the key with the ID ``active`` for
+        signing.
+        """
         folder = self.node_folder(node_id) / "keys"
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         wanted = {f"g{number}.pem": signer.pem() for number, signer in generations.items()}
@@ -501,7 +578,9 @@ class WorldFolder:
                 path.unlink()
 
     def signs_with(self, node_id: str) -> str | None:
-        """Returns the MembershipKey whose key a node signs with, as its folder says; None when that is not known."""
+        """Return the name of the MembershipKey that a node's active signing key belongs to, or None if that is
+        unknown.
+        """
         try:
             active = (self.node_folder(node_id) / "keys" / "active").read_text().strip()
         except OSError:
@@ -510,23 +589,24 @@ class WorldFolder:
         return next((name for name in names if any(one.key_id == active for one in self.signers(name).values())), None)
 
     def remove_node(self, node_id: str, *, data: bool) -> None:
-        """Forgets a node that has left; its identity stays, and its data unless ``data`` says otherwise."""
+        """Delete the configuration of a node that has left, and optionally its data directory. Its identity is kept."""
         folder = self.node_folder(node_id)
         (folder / "config.json").unlink(missing_ok=True)
         if data:
             shutil.rmtree(folder / "data", ignore_errors=True)
 
     def _parse(self, data: bytes, **names: str) -> Ed25519Signer:
-        """Returns the signer of a key file: each pass reads all of them many times, and they hardly ever change."""
+        """Parse a PEM private key. Results are cached, because each reconcile reads the same key files many times."""
         signer = self._parsed.get(data)
         if signer is None:
             signer = self._parsed[data] = Ed25519Signer.from_pem(data, **names)
         return signer
 
     def _read(self, path: Path, read: Callable[[bytes], _T]) -> _T | None:
-        """Returns what is in a file that can be made again; one that cannot be used is put aside and counts as missing.
+        """Return the parsed contents of a file that can be recreated, or None if it is missing or unusable.
 
-        Raises OSError for a disk that does not answer now, which says nothing about the file.
+        An unusable file is renamed to ``NAME.unusable``. Other OSErrors, such as an I/O error, are raised, because they
+        do not mean that the file is damaged.
         """
         try:
             return read(path.read_bytes())
@@ -557,11 +637,14 @@ _MADE_HERE = re.compile(
     r"|(lease|reconcile|peers|settings|gateway|time)\.json)"
     r"(\.(unusable|[0-9a-f]+))?"
 )
-"""What a supervisor makes in the folder; a copy beside it, such as ``keys-old``, is a person's."""
+"""Matches the names that a supervisor creates in a world directory.
+
+Other names, such as ``keys-old``, are the user's.
+"""
 _OWN_NAMES = re.compile(rf"{_MADE_HERE.pattern}|{re.escape(_DELETED)}|lock")
 _SETTINGS = frozenset(field.name for field in dataclasses.fields(NodeConfig))
 _DAMAGE = (ValueError, KeyError, TypeError, AttributeError, AgentWorldError)
-"""What is raised where a file holds something else than it should."""
+"""The exceptions that parsing a damaged file can raise."""
 _PROGRESS = frozenset(field.name for field in dataclasses.fields(RotationProgress))
 
 
@@ -570,11 +653,11 @@ def _damaged(path: Path, error: Exception, remedy: str) -> InvalidField:
 
 
 def last_port(folder: Path, world: str) -> int | None:
-    """Returns the port at which clients reach a world, or did when it ran last; None before that."""
+    """Return the port at which clients reach the world in ``folder``, or did in its last run; None if it never ran."""
     configs = sorted(
         (folder / "nodes").glob("*/config.json"), key=lambda path: path.parent.name != f"{world}-gateway-0"
     )
-    # A world that only earlier releases ran has no note: there the first gateway had it, or the first node.
+    # Earlier releases did not write gateway.json. They gave this port to the first gateway, or else to the first node.
     for path, field in ((folder / GATEWAY, "port"), *((path, "http_port") for path in configs[:1])):
         with contextlib.suppress(OSError, ValueError, LookupError, TypeError):
             return int(json.loads(path.read_text())[field])
