@@ -58,7 +58,7 @@ def newest(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.mark.parametrize("example", ["quickstart", "kubernetes/world.yaml", "kubernetes/world-full.yaml"])
 @pytest.mark.parametrize("release", [RELEASE, RELEASE_2], ids=lambda directory: directory.name)
 def test_examples_are_accepted(release: Path, example: str, tmp_path: Path) -> None:
-    assert read_manifests([unpacked(release / "resources.tar.xz", tmp_path) / "examples" / example]).given
+    assert read_manifests([unpacked(release / "resources.tar.xz", tmp_path) / "examples" / example]).manifests
 
 
 @pytest.mark.parametrize("kind", ["world", "validator", "membershipkey"])

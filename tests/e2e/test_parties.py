@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_node.supervisor.world_dir import WorldFolder
+from agentworld_node.supervisor.world_dir import WorldDir
 from tests.e2e.kube import PATIENCE_SECONDS, Namespace, RunningWorld, world
 from tests.e2e.traffic import Traffic, assert_each_once
 from tests.integration import parties
@@ -35,7 +35,7 @@ class Host(parties.Host):
     def __init__(self, name: str, number: int, folder: Path, *, node_ip: str, stack: ExitStack):
         ip, cable = f"{node_ip.rpartition('.')[0]}.{200 + number}", f"host{os.getpid()}n{number}"
         self.name, self.address, self.folder = name, f"{ip}:4001", folder / name
-        self.home = WorldFolder(self.folder / "agentworld" / name)
+        self.home = WorldDir(self.folder / "agentworld" / name)
         self.folder.mkdir()
         spaces = ["unshare", "--net", "--pid", "--mount-proc", "--fork", "--kill-child", "bash", "-c", "echo; read"]
         first = stack.enter_context(subprocess.Popen(spaces, stdin=subprocess.PIPE, stdout=subprocess.PIPE))

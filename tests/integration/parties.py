@@ -26,7 +26,7 @@ from agentworld_core.signing import sign
 from agentworld_node.cli.app import NO_ANSWER
 from agentworld_node.network.interface import Peer
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
-from agentworld_node.supervisor.world_dir import WorldFolder
+from agentworld_node.supervisor.world_dir import WorldDir
 from tests.integration.blackbox.isolation import is_inside, run_inside
 from tests.integration.blackbox.machines import NAMESPACES, open_network, run
 from tests.integration.worlds import CLI, SECONDS, resource, until
@@ -47,7 +47,7 @@ class Host:
 
     def __init__(self, name: str, number: int, folder: Path):
         self.name, self.address, self.folder = name, f"198.18.0.{10 + number}:4001", folder / name
-        self.home = WorldFolder(self.folder / "agentworld" / name)
+        self.home = WorldDir(self.folder / "agentworld" / name)
         self.folder.mkdir()
         self._there = ("nsenter", f"--net={NAMESPACES / name}")
         run("ip", "netns", "add", name)

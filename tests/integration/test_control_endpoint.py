@@ -12,9 +12,9 @@ import pytest
 from agentworld_core.errors import AgentWorldError, NotAvailable
 from agentworld_node.supervisor.client import ControlClient
 from agentworld_node.supervisor.control_server import MAX_BODY_BYTES, ControlServer
-from agentworld_node.supervisor.desired import Applied, Outcome
+from agentworld_node.supervisor.desired import ApplyResult, Outcome
 from agentworld_node.supervisor.lockfile import SupervisorRecord
-from agentworld_node.supervisor.manifests import Given, RefusedManifests, parse_documents
+from agentworld_node.supervisor.manifests import LoadedManifest, RefusedManifests, parse_documents
 from agentworld_node.supervisor.status import WorldState
 from tests.integration.worlds import key, world
 
@@ -27,9 +27,9 @@ class FakeSupervisor:
         self.applied: list[tuple[list[str], bool]] = []
         self.stopped = False
 
-    def apply(self, given: list[Given], *, dry_run: bool) -> Applied:
+    def apply(self, given: list[LoadedManifest], *, dry_run: bool) -> ApplyResult:
         self.applied.append(([str(item) for item in given], dry_run))
-        return Applied(tuple(Outcome(*item.identity, "created") for item in given), ("look out",))
+        return ApplyResult(tuple(Outcome(*item.identity, "created") for item in given), ("look out",))
 
     def stop(self) -> None:
         self.stopped = True
@@ -52,7 +52,7 @@ async def test_apply_world_and_stop(record: SupervisorRecord, supervisor: FakeSu
     client = ControlClient(record)
     assert await client.world() == STATE
 
-    given = parse_documents([("a.yaml", world(4)), ("a.yaml", key())]).given
+    given = parse_documents([("a.yaml", world(4)), ("a.yaml", key())]).manifests
     applied = await client.apply(given, dry_run=True)
     assert [outcome.change for outcome in applied.outcomes] == ["created", "created"]
     assert applied.notices == ("look out",)
@@ -72,8 +72,8 @@ async def test_without_the_token_nothing_is_done(
 
 
 async def test_refusals_arrive_as_they_were_made(record: SupervisorRecord, supervisor: FakeSupervisor) -> None:
-    broken = Given(
-        {**world(4), "spec": {"speed": 9}}, parse_documents([("a.yaml", world(4))]).given[0].resource, "a.yaml"
+    broken = LoadedManifest(
+        {**world(4), "spec": {"speed": 9}}, parse_documents([("a.yaml", world(4))]).manifests[0].resource, "a.yaml"
     )
 
     with pytest.raises(RefusedManifests) as caught:

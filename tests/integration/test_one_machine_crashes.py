@@ -16,7 +16,7 @@ import pytest
 
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.messages import ActionEnvelope
-from agentworld_node.supervisor.world_dir import WorldFolder
+from agentworld_node.supervisor.world_dir import WorldDir
 from tests.effort import few_of
 from tests.integration.worlds import LocalWorld, agents, key, moves, registrations, until, verify, world
 
@@ -194,7 +194,7 @@ async def test_a_world_that_has_lost_all_its_blocks_waits_for_a_copy_of_them(tmp
         actors = agents(2)
         async with local.client() as client:
             await client.submit(registrations(actors), wait=True)
-        await local.when(lambda _state: WorldFolder(local.data).reached() > 0, "it is noted that there are blocks")
+        await local.when(lambda _state: WorldDir(local.data).reached() > 0, "it is noted that there are blocks")
         await local.down()
         kept = shutil.move(local.data / "nodes" / "aurora-1" / "data", tmp_path / "copy")
         shutil.rmtree(local.data / "nodes")

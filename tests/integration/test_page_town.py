@@ -12,7 +12,7 @@ from agentworld_client import keys
 from agentworld_client.agent import connect
 from agentworld_client.submit import Agent, submit_all
 from agentworld_core.world.actions import MAX_COORDINATE
-from agentworld_node.supervisor.world_dir import WorldFolder
+from agentworld_node.supervisor.world_dir import WorldDir
 from agentworld_sandbox.scripts import build_script
 from tests.browser import Chromium, Firefox, Page, page
 from tests.integration.worlds import LocalWorld, until, world
@@ -95,7 +95,7 @@ async def test_people_have_looks_and_speak_among_places_now_and_in_the_past(
 ) -> None:
     async with page(tmp_path, browser) as seen, town(tmp_path / "town") as local:
         state = await local.up()
-        (governor,) = WorldFolder(local.data).signers("aurora-governance").values()
+        (governor,) = WorldDir(local.data).signers("aurora-governance").values()
         helper = Agent(governor, world_id="aurora", actor_id="dev-town")
         async with connect(state.gateway, key=keys.generate(), agent="ada") as ada:
             await submit_all(ada.client, [helper.act("agent.register", {"position": [0, 0]})], wait=True)

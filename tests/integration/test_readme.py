@@ -17,7 +17,7 @@ import pytest
 
 from agentworld_node.cli.commands.dev import dev_world_dir
 from agentworld_node.supervisor.ports import LOOPBACK
-from agentworld_node.supervisor.world_dir import WorldFolder
+from agentworld_node.supervisor.world_dir import WorldDir
 from tests import readme
 from tests.integration.worlds import SECONDS, until
 
@@ -33,7 +33,7 @@ def avoid_default_port(rules: Path) -> None:
     """
     with socket.create_server((LOOPBACK, 0)) as probe:
         port = probe.getsockname()[1]
-    directory = WorldFolder(dev_world_dir(rules))
+    directory = WorldDir(dev_world_dir(rules))
     directory.prepare()
     directory.save_entry_port(port)
 

@@ -194,7 +194,7 @@ async def test_a_long_rollout_that_makes_progress_is_not_overdue() -> None:
 async def test_on_one_machine_an_overdue_wait_is_a_note_until_it_ends(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(FakeProcess, "is_young", False)
+    monkeypatch.setattr(FakeProcess, "started_recently", False)
     machine = OneMachine(tmp_path, declared(world(4)))
     await machine.settle()
     machine.chain.behind.add("aurora-4")
@@ -273,7 +273,7 @@ async def test_a_supervisor_whose_pass_fails_does_not_vouch_for_the_nodes(
         raise PermissionError(13, "Permission denied")
 
     monkeypatch.setattr(machine.driver, "run_once", fail)
-    await supervisor._pass(machine.driver, machine.fleet)
+    await supervisor._reconcile(machine.driver, machine.fleet)
     statuses = {row["type"]: row["status"] for row in supervisor.state.conditions}
     assert {statuses[kind] for kind in (*OBSERVED, "Ready", "QuorumAvailable")} == {"Unknown"}
 

@@ -32,7 +32,7 @@ SITUATIONS: dict[str, tuple[dict[str, Any], str, str]] = {
 
 @pytest.mark.parametrize("name", few_of(SITUATIONS, 2))
 async def test_both_homes_give_the_same_reasons(tmp_path: Path, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(FakeProcess, "is_young", False)
+    monkeypatch.setattr(FakeProcess, "started_recently", False)
     happens, kind, reason = SITUATIONS[name]
     machine = OneMachine(tmp_path, declared(resource("World", "aurora", validators={"replicas": 4}, **SPEC)))
     await machine.settle()

@@ -16,7 +16,7 @@ from agentworld_core.messages import Directory
 from agentworld_core.signing import Ed25519Signer, sign
 from agentworld_node.cli.local_worlds import local_worlds, node_url, world_state_for_gateway
 from agentworld_node.keyring import KeyFolder
-from agentworld_node.supervisor.status import ANSWERING
+from agentworld_node.supervisor.status import RESPONSIVE_PHASES
 
 POD_KEY_DIR = Path("/etc/agentworld/keys")
 """The directory in which a validator's pod mounts its keys."""
@@ -32,7 +32,7 @@ async def validator_urls(node: str | None, gateway: str, *, include_unresponsive
         return [await node_url(node)]
     world = await world_state_for_gateway(gateway)
     nodes = [item for item in (() if world is None else world.nodes) if item.kind == "validator" and item.url]
-    return [item.url for item in nodes if include_unresponsive or item.phase in ANSWERING] or [gateway]
+    return [item.url for item in nodes if include_unresponsive or item.phase in RESPONSIVE_PHASES] or [gateway]
 
 
 async def fetch_validator_status(url: str) -> NodeStatus:

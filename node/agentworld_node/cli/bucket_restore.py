@@ -29,7 +29,7 @@ from agentworld_node.cli.output import errors
 from agentworld_node.cli.progress import progress_bar
 from agentworld_node.cli.verification import new_sandbox
 from agentworld_node.supervisor.manifests import documents_in, secret_entries
-from agentworld_node.supervisor.restore import Plan, manifests_of, plan, restore_world
+from agentworld_node.supervisor.restore import RestorePlan, build_restore_manifests, plan_restore, restore_world
 from agentworld_node.util.input_files import read_file
 
 _CREDENTIAL_VARIABLES = {"accessKeyId": "AWS_ACCESS_KEY_ID", "secretAccessKey": "AWS_SECRET_ACCESS_KEY"}
@@ -41,7 +41,7 @@ class RestoreJob:
     """A pending restore: the open bucket, the restore plan, and the manifests and credentials that the user gave."""
 
     source: BucketSource
-    plan: Plan
+    plan: RestorePlan
     store_spec: ObjectStoreSpec
     documents: Sequence[tuple[str, object]]
     credentials: Mapping[str, bytes]
@@ -55,10 +55,10 @@ class RestoreJob:
         if self.store_spec.secret_ref is None:
             raise InvalidField("has no key for the cluster", field="--file", remedy=_CREDENTIALS_REMEDY)
         with progress_bar("verifying") as advance:
-            generated = await manifests_of(
+            generated = await build_restore_manifests(
                 self.source,
                 self.plan,
-                place=self.store_spec,
+                location=self.store_spec,
                 keys=keys,
                 new_keys=new_keys,
                 trusted_genesis=self.genesis_hash,
@@ -91,7 +91,7 @@ class RestoreJob:
                 world_dir,
                 keys=keys,
                 new_keys=new_keys,
-                secrets={**self.plan.reading.secrets, **bucket_secrets},
+                secrets={**self.plan.manifest_set.secrets, **bucket_secrets},
                 trusted_genesis=self.genesis_hash,
                 sandbox=new_sandbox(),
                 progress=advance,
@@ -116,8 +116,8 @@ async def open_restore_job(
         None if identity is None else decode_text(read_file(identity, field="--identity"), field="--identity")
     )
     async with open_bucket(bucket, documents, region=region, genesis_hash=genesis_hash) as (source, store_spec):
-        restore_plan = await plan(source, documents, height=height, identity=identity_text)
-        for warning in restore_plan.copy.ignored:
+        restore_plan = await plan_restore(source, documents, height=height, identity=identity_text)
+        for warning in restore_plan.restore_point.ignored:
             _warn(warning)
         yield RestoreJob(
             source=source,
@@ -152,10 +152,10 @@ async def open_bucket(
         )
 
 
-async def _warn_if_bucket_grew(source: BucketSource, restore_plan: Plan) -> None:
+async def _warn_if_bucket_grew(source: BucketSource, restore_plan: RestorePlan) -> None:
     """Warn if the bucket gained blocks during the restore, which means that the original world is still running."""
     tip = await source.tip()
-    if tip is not None and tip.height > restore_plan.copy.height and not restore_plan.copy.is_past:
+    if tip is not None and tip.height > restore_plan.restore_point.height and not restore_plan.restore_point.is_past:
         _warn(
             f"the bucket has grown to block {tip.height}: the old world still runs. Stop it, and restore again"
             " before you start this one. Two copies that both run make two histories"

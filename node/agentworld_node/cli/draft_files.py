@@ -20,7 +20,7 @@ from agentworld_node.cli.local_worlds import local_worlds
 from agentworld_node.cli.output import console, print_pairs
 from agentworld_node.cli.signing_prompt import print_risks
 from agentworld_node.supervisor.files import locked
-from agentworld_node.supervisor.world_dir import UNSIGNED
+from agentworld_node.supervisor.world_dir import UNSIGNED_DIR
 
 SAME_GENESIS_NOTE = "All parties must use exactly this genesis. A copy that other parties complete has another hash."
 
@@ -34,7 +34,7 @@ def write_draft(path: Path, draft: Draft) -> Draft:
     try:
         path.parent.mkdir(mode=0o700, exist_ok=True)
         # The supervisor also writes to a world's directory of unsigned documents, so we take its lock there.
-        with locked(path.parent) if path.absolute().parent.name == UNSIGNED else contextlib.nullcontext():
+        with locked(path.parent) if path.absolute().parent.name == UNSIGNED_DIR else contextlib.nullcontext():
             stored = _stored_draft(path) if isinstance(draft.document, Genesis) else None
             if stored is not None and stored.is_final and same_document(stored, draft):
                 return stored
@@ -103,7 +103,7 @@ def _describe_next_step(draft: Draft, path: Path, state: str) -> str:
 
 def unsigned_dir(world_dir: Path) -> Path:
     """Return the directory in which a local world stores the drafts that are waiting for signatures."""
-    return world_dir.absolute() / UNSIGNED
+    return world_dir.absolute() / UNSIGNED_DIR
 
 
 def _print_warnings(draft: Draft) -> None:

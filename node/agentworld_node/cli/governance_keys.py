@@ -12,7 +12,7 @@ from agentworld_core.membership.directory import usable_governance
 from agentworld_core.messages import Directory
 from agentworld_core.signing import Ed25519Signer
 from agentworld_node.cli.local_worlds import world_dir_for_gateway
-from agentworld_node.supervisor.world_dir import WorldFolder
+from agentworld_node.supervisor.world_dir import WorldDir
 
 
 async def latest_directory(gateway: str) -> Directory:
@@ -33,7 +33,7 @@ def governance_signers(files: Sequence[Path], gateway: str, directory: Directory
         raise InvalidField("is required: the world behind the gateway does not run here", field="--key", remedy=remedy)
     candidates = [key_files.load(path) for path in files]
     if not candidates and world_dir is not None:
-        candidates = WorldFolder(world_dir).all_signers()
+        candidates = WorldDir(world_dir).all_signers()
     valid_key_ids = [entry.key_id for entry in usable_governance(directory, ())]
     signers = [signer for signer in candidates if signer.key_id in valid_key_ids]
     if not signers:

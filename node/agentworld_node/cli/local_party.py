@@ -27,18 +27,18 @@ from agentworld_core.messages import Genesis
 from agentworld_core.planning.genesis import check_shared_genesis
 from agentworld_core.planning.topology import Topology
 from agentworld_node.cli.local_worlds import default_base_dir, local_worlds, record_world, world_arguments
-from agentworld_node.supervisor.desired import DesiredState, declare
+from agentworld_node.supervisor.desired import DesiredState, merge_manifests
 from agentworld_node.supervisor.files import write_file
-from agentworld_node.supervisor.lockfile import Lock
+from agentworld_node.supervisor.lockfile import SupervisorLock
 from agentworld_node.supervisor.manifests import parse_documents
-from agentworld_node.supervisor.world_dir import EDITABLE, WorldFolder
+from agentworld_node.supervisor.world_dir import EDITABLE_MANIFESTS, WorldDir
 
 
 @dataclass(frozen=True)
 class Party:
     """A party on this machine: its world directory and the desired state from its manifests."""
 
-    world_files: WorldFolder
+    world_files: WorldDir
     declared: DesiredState
 
     @property
@@ -72,7 +72,9 @@ class Party:
         join = {"genesisHash": pinned, "peers": list(dict.fromkeys(peers))}
         manifests = _with_spec_fields(self.declared.manifests(), {"worldId": genesis.world_id}, join)
         self.world_files.save_manifests(manifests)
-        write_file(self.world_files.folder / EDITABLE, yaml.safe_dump_all(manifests, sort_keys=False).encode())
+        write_file(
+            self.world_files.folder / EDITABLE_MANIFESTS, yaml.safe_dump_all(manifests, sort_keys=False).encode()
+        )
 
 
 @contextmanager
@@ -86,14 +88,16 @@ def open_party(name: str | None, data: Path | None, addresses: list[str], *, new
     for address in addresses:
         check_address(address, field="--address")
     world_dir = data or (default_base_dir() / name if name else find_party_dir(new=new))
-    world_files = WorldFolder(world_dir)
+    world_files = WorldDir(world_dir)
     stored, has_genesis = world_files.manifests(), world_files.genesis() is not None
     name = name or _machine_name()
     manifests = stored or [empty_world_manifest(name)]
     if stored and not _desired_state(stored).topology().party:
         raise InvalidField("holds a world of its own", field=str(world_dir), remedy="give the party another name")
     if has_genesis and (new or addresses):
-        remedy = f"go on with `agentworld up {world_arguments(world_dir)}`; its addresses are in {EDITABLE} there"
+        remedy = (
+            f"go on with `agentworld up {world_arguments(world_dir)}`; its addresses are in {EDITABLE_MANIFESTS} there"
+        )
         raise InvalidField("is a party of a world already", field=str(world_dir), remedy=remedy)
     if has_genesis:
         yield Party(world_files, _desired_state(stored))
@@ -104,11 +108,11 @@ def open_party(name: str | None, data: Path | None, addresses: list[str], *, new
         manifests = _with_spec_fields(manifests, nodes, {"addresses": addresses})
     party = Party(world_files, _desired_state(manifests))
     world_files.prepare()
-    lock = Lock(world_files.folder)
+    lock = SupervisorLock(world_files.folder)
     lock.acquire()
     try:
         world_files.save_manifests(manifests)
-        world_files.make_first_keys(party.topology)
+        world_files.create_initial_keys(party.topology)
         record_world(world_dir, "")
         yield party
     finally:
@@ -121,7 +125,7 @@ def find_party_dir(*, new: bool, invited_to: str = "") -> Path:
     With ``new``, only parties without a genesis are considered; failing that, a party that already joined the genesis
     with the hash ``invited_to``. Raises InvalidField if several parties qualify.
     """
-    world_dirs = [WorldFolder(world.folder) for world in local_worlds()]
+    world_dirs = [WorldDir(world.folder) for world in local_worlds()]
     worlds = [
         (world_files, world_files.genesis())
         for world_files in world_dirs
@@ -167,5 +171,5 @@ def _with_spec_fields(
 
 
 def _desired_state(manifests: list[dict[str, Any]]) -> DesiredState:
-    parsed = parse_documents(("the party", item) for item in manifests).given
-    return declare(None, parsed, settled=False, signing_keys={})[0]
+    parsed = parse_documents(("the party", item) for item in manifests).manifests
+    return merge_manifests(None, parsed, has_genesis=False, signing_keys={})[0]

@@ -24,7 +24,7 @@ from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, 
 from agentworld_core.ids import check_id, is_id
 
 if TYPE_CHECKING:
-    from agentworld_node.supervisor.manifests import Reading
+    from agentworld_node.supervisor.manifests import ManifestSet
     from agentworld_node.supervisor.status import WorldState
 
 DATA_VARIABLE = "AGENTWORLD_DATA"
@@ -37,7 +37,7 @@ def default_base_dir() -> Path:
     return user_data_dir()
 
 
-def default_world_dir(reading: Reading) -> Path:
+def default_world_dir(reading: ManifestSet) -> Path:
     """Return the default directory of the World that manifests refer to.
 
     Raises InvalidField unless they refer to exactly one World.
@@ -45,7 +45,8 @@ def default_world_dir(reading: Reading) -> Path:
     from agentworld_core.manifests.resources import World
 
     names = dict.fromkeys(
-        item.resource.name if isinstance(item.resource, World) else item.resource.spec.world for item in reading.given
+        item.resource.name if isinstance(item.resource, World) else item.resource.spec.world
+        for item in reading.manifests
     )
     if len(names) != 1:
         raise InvalidField("name the folder of the world", field="--data", remedy="or give manifests of one World")

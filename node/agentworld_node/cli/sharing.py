@@ -10,17 +10,17 @@ from agentworld_node.cli.output import console
 from agentworld_node.cli.world_view import print_links
 from agentworld_node.supervisor.client import ControlClient
 from agentworld_node.supervisor.lockfile import running_supervisor
-from agentworld_node.supervisor.share_links import Wish
+from agentworld_node.supervisor.share_links import ShareRequest
 
 AT_VARIABLE = "AGENTWORLD_SHARE_AT"
 
 
-def default_share_request() -> Wish:
+def default_share_request() -> ShareRequest:
     """Return the request that ``--share`` sends, which takes the address from AGENTWORLD_SHARE_AT."""
-    return Wish(at=os.environ.get(AT_VARIABLE, ""))
+    return ShareRequest(at=os.environ.get(AT_VARIABLE, ""))
 
 
-async def share_world(world_dir: Path, request: Wish | None = None) -> Answer:
+async def share_world(world_dir: Path, request: ShareRequest | None = None) -> Answer:
     """Send a share request to a running world's supervisor, and return the links as a command result."""
     links = await ControlClient(running_supervisor(world_dir)).share(request or default_share_request())
     return Answer({"shared": links}, lambda: print_links(links) if links else console.print("the world is not shared"))

@@ -27,7 +27,7 @@ from agentworld_node.cli.directory_diff import diff_directories
 from agentworld_node.cli.formats import Output
 from agentworld_node.cli.local_worlds import local_worlds
 from agentworld_node.cli.output import console, errors, print_rows, value_text
-from agentworld_node.supervisor.world_dir import WorldFolder
+from agentworld_node.supervisor.world_dir import WorldDir
 
 
 def own_directory(world_id: str, signer_key_ids: Collection[str] = ()) -> Directory | None:
@@ -39,7 +39,7 @@ def own_directory(world_id: str, signer_key_ids: Collection[str] = ()) -> Direct
     directories: list[Directory] = []
     genesis_hashes: set[str] = set()
     for world in local_worlds():
-        world_files = WorldFolder(world.folder)
+        world_files = WorldDir(world.folder)
         try:
             genesis = world_files.genesis()
         except InvalidField as error:

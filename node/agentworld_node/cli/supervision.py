@@ -7,8 +7,8 @@ import logging.handlers
 from pathlib import Path
 
 from agentworld_node.storage.format_v1 import migration_notice, needs_migration
-from agentworld_node.supervisor.lockfile import Lock
-from agentworld_node.supervisor.world_dir import WorldFolder
+from agentworld_node.supervisor.lockfile import SupervisorLock
+from agentworld_node.supervisor.world_dir import WorldDir
 from agentworld_node.util.logs import LogFormatter
 
 MAX_LOG_BYTES = 8 * 1024 * 1024
@@ -30,9 +30,9 @@ def migration_notices(world_dir: Path) -> list[str]:
 
 def clear_world(world_dir: Path) -> list[str]:
     """Delete the blocks and keys of a stopped world, and return the names of the unrelated files that remain."""
-    lock = Lock(world_dir)
+    lock = SupervisorLock(world_dir)
     lock.acquire()
     try:
-        return WorldFolder(world_dir).clear()
+        return WorldDir(world_dir).clear()
     finally:
         lock.release()

@@ -30,8 +30,8 @@ from agentworld_node.cli.local_worlds import (
     world_dir_by_name,
 )
 from agentworld_node.cli.output import errors
-from agentworld_node.supervisor.manifests import Reading, parse_documents, read_manifests
-from agentworld_node.supervisor.world_dir import WorldFolder
+from agentworld_node.supervisor.manifests import ManifestSet, parse_documents, read_manifests
+from agentworld_node.supervisor.world_dir import WorldDir
 
 DEFAULT_NAME = "aurora"
 MANIFEST_FILE = "world.yaml"
@@ -62,7 +62,7 @@ class WorldChoice:
 
     folder: Path
     files: tuple[Path, ...] = ()
-    reading: Reading = dataclasses.field(default_factory=lambda: Reading((), ()))
+    reading: ManifestSet = dataclasses.field(default_factory=lambda: ManifestSet((), ()))
 
     @property
     def project(self) -> str:
@@ -70,9 +70,9 @@ class WorldChoice:
 
         For a new default world this is the current directory. It is empty if no manifest file is involved.
         """
-        if self.reading.given and not self.files:
+        if self.reading.manifests and not self.files:
             return str(Path.cwd())
-        sources = [item.source for item in self.reading.given if isinstance(item.resource, World)]
+        sources = [item.source for item in self.reading.manifests if isinstance(item.resource, World)]
         if self.files and sources and Path(sources[0]).exists():
             return str(Path(sources[0]).resolve().parent)
         return ""
@@ -107,7 +107,7 @@ def choose_from_manifests(files: Sequence[Path], data: Path | None) -> WorldChoi
     return WorldChoice(data or default_world_dir(reading), tuple(files), reading)
 
 
-def minimal_manifests(name: str = DEFAULT_NAME, **spec: Any) -> Reading:
+def minimal_manifests(name: str = DEFAULT_NAME, **spec: Any) -> ManifestSet:
     """Return the parsed manifests that ``agentworld init`` would write, with ``spec`` merged into the World's spec."""
     documents = list(yaml.safe_load_all(TEMPLATE.format(name=name)))
     documents[0]["spec"].update(spec)
@@ -145,9 +145,9 @@ def check_project(choice: WorldChoice, *, ask: bool) -> None:
 
 def store_secrets(choice: WorldChoice) -> list[str]:
     """Store the Secrets that the selected World refers to, and return a notice for each one that is missing."""
-    world_files, reading = WorldFolder(choice.folder), choice.reading
-    worlds = [item.resource for item in reading.given if isinstance(item.resource, World)]
-    return [line for world in worlds for line in world_files.keep_secrets(reading.secrets, world.spec.secrets)]
+    world_files, reading = WorldDir(choice.folder), choice.reading
+    worlds = [item.resource for item in reading.manifests if isinstance(item.resource, World)]
+    return [line for world in worlds for line in world_files.save_secrets(reading.secrets, world.spec.secrets)]
 
 
 def _choose_by_name(name: str, files: Sequence[Path], data: Path | None) -> WorldChoice:

@@ -20,7 +20,7 @@ from agentworld_node.cli.formats import print_json
 from agentworld_node.cli.output import console, print_pairs, rows_text
 from agentworld_node.config_files import read_peers
 from agentworld_node.supervisor import interfaces
-from agentworld_node.supervisor.status import ANSWERING, WorldState, differences
+from agentworld_node.supervisor.status import RESPONSIVE_PHASES, WorldState, describe_changes
 from agentworld_node.util.logs import local_time
 
 HEARTBEAT_SECONDS = 10.0
@@ -65,7 +65,7 @@ class LiveView:
         """Redraw the display with a new state."""
         if self._last is not None:
             now = time.strftime("%H:%M:%S")
-            self._events += [f"{now} {line}" for line in differences(self._last, state)]
+            self._events += [f"{now} {line}" for line in describe_changes(self._last, state)]
             del self._events[:-MAX_SHOWN_EVENTS]
         self._last = state
         self._live.update(_Wrapped(Group(world_table(state), *(Text(line, style="dim") for line in self._events))))
@@ -82,7 +82,7 @@ class PlainView:
 
     def show(self, state: WorldState) -> None:
         """Write the changes since the previous state, and the summary line if it is due."""
-        lines = differences(self._last or _without_problems(state), state)
+        lines = describe_changes(self._last or _without_problems(state), state)
         for line in lines:
             self._write(_with_timestamp(line))
         self._last = state
@@ -213,7 +213,7 @@ def observe_command(state: WorldState) -> str:
     """Return the ``agentworld observe`` command line for a world, or an empty string if no node has an address yet."""
     file = Path(state.data) / PEERS_FILE
     peers = read_peers(file, own="") if file.exists() else ()
-    answering = [node.node_id for node in state.nodes if node.phase in ANSWERING]
+    answering = [node.node_id for node in state.nodes if node.phase in RESPONSIVE_PHASES]
     peer = min(peers, key=lambda peer: peer.node_id not in answering, default=None)
     world_options = ("--world", state.world_id, "--genesis-hash", state.genesis_hash)
     return shlex.join(["agentworld", "observe", *world_options, "--peer", peer.addresses[0]]) if peer else ""

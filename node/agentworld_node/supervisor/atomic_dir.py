@@ -13,7 +13,7 @@ from agentworld_node.storage.filesystem import LOCAL_FILES, sync_tree, take_lock
 
 
 @contextmanager
-def new_folder(folder: Path, *, keep: str = "") -> Iterator[Path]:
+def create_dir_atomically(folder: Path, *, keep: str = "") -> Iterator[Path]:
     """Yield a hidden temporary directory, and rename it to ``folder`` on success or delete it on failure.
 
     The entry named ``keep`` survives a failure or a kill, so that the next attempt can resume its work. Raise

@@ -14,23 +14,23 @@ from agentworld_core.messages import KeyEntry
 from agentworld_core.planning.topology import NodePlan, Topology
 from agentworld_core.signing import Ed25519Signer
 from agentworld_node.supervisor.status_poller import StatusPoller
-from agentworld_node.supervisor.world_dir import WorldFolder
+from agentworld_node.supervisor.world_dir import WorldDir
 
 log = logging.getLogger(__name__)
 
 
-class MachineHome:
+class LocalBackend:
     """Gives the membership reconciler access to the keys and documents in a world directory, and to the local nodes.
 
     It implements ``agentworld_control.backend.Backend``. One instance serves one reconcile.
     """
 
-    def __init__(self, folder: WorldFolder, poller: StatusPoller, topology: Topology):
-        self._folder = folder
-        self.ring = folder.ring
-        self.signers = folder.signers
-        self.signed = folder.signed
-        self._unsigned = folder.unsigned()
+    def __init__(self, world_dir: WorldDir, poller: StatusPoller, topology: Topology):
+        self._world_dir = world_dir
+        self.ring = world_dir.ring
+        self.signers = world_dir.signers
+        self.signed = world_dir.signed
+        self._unsigned = world_dir.unsigned()
         self._poller = poller
         self._node_ids = {node.name: node.node_id for node in topology.nodes}
 
@@ -40,37 +40,37 @@ class MachineHome:
         Raise InvalidField, naming the lost file, if there is no copy or if the key does not belong to a validator.
         """
         node_id = self._node_ids.get(key.spec.validator, "")
-        if node_id and self._folder.recover_keys(key.name, node_id, [entry.key_id for entry in trusted]):
+        if node_id and self._world_dir.recover_keys(key.name, node_id, [entry.key_id for entry in trusted]):
             log.warning("the keys of %s were gone, and come back from the folder of %s", key.name, node_id)
             return
-        lost = self._folder.lost_key(key.name, trusted[0].generation)
+        lost_path = self._world_dir.lost_key_path(key.name, trusted[0].generation)
         remedy = "put a copy of it back. Until then the world goes on, and its members and keys stay"
         if node_id:
             remedy = f"put a copy of it back. {node_id} gets another key if enough others can vote"
-        raise InvalidField(f"{lost} is gone", remedy=remedy)
+        raise InvalidField(f"{lost_path} is gone", remedy=remedy)
 
     async def make_key(self, key: MembershipKey, generation: int) -> None:
         """Create the private key of a generation, or only record the public key if the private key is held offline."""
         if key.spec.public_key:
-            self._folder.note_public_key(key.name, generation, key.spec.public_key, asked=key.spec.generation)
+            self._world_dir.record_public_key(key.name, generation, key.spec.public_key, asked=key.spec.generation)
         else:
-            self._folder.make_key(key.name, generation, asked=key.spec.generation)
+            self._world_dir.make_key(key.name, generation, asked=key.spec.generation)
 
     async def save_rotation(self, key: str, progress: RotationProgress, active_key_id: str) -> None:
         """Store the progress of a MembershipKey's rotation, and the ID of the key that it currently signs with."""
-        self._folder.save_rotation(key, progress, active_key_id)
+        self._world_dir.save_rotation(key, progress, active_key_id)
 
     async def write_key_folder(self, node: NodePlan, signers: Mapping[int, Ed25519Signer], active_key_id: str) -> None:
         """Write these private keys to a validator's key directory, and mark the one that the validator signs with."""
-        self._folder.write_key_folder(node.node_id, signers, active_key_id)
+        self._world_dir.write_key_folder(node.node_id, signers, active_key_id)
 
     async def destroy_keys(self, key: str, key_ids: Collection[str]) -> None:
         """Delete the given private keys of a MembershipKey. Their public keys stay in the key ring."""
-        self._folder.destroy_keys(key, key_ids)
+        self._world_dir.destroy_keys(key, key_ids)
 
     async def store(self, signed: SignedDocuments) -> None:
         """Store the signed revocations and the pending membership directory."""
-        self._folder.save_signed(signed)
+        self._world_dir.save_signed(signed)
 
     def unsigned(self) -> Mapping[str, bytes]:
         """Return the drafts that were waiting for signatures when this reconcile started, by file name."""
@@ -78,7 +78,7 @@ class MachineHome:
 
     async def save_unsigned(self, files: Mapping[str, bytes]) -> None:
         """Replace the stored drafts with ``files``, except for files that have changed since this reconcile started."""
-        self._folder.save_unsigned(files, before=self._unsigned)
+        self._world_dir.save_unsigned(files, before=self._unsigned)
 
     def client(self, node: str) -> GatewayClient:
         """Return an API client for the node with this resource name, which must have been polled."""

@@ -9,15 +9,15 @@ from typing import Any
 import aiohttp
 
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable
-from agentworld_node.supervisor.desired import Applied, Outcome
+from agentworld_node.supervisor.desired import ApplyResult, Outcome
 from agentworld_node.supervisor.lockfile import (
     SupervisorRecord,
 )
-from agentworld_node.supervisor.manifests import Complaint, Given, RefusedManifests
-from agentworld_node.supervisor.share_links import Wish
+from agentworld_node.supervisor.manifests import Complaint, LoadedManifest, RefusedManifests
+from agentworld_node.supervisor.share_links import ShareRequest
 from agentworld_node.supervisor.status import WorldState
 
-REQUEST_SECONDS = 30.0
+REQUEST_TIMEOUT_SECONDS = 30.0
 
 
 class ControlClient:
@@ -34,25 +34,25 @@ class ControlClient:
         """Return the current status of the world."""
         return WorldState.from_dict(await self._request("GET", "/v1/world"))
 
-    async def apply(self, given: Sequence[Given], *, dry_run: bool = False) -> Applied:
+    async def apply(self, manifests: Sequence[LoadedManifest], *, dry_run: bool = False) -> ApplyResult:
         """Apply manifests to the running world, or only validate them with ``dry_run``, and return the outcome of each.
 
         If any of them is invalid, raise RefusedManifests; none is applied then.
         """
-        documents = [{"source": item.source, "manifest": item.manifest} for item in given]
-        answer = await self._request("POST", "/v1/apply", {"documents": documents, "dry_run": dry_run})
-        return Applied(tuple(Outcome(**item) for item in answer["outcomes"]), tuple(answer["notices"]))
+        documents = [{"source": item.source, "manifest": item.manifest} for item in manifests]
+        response = await self._request("POST", "/v1/apply", {"documents": documents, "dry_run": dry_run})
+        return ApplyResult(tuple(Outcome(**item) for item in response["outcomes"]), tuple(response["notices"]))
 
-    async def time(self, wish: dict[str, Any]) -> dict[str, Any]:
+    async def time(self, request: dict[str, Any]) -> dict[str, Any]:
         """Send a request to pause, step, run or change the speed of the world, and return the resulting time state.
 
         ``TimeController.change`` describes the request.
         """
-        return await self._request("POST", "/v1/time", wish)
+        return await self._request("POST", "/v1/time", request)
 
-    async def share(self, wish: Wish) -> dict[str, str]:
+    async def share(self, request: ShareRequest) -> dict[str, str]:
         """Start, change or stop sharing the world with guests, and return its share links."""
-        return await self._request("POST", "/v1/share", dataclasses.asdict(wish))
+        return await self._request("POST", "/v1/share", dataclasses.asdict(request))
 
     async def stop(self) -> None:
         """Ask the supervisor to stop all nodes and exit. This returns before the shutdown is complete."""
@@ -60,25 +60,25 @@ class ControlClient:
 
     async def _request(self, method: str, path: str, body: dict[str, Any] | None = None) -> dict[str, Any]:
         headers = {"Authorization": f"Bearer {self._record.token}"}
-        timeout = aiohttp.ClientTimeout(total=REQUEST_SECONDS)
+        timeout = aiohttp.ClientTimeout(total=REQUEST_TIMEOUT_SECONDS)
         url = self._record.url + path
         try:
             async with (
                 aiohttp.ClientSession(timeout=timeout, headers=headers) as session,
-                session.request(method, url, json=body) as answer,
+                session.request(method, url, json=body) as response,
             ):
-                document = await answer.json()
+                document = await response.json()
         except (aiohttp.ClientError, TimeoutError, ValueError) as error:
             raise NotAvailable(f"the supervisor at {self._record.url} does not answer: {error}") from error
         if "error" in document:
-            raise _error(document["error"])
+            raise _parse_error(document["error"])
         return dict(document)
 
 
-def _error(fields: dict[str, Any]) -> AgentWorldError:
+def _parse_error(fields: dict[str, Any]) -> AgentWorldError:
     """Rebuild an exception from the JSON body of an error response."""
     if "complaints" in fields:
-        complaints = [Complaint(item["source"], item["object"], _error(item)) for item in fields["complaints"]]
+        complaints = [Complaint(item["source"], item["object"], _parse_error(item)) for item in fields["complaints"]]
         return RefusedManifests(complaints)
     return InvalidField(
         str(fields.get("message")), field=fields.get("field"), value=fields.get("value"), remedy=fields.get("remedy")

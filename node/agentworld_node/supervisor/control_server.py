@@ -19,12 +19,12 @@ from aiohttp import web
 from agentworld_core.errors import InvalidField, Unauthorized
 from agentworld_node.api.limits import create_server_logger
 from agentworld_node.api.requests import Handler, errors_as_json, parse_json_body
-from agentworld_node.supervisor.desired import Applied
-from agentworld_node.supervisor.manifests import Given, parse_documents
+from agentworld_node.supervisor.desired import ApplyResult
+from agentworld_node.supervisor.manifests import LoadedManifest, parse_documents
 from agentworld_node.supervisor.ports import LOOPBACK
-from agentworld_node.supervisor.share_links import Wish
+from agentworld_node.supervisor.share_links import ShareRequest
 from agentworld_node.supervisor.status import WorldState
-from agentworld_node.supervisor.time_control import TimeKeeper
+from agentworld_node.supervisor.time_control import TimeController
 from agentworld_node.util.yaml_documents import MAX_VALUES
 
 log = logging.getLogger(__name__)
@@ -36,13 +36,13 @@ class Controllable(Protocol):
     """The part of the supervisor that its control endpoint uses."""
 
     state: WorldState
-    time: TimeKeeper
+    time: TimeController
 
-    def apply(self, given: Sequence[Given], *, dry_run: bool = False) -> Applied:
+    def apply(self, manifests: Sequence[LoadedManifest], *, dry_run: bool = False) -> ApplyResult:
         """Merge manifests into the desired state, or only validate them if ``dry_run`` is true."""
         ...
 
-    async def share(self, wish: Wish) -> None:
+    async def share(self, request: ShareRequest) -> None:
         """Start, change or stop sharing the world with guests."""
         ...
 
@@ -65,17 +65,17 @@ class ControlServer:
         """Start listening on a free loopback port, unless the server is already running, and return its URL."""
         if self._runner is not None:
             return f"http://{LOOPBACK}:{self._runner.addresses[0][1]}"
-        app = web.Application(middlewares=[errors_as_json, self._guard], client_max_size=MAX_BODY_BYTES)
+        app = web.Application(middlewares=[errors_as_json, self._authenticate], client_max_size=MAX_BODY_BYTES)
         app.add_routes(
             [
-                web.get("/v1/world", self._world),
-                web.post("/v1/apply", self._apply),
-                web.post("/v1/time", self._time),
-                web.post("/v1/share", self._share),
-                web.post("/v1/stop", self._stop),
+                web.get("/v1/world", self._handle_world),
+                web.post("/v1/apply", self._handle_apply),
+                web.post("/v1/time", self._handle_time),
+                web.post("/v1/share", self._handle_share),
+                web.post("/v1/stop", self._handle_stop),
             ]
         )
-        app.on_response_prepare.append(self._let_page_read)
+        app.on_response_prepare.append(self._add_cors_header)
         self._runner = web.AppRunner(app, access_log=None, logger=create_server_logger(), shutdown_timeout=2)
         await self._runner.setup()
         await web.TCPSite(self._runner, LOOPBACK, 0).start()
@@ -87,17 +87,17 @@ class ControlServer:
             await self._runner.cleanup()
 
     @web.middleware
-    async def _guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+    async def _authenticate(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Raise Unauthorized unless the request has the bearer token or is a time control request from the world's
         page.
         """
-        given = request.headers.get("Authorization", "").removeprefix("Bearer ")
-        has_token = hmac.compare_digest(given.encode(errors="surrogateescape"), self.token.encode())
-        if not has_token and not self._is_of_page(request):
+        token = request.headers.get("Authorization", "").removeprefix("Bearer ")
+        has_token = hmac.compare_digest(token.encode(errors="surrogateescape"), self.token.encode())
+        if not has_token and not self._is_page_request(request):
             raise Unauthorized("the token is missing or wrong", remedy="use the one in supervisor.json")
         return await handler(request)
 
-    def _is_of_page(self, request: web.Request) -> bool:
+    def _is_page_request(self, request: web.Request) -> bool:
         """Return whether this is a time control request from the world's own web page, in a browser on this machine.
 
         No other site can make a browser send the gateway's origin. A remote user who reaches the gateway through a
@@ -108,42 +108,45 @@ class ControlServer:
         gateway = self._supervisor.state.gateway.removesuffix(":80")
         return bool(gateway) and request.headers.get("Origin") in (gateway, gateway.replace(LOOPBACK, "localhost"))
 
-    async def _let_page_read(self, request: web.Request, response: web.StreamResponse) -> None:
+    async def _add_cors_header(self, request: web.Request, response: web.StreamResponse) -> None:
         """Add the CORS header that lets the world's web page read the response to its time control request."""
-        if self._is_of_page(request):
+        if self._is_page_request(request):
             response.headers["Access-Control-Allow-Origin"] = request.headers["Origin"]
 
-    async def _time(self, request: web.Request) -> web.Response:
-        wish = parse_json_body(await request.read())
-        if wish and self._supervisor.state.party:
+    async def _handle_time(self, request: web.Request) -> web.Response:
+        body = parse_json_body(await request.read())
+        if body and self._supervisor.state.party:
             raise InvalidField(
                 "no party holds the time of a shared world", remedy="`agentworld fork` makes one of your own"
             )
-        return web.json_response(await self._supervisor.time.change(wish, self._supervisor.state.gateway))
+        return web.json_response(await self._supervisor.time.change(body, self._supervisor.state.gateway))
 
-    async def _world(self, _request: web.Request) -> web.Response:
+    async def _handle_world(self, _request: web.Request) -> web.Response:
         return web.json_response(dataclasses.asdict(self._supervisor.state))
 
-    async def _apply(self, request: web.Request) -> web.Response:
-        documents, dry_run = _read_request(parse_json_body(await request.read(), max_containers=MAX_VALUES))
-        reading = parse_documents(documents)
-        applied = self._supervisor.apply(reading.given, dry_run=dry_run)
-        return web.json_response(dataclasses.asdict(applied) | {"notices": [*reading.notices, *applied.notices]})
+    async def _handle_apply(self, request: web.Request) -> web.Response:
+        documents, dry_run = _parse_apply_request(parse_json_body(await request.read(), max_containers=MAX_VALUES))
+        manifest_set = parse_documents(documents)
+        applied = self._supervisor.apply(manifest_set.manifests, dry_run=dry_run)
+        return web.json_response(dataclasses.asdict(applied) | {"notices": [*manifest_set.notices, *applied.notices]})
 
-    async def _share(self, request: web.Request) -> web.Response:
-        body, kinds = parse_json_body(await request.read()), {name: type(item) for name, item in vars(Wish()).items()}
-        if not isinstance(body, dict) or any(type(item) is not kinds.get(name) for name, item in body.items()):
+    async def _handle_share(self, request: web.Request) -> web.Response:
+        body, field_types = (
+            parse_json_body(await request.read()),
+            {name: type(item) for name, item in vars(ShareRequest()).items()},
+        )
+        if not isinstance(body, dict) or any(type(item) is not field_types.get(name) for name, item in body.items()):
             raise InvalidField("must have the texts at and public, and the flags renew and off", field="body")
-        await self._supervisor.share(Wish(**body))
+        await self._supervisor.share(ShareRequest(**body))
         return web.json_response(self._supervisor.state.shared)
 
-    async def _stop(self, _request: web.Request) -> web.Response:
+    async def _handle_stop(self, _request: web.Request) -> web.Response:
         log.info("asked to stop")
         self._supervisor.stop()
         return web.json_response({"status": "stopping"}, status=202)
 
 
-def _read_request(body: object) -> tuple[list[tuple[str, object]], bool]:
+def _parse_apply_request(body: object) -> tuple[list[tuple[str, object]], bool]:
     """Validate the body of an apply request, and return its (source, manifest) pairs and its dry-run flag."""
     if not isinstance(body, dict):
         raise InvalidField("must be an object", field="body", value=body)

@@ -22,7 +22,7 @@ from agentworld_core.messages import MAX_REVOKED, Directory
 from agentworld_core.planning.immutable_fields import check_change
 from agentworld_core.planning.membership import FORCE_REMOVE, explain_too_many_leaving, is_removal_forced
 from agentworld_core.planning.topology import IMPLIED_LABEL, WORLD_LABEL, Topology, plan_world, reserved_name_error
-from agentworld_node.supervisor.manifests import Complaint, Given, RefusedManifests
+from agentworld_node.supervisor.manifests import Complaint, LoadedManifest, RefusedManifests
 
 CREATED, CONFIGURED, UNCHANGED = "created", "configured", "unchanged"
 
@@ -31,7 +31,7 @@ CREATED, CONFIGURED, UNCHANGED = "created", "configured", "unchanged"
 class DesiredState:
     """All manifests of one world: exactly one World, and any Validators and MembershipKeys."""
 
-    items: tuple[Given, ...]
+    items: tuple[LoadedManifest, ...]
 
     def manifests(self) -> list[dict[str, Any]]:
         """Return the manifests as the plain dictionaries that the user provided, for storing."""
@@ -59,8 +59,12 @@ class DesiredState:
         declared nor within the replica count is left over from a scale-down, and is planned as leaving.
         """
         declared = [validator.spec.validator_id for validator in self.validators]
-        wanted = [f"{self.world.name}-{number}" for number in range(self.world.spec.validators.replicas)]
-        surplus = [_surplus(self.world, name) for name in existing if name not in declared and name not in wanted]
+        replica_ids = [f"{self.world.name}-{number}" for number in range(self.world.spec.validators.replicas)]
+        surplus = [
+            _surplus_validator(self.world, name)
+            for name in existing
+            if name not in declared and name not in replica_ids
+        ]
         return plan_world(self.world, [*self.validators, *surplus], self.keys)
 
 
@@ -74,18 +78,18 @@ class Outcome:
 
 
 @dataclass(frozen=True)
-class Applied:
+class ApplyResult:
     """The result of applying manifests: one outcome for each object, and warnings to show to the user."""
 
     outcomes: tuple[Outcome, ...]
     notices: tuple[str, ...]
 
 
-def declare(
+def merge_manifests(
     current: DesiredState | None,
-    given: Sequence[Given],
+    manifests: Sequence[LoadedManifest],
     *,
-    settled: bool,
+    has_genesis: bool,
     signing_keys: Mapping[str, str],
     directory: Directory | None = None,
     unknown_key_ids: Collection[str] = (),
@@ -99,17 +103,19 @@ def declare(
     - ``directory`` is its membership directory, against which the removal of validators is checked.
     - ``unknown_key_ids`` are the revoked key IDs that match no key, and may therefore be removed from ``spec.revoked``.
     """
-    check_installed(given)
+    check_installed(manifests)
     complaints: list[Complaint] = []
     merged = {item.identity: item for item in (current.items if current else ())}
     outcomes = []
-    for item in given:
-        before = merged.get(item.identity)
-        if before is not None:
-            violations = check_change(before.resource, item.resource, settled=settled, unknown_key_ids=unknown_key_ids)
+    for item in manifests:
+        previous = merged.get(item.identity)
+        if previous is not None:
+            violations = check_change(
+                previous.resource, item.resource, settled=has_genesis, unknown_key_ids=unknown_key_ids
+            )
             complaints += [Complaint(item.source, str(item), violation) for violation in violations]
         complaints += _check_times(item)
-        change = CREATED if before is None else UNCHANGED if before == item else CONFIGURED
+        change = CREATED if previous is None else UNCHANGED if previous == item else CONFIGURED
         outcomes.append(Outcome(*item.identity, change))
         merged[item.identity] = item
     complaints += _check_revoked(current, merged.values())
@@ -125,14 +131,16 @@ def declare(
     return declared, outcomes
 
 
-def check_installed(given: Sequence[Given]) -> None:
+def check_installed(manifests: Sequence[LoadedManifest]) -> None:
     """Raise RefusedManifests if a World enables libp2p and the libp2p package is not installed."""
-    for item in given:
-        if isinstance(item.resource, World) and item.resource.spec.network.libp2p and (says := libp2p_notice()):
-            raise RefusedManifests([Complaint(item.source, str(item), InvalidField(says, field="spec.network.libp2p"))])
+    for item in manifests:
+        if isinstance(item.resource, World) and item.resource.spec.network.libp2p and (notice := libp2p_notice()):
+            raise RefusedManifests(
+                [Complaint(item.source, str(item), InvalidField(notice, field="spec.network.libp2p"))]
+            )
 
 
-def _check_times(item: Given) -> list[Complaint]:
+def _check_times(item: LoadedManifest) -> list[Complaint]:
     """Return a complaint for each invalid timestamp in the ``spec.revoked`` of a MembershipKey."""
     if not isinstance(item.resource, MembershipKey):
         return []
@@ -145,27 +153,27 @@ def _check_times(item: Given) -> list[Complaint]:
     return complaints
 
 
-def _check_revoked(before: DesiredState | None, items: Iterable[Given]) -> list[Complaint]:
+def _check_revoked(before: DesiredState | None, items: Iterable[LoadedManifest]) -> list[Complaint]:
     """Return a complaint if the manifests revoke more keys than a membership directory can hold.
 
     This must be caught before they are applied, because a revocation cannot be withdrawn.
     """
-    known = {entry.key_id for key in (before.keys if before else ()) for entry in key.spec.revoked}
-    revoked = set(known)
+    already_revoked = {entry.key_id for key in (before.keys if before else ()) for entry in key.spec.revoked}
+    revoked = set(already_revoked)
     for item in items:
         if isinstance(item.resource, MembershipKey):
             revoked |= {entry.key_id for entry in item.resource.spec.revoked}
-        if len(revoked) > max(MAX_REVOKED, len(known)):
-            refused = InvalidField(
+        if len(revoked) > max(MAX_REVOKED, len(already_revoked)):
+            error = InvalidField(
                 f"would revoke more than {MAX_REVOKED} keys in all, and no directory holds more",
                 field="spec.revoked",
-                remedy=f"{max(0, MAX_REVOKED - len(known))} are left; name only keys that this world has had",
+                remedy=f"{max(0, MAX_REVOKED - len(already_revoked))} are left; name only keys that this world has had",
             )
-            return [Complaint(item.source, str(item), refused)]
+            return [Complaint(item.source, str(item), error)]
     return []
 
 
-def _check_worlds(items: list[Given]) -> list[Complaint]:
+def _check_worlds(items: list[LoadedManifest]) -> list[Complaint]:
     """Return complaints unless there is exactly one World and all other resources refer to it."""
     worlds = [item for item in items if isinstance(item.resource, World)]
     if not worlds:
@@ -173,13 +181,13 @@ def _check_worlds(items: list[Given]) -> list[Complaint]:
         return [Complaint("", "", missing)]
     complaints = []
     for extra in worlds[1:]:
-        one = InvalidField(
+        second_world = InvalidField(
             f"one supervisor runs one World, and this one runs {worlds[0].resource.name}",
             field="metadata.name",
             value=extra.resource.name,
             remedy="run another `agentworld up` for it, with a --data folder and a --port of its own",
         )
-        complaints.append(Complaint(extra.source, str(extra), one))
+        complaints.append(Complaint(extra.source, str(extra), second_world))
     name = worlds[0].resource.name
     for item in items:
         if not isinstance(item.resource, World) and item.resource.spec.world != name:
@@ -208,16 +216,16 @@ def _check_plan(declared: DesiredState, signing_keys: Mapping[str, str]) -> list
     if complaints:
         return complaints
     for node in topology.members:
-        used = signing_keys.get(node.name, node.key)
-        if used != node.key:
+        signing_key = signing_keys.get(node.name, node.key)
+        if signing_key != node.key:
             source = next((item.source for item in declared.items if item.identity == ("MembershipKey", node.key)), "")
-            other = InvalidField(
-                f"Validator {node.name} has signed with the keys of MembershipKey {used} from the start",
+            error = InvalidField(
+                f"Validator {node.name} has signed with the keys of MembershipKey {signing_key} from the start",
                 field="metadata.name",
                 value=node.key,
-                remedy=f"name the MembershipKey {used}, and raise its generation to rotate",
+                remedy=f"name the MembershipKey {signing_key}, and raise its generation to rotate",
             )
-            complaints.append(Complaint(source, f"MembershipKey {node.key}", other))
+            complaints.append(Complaint(source, f"MembershipKey {node.key}", error))
     return complaints
 
 
@@ -230,30 +238,30 @@ def _check_leaving(before: DesiredState | None, after: DesiredState, directory: 
         return []  # in a shared world, the other parties decide
     members = [member.member_id for member in directory.members]
     topology = after.topology(members)
-    leaving = _absent(members, topology)
-    left = [] if before is None else _absent(members, before.topology(members))
-    if set(leaving) <= set(left) or is_removal_forced(topology):
+    leaving = _leaving_members(members, topology)
+    already_leaving = [] if before is None else _leaving_members(members, before.topology(members))
+    if set(leaving) <= set(already_leaving) or is_removal_forced(topology):
         return []
-    why = explain_too_many_leaving(directory, leaving)
-    if why is None:
+    reason = explain_too_many_leaving(directory, leaving)
+    if reason is None:
         return []
     world = next(item for item in after.items if isinstance(item.resource, World))
-    refused = InvalidField(
-        f"{', '.join(leaving)} may not leave: {why}",
+    error = InvalidField(
+        f"{', '.join(leaving)} may not leave: {reason}",
         field="spec.validators.replicas",
         value=after.world.spec.validators.replicas,
         remedy=f'the annotation {FORCE_REMOVE}: "true" of the World forces it',
     )
-    return [Complaint(world.source, str(world), refused)]
+    return [Complaint(world.source, str(world), error)]
 
 
-def _absent(members: Iterable[str], topology: Topology) -> list[str]:
+def _leaving_members(members: Iterable[str], topology: Topology) -> list[str]:
     """Return the IDs of the members that the topology no longer plans as members."""
     staying = {node.node_id for node in topology.members}
     return [name for name in members if name not in staying]
 
 
-def _surplus(world: World, name: str) -> Validator:
+def _surplus_validator(world: World, name: str) -> Validator:
     """Build the implied Validator for a former replica, so that the planner treats it as leaving."""
     metadata = Metadata(name=name, labels={IMPLIED_LABEL: "true", WORLD_LABEL: world.name})
     return Validator(metadata=metadata, spec=ValidatorSpec(world=world.name, validator_id=name))
@@ -261,7 +269,7 @@ def _surplus(world: World, name: str) -> Validator:
 
 # The manifest fields that only have an effect on Kubernetes. Each one that is set gets a warning.
 
-_FOR_CLUSTERS: Mapping[type[Resource], tuple[str, ...]] = {
+_KUBERNETES_ONLY_FIELDS: Mapping[type[Resource], tuple[str, ...]] = {
     World: (
         "spec.image",
         "spec.validators.template",
@@ -277,7 +285,7 @@ _FOR_CLUSTERS: Mapping[type[Resource], tuple[str, ...]] = {
     MembershipKey: ("spec.secretRef",),
 }
 # The local equivalent of some of these fields, which is appended to their warning.
-_INSTEAD = {
+_LOCAL_EQUIVALENTS = {
     "spec.identity.secretRef": ": the identity is the node's identity.pem",
     "spec.secretRef": ": the key is the file g<generation>.pem of the key's folder",
 }
@@ -286,10 +294,15 @@ _INSTEAD = {
 def unsupported_fields(resource: Resource) -> list[str]:
     """Return a warning for each field of a resource that is set but only has an effect on Kubernetes."""
     subject = f"{type(resource).__name__} {resource.name}"
-    return [f"{subject}: {path} has no meaning on one machine{_INSTEAD.get(path, '')}" for path in _unused(resource)]
+    return [
+        f"{subject}: {path} has no meaning on one machine{_LOCAL_EQUIVALENTS.get(path, '')}"
+        for path in _kubernetes_only_paths(resource)
+    ]
 
 
-def _unused(resource: Resource) -> list[str]:
+def _kubernetes_only_paths(resource: Resource) -> list[str]:
     """Return the path of each field of a resource that is set but only has an effect on Kubernetes."""
-    found = ["metadata.namespace"] if resource.metadata.namespace != Metadata(name="x").namespace else []
-    return found + [path for path in changed_fields(resource.spec) if path.startswith(_FOR_CLUSTERS[type(resource)])]
+    paths = ["metadata.namespace"] if resource.metadata.namespace != Metadata(name="x").namespace else []
+    return paths + [
+        path for path in changed_fields(resource.spec) if path.startswith(_KUBERNETES_ONLY_FIELDS[type(resource)])
+    ]

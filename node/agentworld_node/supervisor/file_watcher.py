@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-GONE_LOOKS = 20
+POLLS_UNTIL_DELETED = 20
 """The number of consecutive polls after which a missing file counts as deleted, and not as being replaced by an
 editor.
 """
 
 # The modification time, size and inode of each watched file, or None for a file that is missing or empty.
-_Seen = list[tuple[int, int, int] | None]
+_Fingerprints = list[tuple[int, int, int] | None]
 
 
-class Saves:
+class FileWatcher:
     """Reports each completed save of a file or of its dependencies once. Call ``poll`` a few times per second.
 
     Editors write a file in several steps, or replace it with another one. A change is therefore reported only when
@@ -22,45 +22,45 @@ class Saves:
     the other files to watch. They may be missing, and the creation of one counts as a change.
     """
 
-    def __init__(self, file: Path, needs: Callable[[Path], Sequence[Path]]):
+    def __init__(self, file: Path, dependencies: Callable[[Path], Sequence[Path]]):
         self._file = file
-        self._needs = needs
+        self._dependencies = dependencies
         self._paths: Sequence[Path] = [file]
-        self._last: _Seen = []
-        self._taken: _Seen = []
-        self._missing = 0
+        self._previous: _Fingerprints = []
+        self._reported: _Fingerprints = []
+        self._missing_polls = 0
 
-    def look(self) -> bool:
+    def poll(self) -> bool:
         """Check the files, and return whether a save has completed since this method last returned True.
 
         The initial content also counts as a save.
         """
-        now = [_seen(path) for path in self._paths]
-        if now != self._last:
-            self._paths = [self._file, *self._needs(self._file)]
-            now = [_seen(path) for path in self._paths]
-        rests, self._last = now == self._last, now
-        is_there = now[0] is not None
-        self._missing = 0 if is_there else self._missing + 1
-        if not is_there or not rests or now == self._taken:
+        current = [_fingerprint(path) for path in self._paths]
+        if current != self._previous:
+            self._paths = [self._file, *self._dependencies(self._file)]
+            current = [_fingerprint(path) for path in self._paths]
+        is_stable, self._previous = current == self._previous, current
+        exists = current[0] is not None
+        self._missing_polls = 0 if exists else self._missing_polls + 1
+        if not exists or not is_stable or current == self._reported:
             return False
-        self._taken = now
+        self._reported = current
         return True
 
-    def again(self) -> None:
+    def report_again(self) -> None:
         """Forget the last reported save, so that ``poll`` reports the current content again."""
-        self._taken = []
+        self._reported = []
 
     @property
-    def has_gone(self) -> bool:
+    def was_deleted(self) -> bool:
         """Whether the latest poll concluded that the main file has been deleted. It is true for that one poll only."""
-        return self._missing == GONE_LOOKS
+        return self._missing_polls == POLLS_UNTIL_DELETED
 
 
-def _seen(path: Path) -> tuple[int, int, int] | None:
+def _fingerprint(path: Path) -> tuple[int, int, int] | None:
     """Return the modification time, size and inode of a file, or None if it is missing or empty."""
     try:
-        found = path.stat()
+        stat = path.stat()
     except OSError:
         return None
-    return (found.st_mtime_ns, found.st_size, found.st_ino) if found.st_size else None
+    return (stat.st_mtime_ns, stat.st_size, stat.st_ino) if stat.st_size else None

@@ -20,7 +20,7 @@ def write_file(path: Path, data: bytes, *, within: Path | None = None) -> bool:
     Missing parent directories are created, except for ``within``. If that directory is gone, FileNotFoundError is
     raised.
     """
-    if _holds(path, data):
+    if _has_content(path, data):
         return False
     if not path.parent.exists():
         if within is not None:
@@ -30,7 +30,7 @@ def write_file(path: Path, data: bytes, *, within: Path | None = None) -> bool:
     return True
 
 
-def _holds(path: Path, data: bytes) -> bool:
+def _has_content(path: Path, data: bytes) -> bool:
     """Return whether a file contains exactly ``data``. A directory at this path is moved aside."""
     try:
         return path.read_bytes() == data
@@ -41,7 +41,7 @@ def _holds(path: Path, data: bytes) -> bool:
         return False  # an unreadable file of another user is replaced too
 
 
-def check_links(folder: Path) -> None:
+def check_link_support(folder: Path) -> None:
     """Raise InvalidField if the file system of ``folder`` does not support both hard and symbolic links.
 
     The sequencer's lease and the creation of key files depend on them.

@@ -22,20 +22,20 @@ from agentworld_core.planning.topology import (
 )
 from agentworld_node.network.interface import split_address
 from agentworld_node.supervisor.ports import LOOPBACK, free_port, is_free
-from agentworld_node.supervisor.processes import NodeProcess, bound_log, end_leftover
-from agentworld_node.supervisor.world_dir import WorldFolder
+from agentworld_node.supervisor.processes import NodeProcess, rotate_log, terminate_leftover
+from agentworld_node.supervisor.world_dir import WorldDir
 
-_EVERYWHERE = "0.0.0.0"  # noqa: S104 - other parties must reach this validator
+_ALL_INTERFACES = "0.0.0.0"  # noqa: S104 - other parties must reach this validator
 
 
-def listening_at(address: str) -> tuple[str, int]:
+def bind_address(address: str) -> tuple[str, int]:
     """Return the host and port to bind for a node that announces ``address`` to other parties.
 
     An empty address gives the loopback host and port 0, which stands for any free port.
     """
     host, port = split_address(address) if address else (LOOPBACK, 0)
     # The announced host may be a router in front of this machine, so we cannot bind to it.
-    return LOOPBACK if host in (LOOPBACK, "localhost") else _EVERYWHERE, port
+    return LOOPBACK if host in (LOOPBACK, "localhost") else _ALL_INTERFACES, port
 
 
 class Fleet:
@@ -45,14 +45,14 @@ class Fleet:
     if there is no gateway. That node keeps the port for as long as it runs, even if other nodes are added.
     """
 
-    def __init__(self, home: WorldFolder, *, entry_port: int):
-        self._home = home
+    def __init__(self, world_dir: WorldDir, *, entry_port: int):
+        self._world_dir = world_dir
         self._entry_port = entry_port or free_port()
-        self._configs: dict[str, NodeConfig] = {config.node_id: config for config in home.node_configs()}
+        self._configs: dict[str, NodeConfig] = {config.node_id: config for config in world_dir.node_configs()}
         self._processes: dict[str, NodeProcess] = {}
         self._started_with: dict[str, NodeConfig] = {}
-        self._entry = ""
-        self._elsewhere: list[dict[str, object]] = []
+        self._entry_node_id = ""
+        self._remote_peers: list[dict[str, object]] = []
 
     @property
     def configs(self) -> tuple[NodeConfig, ...]:
@@ -67,7 +67,7 @@ class Fleet:
     @property
     def gateway_url(self) -> str:
         """The URL at which clients reach the world, or "" before the nodes are configured."""
-        config = self._configs.get(self._entry)
+        config = self._configs.get(self._entry_node_id)
         return "" if config is None else f"http://{LOOPBACK}:{config.http_port}"
 
     def process(self, node_id: str) -> NodeProcess | None:
@@ -77,7 +77,7 @@ class Fleet:
     def is_restarting(self, node_id: str) -> bool:
         """Return whether a node was started recently and has not failed, so that it is not expected to respond yet."""
         process = self.process(node_id)
-        return process is not None and process.is_young and not process.trouble
+        return process is not None and process.started_recently and not process.last_error
 
     def is_outdated(self, node_id: str) -> bool:
         """Return whether a node's configuration has changed since its process was started."""
@@ -85,13 +85,13 @@ class Fleet:
 
     def log_file(self, node_id: str) -> Path:
         """Return the path of the file that receives a node's output."""
-        return self._home.node_folder(node_id) / "log"
+        return self._world_dir.node_folder(node_id) / "log"
 
-    async def end_leftovers(self) -> list[str]:
+    async def terminate_leftovers(self) -> list[str]:
         """Terminate the node processes that a killed supervisor has left running, and return their node IDs."""
-        folders = {config.node_id: self._home.node_folder(config.node_id) for config in self.configs}
-        ended = await asyncio.gather(*(end_leftover(folder) for folder in folders.values()))
-        return [node_id for node_id, was_running in zip(folders, ended, strict=True) if was_running]
+        folders = {config.node_id: self._world_dir.node_folder(config.node_id) for config in self.configs}
+        terminated = await asyncio.gather(*(terminate_leftover(folder) for folder in folders.values()))
+        return [node_id for node_id, was_running in zip(folders, terminated, strict=True) if was_running]
 
     def check_entry_port(self) -> None:
         """Raise InvalidField if the port for clients is in use by another program."""
@@ -109,79 +109,83 @@ class Fleet:
         ``directory`` is the latest known membership directory, which provides the addresses of other parties.
         """
         if directory is not None:
-            self._elsewhere = remote_peer_entries(topology, directory)
-        in_order = [node.node_id for node in (*topology.followers("gateway"), *topology.nodes)]
-        has_port = [name for name in in_order if name in self._processes and self._is_at_entry(name)]
-        self._entry = (has_port or in_order)[0]
+            self._remote_peers = remote_peer_entries(topology, directory)
+        candidates = [node.node_id for node in (*topology.followers("gateway"), *topology.nodes)]
+        port_holders = [name for name in candidates if name in self._processes and self._has_entry_port(name)]
+        self._entry_node_id = (port_holders or candidates)[0]
         for node in nodes:
-            self._configs[node.node_id] = self._settled(self._config_of(topology, node))
-        self._home.save_entry_port(self._entry_port)
-        self._home.save_settings(build_node_settings(topology))
+            self._configs[node.node_id] = self._assign_ports(self._build_config(topology, node))
+        self._world_dir.save_entry_port(self._entry_port)
+        self._world_dir.save_settings(build_node_settings(topology))
         self._save()
 
-    async def run(self, wanted: Iterable[NodePlan], *, may_restart: bool, needed: Collection[str] = ()) -> bool:
+    async def run(self, wanted: Iterable[NodePlan], *, may_restart: bool, postponed: Collection[str] = ()) -> bool:
         """Start the ``wanted`` nodes, stop all others, and restart at most one node whose configuration has changed.
 
         Nothing is restarted unless ``may_restart`` is true, and the node IDs in ``postponed`` are not restarted in this
         call. Return whether a node was started or stopped, or is due for a restart.
         """
-        names = {node.node_id for node in wanted}
-        surplus = [node_id for node_id in self._processes if node_id not in names]
-        missing = [node_id for node_id in sorted(names) if node_id not in self._processes]
+        wanted_ids = {node.node_id for node in wanted}
+        surplus = [node_id for node_id in self._processes if node_id not in wanted_ids]
+        missing = [node_id for node_id in sorted(wanted_ids) if node_id not in self._processes]
         await self._stop(surplus)
         for node_id in missing:
             self._start(node_id)
-        stale = [node_id for node_id in sorted(names) if self.is_outdated(node_id)]
-        if self._entry in names and not self._is_at_entry(self._entry) and is_free(self._entry_port):
-            stale.append(self._entry)  # the node that had the port for clients has left
-        stale = [node_id for node_id in stale if node_id not in needed]
+        stale = [node_id for node_id in sorted(wanted_ids) if self.is_outdated(node_id)]
+        if (
+            self._entry_node_id in wanted_ids
+            and not self._has_entry_port(self._entry_node_id)
+            and is_free(self._entry_port)
+        ):
+            stale.append(self._entry_node_id)  # the node that had the port for clients has left
+        stale = [node_id for node_id in stale if node_id not in postponed]
         if stale and may_restart:
             await self._stop(stale[:1])
             self._start(stale[0])
         return bool(surplus or missing or stale)
 
-    async def forget(self, node_id: str, *, data: bool) -> None:
+    async def remove(self, node_id: str, *, delete_data: bool) -> None:
         """Stop a node that has left the world and delete its configuration, and optionally its data directory."""
         await self._stop([node_id] if node_id in self._processes else [])
         self._configs.pop(node_id, None)
-        self._home.remove_node(node_id, data=data)
+        self._world_dir.remove_node(node_id, delete_data=delete_data)
         self._save()
 
-    async def bound_logs(self) -> None:
+    async def rotate_logs(self) -> None:
         """Rotate the log of each running node if it has exceeded the size limit."""
         for node_id in list(self._processes):
-            await asyncio.to_thread(bound_log, self.log_file(node_id))
+            await asyncio.to_thread(rotate_log, self.log_file(node_id))
 
     async def stop(self) -> None:
         """Stop all nodes and wait until they have exited."""
         await self._stop(list(self._processes))
 
-    def _config_of(self, topology: Topology, node: NodePlan) -> NodeConfig:
+    def _build_config(self, topology: Topology, node: NodePlan) -> NodeConfig:
         """Build a node's configuration with local paths. It keeps its previous ports; a new node gets 0 for now."""
-        folder = self._home.node_folder(node.node_id)
+        folder = self._world_dir.node_folder(node.node_id)
         settings = build_node_config(topology, node)
-        known = self._configs.get(node.node_id)
-        host, port = listening_at(node.address)
-        lease = dataclasses.replace(settings.lease, kind="file", path=str(self._home.lease_file))
+        previous = self._configs.get(node.node_id)
+        host, port = bind_address(node.address)
+        lease = dataclasses.replace(settings.lease, kind="file", path=str(self._world_dir.lease_file))
         return dataclasses.replace(
             settings,
             data_folder=str(folder / "data"),
             key_folder=str(folder / "keys") if node.kind == "validator" else "",
             identity_file=str(folder / "identity.pem"),
-            genesis_file=str(self._home.genesis_file),
-            peers_file=str(self._home.peers_file),
+            genesis_file=str(self._world_dir.genesis_file),
+            peers_file=str(self._world_dir.peers_file),
             p2p_host=host,
             announce=(node.address,) if node.address else (),
             http_host=LOOPBACK,
-            p2p_port=port or (known.p2p_port if known else 0),
-            http_port=known.http_port if known else 0,
+            p2p_port=port or (previous.p2p_port if previous else 0),
+            http_port=previous.http_port if previous else 0,
             lease=settings.lease if topology.party else lease,
         )
 
-    def _is_at_entry(self, node_id: str) -> bool:
+    def _has_entry_port(self, node_id: str) -> bool:
         return self._configs[node_id].http_port == self._entry_port
 
-    def _settled(self, config: NodeConfig) -> NodeConfig:
+    def _assign_ports(self, config: NodeConfig) -> NodeConfig:
         """Return the configuration with ports assigned. A running node keeps its ports, and any other node gets free
         ones.
         """
@@ -192,12 +196,14 @@ class Fleet:
         # The ports of stopped nodes stay reserved. Otherwise, requests for such a node would reach another one.
         taken = {0, self._entry_port, *(port for other in others for port in (other.http_port, other.p2p_port))}
 
-        def settled(port: int) -> int:
+        def keep_or_replace(port: int) -> int:
             return port if port not in taken and is_free(port) else free_port()
 
-        http = self._entry_port if config.node_id == self._entry else settled(config.http_port)
+        http_port = self._entry_port if config.node_id == self._entry_node_id else keep_or_replace(config.http_port)
         return dataclasses.replace(
-            config, http_port=http, p2p_port=config.p2p_port if config.announce else settled(config.p2p_port)
+            config,
+            http_port=http_port,
+            p2p_port=config.p2p_port if config.announce else keep_or_replace(config.p2p_port),
         )
 
     def _prepare(self, node_id: str) -> None:
@@ -205,14 +211,14 @@ class Fleet:
 
         This runs before each start.
         """
-        config = self._settled(self._configs[node_id])
+        config = self._assign_ports(self._configs[node_id])
         if config != self._configs[node_id]:
             self._configs[node_id] = config
             self._save()
         self._started_with[node_id] = config
 
     def _start(self, node_id: str) -> None:
-        folder = self._home.node_folder(node_id)
+        folder = self._world_dir.node_folder(node_id)
         process = NodeProcess(
             node_id,
             folder,
@@ -229,4 +235,4 @@ class Fleet:
             del self._processes[node_id]
 
     def _save(self) -> None:
-        self._home.save_node_configs(self.configs, self._elsewhere)
+        self._world_dir.save_node_configs(self.configs, self._remote_peers)

@@ -19,16 +19,16 @@ from agentworld_core.manifests.resources import World
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_node.supervisor.files import write_file
 from agentworld_node.supervisor.genesis_modules import STATE_SUFFIX, find_modules
-from agentworld_node.supervisor.manifests import Complaint, Reading, RefusedManifests
-from agentworld_node.supervisor.world_dir import EDITABLE, ORIGIN, WorldFolder
+from agentworld_node.supervisor.manifests import Complaint, ManifestSet, RefusedManifests
+from agentworld_node.supervisor.world_dir import EDITABLE_MANIFESTS, ORIGIN_DIR, WorldDir
 
 
-def genesis_spec(first: FirstState, modules: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+def genesis_spec(state: FirstState, modules: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
     """Build the ``spec.genesis`` of a forked World, which refers to the files that ``write_fork`` creates.
 
     ``modules`` are the manifests of the modules that the fork starts with.
     """
-    named = [
+    module_specs = [
         {
             "moduleId": manifest["module_id"],
             "version": manifest["version"],
@@ -36,13 +36,13 @@ def genesis_spec(first: FirstState, modules: Sequence[Mapping[str, Any]]) -> dic
         }
         for manifest in modules
     ]
-    return {"state": _artifact(_state_file(first)), **({"modules": named} if named else {})}
+    return {"state": _artifact(_state_file(state)), **({"modules": module_specs} if module_specs else {})}
 
 
-def fill(
+def write_fork(
     folder: Path,
-    reading: Reading,
-    first: FirstState,
+    manifest_set: ManifestSet,
+    state: FirstState,
     modules: Sequence[tuple[Mapping[str, Any], bytes]],
     *,
     sandbox: Sandbox,
@@ -52,24 +52,24 @@ def fill(
     ``modules`` are (module manifest, WebAssembly code) pairs. Raise RefusedManifests if no valid genesis could be built
     from the files.
     """
-    write_file(folder / ORIGIN / _state_file(first), encode(first))
+    write_file(folder / ORIGIN_DIR / _state_file(state), encode(state))
     for manifest, code in modules:
-        write_file(folder / ORIGIN / f"{manifest['module_id']}.wasm", code)
-        write_file(folder / ORIGIN / f"{manifest['module_id']}.json", json.dumps(manifest, indent=2).encode())
-    manifests = [item.manifest for item in reading.given]
-    WorldFolder(folder).save_manifests(manifests)
-    write_file(folder / EDITABLE, yaml.safe_dump_all(manifests, sort_keys=False).encode())
-    for item in reading.given:
+        write_file(folder / ORIGIN_DIR / f"{manifest['module_id']}.wasm", code)
+        write_file(folder / ORIGIN_DIR / f"{manifest['module_id']}.json", json.dumps(manifest, indent=2).encode())
+    manifests = [item.manifest for item in manifest_set.manifests]
+    WorldDir(folder).save_manifests(manifests)
+    write_file(folder / EDITABLE_MANIFESTS, yaml.safe_dump_all(manifests, sort_keys=False).encode())
+    for item in manifest_set.manifests:
         if isinstance(item.resource, World):
             _, problems = find_modules(item.resource.spec.genesis, (), folder, sandbox=sandbox)
             if problems:
                 raise RefusedManifests([Complaint("", str(item), problem) for problem in problems])
 
 
-def _state_file(first: FirstState) -> str:
-    return f"{first.world_id}-{first.height}{STATE_SUFFIX}"
+def _state_file(state: FirstState) -> str:
+    return f"{state.world_id}-{state.height}{STATE_SUFFIX}"
 
 
 def _artifact(file: str) -> dict[str, Any]:
     """Build the reference to a file in the ``origin`` directory, which stands in for a ConfigMap of that name."""
-    return {"configMapKeyRef": {"name": ORIGIN, "key": file}}
+    return {"configMapKeyRef": {"name": ORIGIN_DIR, "key": file}}

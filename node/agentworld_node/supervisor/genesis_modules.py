@@ -25,14 +25,14 @@ from agentworld_core.planning.genesis import (
     resolve_modules,
 )
 from agentworld_core.world.modules.sandbox import Sandbox
-from agentworld_node.supervisor.manifests import MAX_FILE_BYTES, Complaint, ConfigMap, Given, RefusedManifests
+from agentworld_node.supervisor.manifests import MAX_FILE_BYTES, Complaint, ConfigMap, LoadedManifest, RefusedManifests
 
 MAX_CODE_FILES = 256
 STATE_SUFFIX = ".state"
 _SUFFIXES = (".wasm", ".json", STATE_SUFFIX)
 
 
-def first_modules(world: Given, config_maps: Iterable[ConfigMap]) -> tuple[GenesisModule, ...]:
+def load_genesis_modules(world: LoadedManifest, config_maps: Iterable[ConfigMap]) -> tuple[GenesisModule, ...]:
     """Load and validate the modules and the initial state for the genesis of a new World.
 
     Raise RefusedManifests if any of them is missing or invalid.
@@ -56,30 +56,30 @@ def find_modules(
 
     ``folder`` is the directory of the World's manifest. Raise InvalidField if a file cannot be read.
     """
-    given = list(config_maps)
-    sources = {item.name: item.source for item in given}
+    provided = list(config_maps)
+    sources = {item.name: item.source for item in provided}
     references = [artifact.config_map_key_ref for artifact in artifacts_of(genesis)]
     for reference in [item for item in references if item and item.name not in sources]:
         if (folder / reference.name).is_dir():
-            sources[reference.name] = _folder(folder / reference.name, reference.key)
-    others = []
+            sources[reference.name] = _read_source_dir(folder / reference.name, reference.key)
+    blob_dirs = []
     if references_blobs(genesis):
-        others.append(_folder(folder))
-        others += [_folder(path) for path in sorted(folder.iterdir())[:MAX_CODE_FILES] if path.is_dir()]
+        blob_dirs.append(_read_source_dir(folder))
+        blob_dirs += [_read_source_dir(path) for path in sorted(folder.iterdir())[:MAX_CODE_FILES] if path.is_dir()]
     named = {name: sources[name] for name in referenced_config_maps(genesis) if name in sources}
-    labelled = [item.source for item in given if item.has_label and item.name not in named]
-    found = resolve_modules(genesis, config_maps=named, other_sources=[*labelled, *others], sandbox=sandbox)
-    return found.modules, found.problems
+    labeled = [item.source for item in provided if item.has_label and item.name not in named]
+    resolved = resolve_modules(genesis, config_maps=named, other_sources=[*labeled, *blob_dirs], sandbox=sandbox)
+    return resolved.modules, resolved.problems
 
 
-def _folder(folder: Path, key: str = "") -> ArtifactSource:
+def _read_source_dir(folder: Path, key: str = "") -> ArtifactSource:
     """Read the modules, module manifests and state files in a directory, and the file named ``key`` whatever its
     suffix.
     """
     files: dict[str, bytes] = {}
     try:
-        inside = sorted(folder.iterdir(), key=lambda path: (path.name != key, path.name))
-        paths = [path for path in inside if (path.suffix in _SUFFIXES or path.name == key) and path.is_file()]
+        entries = sorted(folder.iterdir(), key=lambda path: (path.name != key, path.name))
+        paths = [path for path in entries if (path.suffix in _SUFFIXES or path.name == key) and path.is_file()]
         for path in paths[:MAX_CODE_FILES]:
             with path.open("rb") as file:
                 # Reading one byte more than the limit is enough for the file to be rejected as too large.

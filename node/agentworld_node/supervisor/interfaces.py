@@ -47,7 +47,11 @@ def best_first(interfaces: Iterable[Interface], default_routes: Sequence[str]) -
     ranks = [*default_routes]
     return sorted(
         interfaces,
-        key=lambda one: (one.is_bridge, one.is_vpn, ranks.index(one.name) if one.name in ranks else len(ranks)),
+        key=lambda interface: (
+            interface.is_bridge,
+            interface.is_vpn,
+            ranks.index(interface.name) if interface.name in ranks else len(ranks),
+        ),
     )
 
 
@@ -55,8 +59,8 @@ def list_interfaces() -> list[Interface]:
     """Return the connected interfaces, best first. The list is empty on systems other than Linux."""
     if sys.platform != "linux":
         return []
-    found = [_read_interface(name) for _, name in socket.if_nameindex()]
-    return best_first(filter(None, found), _default_routes())
+    interfaces = [_read_interface(name) for _, name in socket.if_nameindex()]
+    return best_first(filter(None, interfaces), _default_routes())
 
 
 def default_address() -> str:

@@ -28,9 +28,9 @@ from agentworld_core.errors import AgentWorldError, NotAvailable
 from agentworld_node.supervisor.files import write_file
 from agentworld_node.supervisor.status import known_fields
 
-RECORD = "supervisor.json"
-LOCK = "lock"
-DELETED = " (deleted)"
+RECORD_FILE = "supervisor.json"
+LOCK_FILE = "lock"
+_DELETED_SUFFIX = " (deleted)"
 """The suffix that Linux appends in ``/proc`` to the path of an open file that has been deleted."""
 
 
@@ -62,7 +62,7 @@ class SupervisorRecord:
     version: str
 
 
-class Lock:
+class SupervisorLock:
     """An exclusive file lock that ensures that only one supervisor runs in a world directory."""
 
     def __init__(self, folder: Path):
@@ -72,8 +72,8 @@ class Lock:
     def acquire(self) -> None:
         """Take the lock and write our process ID into the file. Raise AlreadyRuns if another process holds the lock."""
         try:
-            descriptor = os.open(self._folder / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-            if not _locks(descriptor):
+            descriptor = os.open(self._folder / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            if not _try_lock(descriptor):
                 owner = os.pread(descriptor, 32, 0).decode(errors="replace").strip()
                 os.close(descriptor)
                 raise AlreadyRuns(
@@ -85,10 +85,10 @@ class Lock:
             os.ftruncate(descriptor, 0)
             os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
         except OSError as error:
-            raise system_refused(error, "the lock of the supervisor", path=self._folder / LOCK) from error
+            raise system_refused(error, "the lock of the supervisor", path=self._folder / LOCK_FILE) from error
         self._descriptor = descriptor
 
-    def check(self, witness: Path) -> None:
+    def check(self, marker: Path) -> None:
         """Raise FolderGone if the world directory is no longer the one that was locked.
 
         ``marker`` is a file that exists as long as the directory does. If it is still there and only the lock file was
@@ -96,7 +96,7 @@ class Lock:
         """
         if self.is_held():
             return
-        if not (self._folder / LOCK).exists() and witness.exists():
+        if not (self._folder / LOCK_FILE).exists() and marker.exists():
             self.release()
             self.acquire()
             return
@@ -111,14 +111,14 @@ class Lock:
         """Return whether this process holds the lock, and the lock file has not been deleted or replaced since."""
         if self._descriptor is None:
             return False
-        mine = os.fstat(self._descriptor)
+        held = os.fstat(self._descriptor)
         try:
-            there = os.stat(self._folder / LOCK)
+            on_disk = os.stat(self._folder / LOCK_FILE)
         except (FileNotFoundError, NotADirectoryError):
             return False
         except OSError:
             return True  # an I/O error does not mean that the file is gone
-        return (there.st_dev, there.st_ino) == (mine.st_dev, mine.st_ino)
+        return (on_disk.st_dev, on_disk.st_ino) == (held.st_dev, held.st_ino)
 
     def release(self) -> None:
         """Release the lock if it is held. The exit of the process releases it too."""
@@ -130,7 +130,7 @@ class Lock:
 def is_running(folder: Path) -> bool:
     """Return whether a supervisor currently holds the lock of a world directory."""
     try:
-        descriptor = os.open(folder / LOCK, os.O_RDONLY | os.O_CLOEXEC)
+        descriptor = os.open(folder / LOCK_FILE, os.O_RDONLY | os.O_CLOEXEC)
     except (FileNotFoundError, NotADirectoryError, PermissionError):
         return False  # none of our supervisors can run in a directory that we cannot read
     try:
@@ -144,21 +144,21 @@ def is_running(folder: Path) -> bool:
 
 def write_record(folder: Path, record: SupervisorRecord) -> None:
     """Write ``supervisor.json``, readable only by its owner, so that other commands can reach the control endpoint."""
-    write_file(folder / RECORD, (json.dumps(dataclasses.asdict(record), indent=2) + "\n").encode(), within=folder)
+    write_file(folder / RECORD_FILE, (json.dumps(dataclasses.asdict(record), indent=2) + "\n").encode(), within=folder)
 
 
 def remove_record(folder: Path) -> None:
     """Delete ``supervisor.json`` from a world directory, if it exists."""
-    (folder / RECORD).unlink(missing_ok=True)
+    (folder / RECORD_FILE).unlink(missing_ok=True)
 
 
 def find_supervisor(folder: Path) -> SupervisorRecord | None:
     """Return the record of the supervisor that is running in a world directory, or None if there is no valid one."""
     if not is_running(folder):
         return None
-    record = _read(folder / RECORD)
+    record = _read_record(folder / RECORD_FILE)
     # A killed supervisor leaves its record behind, and it is still there just after the next one has taken the lock.
-    return record if record is not None and _lives(record.pid) else None
+    return record if record is not None and _process_exists(record.pid) else None
 
 
 def open_locks() -> Iterator[tuple[int, str]]:
@@ -168,41 +168,41 @@ def open_locks() -> Iterator[tuple[int, str]]:
     """
     for link in glob.iglob("/proc/[0-9]*/fd/*"):
         with contextlib.suppress(OSError):  # the descriptor has just been closed
-            if (path := os.readlink(link)).removesuffix(DELETED).endswith(f"/{LOCK}"):
+            if (path := os.readlink(link)).removesuffix(_DELETED_SUFFIX).endswith(f"/{LOCK_FILE}"):
                 yield int(link.split("/")[2]), path
 
 
-def orphans(folder: Path) -> list[int]:
+def orphaned_supervisors(folder: Path) -> list[int]:
     """Return the process IDs of the supervisors that still run although their directory at this path was deleted.
 
     Such a supervisor also exits by itself once it notices.
     """
-    lost = f"{folder.resolve() / LOCK}{DELETED}"
-    return sorted({pid for pid, path in open_locks() if path == lost and pid != os.getpid()})
+    deleted_path = f"{folder.resolve() / LOCK_FILE}{_DELETED_SUFFIX}"
+    return sorted({pid for pid, path in open_locks() if path == deleted_path and pid != os.getpid()})
 
 
-def holders(folder: Path) -> list[int]:
+def lock_holders(folder: Path) -> list[int]:
     """Return the process ID in a world directory's lock file, as a list, if that process really has the file open."""
     try:
-        noted = (folder / LOCK).read_text().strip()
+        recorded_pid = (folder / LOCK_FILE).read_text().strip()
     except OSError:
         return []
-    there = f"{folder.resolve() / LOCK}"
-    return sorted({pid for pid, path in open_locks() if path == there and str(pid) == noted})
+    lock_path = f"{folder.resolve() / LOCK_FILE}"
+    return sorted({pid for pid, path in open_locks() if path == lock_path and str(pid) == recorded_pid})
 
 
-def running_copies(folder: Path, witness: str) -> list[tuple[int, Path]]:
+def running_copies(folder: Path, marker: str) -> list[tuple[int, Path]]:
     """Return the process ID and directory of each other supervisor that runs a copy of the world in ``folder``.
 
     A directory counts as a copy if its file at the relative path ``marker`` has the same content as ours.
     """
-    mine, found = (folder / witness).read_bytes(), []
+    own_content, copies = (folder / marker).read_bytes(), []
     for pid, path in open_locks():
         other = Path(path).parent
         with contextlib.suppress(OSError):
-            if pid != os.getpid() and other != folder.resolve() and (other / witness).read_bytes() == mine:
-                found.append((pid, other))
-    return found
+            if pid != os.getpid() and other != folder.resolve() and (other / marker).read_bytes() == own_content:
+                copies.append((pid, other))
+    return copies
 
 
 def running_supervisor(folder: Path) -> SupervisorRecord:
@@ -230,7 +230,7 @@ def running_supervisor(folder: Path) -> SupervisorRecord:
     )
 
 
-def _locks(descriptor: int) -> bool:
+def _try_lock(descriptor: int) -> bool:
     """Try to take the exclusive lock, and return whether that succeeded.
 
     It retries for 0.2 seconds, because ``is_running`` briefly takes a shared lock to test it.
@@ -245,7 +245,7 @@ def _locks(descriptor: int) -> bool:
     return False
 
 
-def _lives(pid: int) -> bool:
+def _process_exists(pid: int) -> bool:
     try:
         os.kill(pid, 0)
     except ProcessLookupError:
@@ -255,7 +255,7 @@ def _lives(pid: int) -> bool:
     return True
 
 
-def _read(path: Path) -> SupervisorRecord | None:
+def _read_record(path: Path) -> SupervisorRecord | None:
     """Return the record in a file, or None if it is missing or invalid. Fields from other releases are ignored."""
     try:
         return SupervisorRecord(**known_fields(SupervisorRecord, json.loads(path.read_text())))

@@ -69,7 +69,7 @@ class RefusedManifests(AgentWorldError):
 
 
 @dataclass(frozen=True)
-class Given:
+class LoadedManifest:
     """An agent-world manifest in its original form and as a parsed resource, with the name of the file that it came
     from.
     """
@@ -100,7 +100,7 @@ class ConfigMap:
 
 
 @dataclass(frozen=True)
-class Reading:
+class ManifestSet:
     """The parsed contents of a set of manifest files.
 
     ``manifests`` are the agent-world resources, and ``notices`` has a message for each skipped object of another API.
@@ -108,13 +108,13 @@ class Reading:
     file from which the nodes read each entry.
     """
 
-    given: tuple[Given, ...]
+    manifests: tuple[LoadedManifest, ...]
     notices: tuple[str, ...]
     config_maps: tuple[ConfigMap, ...] = ()
     secrets: Mapping[str, bytes] = dataclasses.field(default_factory=dict, repr=False)
 
 
-def read_manifests(paths: Iterable[Path]) -> Reading:
+def read_manifests(paths: Iterable[Path]) -> ManifestSet:
     """Read and validate the manifests in these files, and in the YAML and JSON files of these directories.
 
     Raise RefusedManifests with all errors, or if there is no manifest at all.
@@ -123,17 +123,17 @@ def read_manifests(paths: Iterable[Path]) -> Reading:
     documents = _all_documents(paths, complaints)
     if not documents and not complaints:
         remedy = "give a YAML file with a World; `agentworld init` writes one"
-        nothing = InvalidField("holds no manifest", remedy=remedy)
-        raise RefusedManifests([Complaint(", ".join(map(source_name, paths)), "", nothing)])
-    reading = parse_documents(documents, complaints)
+        error = InvalidField("holds no manifest", remedy=remedy)
+        raise RefusedManifests([Complaint(", ".join(map(source_name, paths)), "", error)])
+    manifest_set = parse_documents(documents, complaints)
     complaints += [
         Complaint(item.source, str(item), problem)
-        for item in reading.given
+        for item in manifest_set.manifests
         for problem in crd_violations(item.resource, item.manifest)
     ]
     if complaints:
         raise RefusedManifests(complaints)
-    return reading
+    return manifest_set
 
 
 def documents_in(paths: Iterable[Path]) -> list[tuple[str, object]]:
@@ -152,16 +152,16 @@ def secret_entries(document: object) -> dict[str, bytes]:
     """Return the decoded entries of a Secret's manifest, or an empty dictionary for any other document."""
     if not isinstance(document, dict) or document.get("kind") != "Secret":
         return {}
-    return _entries(document, texts="stringData", encoded="data")
+    return _entries(document, text_field="stringData", base64_field="data")
 
 
-def parse_documents(documents: Iterable[tuple[str, object]], complaints: Iterable[Complaint] = ()) -> Reading:
+def parse_documents(documents: Iterable[tuple[str, object]], complaints: Iterable[Complaint] = ()) -> ManifestSet:
     """Parse (source file, document) pairs into manifests, and collect the ConfigMaps and Secrets that a World needs.
 
     Raise RefusedManifests if there are errors. Earlier errors can be passed in ``complaints`` to be reported with them.
     """
-    found = list(complaints)
-    given: dict[tuple[str, str], Given] = {}
+    all_complaints = list(complaints)
+    manifests: dict[tuple[str, str], LoadedManifest] = {}
     foreign: list[tuple[str, Any]] = []
     for source, document in documents:
         if _is_foreign(document):
@@ -169,26 +169,28 @@ def parse_documents(documents: Iterable[tuple[str, object]], complaints: Iterabl
             continue
         if isinstance(document, dict) and document and not document.keys() & {"apiVersion", "metadata", "spec"}:
             remedy = "name the files of the world alone with -f, or put the others into a folder of their own"
-            found.append(Complaint(source, "", InvalidField("is no manifest", remedy=remedy)))
+            all_complaints.append(Complaint(source, "", InvalidField("is no manifest", remedy=remedy)))
             continue
         try:
-            item = Given(dict(document) if isinstance(document, dict) else {}, parse_manifest(document), source)
+            item = LoadedManifest(
+                dict(document) if isinstance(document, dict) else {}, parse_manifest(document), source
+            )
         except InvalidManifest as error:
-            found += [Complaint(source, error.subject, violation) for violation in error.violations]
+            all_complaints += [Complaint(source, error.subject, violation) for violation in error.violations]
             continue
-        if item.identity in given:
-            twice = InvalidField("is given twice", value=given[item.identity].source, remedy="keep one of them")
-            found.append(Complaint(source, str(item), twice))
-        given[item.identity] = item
-    worlds = [item.resource for item in given.values() if isinstance(item.resource, World)]
-    secrets, others = _take_secrets(foreign, worlds, found)
-    config_maps, notices = _sort_foreign(others, worlds, found)
-    if found:
-        raise RefusedManifests(found)
-    return Reading(tuple(given.values()), tuple(notices), tuple(config_maps), secrets)
+        if item.identity in manifests:
+            duplicate = InvalidField("is given twice", value=manifests[item.identity].source, remedy="keep one of them")
+            all_complaints.append(Complaint(source, str(item), duplicate))
+        manifests[item.identity] = item
+    worlds = [item.resource for item in manifests.values() if isinstance(item.resource, World)]
+    secrets, others = _extract_secrets(foreign, worlds, all_complaints)
+    config_maps, notices = _extract_config_maps(others, worlds, all_complaints)
+    if all_complaints:
+        raise RefusedManifests(all_complaints)
+    return ManifestSet(tuple(manifests.values()), tuple(notices), tuple(config_maps), secrets)
 
 
-def _take_secrets(
+def _extract_secrets(
     foreign: list[tuple[str, Any]], worlds: list[World], complaints: list[Complaint]
 ) -> tuple[dict[str, bytes], list[tuple[str, Any]]]:
     """Return the entries of Secrets that the Worlds need, by file name, and the remaining foreign objects.
@@ -196,21 +198,21 @@ def _take_secrets(
     Errors are appended to ``complaints``.
     """
     needed = [secret for world in worlds for secret in world.spec.secrets]
-    found, others = {}, []
+    contents, others = {}, []
     for source, document in foreign:
-        wanted = [item for item in needed if _name_of(document) == f"Secret {item.name}"]
+        referenced = [item for item in needed if _name_of(document) == f"Secret {item.name}"]
         try:
-            entries = _entries(document, texts="stringData", encoded="data") if wanted else {}
+            entries = _entries(document, text_field="stringData", base64_field="data") if referenced else {}
         except InvalidField as error:
             error.value = None  # never show a secret value in an error message
             complaints.append(Complaint(source, _name_of(document), error))
             continue
-        found.update({item.file_name: entries[item.key] for item in wanted if item.key in entries})
-        others += [] if wanted else [(source, document)]
-    return found, others
+        contents.update({item.file_name: entries[item.key] for item in referenced if item.key in entries})
+        others += [] if referenced else [(source, document)]
+    return contents, others
 
 
-def _sort_foreign(
+def _extract_config_maps(
     foreign: list[tuple[str, Any]], worlds: list[World], complaints: list[Complaint]
 ) -> tuple[list[ConfigMap], list[str]]:
     """Return the ConfigMaps that may contain the Worlds' genesis modules, and a notice for every other foreign object.
@@ -220,7 +222,7 @@ def _sort_foreign(
     specs = [world.spec.genesis for world in worlds]
     config_maps, notices = [], []
     for source, document in foreign:
-        if not is_wanted(document, specs):
+        if not is_genesis_config_map(document, specs):
             notices.append(f"{source}: {_name_of(document)} is of another API and has no meaning on one machine")
             continue
         try:
@@ -230,18 +232,18 @@ def _sort_foreign(
     return config_maps, notices
 
 
-def _files(paths: Iterable[Path], complaints: list[Complaint]) -> Iterator[Path]:
+def _expand_paths(paths: Iterable[Path], complaints: list[Complaint]) -> Iterator[Path]:
     """Yield the files that the paths name, replacing each directory with the manifest files directly inside it."""
     for path in paths:
         if path == STANDARD_INPUT:
             yield path
         elif path.is_dir():
-            inside = sorted(item for item in path.iterdir() if item.suffix.lower() in SUFFIXES and item.is_file())
-            if len(inside) > MAX_FILES:
+            files = sorted(item for item in path.iterdir() if item.suffix.lower() in SUFFIXES and item.is_file())
+            if len(files) > MAX_FILES:
                 error = InvalidField(f"holds more than {MAX_FILES} files", remedy="name the files that matter")
                 complaints.append(Complaint(str(path), "", error))
                 continue
-            yield from inside
+            yield from files
         elif path.exists():
             yield path
         else:
@@ -251,11 +253,13 @@ def _files(paths: Iterable[Path], complaints: list[Complaint]) -> Iterator[Path]
 
 def _all_documents(paths: Iterable[Path], complaints: list[Complaint]) -> list[tuple[str, object]]:
     return [
-        (source_name(path), document) for path in _files(paths, complaints) for document in _documents(path, complaints)
+        (source_name(path), document)
+        for path in _expand_paths(paths, complaints)
+        for document in _read_file_documents(path, complaints)
     ]
 
 
-def _documents(path: Path, complaints: list[Complaint]) -> list[object]:
+def _read_file_documents(path: Path, complaints: list[Complaint]) -> list[object]:
     source = source_name(path)
     try:
         documents = read_documents(read_file(path, max_bytes=MAX_FILE_BYTES), field=source)
@@ -263,10 +267,10 @@ def _documents(path: Path, complaints: list[Complaint]) -> list[object]:
         error.field = None
         complaints.append(Complaint(source, "", error))
         return []
-    return [item for document in documents for item in _items(document)]
+    return [item for document in documents for item in _unwrap_list(document)]
 
 
-def _items(document: object) -> list[object]:
+def _unwrap_list(document: object) -> list[object]:
     """Return the items of a document of kind ``List``, or else the document itself as the only item."""
     if isinstance(document, dict) and document.get("kind") == "List" and isinstance(document.get("items"), list):
         return list(document["items"])
@@ -290,7 +294,7 @@ def _name_of(document: Any) -> str:
     return f"{document.get('kind') or 'an object'} {name or ''}".strip()
 
 
-def is_wanted(document: Mapping[str, Any], specs: Iterable[GenesisSpec]) -> bool:
+def is_genesis_config_map(document: Mapping[str, Any], specs: Iterable[GenesisSpec]) -> bool:
     """Return whether a document is a ConfigMap that a genesis spec names, or that may contain one of its blobs."""
     metadata = document.get("metadata")
     if document.get("kind") != "ConfigMap" or not isinstance(metadata, Mapping):
@@ -305,22 +309,22 @@ def read_config_map(document: Mapping[str, Any]) -> ConfigMap:
     """Parse the manifest of a ConfigMap that ``is_genesis_config_map`` has accepted. Raise InvalidField for a bad
     entry.
     """
-    files = _entries(document, texts="data", encoded="binaryData")
+    files = _entries(document, text_field="data", base64_field="binaryData")
     name = str(document["metadata"]["name"])
     return ConfigMap(name, _has_label(document["metadata"]), ArtifactSource(f"ConfigMap {name}", files))
 
 
-def _entries(document: Mapping[str, Any], *, texts: str, encoded: str) -> dict[str, bytes]:
+def _entries(document: Mapping[str, Any], *, text_field: str, base64_field: str) -> dict[str, bytes]:
     """Return the entries of a ConfigMap or Secret as bytes, from its plain text field and its base64 field."""
     files: dict[str, bytes] = {}
-    for field in (encoded, texts):  # as in Kubernetes, plain text wins if both fields have an entry
+    for field in (base64_field, text_field):  # as in Kubernetes, plain text wins if both fields have an entry
         values = document.get(field) or {}
         if not isinstance(values, Mapping):
             raise InvalidField("must be a mapping", field=field, value=values)
         for key, value in values.items():
             if not isinstance(value, str):
                 raise InvalidField("must be text", field=f"{field}.{key}", value=value)
-            files[str(key)] = value.encode() if field == texts else _decoded(value, f"{field}.{key}")
+            files[str(key)] = value.encode() if field == text_field else _decode_base64(value, f"{field}.{key}")
     return files
 
 
@@ -329,7 +333,7 @@ def _has_label(metadata: Mapping[str, Any]) -> bool:
     return isinstance(labels, Mapping) and labels.get(ARTIFACT_LABEL) == "true"
 
 
-def _decoded(value: str, field: str) -> bytes:
+def _decode_base64(value: str, field: str) -> bytes:
     try:
         return base64.b64decode("".join(value.split()), validate=True)
     except ValueError as error:

@@ -10,10 +10,10 @@ import socket
 from agentworld_core.errors import NotAvailable
 
 LOOPBACK = "127.0.0.1"
-LOWEST = 15_000
-HIGHEST = 32_767
-_TRIES = 1_000
-_numbers = itertools.count(secrets.randbelow(HIGHEST - LOWEST))
+MIN_PORT = 15_000
+MAX_PORT = 32_767
+_MAX_ATTEMPTS = 1_000
+_port_counter = itertools.count(secrets.randbelow(MAX_PORT - MIN_PORT))
 
 
 def free_port() -> int:
@@ -22,12 +22,12 @@ def free_port() -> int:
     The port is below the system's ephemeral range. A port in that range could be given to an outgoing connection before
     the node starts listening, or while it restarts.
     """
-    for _ in range(_TRIES):
+    for _ in range(_MAX_ATTEMPTS):
         # The counter never repeats a recent port, which may look free only because its node is not listening yet.
-        port = LOWEST + next(_numbers) % (HIGHEST - LOWEST)
+        port = MIN_PORT + next(_port_counter) % (MAX_PORT - MIN_PORT)
         if is_free(port):
             return port
-    raise NotAvailable("there is no free port", field="port", remedy=f"free some of {LOWEST} to {HIGHEST}")
+    raise NotAvailable("there is no free port", field="port", remedy=f"free some of {MIN_PORT} to {MAX_PORT}")
 
 
 def is_free(port: int) -> bool:

@@ -25,7 +25,7 @@ from agentworld_node.supervisor.files import write_file
 log = logging.getLogger(__name__)
 
 PARENT_VARIABLE = "AGENTWORLD_PARENT_PID"
-STOP_SECONDS = 25.0
+STOP_TIMEOUT_SECONDS = 25.0
 FIRST_BACKOFF_SECONDS = 0.25
 MAX_BACKOFF_SECONDS = 15.0
 # A node counts as recently started for this long. If it runs for longer, its restart backoff is reset.
@@ -34,7 +34,7 @@ MAX_LOG_BYTES = 32 * 1024 * 1024
 MIN_FREE_BYTES = 64 * 1024
 POLL_SECONDS = 0.05
 
-_DAMAGE = re.compile(r"error \((newer_format|votes_missing)\)")
+_PERMANENT_ERRORS = re.compile(r"error \((newer_format|votes_missing)\)")
 """Matches the errors of a node that no restart can fix."""
 
 
@@ -51,11 +51,11 @@ class NodeProcess:
         self._command = command
         self._prepare = prepare
         self._process: asyncio.subprocess.Process | None = None
-        self._keeper: asyncio.Task[None] | None = None
+        self._restart_task: asyncio.Task[None] | None = None
         self._stopping = asyncio.Event()
         self._started_at = 0.0
         self.starts = 0
-        self.trouble = ""
+        self.last_error = ""
         self.is_stuck = False
         """Whether restarts will not help: the node's data is unusable, or it has failed quickly with the same error
         again.
@@ -68,14 +68,14 @@ class NodeProcess:
         return process.pid if process is not None and process.returncode is None else None
 
     @property
-    def is_young(self) -> bool:
+    def started_recently(self) -> bool:
         """Whether the node was started less than 30 seconds ago, or not yet, so that it may not respond yet."""
         return self.starts == 0 or time.monotonic() - self._started_at < STEADY_SECONDS
 
     def start(self) -> None:
         """Start a background task that launches the node and restarts it whenever it exits."""
         self._started_at = time.monotonic()
-        self._keeper = asyncio.create_task(self._keep_running(), name=f"keep-{self.node_id}")
+        self._restart_task = asyncio.create_task(self._keep_running(), name=f"keep-{self.node_id}")
 
     async def stop(self) -> None:
         """Stop the node with SIGTERM and wait for it to exit. Kill it if that takes more than 25 seconds."""
@@ -84,16 +84,16 @@ class NodeProcess:
         if process is not None and process.returncode is None:
             process.terminate()
             try:
-                await asyncio.wait_for(process.wait(), STOP_SECONDS)
+                await asyncio.wait_for(process.wait(), STOP_TIMEOUT_SECONDS)
             except TimeoutError:
-                log.warning("node %s did not stop in %d s and is killed", self.node_id, STOP_SECONDS)
+                log.warning("node %s did not stop in %d s and is killed", self.node_id, STOP_TIMEOUT_SECONDS)
                 process.kill()
                 await process.wait()
-        if self._keeper is not None:
+        if self._restart_task is not None:
             # The task ends by itself, unless it is sleeping before a restart.
-            self._keeper.cancel()
-            await asyncio.gather(self._keeper, return_exceptions=True)
-        if process is not None and (_noted(self._pid_file) or (0, ""))[0] == process.pid:
+            self._restart_task.cancel()
+            await asyncio.gather(self._restart_task, return_exceptions=True)
+        if process is not None and (_read_pid_file(self._pid_file) or (0, ""))[0] == process.pid:
             # Delete only our own pid file. If the world directory was deleted, another world may now be using the path.
             self._pid_file.unlink(missing_ok=True)
 
@@ -104,24 +104,26 @@ class NodeProcess:
         backoff = Backoff(initial=FIRST_BACKOFF_SECONDS, maximum=MAX_BACKOFF_SECONDS)
         loop = asyncio.get_running_loop()
         while not self._stopping.is_set():
-            started, said_before = loop.time(), _size(self.log_file)
+            started, log_offset = loop.time(), _size(self.log_file)
             try:
                 code = await self._run_once()
                 # A process that got SIGKILL had no chance to log the cause.
-                killed = "from another process, or for lack of memory"
-                why = killed if code == -signal.SIGKILL else last_words(self.log_file, since=said_before)
-                trouble = f"ended with {_ending(code)}: {why}"
+                kill_cause = "from another process, or for lack of memory"
+                cause = kill_cause if code == -signal.SIGKILL else exit_message(self.log_file, since=log_offset)
+                failure = f"ended with {_describe_exit_code(code)}: {cause}"
             except Exception as error:
                 log.debug("node %s cannot be started", self.node_id, exc_info=True)
-                trouble = f"cannot be started: {as_agentworld_error(error, path=self.log_file.parent)}"
+                failure = f"cannot be started: {as_agentworld_error(error, path=self.log_file.parent)}"
             if self._stopping.is_set():
                 return
-            steady = loop.time() - started > STEADY_SECONDS
-            if steady:
+            ran_steadily = loop.time() - started > STEADY_SECONDS
+            if ran_steadily:
                 backoff.reset()
-            self.is_stuck = not steady and (trouble == self.trouble or _DAMAGE.search(trouble) is not None)
-            self.trouble = trouble
-            log.warning("node %s %s; it is started again in %.1f s", self.node_id, self.trouble, backoff.delay)
+            self.is_stuck = not ran_steadily and (
+                failure == self.last_error or _PERMANENT_ERRORS.search(failure) is not None
+            )
+            self.last_error = failure
+            log.warning("node %s %s; it is started again in %.1f s", self.node_id, self.last_error, backoff.delay)
             await asyncio.sleep(backoff.delay)
             backoff.increase()
 
@@ -142,31 +144,31 @@ class NodeProcess:
         self.starts += 1
         self._started_at = time.monotonic()
         try:
-            noted = {"pid": process.pid, "started": start_time(process.pid)}
-            write_file(self._pid_file, json.dumps(noted).encode(), within=self._pid_file.parent)
+            pid_record = {"pid": process.pid, "started": start_time(process.pid)}
+            write_file(self._pid_file, json.dumps(pid_record).encode(), within=self._pid_file.parent)
         except OSError as error:
             # The pid file is needed only if this supervisor is killed, and then the node soon exits by itself.
             log.warning("node %s runs, but %s cannot be written: %s", self.node_id, self._pid_file, error.strerror)
         return await process.wait()
 
 
-def last_words(log_file: Path, *, since: int = 0) -> str:
+def exit_message(log_file: Path, *, since: int = 0) -> str:
     """Return the likely cause of a process's exit: the last line of its log after the byte offset ``since``.
 
     If there is no such line, report a full disk if that is why the process could not write.
     """
-    said = last_line(log_file, since=since)
-    return said or full_disk(log_file.parent) or "it said nothing"
+    line = last_line(log_file, since=since)
+    return line or describe_full_disk(log_file.parent) or "it said nothing"
 
 
-def full_disk(folder: Path) -> str:
+def describe_full_disk(folder: Path) -> str:
     """Return an error message if the disk of ``folder`` is full, or an empty string if it has free space."""
     if shutil.disk_usage(folder).free >= MIN_FREE_BYTES:
         return ""
     return f"there is no room on the disk of {folder}; free space or enlarge the volume"
 
 
-def bound_log(path: Path) -> None:
+def rotate_log(path: Path) -> None:
     """Copy a log that exceeds the size limit to ``NAME.1`` and truncate it, even while a process is appending to it.
 
     Lines that are written between the copy and the truncation are lost. If the disk has no room for the copy, the old
@@ -174,32 +176,34 @@ def bound_log(path: Path) -> None:
     """
     if _size(path) <= MAX_LOG_BYTES:
         return
-    aside = path.with_name(f"{path.name}.1")
-    aside.unlink(missing_ok=True)  # deleted first, because the copy may need its space
+    rotated = path.with_name(f"{path.name}.1")
+    rotated.unlink(missing_ok=True)  # deleted first, because the copy may need its space
     try:
-        shutil.copy(path, aside)
+        shutil.copy(path, rotated)
     except OSError as error:
         log.warning("%s is cut without a copy: %s", path, error.strerror)
-        aside.unlink(missing_ok=True)
+        rotated.unlink(missing_ok=True)
     os.truncate(path, 0)
 
 
-async def end_leftover(folder: Path) -> bool:
+async def terminate_leftover(folder: Path) -> bool:
     """Terminate the process that an earlier supervisor left running in a node directory, and return whether there was
     one.
     """
-    noted = _noted(folder / "pid")
-    if noted is None or start_time(noted[0]) != noted[1] or not _runs_in(folder, noted[0]):
+    pid_record = _read_pid_file(folder / "pid")
+    if pid_record is None or start_time(pid_record[0]) != pid_record[1] or not _runs_in(folder, pid_record[0]):
         # If a node is running nonetheless, it exits by itself when it notices that its supervisor is gone.
         return False
-    await _end(*noted)
+    await _terminate(*pid_record)
     return True
 
 
-async def end_supervisors(pids: Iterable[int]) -> None:
+async def terminate_supervisors(pids: Iterable[int]) -> None:
     """Terminate these supervisor processes, which also stops their nodes, and wait until they have exited."""
-    started = {pid: start_time(pid) for pid in pids}
-    await asyncio.gather(*(_end(pid, known) for pid, known in started.items() if known is not None))
+    start_times = {pid: start_time(pid) for pid in pids}
+    await asyncio.gather(
+        *(_terminate(pid, started_at) for pid, started_at in start_times.items() if started_at is not None)
+    )
 
 
 def _runs_in(folder: Path, pid: int) -> bool:
@@ -214,11 +218,11 @@ def _runs_in(folder: Path, pid: int) -> bool:
         return False
 
 
-def _noted(path: Path) -> tuple[int, str] | None:
+def _read_pid_file(path: Path) -> tuple[int, str] | None:
     """Return the process ID and start time in a pid file, or None if the file is missing or invalid."""
     try:
-        noted = json.loads(path.read_text())
-        return int(noted["pid"]), str(noted["started"])
+        pid_record = json.loads(path.read_text())
+        return int(pid_record["pid"]), str(pid_record["started"])
     except (OSError, ValueError, KeyError, TypeError):
         return None
 
@@ -252,15 +256,15 @@ def last_line(path: Path, *, since: int = 0, limit: int = 4096) -> str:
     return next((line.strip()[:500] for line in reversed(lines) if line.strip()), "")
 
 
-async def _end(pid: int, started: str) -> None:
+async def _terminate(pid: int, started: str) -> None:
     """Send SIGTERM and then SIGKILL to a process that is not our child, waiting for its exit after each signal."""
     loop = asyncio.get_running_loop()
-    for number in (signal.SIGTERM, signal.SIGKILL):
+    for signal_number in (signal.SIGTERM, signal.SIGKILL):
         try:
-            os.kill(pid, number)
+            os.kill(pid, signal_number)
         except ProcessLookupError:
             return
-        deadline = loop.time() + STOP_SECONDS
+        deadline = loop.time() + STOP_TIMEOUT_SECONDS
         # only a child's exit can be awaited
         while start_time(pid) == started and loop.time() < deadline:  # noqa: ASYNC110
             await asyncio.sleep(POLL_SECONDS)
@@ -273,7 +277,7 @@ def _size(path: Path) -> int:
         return 0
 
 
-def _ending(code: int | None) -> str:
+def _describe_exit_code(code: int | None) -> str:
     if code is not None and code < 0:
         return f"signal {signal.Signals(-code).name}"
     return f"exit code {code}"

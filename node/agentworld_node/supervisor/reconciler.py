@@ -39,15 +39,15 @@ from agentworld_core.membership.drafts import Draft
 from agentworld_core.messages import Directory, Genesis, GenesisModule
 from agentworld_core.planning.rollout import wait_for_other_parties
 from agentworld_core.planning.topology import NodePlan, Topology
-from agentworld_node.supervisor.backend import MachineHome
+from agentworld_node.supervisor.backend import LocalBackend
 from agentworld_node.supervisor.desired import DesiredState
 from agentworld_node.supervisor.fleet import Fleet
 from agentworld_node.supervisor.status_poller import StatusPoller
-from agentworld_node.supervisor.world_dir import UNSIGNED, WorldFolder
+from agentworld_node.supervisor.world_dir import UNSIGNED_DIR, WorldDir
 
 log = logging.getLogger(__name__)
 
-NOTE_AGAIN_MS = 60_000
+HEIGHT_SAVE_INTERVAL_MS = 60_000
 """The longest time for which the stored height may lag behind while the world produces blocks."""
 
 Fault = tuple[str, str]
@@ -61,13 +61,13 @@ class ObservedLocalWorld(ObservedWorld):
     folder: Path
 
     def how_to_sign(self, draft: Draft) -> str:
-        file = shlex.quote(str(self.folder / UNSIGNED / draft.file_name))
+        file = shlex.quote(str(self.folder / UNSIGNED_DIR / draft.file_name))
         return f"agentworld governance sign {file}{'' if draft.is_shared else ' --key KEY'}"
 
     def describe_own_skew(self, skew: ClockSkew) -> str:
         return skew.describe("this machine's clock")
 
-    def roll_waits(self, node: NodePlan) -> str:
+    def restart_blocker(self, node: NodePlan) -> str:
         """Return why a validator's restart must wait for the other parties of a shared world, or "" if it need not."""
         if self.directory is None:
             return ""
@@ -75,9 +75,9 @@ class ObservedLocalWorld(ObservedWorld):
         return "" if step is None else step.waits
 
     def how_to_restore(self) -> str:
-        data = shlex.quote(str(self.folder))
-        says = f"stop the world and put a copy of {data}/nodes/NODE/data back"
-        return f"{says}; the other nodes take the blocks from there"
+        world_path = shlex.quote(str(self.folder))
+        instruction = f"stop the world and put a copy of {world_path}/nodes/NODE/data back"
+        return f"{instruction}; the other nodes take the blocks from there"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -91,24 +91,24 @@ class ReconcileResult:
     """Whether the reconcile changed processes or members, or postponed a restart, so another should follow soon."""
 
 
-class WorldDriver:
+class WorldReconciler:
     """Initializes one world on this machine and repeatedly reconciles its nodes, keys and members with its manifests.
 
     The caller may replace ``declared``, the desired state, between two reconciles.
     """
 
-    def __init__(self, home: WorldFolder, fleet: Fleet, poller: StatusPoller, declared: DesiredState):
+    def __init__(self, world_dir: WorldDir, fleet: Fleet, poller: StatusPoller, declared: DesiredState):
         self.declared = declared
-        self._home = home
+        self._world_dir = world_dir
         self._fleet = fleet
         self._poller = poller
         self._membership = MembershipResult()
         self._genesis_hash = ""
-        self._reached_last = home.reached()
-        self._noted_ms = 0
-        self._complaint = ""
+        self._reached_height = world_dir.reached()
+        self._height_saved_at_ms = 0
+        self._last_backup_error = ""
 
-    def found(self, modules: Sequence[GenesisModule] = ()) -> Genesis | Draft:
+    def initialize(self, modules: Sequence[GenesisModule] = ()) -> Genesis | Draft:
         """Create the world's missing network identities, keys, node configurations and genesis, and return the genesis.
 
         Existing keys, identities and an existing genesis are left unchanged. ``modules`` go into a new genesis. Return
@@ -116,27 +116,27 @@ class WorldDriver:
         genesis, or the membership directory that rekeys a world that was restored without its validators' keys.
         """
         topology = self.declared.topology(self._fleet.validators)
-        self._make_material(topology)
-        genesis, home = self._home.genesis(), MachineHome(self._home, self._poller, topology)
+        self._ensure_keys_and_identities(topology)
+        genesis, backend = self._world_dir.genesis(), LocalBackend(self._world_dir, self._poller, topology)
         self._fleet.configure(
-            topology, topology.nodes, self._home.last_directory() or (genesis.directory if genesis else None)
+            topology, topology.nodes, self._world_dir.last_directory() or (genesis.directory if genesis else None)
         )
         if genesis is None:
-            genesis = create_genesis(home, topology, self._peer_ids(topology), now_ms=unix_ms(), modules=modules)
+            genesis = create_genesis(backend, topology, self._peer_ids(topology), now_ms=unix_ms(), modules=modules)
             if genesis is None:
-                raise InvalidField("has no key for each member yet", field=str(self._home.folder))
-            draft = draft_of_genesis(home, topology, genesis)
+                raise InvalidField("has no key for each member yet", field=str(self._world_dir.folder))
+            draft = draft_of_genesis(backend, topology, genesis)
             if draft.lacks():
-                self._home.save_unsigned({draft.file_name: draft.encode()}, before=home.unsigned())
+                self._world_dir.save_unsigned({draft.file_name: draft.encode()}, before=backend.unsigned())
                 return draft
-            self._home.save_genesis(genesis)
-        renewal = self._home.renewal()
-        if renewal is not None:
-            renewal = merge_stored_signatures(home, topology, renewal)
-            if renewal.lacks():
-                self._home.save_unsigned({renewal.file_name: renewal.encode()}, before=home.unsigned())
-                return renewal
-            self._home.save_renewal(renewal)
+            self._world_dir.save_genesis(genesis)
+        rekey_draft = self._world_dir.renewal()
+        if rekey_draft is not None:
+            rekey_draft = merge_stored_signatures(backend, topology, rekey_draft)
+            if rekey_draft.lacks():
+                self._world_dir.save_unsigned({rekey_draft.file_name: rekey_draft.encode()}, before=backend.unsigned())
+                return rekey_draft
+            self._world_dir.save_rekey_draft(rekey_draft)
         self._genesis_hash = genesis_hash(genesis)
         return genesis
 
@@ -145,27 +145,27 @@ class WorldDriver:
         # 1. Plan the nodes, and create their missing keys and network identities.
         topology = self.declared.topology(self._fleet.validators)
         spec = topology.world.spec
-        self._make_material(topology)
+        self._ensure_keys_and_identities(topology)
 
         # 2. Poll the nodes once. All later steps use this observation.
         await self._poller.poll(self._fleet.configs)
-        observation = self._look(topology)
+        observation = self._observe(topology)
 
         # 3. Advance key rotations, revocations and membership changes. This comes before the processes, because a
         # validator must leave the membership directory before it is stopped.
-        backend = MachineHome(self._home, self._poller, topology)
+        backend = LocalBackend(self._world_dir, self._poller, topology)
         acting = not spec.paused and not spec.hibernated
         membership = await reconcile_membership(backend, observation, acting=acting, before=self._membership)
         self._membership = membership
 
         # 4. Read the remaining inputs of the status, record the height, and assemble the observed state.
-        missing_secrets = tuple(self._home.missing_secrets(spec.revocation.delivery.secrets))
-        reached = self._reached(topology.world, observation.statuses.values(), membership.directory)
+        missing_secrets = tuple(self._world_dir.missing_secrets(spec.revocation.delivery.secrets))
+        reached = self._update_reached_height(topology.world, observation.statuses.values(), membership.directory)
         observed = self._assemble(observation, membership, missing_secrets=missing_secrets, reached=reached)
         faults = self._foreign_node_faults()
 
         # 5. Write the configurations and the key backup, and start, stop and restart the processes.
-        has_process_changes = await self._run_nodes(observed)
+        has_process_changes = await self._reconcile_processes(observed)
         return ReconcileResult(observed=observed, faults=faults, acted=has_process_changes or membership.moved)
 
     def _assemble(
@@ -179,7 +179,7 @@ class WorldDriver:
         return ObservedLocalWorld(
             topology=topology,
             now_ms=observation.now_ms,
-            folder=self._home.folder,
+            folder=self._world_dir.folder,
             # Genesis, keys and members
             genesis=observation.genesis,
             genesis_hash=self._genesis_hash,
@@ -213,128 +213,138 @@ class WorldDriver:
             if status.genesis_hash not in ("", self._genesis_hash)
         )
 
-    def _reached(self, world: World, answers: Collection[NodeStatus], directory: Directory | None) -> int:
+    def _update_reached_height(
+        self, world: World, statuses: Collection[NodeStatus], directory: Directory | None
+    ) -> int:
         """Return the highest block height that the world is known to have reached, and store it from time to time.
 
         The result is lower than the stored height only if the user has accepted a loss of blocks with an annotation.
         """
-        noted = self._home.reached()
-        known = max(noted, reached_height(answers, directory))
-        self._reached_last = height_to_have(known, answers, world.metadata.annotations)
+        stored_height = self._world_dir.reached()
+        known_height = max(stored_height, reached_height(statuses, directory))
+        self._reached_height = height_to_have(known_height, statuses, world.metadata.annotations)
         # Storing every height would write to the disk on every reconcile. So the height is stored only if it has
         # dropped or doubled, or if the save interval has passed.
-        if not noted <= self._reached_last < 2 * noted or monotonic_ms() - self._noted_ms > NOTE_AGAIN_MS:
-            self.note_reached()
-        return self._reached_last
+        if (
+            not stored_height <= self._reached_height < 2 * stored_height
+            or monotonic_ms() - self._height_saved_at_ms > HEIGHT_SAVE_INTERVAL_MS
+        ):
+            self.save_reached_height()
+        return self._reached_height
 
-    def note_reached(self) -> None:
+    def save_reached_height(self) -> None:
         """Store the highest known block height on disk. This is done periodically, and before the nodes are stopped."""
-        if self._reached_last != self._home.reached():
-            self._home.save_reached(self._reached_last)
-        self._noted_ms = monotonic_ms()
+        if self._reached_height != self._world_dir.reached():
+            self._world_dir.save_reached(self._reached_height)
+        self._height_saved_at_ms = monotonic_ms()
 
     def unsigned(self, draft: Draft) -> ObservedLocalWorld:
         """Return the observed state of a world that cannot start until ``draft`` has enough signatures."""
-        seen = self._look(self.declared.topology(self._fleet.validators))
+        observation = self._observe(self.declared.topology(self._fleet.validators))
         return ObservedLocalWorld(
-            topology=seen.topology,
-            now_ms=seen.now_ms,
-            folder=self._home.folder,
-            genesis=seen.genesis,
-            peer_ids=seen.peer_ids,
-            members_known_at=seen.members_known_at,
+            topology=observation.topology,
+            now_ms=observation.now_ms,
+            folder=self._world_dir.folder,
+            genesis=observation.genesis,
+            peer_ids=observation.peer_ids,
+            members_known_at=observation.members_known_at,
             unsigned=(draft,),
-            statuses=seen.statuses,
+            statuses=observation.statuses,
         )
 
-    def _make_material(self, topology: Topology) -> None:
+    def _ensure_keys_and_identities(self, topology: Topology) -> None:
         """Create any missing initial keys, network identities and validator key directories."""
-        self._home.make_first_keys(topology)
+        self._world_dir.create_initial_keys(topology)
         for node in topology.nodes:
-            self._home.identity(node.node_id)
-            if node.kind == "validator" and not (self._home.node_folder(node.node_id) / "keys" / "active").exists():
-                active = self._home.ring(node.key).active_key_id
-                self._home.write_key_folder(node.node_id, self._home.signers(node.key), active)
+            self._world_dir.identity(node.node_id)
+            if (
+                node.kind == "validator"
+                and not (self._world_dir.node_folder(node.node_id) / "keys" / "active").exists()
+            ):
+                active_key_id = self._world_dir.ring(node.key).active_key_id
+                self._world_dir.write_key_folder(node.node_id, self._world_dir.signers(node.key), active_key_id)
 
-    def _keep_keys(self, topology: Topology) -> None:
+    def _update_key_backup(self, topology: Topology) -> None:
         """Update the signed and encrypted key backup that the nodes upload to the world's bucket.
 
         The backup is rewritten only if it has changed. If encryption is unavailable, log a warning once and continue.
         """
-        before, home = self._home.sealed_keys(), self._home
-        kept = home.kept([strip_to_manifest(manifest) for manifest in self.declared.manifests()], topology)
+        previous, world_dir = self._world_dir.sealed_keys(), self._world_dir
+        backup = world_dir.kept([strip_to_manifest(manifest) for manifest in self.declared.manifests()], topology)
         try:
             sealed = seal(
-                kept,
+                backup,
                 topology.world.spec.backup.recipients,
-                before=before,
+                before=previous,
                 now_ms=unix_ms(),
                 genesis_hash=self._genesis_hash,
-                signers=governance_signers(home, topology),
+                signers=governance_signers(world_dir, topology),
             )
         except NotAvailable as error:
-            if self._complaint != str(error):
+            if self._last_backup_error != str(error):
                 log.warning("%s", error)
-            self._complaint = str(error)
+            self._last_backup_error = str(error)
         else:
-            if sealed != before:
-                home.save_sealed_keys(sealed)
+            if sealed != previous:
+                world_dir.save_sealed_keys(sealed)
 
     def _peer_ids(self, topology: Topology) -> dict[str, str]:
-        return {node.name: peer_id_of(self._home.identity(node.node_id).public_key) for node in topology.nodes}
+        return {node.name: peer_id_of(self._world_dir.identity(node.node_id).public_key) for node in topology.nodes}
 
-    def _look(self, topology: Topology) -> Observation:
+    def _observe(self, topology: Topology) -> Observation:
         """Return the observed state of the world from the latest poll and the stored files.
 
         The status of a node with another genesis is left out. Such a node belongs to another world and may have taken
         over a port.
         """
-        answers = {report.node_id: report for report in self._poller.reachable()}
-        found = {node.name: answers[node.node_id] for node in topology.nodes if node.node_id in answers}
-        known_at = self._home.members_known_at()
+        by_node_id = {status.node_id: status for status in self._poller.reachable()}
+        by_name = {node.name: by_node_id[node.node_id] for node in topology.nodes if node.node_id in by_node_id}
+        members_known_at = self._world_dir.members_known_at()
         return Observation(
             topology=topology,
-            genesis=self._home.genesis(),
-            statuses={name: item for name, item in found.items() if item.genesis_hash in ("", self._genesis_hash)},
+            genesis=self._world_dir.genesis(),
+            statuses={name: item for name, item in by_name.items() if item.genesis_hash in ("", self._genesis_hash)},
             peer_ids=self._peer_ids(topology),
             now_ms=unix_ms(),
-            members_known_at=height_to_have(known_at, found.values(), topology.world.metadata.annotations),
+            members_known_at=height_to_have(members_known_at, by_name.values(), topology.world.metadata.annotations),
         )
 
-    async def _run_nodes(self, seen: ObservedLocalWorld) -> bool:
+    async def _reconcile_processes(self, observed: ObservedLocalWorld) -> bool:
         """Delete the nodes that have left, write the other nodes' configurations, and start, stop or restart processes.
 
         Return whether a process was started or stopped, or is still due for a restart.
         """
-        topology = seen.topology
-        staying = [node for node in topology.nodes if not has_left(node, seen)]
+        topology = observed.topology
+        staying = [node for node in topology.nodes if not has_left(node, observed)]
         left = [node for node in topology.nodes if node not in staying]
-        gone = [node.node_id for node in left if node.name not in [item.name for item in self.declared.validators]]
+        to_delete = [node.node_id for node in left if node.name not in [item.name for item in self.declared.validators]]
         planned = [node.node_id for node in topology.nodes]
         # A validator stays in the topology until it has left the membership directory. A gateway or observer drops out
         # as soon as the number of replicas is lowered.
-        gone += [config.node_id for config in self._fleet.configs if config.node_id not in planned]
-        for node_id in gone:
-            await self._fleet.forget(node_id, data=topology.world.spec.deletion_policy == "Delete")
+        to_delete += [config.node_id for config in self._fleet.configs if config.node_id not in planned]
+        for node_id in to_delete:
+            await self._fleet.remove(node_id, delete_data=topology.world.spec.deletion_policy == "Delete")
         # The directory is stored even while our nodes are behind, because they need the latest addresses of the other
         # parties to catch up.
-        if topology.party and seen.directory is not None:
-            self._home.save_last_directory(seen.directory)
-        self._fleet.configure(topology, staying, self._home.last_directory())
-        if topology.world.spec.backup.recipients or self._home.sealed_keys().name:
-            self._keep_keys(topology)
-        wanted = [node for node in staying if not seen.is_suspended(node)]
-        in_sync = [report.node_id for report in self._poller.reachable() if report.in_sync]
-        needed = [node.node_id for node in wanted if seen.roll_waits(node)]
-        return await self._fleet.run(wanted, may_restart=all(node.node_id in in_sync for node in wanted), needed=needed)
+        if topology.party and observed.directory is not None:
+            self._world_dir.save_last_directory(observed.directory)
+        self._fleet.configure(topology, staying, self._world_dir.last_directory())
+        if topology.world.spec.backup.recipients or self._world_dir.sealed_keys().name:
+            self._update_key_backup(topology)
+        to_run = [node for node in staying if not observed.is_suspended(node)]
+        in_sync = [status.node_id for status in self._poller.reachable() if status.in_sync]
+        postponed = [node.node_id for node in to_run if observed.restart_blocker(node)]
+        return await self._fleet.run(
+            to_run, may_restart=all(node.node_id in in_sync for node in to_run), postponed=postponed
+        )
 
 
-def has_left(node: NodePlan, seen: ObservedLocalWorld) -> bool:
+def has_left(node: NodePlan, observed: ObservedLocalWorld) -> bool:
     """Return whether a leaving validator is absent from both the active and the pending membership directory.
 
     The result is False for a node that is not leaving, and while the active directory is unknown.
     """
-    current, pending = seen.membership.in_force, seen.membership.pending
+    current, pending = observed.membership.in_force, observed.membership.pending
     if not node.leaving or current is None:
         return False
     directories = [current] if pending is None else [current, pending]

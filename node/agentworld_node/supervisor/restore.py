@@ -38,13 +38,13 @@ from agentworld_core.planning.topology import Topology
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_node.ledger.archive_import import import_world
 from agentworld_node.storage.errors import typed_errors
-from agentworld_node.supervisor.atomic_dir import new_folder
+from agentworld_node.supervisor.atomic_dir import create_dir_atomically
 from agentworld_node.supervisor.desired import DesiredState
-from agentworld_node.supervisor.manifests import Reading, parse_documents
+from agentworld_node.supervisor.manifests import ManifestSet, parse_documents
 from agentworld_node.supervisor.resumable_verification import verify_resumably
-from agentworld_node.supervisor.world_dir import WorldFolder
+from agentworld_node.supervisor.world_dir import WorldDir
 
-_REPLAYED = "replayed"
+_REPLAY_DIR = "replayed"
 """The subdirectory with the blocks replayed so far.
 
 It survives a failed restore; everything else is quick to recreate.
@@ -52,72 +52,79 @@ It survives a failed restore; everything else is quick to recreate.
 
 
 @dataclass(frozen=True, kw_only=True)
-class Plan:
+class RestorePlan:
     """The input of a restore: the verified restore point in the bucket, and the manifests that the world resumes
     with.
     """
 
-    copy: RestorePoint
-    reading: Reading
+    restore_point: RestorePoint
+    manifest_set: ManifestSet
 
     @property
     def world(self) -> World:
         """The World resource among the manifests."""
-        return DesiredState(self.reading.given).world
+        return DesiredState(self.manifest_set.manifests).world
 
 
-async def plan(
+async def plan_restore(
     source: BucketSource,
     documents: Sequence[tuple[str, object]],
     *,
     height: int | None,
     identity: str | None,
-) -> Plan:
+) -> RestorePlan:
     """Find the restore point at ``height`` (None for the newest), and choose the manifests to resume with.
 
     The user's ``documents``, given as (source, manifest) pairs, override the bucket's manifests of the same kind and
     name. ``identity`` is the age key that decrypts the key backups. Raise an AgentWorldError that explains what is
     missing.
     """
-    copy = await find_restore_point(source, height=height, identity=identity)
-    given = {_identity(document) for _, document in documents}
-    kept = copy.kept.manifests if copy.kept else _named_manifests(copy, documents)
-    own = [("the bucket", document) for document in kept if _identity(document) not in given]
-    reading = parse_documents([*own, *documents])
-    if not any(isinstance(item.resource, World) for item in reading.given):
+    restore_point = await find_restore_point(source, height=height, identity=identity)
+    overridden = {_kind_and_name(document) for _, document in documents}
+    backed_up = (
+        restore_point.kept.manifests if restore_point.kept else _manifests_from_membership(restore_point, documents)
+    )
+    from_bucket = [("the bucket", document) for document in backed_up if _kind_and_name(document) not in overridden]
+    manifest_set = parse_documents([*from_bucket, *documents])
+    if not any(isinstance(item.resource, World) for item in manifest_set.manifests):
         remedy = "give it with -f; or open the copy in the bucket with --identity, if there is one"
         raise InvalidField("there is no manifest of the World", field="--file", remedy=remedy)
-    return Plan(copy=copy, reading=_going_on(reading, copy))
+    return RestorePlan(restore_point=restore_point, manifest_set=_adapt_for_resume(manifest_set, restore_point))
 
 
-def _named_manifests(copy: RestorePoint, documents: Sequence[tuple[str, object]]) -> Sequence[Mapping[str, Any]]:
+def _manifests_from_membership(
+    restore_point: RestorePoint, documents: Sequence[tuple[str, object]]
+) -> Sequence[Mapping[str, Any]]:
     """Build manifests from the membership directory, for a bucket in which governance has signed no key backup.
 
     Only the manifests that are missing from the user's ``documents`` are built. Return nothing if no backup could be
     decrypted.
     """
-    if not copy.opened:
+    if not restore_point.opened:
         return ()
-    given, own = parse_documents(documents).given, []
-    if not any(isinstance(item.resource, World) for item in given):
-        own = [build_world_manifest(copy.opened, copy.directory)]
-        given = parse_documents([("the bucket", own[0]), *documents]).given
-    return [*own, *build_missing_manifests(copy.opened, copy.directory, DesiredState(given).topology())]
+    manifests, built = parse_documents(documents).manifests, []
+    if not any(isinstance(item.resource, World) for item in manifests):
+        built = [build_world_manifest(restore_point.opened, restore_point.directory)]
+        manifests = parse_documents([("the bucket", built[0]), *documents]).manifests
+    return [
+        *built,
+        *build_missing_manifests(restore_point.opened, restore_point.directory, DesiredState(manifests).topology()),
+    ]
 
 
-def _identity(document: object) -> tuple[object, object]:
+def _kind_and_name(document: object) -> tuple[object, object]:
     """Return the kind and name of an unvalidated manifest."""
     values = document if isinstance(document, Mapping) else {}
     return values.get("kind"), (values.get("metadata") or {}).get("name")
 
 
-def _without_wish(manifest: Mapping[str, Any]) -> dict[str, Any]:
+def _without_restore_spec(manifest: Mapping[str, Any]) -> dict[str, Any]:
     """Return a copy of a manifest without ``spec.restore``, which only the operator acts on."""
     spec = {name: value for name, value in (manifest.get("spec") or {}).items() if name != "restore"}
     return {**manifest, "spec": spec}
 
 
-def _going_on(reading: Reading, copy: RestorePoint) -> Reading:
+def _adapt_for_resume(manifest_set: ManifestSet, restore_point: RestorePoint) -> ManifestSet:
     """Adapt the manifests so that the world resumes from the restore point without overwriting later blocks in the
     bucket.
 
@@ -125,25 +132,25 @@ def _going_on(reading: Reading, copy: RestorePoint) -> Reading:
     ``spec.restore`` that names the old location.
     """
 
-    def changed(manifest: Mapping[str, Any]) -> dict[str, Any]:
-        spec = _without_wish(manifest)["spec"]
+    def adapt(manifest: Mapping[str, Any]) -> dict[str, Any]:
+        spec = _without_restore_spec(manifest)["spec"]
         store = (spec.get("storage") or {}).get("objectStore")
-        if store and copy.is_past:
+        if store and restore_point.is_past:
             # The prefix includes the time, because the world may have been restored to this height before, and the
             # blocks of that attempt must be preserved too.
-            folder = f"since-{copy.height}-{timestamp(unix_ms()).replace(':', '')}"
+            folder = f"since-{restore_point.height}-{timestamp(unix_ms()).replace(':', '')}"
             prefix = "/".join(filter(None, [store.get("prefix", "").strip("/"), folder]))
             spec["storage"] = {**spec["storage"], "objectStore": {**store, "prefix": prefix}}
-            spec["restore"] = {"from": store, "height": copy.height}
+            spec["restore"] = {"from": store, "height": restore_point.height}
         return {**manifest, "spec": spec}
 
-    again = parse_documents([(item.source, changed(item.manifest)) for item in reading.given])
-    return dataclasses.replace(reading, given=again.given)
+    adapted = parse_documents([(item.source, adapt(item.manifest)) for item in manifest_set.manifests])
+    return dataclasses.replace(manifest_set, manifests=adapted.manifests)
 
 
 async def restore_world(
     source: BucketSource,
-    found: Plan,
+    restore_plan: RestorePlan,
     folder: Path,
     *,
     keys: Path | None,
@@ -159,56 +166,60 @@ async def restore_world(
     is one. With ``new_keys``, validators whose keys are lost get new ones, which governance must sign before the world
     starts. On any error, ``folder`` is not created.
     """
-    with new_folder(folder, keep=_REPLAYED) as temporary:
-        home = WorldFolder(temporary)
+    with create_dir_atomically(folder, keep=_REPLAY_DIR) as temporary:
+        world_dir = WorldDir(temporary)
         if keys is not None:
             with typed_errors("copying the keys", keys):
                 shutil.copytree(keys, temporary / "keys")
-        topology = DesiredState(found.reading.given).topology()
-        if (kept := found.copy.keys(topology)) is not None:
-            home.take_up(kept)
-        held = {signer.key_id for signer in home.all_signers()}
+        topology = DesiredState(restore_plan.manifest_set.manifests).topology()
+        if (backup := restore_plan.restore_point.keys(topology)) is not None:
+            world_dir.import_key_backup(backup)
+        held_key_ids = {signer.key_id for signer in world_dir.all_signers()}
         if not new_keys or topology.party:
-            check_voters(found.copy.directory, held, topology.party)
-        home.save_genesis(await source.genesis())
-        home.save_signed(SignedDocuments(revocations={item.key_id: item for item in found.copy.revocations}))
-        home.save_reached(found.copy.height)
-        home.keep_secrets(secrets, found.world.spec.secrets)
-        home.save_manifests([_without_wish(item.manifest) for item in found.reading.given])
-        if missing_voters(found.copy.directory, held):
-            newest = await last_directory(source, found.copy)
-            kept, renewal = rekey_validators(home.kept((), topology), topology, newest, now_ms=unix_ms())
-            home.take_up(kept)
-            home.save_renewal(renewal)
+            check_voters(restore_plan.restore_point.directory, held_key_ids, topology.party)
+        world_dir.save_genesis(await source.genesis())
+        world_dir.save_signed(
+            SignedDocuments(revocations={item.key_id: item for item in restore_plan.restore_point.revocations})
+        )
+        world_dir.save_reached(restore_plan.restore_point.height)
+        world_dir.save_secrets(secrets, restore_plan.world.spec.secrets)
+        world_dir.save_manifests([_without_restore_spec(item.manifest) for item in restore_plan.manifest_set.manifests])
+        if missing_voters(restore_plan.restore_point.directory, held_key_ids):
+            latest_directory = await last_directory(source, restore_plan.restore_point)
+            backup, rekey_draft = rekey_validators(
+                world_dir.kept((), topology), topology, latest_directory, now_ms=unix_ms()
+            )
+            world_dir.import_key_backup(backup)
+            world_dir.save_rekey_draft(rekey_draft)
         # Import the blocks into one node only. The other nodes sync from it.
         nodes = topology.staying
-        first = next((node for node in nodes if "storage" in node.roles), nodes[0])
+        import_node = next((node for node in nodes if "storage" in node.roles), nodes[0])
         return await import_world(
             source,
-            home.node_folder(first.node_id) / "data",
-            work_dir=temporary / _REPLAYED,
+            world_dir.node_folder(import_node.node_id) / "data",
+            work_dir=temporary / _REPLAY_DIR,
             origin="the bucket",
-            up_to=found.copy.height,
+            up_to=restore_plan.restore_point.height,
             trusted_genesis=trusted_genesis,
             sandbox=sandbox,
             progress=progress,
         )
 
 
-def _kept_in(keys: Path, topology: Topology) -> KeyBackup:
+def _read_key_dir(keys: Path, topology: Topology) -> KeyBackup:
     """Read the user's copy of a key directory as a key backup. It works on a temporary copy, so the original is
     unchanged.
     """
     with typed_errors("reading the keys", keys), tempfile.TemporaryDirectory() as folder:
         shutil.copytree(keys, Path(folder) / "keys")
-        return WorldFolder(Path(folder)).kept((), topology)
+        return WorldDir(Path(folder)).kept((), topology)
 
 
-async def manifests_of(
+async def build_restore_manifests(
     source: BucketSource,
-    found: Plan,
+    restore_plan: RestorePlan,
     *,
-    place: ObjectStoreSpec,
+    location: ObjectStoreSpec,
     keys: Path | None,
     new_keys: bool,
     trusted_genesis: str | None,
@@ -219,19 +230,28 @@ async def manifests_of(
     ``location`` is the address of the bucket. A World that has no bucket of its own only reads from there, and never
     writes to it. ``keys`` and ``new_keys`` are as for ``restore_world``.
     """
-    copy, world = found.copy, found.world
-    past = None if world.spec.storage.object_store else RestoreSpec(from_=place, height=copy.height)
-    resources = [item.resource for item in found.reading.given]
-    topology = DesiredState(found.reading.given).topology()
-    if copy.kept is None and keys is not None:
-        copy = dataclasses.replace(copy, kept=_kept_in(keys, topology))
-    kept, renewal = await prepare_restore_keys(source, copy, topology, new_keys=new_keys, now_ms=unix_ms())
+    restore_point, world = restore_plan.restore_point, restore_plan.world
+    restore_spec = None if world.spec.storage.object_store else RestoreSpec(from_=location, height=restore_point.height)
+    resources = [item.resource for item in restore_plan.manifest_set.manifests]
+    topology = DesiredState(restore_plan.manifest_set.manifests).topology()
+    if restore_point.kept is None and keys is not None:
+        restore_point = dataclasses.replace(restore_point, kept=_read_key_dir(keys, topology))
+    backup, rekey_draft = await prepare_restore_keys(
+        source, restore_point, topology, new_keys=new_keys, now_ms=unix_ms()
+    )
     genesis = await source.genesis()
-    await verify_resumably(source, up_to=copy.height, trusted_genesis=trusted_genesis, progress=progress)
-    revocations = Revocations(genesis.world_id, copy.revocations)
-    restored = RestoreHandoff(
-        genesis=genesis, kept=kept, revocations=revocations, height=copy.height, past=past, renewal=renewal
+    await verify_resumably(source, up_to=restore_point.height, trusted_genesis=trusted_genesis, progress=progress)
+    revocations = Revocations(genesis.world_id, restore_point.revocations)
+    handoff = RestoreHandoff(
+        genesis=genesis,
+        kept=backup,
+        revocations=revocations,
+        height=restore_point.height,
+        past=restore_spec,
+        renewal=rekey_draft,
     )
     # The World comes last. If it were applied before the Secret with the restored data, it would start as a new world.
-    others = sorted((item.manifest for item in found.reading.given), key=lambda item: item["kind"] == "World")
-    return [restored.manifest(world.name), *identity_secrets(resources, kept), *others]
+    manifests = sorted(
+        (item.manifest for item in restore_plan.manifest_set.manifests), key=lambda item: item["kind"] == "World"
+    )
+    return [handoff.manifest(world.name), *identity_secrets(resources, backup), *manifests]

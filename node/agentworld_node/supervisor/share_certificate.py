@@ -53,13 +53,13 @@ def _file_for(folder: Path, host: str) -> Path:
     """Return the certificate file for an address: ``share.pem`` for the first one, and ``share.HOST.pem`` for
     others.
     """
-    first, own = folder / "share.pem", folder / f"share.{host}.pem"
-    if own.exists():
-        return own
-    if (certificate := _read(first)) is None:
-        return first
+    default_file, host_file = folder / "share.pem", folder / f"share.{host}.pem"
+    if host_file.exists():
+        return host_file
+    if (certificate := _read(default_file)) is None:
+        return default_file
     names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    return first if ipaddress.ip_address(host) in names.get_values_for_type(x509.IPAddress) else own
+    return default_file if ipaddress.ip_address(host) in names.get_values_for_type(x509.IPAddress) else host_file
 
 
 def _read(file: Path) -> x509.Certificate | None:

@@ -35,7 +35,7 @@ from agentworld_node.api.limits import (
 )
 from agentworld_node.api.requests import errors_as_json
 
-GUESTS = "127.0.0.2"
+GUEST_SOURCE_ADDRESS = "127.0.0.2"
 """The source address of forwarded requests, so that guests cannot use up the gateway's per-address limits of local
 programs.
 
@@ -47,17 +47,17 @@ UPSTREAM_BUFFER_BYTES = 256 * 1024 + 2 * READ_BUFFER_BYTES
 
 _LINK = re.compile(r"/invite/(?P<secret>[^/.]*)[^/]*(?P<path>/.*)?")
 # The paths that every guest may read.
-_TO_LOOK = re.compile(
+_READABLE_PATHS = re.compile(
     r"/|/page/[^/]+|/openapi\.json|/v1/(actions|blobs|blocks|consensus|description|directories|events|evidence|genesis"
     r"|head|revocations|state|status|time|timeline|writer)(/.*)?"
 )
-_PASSED = ("Accept", "Accept-Encoding", "Agentworld-Nonce", "Content-Type", "Last-Event-ID")
-_NOT_INVITED = """<!doctype html>
+_FORWARDED_HEADERS = ("Accept", "Accept-Encoding", "Agentworld-Nonce", "Content-Type", "Last-Event-ID")
+_NOT_INVITED_PAGE = """<!doctype html>
 <meta name=viewport content="width=device-width"><meta name=color-scheme content="light dark">
 <p>This world is open only by a link of its host, and an old link may have ended. Ask for a new one."""
 
 
-class Door:
+class ShareProxy:
     """A reverse proxy that gives guests with a valid share link restricted access to the world's gateway.
 
     ``secrets`` has two entries: ``look`` allows reading, and ``play`` also allows submitting actions. ``gateway``
@@ -66,85 +66,94 @@ class Door:
 
     def __init__(self, secrets: Mapping[str, str], gateway: Callable[[], str]):
         self._secrets, self._gateway = secrets, gateway
-        self._cookie = ""
+        self._cookie_name = ""
         self._limits, readers = ApiLimits(), StalledReaderMonitor()
-        connector = aiohttp.TCPConnector(limit=0, local_addr=(GUESTS, 0) if sys.platform == "linux" else None)
+        connector = aiohttp.TCPConnector(
+            limit=0, local_addr=(GUEST_SOURCE_ADDRESS, 0) if sys.platform == "linux" else None
+        )
         self._session = aiohttp.ClientSession(
             connector=connector,
             auto_decompress=False,
             timeout=aiohttp.ClientTimeout(),
-            skip_auto_headers=_PASSED,
+            skip_auto_headers=_FORWARDED_HEADERS,
             read_bufsize=READ_BUFFER_BYTES,
         )
         app = web.Application(middlewares=[bounded_memory, errors_as_json], client_max_size=MAX_BODY_BYTES)
-        app.router.add_route("*", "/{path:.*}", self._answer)
+        app.router.add_route("*", "/{path:.*}", self._handle)
         app.on_response_prepare.append(readers.track)
         app.cleanup_ctx.append(while_serving(readers.watch))
         self._runner = BoundedRunner(
             app, access_log=None, logger=create_server_logger(), shutdown_timeout=0.1, handler_cancellation=True
         )
 
-    async def open(self, listening: socket.socket, context: ssl.SSLContext | None) -> None:
+    async def open(self, listener: socket.socket, context: ssl.SSLContext | None) -> None:
         """Start serving on a listening socket, with TLS unless ``context`` is None."""
         # The name includes the port, because browsers send a cookie to all ports of a host.
-        self._cookie = f"agentworld-{listening.getsockname()[1]}"
+        self._cookie_name = f"agentworld-{listener.getsockname()[1]}"
         await self._runner.setup()
-        await web.SockSite(self._runner, listening, ssl_context=context).start()
+        await web.SockSite(self._runner, listener, ssl_context=context).start()
 
     async def close(self) -> None:
         """Stop serving and close all connections, including event streams."""
         await self._runner.cleanup()
         await self._session.close()
 
-    async def _answer(self, request: web.Request) -> web.StreamResponse:
+    async def _handle(self, request: web.Request) -> web.StreamResponse:
         """Authenticate a guest by the secret in the link or cookie, and forward the request if that secret permits
         it.
         """
         link = _LINK.fullmatch(request.rel_url.raw_path)
-        secret = link["secret"] if link else request.cookies.get(self._cookie, "")
+        secret = link["secret"] if link else request.cookies.get(self._cookie_name, "")
         path = (link["path"] or "/") if link else request.rel_url.raw_path
-        given = secret.encode(errors="replace")
-        may = next((name for name, own in self._secrets.items() if hmac.compare_digest(given, own.encode())), None)
-        if may is None and path == "/":
-            return web.Response(text=_NOT_INVITED, content_type="text/html", status=403)
-        if may is None:
+        presented = secret.encode(errors="replace")
+        permission = next(
+            (name for name, expected in self._secrets.items() if hmac.compare_digest(presented, expected.encode())),
+            None,
+        )
+        if permission is None and path == "/":
+            return web.Response(text=_NOT_INVITED_PAGE, content_type="text/html", status=403)
+        if permission is None:
             raise Unauthorized("this world is open only by a link of its host", remedy="ask for a new one")
         if link and path == "/":
             # Move the secret into a cookie and redirect, so that it leaves the address bar and no script can read it.
-            answer = web.Response(status=303, headers={"Location": "../../" if link["path"] else "../"})
-            answer.set_cookie(self._cookie, secret, max_age=YEAR_SECONDS, secure=True, httponly=True, samesite="Lax")
-            return answer
+            response = web.Response(status=303, headers={"Location": "../../" if link["path"] else "../"})
+            response.set_cookie(
+                self._cookie_name, secret, max_age=YEAR_SECONDS, secure=True, httponly=True, samesite="Lax"
+            )
+            return response
         if (request.method, path) == ("POST", "/v1/actions"):
-            if may != "play":
+            if permission != "play":
                 raise Unauthorized("this link is for looking", remedy="ask the host for the one to play")
-        elif request.method not in ("GET", "HEAD") or not _TO_LOOK.fullmatch(path):
+        elif request.method not in ("GET", "HEAD") or not _READABLE_PATHS.fullmatch(path):
             raise Unauthorized("is not for guests", field="path", value=path, remedy="use it on the world's machine")
-        return await self._pass_on(request, path, may)
+        return await self._forward(request, path, permission)
 
-    async def _pass_on(self, request: web.Request, path: str, may: str) -> web.StreamResponse:
+    async def _forward(self, request: web.Request, path: str, permission: str) -> web.StreamResponse:
         """Forward a request to the gateway, and stream the response back within the connection's memory budget."""
         # Forward the raw path. Decoding or normalizing it could produce a different path from the one that was allowed.
         url = type(request.rel_url)(f"{self._gateway()}{path}?{request.rel_url.raw_query_string}", encoded=True)
-        headers = {name: request.headers[name] for name in _PASSED if name in request.headers} | {"Via": "1.1 door"}
+        headers = {name: request.headers[name] for name in _FORWARDED_HEADERS if name in request.headers} | {
+            "Via": "1.1 door"
+        }
         body = await self._limits.body(request) if request.method == "POST" else None
-        answer = web.StreamResponse()
+        response = web.StreamResponse()
         try:
-            async with self._session.request(request.method, url, headers=headers, data=body) as said:
-                answer.set_status(said.status)
-                answer.headers.update(said.headers)
-                answer.headers.update({"Agentworld-May": may, "Cache-Control": "no-store"})
-                answer.headers.popall("Transfer-Encoding", None)
-                await answer.prepare(request)
+            async with self._session.request(request.method, url, headers=headers, data=body) as upstream:
+                response.set_status(upstream.status)
+                response.headers.update(upstream.headers)
+                response.headers.update({"Agentworld-May": permission, "Cache-Control": "no-store"})
+                response.headers.popall("Transfer-Encoding", None)
+                await response.prepare(request)
                 account = connection_of(request).account
-                async for data in said.content.iter_any():
+                async for data in upstream.content.iter_any():
                     account.charge("handler", len(data) + UPSTREAM_BUFFER_BYTES)
                     for piece in pieces([data]):
-                        await write_piece(request, answer, piece)
+                        await write_piece(request, response, piece)
                     data = piece = b""  # noqa: PLW2901 (a quiet stream would keep both)
                     account.charge("handler", 0)
         except aiohttp.ClientError as error:
-            if not answer.prepared:
+            if not response.prepared:
                 raise NotAvailable("the gateway does not answer", remedy="try again in some seconds") from error
             if request.transport is not None:
                 request.transport.abort()  # a truncated response must not look complete
-        return answer
+        return response

@@ -30,47 +30,47 @@ from agentworld_core.planning.genesis import check_founded_together
 from agentworld_core.planning.topology import Topology
 from agentworld_node.network.interface import MIB, Network, Peer
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
-from agentworld_node.supervisor.fleet import listening_at
-from agentworld_node.supervisor.world_dir import WorldFolder
+from agentworld_node.supervisor.fleet import bind_address
+from agentworld_node.supervisor.world_dir import WorldDir
 from agentworld_node.sync.block_sync import BLOCKS_PER_REQUEST, BYTES_PER_ANSWER, GET_BLOCKS
 from agentworld_node.sync.clocks import measure_offset, serve_time
 from agentworld_node.sync.genesis_check import FOUNDING
 
 MAX_DRAFT_BYTES = 4 * MIB
 """The size limit of a genesis draft, which must fit into a single network request."""
-ANSWER_SECONDS = 30.0
-STARTS_SECONDS = 120.0
+RESPONSE_TIMEOUT_SECONDS = 30.0
+SIGNING_TIMEOUT_SECONDS = 120.0
 """The timeout when sending signatures. After the last one, the collector is unreachable until its node has started."""
 POLL_SECONDS = 0.25
-PEERS_ASKED_FOR_VOTES, VOTES_SECONDS = 3, 5.0
+PEERS_ASKED_FOR_VOTES, VOTES_TIMEOUT_SECONDS = 3, 5.0
 
 
-class Meeting:
+class GenesisExchange:
     """Exchanges a shared world's genesis and its signatures with other parties, before this party's nodes run.
 
     It uses the network identity and the address of the party's first validator.
     """
 
-    def __init__(self, network: Network, home: WorldFolder, topology: Topology):
+    def __init__(self, network: Network, world_dir: WorldDir, topology: Topology):
         self._network = network
-        self._home = home
-        self._signers = governance_signers(home, topology)
+        self._world_dir = world_dir
+        self._signers = governance_signers(world_dir, topology)
 
-    async def collect(self, draft: Draft, *, waits: Callable[[Draft], None]) -> Genesis:
+    async def collect(self, draft: Draft, *, on_waiting: Callable[[Draft], None]) -> Genesis:
         """Serve a genesis draft to the other founders, and return the genesis once enough of them have signed it.
 
         Signatures arrive over the network from ``agentworld join``, or in the draft's file in ``unsigned/``.
         ``on_waiting`` is called with the current draft on every poll.
         """
 
-        async def answer(peer_id: str, data: bytes) -> bytes:
+        async def handle_request(peer_id: str, data: bytes) -> bytes:
             nonlocal draft
             draft = self._store(draft, read_draft(data, file=peer_id) if data else None)
             return draft.encode()
 
-        self._network.serve(FOUNDING, answer)
+        self._network.serve(FOUNDING, handle_request)
         while not (draft := self._store(draft, None)).is_final:
-            waits(self._signed(draft))
+            on_waiting(self._signed(draft))
             await asyncio.sleep(POLL_SECONDS)
         return cast("Genesis", draft.document)
 
@@ -80,12 +80,12 @@ class Meeting:
         No party sees a complete genesis before it is on disk. Otherwise a founder that crashed would complete another
         one, with other signatures, after its restart.
         """
-        name, files = draft.file_name, self._home.unsigned()
+        name, files = draft.file_name, self._world_dir.unsigned()
         merged = draft.merged(read_draft(files[name], file=name)) if name in files else draft
         merged = self._signed_by_founder(merged if received is None else merged.merged(received))
-        self._home.save_unsigned({name: merged.encode()}, before=files)
+        self._world_dir.save_unsigned({name: merged.encode()}, before=files)
         # If a user has signed the file in the meantime, it was not overwritten. The next poll merges it.
-        return merged if self._home.unsigned().get(name) == merged.encode() else draft
+        return merged if self._world_dir.unsigned().get(name) == merged.encode() else draft
 
     def _signed_by_founder(self, draft: Draft) -> Draft:
         """Add the collecting party's signatures: to the membership directory at once, but to the genesis itself only
@@ -100,46 +100,46 @@ class Meeting:
         genesis, with_own = cast("Genesis", draft.document), cast("Genesis", signed.document)
         return dataclasses.replace(draft, document=dataclasses.replace(genesis, directory=with_own.directory))
 
-    async def ask(self, invitation: Invitation, copy: Draft | None = None) -> Draft:
+    async def fetch_draft(self, invitation: Invitation, signed_draft: Draft | None = None) -> Draft:
         """Fetch the genesis that an invitation names from any connected peer. It may still be missing signatures.
 
         ``signed_draft`` is sent with the request, so that the collecting party can merge its signatures. Raise
         HashMismatch if the peers have a different genesis, and NotAvailable if none responds in time.
         """
-        loop, wrong = asyncio.get_running_loop(), None
-        deadline = loop.time() + (ANSWER_SECONDS if copy is None else STARTS_SECONDS)
+        loop, mismatch = asyncio.get_running_loop(), None
+        deadline = loop.time() + (RESPONSE_TIMEOUT_SECONDS if signed_draft is None else SIGNING_TIMEOUT_SECONDS)
         while loop.time() < deadline:
             for peer_id in self._network.connected():
                 try:
-                    data = b"" if copy is None else copy.encode()
-                    data = await self._network.request(peer_id, FOUNDING, data, timeout=ANSWER_SECONDS)
+                    data = b"" if signed_draft is None else signed_draft.encode()
+                    data = await self._network.request(peer_id, FOUNDING, data, timeout=RESPONSE_TIMEOUT_SECONDS)
                     draft = read_draft(data, file=peer_id)
                 except AgentWorldError:
                     continue  # this peer may be another founder that is also fetching the genesis
-                found = draft.document
-                if isinstance(found, Genesis) and invitation.genesis_hash in map(
-                    genesis_hash, (found, strip_signatures(found))
+                document = draft.document
+                if isinstance(document, Genesis) and invitation.genesis_hash in map(
+                    genesis_hash, (document, strip_signatures(document))
                 ):
-                    check_founded_together(found)
+                    check_founded_together(document)
                     return draft
-                wrong = draft
-            if wrong is not None and len(self._network.connected()) >= len(invitation.peers):
+                mismatch = draft
+            if mismatch is not None and len(self._network.connected()) >= len(invitation.peers):
                 break
             await asyncio.sleep(POLL_SECONDS)
-        where = ", ".join(invitation.peers)
-        if wrong is not None:
-            says = f"the nodes at {where} have another genesis than {invitation.genesis_hash}"
-            raise HashMismatch(says, remedy="ask for the invitation again")
+        addresses = ", ".join(invitation.peers)
+        if mismatch is not None:
+            message = f"the nodes at {addresses} have another genesis than {invitation.genesis_hash}"
+            raise HashMismatch(message, remedy="ask for the invitation again")
         remedy = "see that `agentworld found`, or the world, runs there, and that no firewall closes these ports"
-        raise NotAvailable(f"nobody answers at {where or 'the address of this party'}", remedy=remedy)
+        raise NotAvailable(f"nobody answers at {addresses or 'the address of this party'}", remedy=remedy)
 
     async def early_votes(self, genesis: Genesis) -> EarlyVotes:
         """Fetch the first blocks from a peer, and return the members that have provably voted for them."""
-        question = encode(GetBlocks(genesis.world_id, 1, BLOCKS_PER_REQUEST))
+        request = encode(GetBlocks(genesis.world_id, 1, BLOCKS_PER_REQUEST))
         for peer_id in self._network.connected()[:PEERS_ASKED_FOR_VOTES]:
             try:
-                answer = await self._network.request(peer_id, GET_BLOCKS, question, timeout=VOTES_SECONDS)
-                bundles = decode(Blocks, answer, limit=2 * BYTES_PER_ANSWER).bundles
+                response = await self._network.request(peer_id, GET_BLOCKS, request, timeout=VOTES_TIMEOUT_SECONDS)
+                bundles = decode(Blocks, response, limit=2 * BYTES_PER_ANSWER).bundles
             except AgentWorldError:
                 continue  # This peer is still founding the world, or has pruned these blocks.
             if (votes := verify_early_votes(genesis, bundles)).blocks:
@@ -151,20 +151,22 @@ class Meeting:
         members = [member for member in directory.members if member.peer_id in self._network.connected()]
         measured = await asyncio.gather(*(measure_offset(self._network, member.peer_id) for member in members))
         offsets = {one.member_id: offset for one, offset in zip(members, measured, strict=True) if offset is not None}
-        own = "this machine"
-        skews = find_skews(own, offsets)
-        return [skew.describe("this machine's clock" if skew.node_id == own else "") for skew in skews]
+        own_name = "this machine"
+        skews = find_skews(own_name, offsets)
+        return [skew.describe("this machine's clock" if skew.node_id == own_name else "") for skew in skews]
 
-    async def agree(self, invitation: Invitation, draft: Draft, *, waits: Callable[[Draft], None]) -> Genesis:
+    async def sign_until_complete(
+        self, invitation: Invitation, draft: Draft, *, on_waiting: Callable[[Draft], None]
+    ) -> Genesis:
         """Send this party's signatures to the collecting party until the genesis is complete, and return the genesis.
 
         A draft that is already complete is returned at once. ``on_waiting`` is called with the current draft before
         each attempt.
         """
         while draft.lacks():
-            waits(draft)
+            on_waiting(draft)
             await asyncio.sleep(POLL_SECONDS)
-            draft = await self.ask(invitation, self._signed(draft))
+            draft = await self.fetch_draft(invitation, self._signed(draft))
         return cast("Genesis", draft.document)
 
     def _signed(self, draft: Draft) -> Draft:
@@ -177,26 +179,28 @@ class Meeting:
 
 
 @asynccontextmanager
-async def meeting(home: WorldFolder, topology: Topology, peers: Sequence[str]) -> AsyncIterator[Meeting]:
+async def open_genesis_exchange(
+    world_dir: WorldDir, topology: Topology, peers: Sequence[str]
+) -> AsyncIterator[GenesisExchange]:
     """Start a temporary network endpoint for exchanging the genesis with the parties at the addresses ``peers``.
 
     It both dials and accepts connections, because one of two parties may be behind a NAT router.
     """
     first = topology.members[0]
-    host, port = listening_at(first.address)
-    config = NetworkConfig(seed=home.identity(first.node_id).seed, listen_host=host, listen_port=port)
+    host, port = bind_address(first.address)
+    config = NetworkConfig(seed=world_dir.identity(first.node_id).seed, listen_host=host, listen_port=port)
     network = TlsNetwork(config, libp2p=lambda: False)
-    own = [node.address for node in topology.members]
-    network.set_peers([Peer("", (address,)) for address in peers if address not in own])
+    own_addresses = [node.address for node in topology.members]
+    network.set_peers([Peer("", (address,)) for address in peers if address not in own_addresses])
     serve_time(network)
     await network.start()
     try:
-        yield Meeting(network, home, topology)
+        yield GenesisExchange(network, world_dir, topology)
     finally:
         await network.stop()
 
 
-async def pinned_genesis(home: WorldFolder, topology: Topology) -> Genesis:
+async def fetch_pinned_genesis(world_dir: WorldDir, topology: Topology) -> Genesis:
     """Fetch the genesis that ``spec.join.genesisHash`` pins from ``spec.join.peers``. The caller must still validate
     it.
 
@@ -211,5 +215,5 @@ async def pinned_genesis(home: WorldFolder, topology: Topology) -> Genesis:
             "has no genesisHash and peers: this party has no world yet", field="spec.join", remedy=remedy
         )
     invitation = Invitation(world_id=spec.world_id, genesis_hash=spec.join.genesis_hash, peers=spec.join.peers)
-    async with meeting(home, topology, invitation.peers) as met:
-        return cast("Genesis", (await met.ask(invitation)).document)
+    async with open_genesis_exchange(world_dir, topology, invitation.peers) as exchange:
+        return cast("Genesis", (await exchange.fetch_draft(invitation)).document)

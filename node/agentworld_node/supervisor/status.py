@@ -16,7 +16,7 @@ from agentworld_core.dataclass import dataclass
 
 UNSIGNED_PHASE = "Unsigned"
 """The phase of a world that cannot start until its genesis or its rekey draft has enough signatures."""
-ANSWERING = ("Voting", "Serving", "Lagging", "Waiting", "Syncing", "Draining")
+RESPONSIVE_PHASES = ("Voting", "Serving", "Lagging", "Waiting", "Syncing", "Draining")
 """The phases of a node that is running and responds to requests."""
 
 
@@ -132,7 +132,7 @@ class WorldState:
     others: tuple[MemberState, ...] = ()
 
     @property
-    def runs(self) -> bool:
+    def is_up(self) -> bool:
         """Whether startup is complete: the world has a quorum and serves clients, or the user has hibernated it.
 
         A party of a shared world only needs its own nodes to be running, because it cannot control when the other
@@ -144,16 +144,16 @@ class WorldState:
         return self.phase == "Hibernated" or (self.phase not in ("Starting", UNSIGNED_PHASE, "NoQuorum") and serving)
 
     @property
-    def obstacle(self) -> str:
+    def blocker(self) -> str:
         """A description of the fault that keeps the world from running however long one waits, or "" if there is
         none.
         """
         if self.phase == UNSIGNED_PHASE:
             return "; ".join(self.problems)
-        lost = [str(row["message"]) for row in self.conditions if row["reason"] == reasons.BLOCKS_LOST]
+        block_loss_messages = [str(row["message"]) for row in self.conditions if row["reason"] == reasons.BLOCKS_LOST]
         # A node that is still starting may have the blocks, and so may the bucket.
-        if lost and not any(node.phase == "Starting" or node.regaining for node in self.nodes):
-            return lost[0]
+        if block_loss_messages and not any(node.phase == "Starting" or node.regaining for node in self.nodes):
+            return block_loss_messages[0]
         stuck = [node for node in self.nodes if node.stuck]
         gateways = [node for node in stuck if node.kind == "gateway"]
         validators = [node for node in stuck if node.kind == "validator"]
@@ -164,8 +164,13 @@ class WorldState:
     def from_dict(data: Mapping[str, Any]) -> WorldState:
         """Parse a status from its JSON form, which may come from a release with more or fewer fields."""
         fields = known_fields(WorldState, data)
-        kinds = {"nodes": NodeState, "keys": MembershipKeyState, "revocations": RevocationState, "others": MemberState}
-        for name, cls in kinds.items():
+        row_classes = {
+            "nodes": NodeState,
+            "keys": MembershipKeyState,
+            "revocations": RevocationState,
+            "others": MemberState,
+        }
+        for name, cls in row_classes.items():
             fields[name] = tuple(cls(**known_fields(cls, item)) for item in data.get(name, ()))
         fields["storage"] = StorageSummary(**known_fields(StorageSummary, data.get("storage", {})))
         return WorldState(**fields)
@@ -177,18 +182,18 @@ def known_fields(cls: type[Any], data: Mapping[str, Any]) -> dict[str, Any]:
     return {name: tuple(item) if isinstance(item, list) else item for name, item in data.items() if name in names}
 
 
-def differences(before: WorldState, after: WorldState) -> list[str]:
+def describe_changes(before: WorldState, after: WorldState) -> list[str]:
     """Return a line of text for each notable change between two statuses of a world. New block heights are left out."""
     lines: list[str] = []
     old_nodes = {node.node_id: node for node in before.nodes}
     for node in after.nodes:
         old = old_nodes.get(node.node_id)
         if old is None or old.phase != node.phase or _has_advanced(old, node):
-            lines.append(f"{node.kind} {node.node_id}: {node.phase.lower()}{_because(node.message)}")
+            lines.append(f"{node.kind} {node.node_id}: {node.phase.lower()}{_in_parentheses(node.message)}")
         elif node.restarts > old.restarts:
-            lines.append(f"{node.kind} {node.node_id} was started again{_because(node.message)}")
-    gone = [node_id for node_id in old_nodes if node_id not in [node.node_id for node in after.nodes]]
-    lines += [f"{old_nodes[node_id].kind} {node_id} has left" for node_id in gone]
+            lines.append(f"{node.kind} {node.node_id} was started again{_in_parentheses(node.message)}")
+    removed = [node_id for node_id in old_nodes if node_id not in [node.node_id for node in after.nodes]]
+    lines += [f"{old_nodes[node_id].kind} {node_id} has left" for node_id in removed]
     old_others = {member.node_id: member.phase for member in before.others}
     lines += [
         f"{item.node_id}: {item.phase.lower()}" for item in after.others if old_others.get(item.node_id) != item.phase
@@ -200,8 +205,8 @@ def differences(before: WorldState, after: WorldState) -> list[str]:
         lines.append(f"directory epoch {after.epoch} is in force")
     old_keys = {key.name: key for key in before.keys}
     for key in after.keys:
-        was = old_keys.get(key.name)
-        if was is not None and key.active_key_id and was.active_key_id not in ("", key.active_key_id):
+        old_key = old_keys.get(key.name)
+        if old_key is not None and key.active_key_id and old_key.active_key_id not in ("", key.active_key_id):
             lines.append(f"{key.name} signs with the key {key.active_key_id}")
     lines += _revocation_lines(before, after)
     lines += [f"problem: {problem}" for problem in after.problems if problem not in before.problems]
@@ -224,9 +229,9 @@ def _has_advanced(before: NodeState, after: NodeState) -> bool:
 def _revocation_lines(before: WorldState, after: WorldState) -> list[str]:
     """Return a line for each revocation that is new, or whose list of unconfirmed nodes has changed."""
     lines = []
-    known = {revocation.key_id: revocation for revocation in before.revocations}
+    old_revocations = {revocation.key_id: revocation for revocation in before.revocations}
     for revocation in after.revocations:
-        old = known.get(revocation.key_id)
+        old = old_revocations.get(revocation.key_id)
         if old is not None and revocation.pending_nodes == old.pending_nodes:
             continue
         waiting = ", ".join(revocation.pending_nodes)
@@ -235,5 +240,5 @@ def _revocation_lines(before: WorldState, after: WorldState) -> list[str]:
     return lines
 
 
-def _because(message: str) -> str:
+def _in_parentheses(message: str) -> str:
     return f" ({message})" if message else ""

@@ -27,8 +27,14 @@ from agentworld_node.supervisor.status import MembershipKeyState, MemberState, N
 from agentworld_node.supervisor.status_poller import StatusPoller
 
 # The node phases in which a world can count as settled.
-_AT_REST = ("Voting", "Serving", "Suspended", "Stopped")
-_ELSEWHERE = (reasons.AS_EXPECTED, reasons.STARTING, reasons.NODES_UNREACHABLE, reasons.NODES_PENDING, reasons.ROTATION)
+_STEADY_PHASES = ("Voting", "Serving", "Suspended", "Stopped")
+_REASONS_WITHOUT_NOTE = (
+    reasons.AS_EXPECTED,
+    reasons.STARTING,
+    reasons.NODES_UNREACHABLE,
+    reasons.NODES_PENDING,
+    reasons.ROTATION,
+)
 """Reasons that get no note. They change constantly during a start or a key rotation, and the node and key rows show
 them.
 """
@@ -37,7 +43,7 @@ them.
 # settle fail on a problem. Unreachable or slow validators may recover by themselves. A world with a wrong clock, a
 # nearly full state or a postponed beat must still start, because only a running world can get a higher limit or
 # corrected rules.
-_WARNINGS = (
+_WARNING_REASONS = (
     reasons.NODES_NOT_READY,
     reasons.QUORUM_LOST,
     reasons.PROGRESS_DEADLINE_EXCEEDED,
@@ -47,24 +53,33 @@ _WARNINGS = (
 )
 
 
-def summarize(
+def build_status(
     result: ReconcileResult, fleet: Fleet, poller: StatusPoller, *, base: WorldState, other_faults: Sequence[Fault] = ()
 ) -> WorldState:
     """Build the status of the world after a reconcile.
 
     ``base`` is the previous status. ``other_faults`` are faults that the caller has detected outside the reconcile.
     """
-    seen = result.observed
-    spec, directory, pending = seen.topology.world.spec, seen.directory, seen.membership.pending
-    nodes = tuple(_node(node, seen, fleet, poller) for node in seen.topology.nodes)
-    stuck = [(reasons.NODE_CRASHING, f"{node.node_id} {node.message}") for node in nodes if node.stuck]
-    state = with_findings(base, seen, faults=(*result.faults, *other_faults, *stuck))
-    newest = max(seen.statuses.values(), key=lambda status: status.head.height, default=NodeStatus())
-    revocations = tuple(_revocations(seen))
-    storage = seen.storage
-    outdated = [(node.name, seen.roll_waits(node)) for node in seen.topology.nodes if fleet.is_outdated(node.node_id)]
-    rolls = [f"{reasons.ROLLOUT_PENDING}: {name} starts anew later: {why}" for name, why in outdated if why]
-    plan, progress = seen.membership.plan, None if spec.hibernated else progress_of(seen.statuses.values(), directory)
+    observed = result.observed
+    spec, directory, pending = observed.topology.world.spec, observed.directory, observed.membership.pending
+    nodes = tuple(_node_state(node, observed, fleet, poller) for node in observed.topology.nodes)
+    crash_faults = [(reasons.NODE_CRASHING, f"{node.node_id} {node.message}") for node in nodes if node.stuck]
+    state = with_findings(base, observed, faults=(*result.faults, *other_faults, *crash_faults))
+    newest = max(observed.statuses.values(), key=lambda status: status.head.height, default=NodeStatus())
+    revocations = tuple(_revocation_states(observed))
+    storage = observed.storage
+    outdated = [
+        (node.name, observed.restart_blocker(node))
+        for node in observed.topology.nodes
+        if fleet.is_outdated(node.node_id)
+    ]
+    restart_notes = [
+        f"{reasons.ROLLOUT_PENDING}: {name} starts anew later: {blocker}" for name, blocker in outdated if blocker
+    ]
+    plan, progress = (
+        observed.membership.plan,
+        None if spec.hibernated else progress_of(observed.statuses.values(), directory),
+    )
     has_quorum = any(row["type"] == reasons.QUORUM_AVAILABLE and row["status"] == TRUE for row in state.conditions)
     phase = "Starting" if directory is None else "Running" if has_quorum else "NoQuorum"
     if spec.paused or spec.hibernated:
@@ -80,51 +95,55 @@ def summarize(
         term=newest.writer_term,
         epoch=0 if directory is None else directory.epoch,
         pending_epoch=0 if pending is None else pending.epoch,
-        voting=len(seen.available),
+        voting=len(observed.available),
         members=0 if directory is None else len(directory.members),
-        tolerates=seen.tolerates,
-        party=seen.topology.party,
-        others=tuple(_others(seen)),
+        tolerates=observed.tolerates,
+        party=observed.topology.party,
+        others=tuple(_remote_members(observed)),
         nodes=nodes,
         # While no node is in sync there is no plan. No key changes then either, so the previous rows still apply.
-        keys=tuple(_key(name, rotation, seen) for name, rotation in plan.rotations.items()) if plan else base.keys,
+        keys=tuple(_key_state(name, rotation, observed) for name, rotation in plan.rotations.items())
+        if plan
+        else base.keys,
         revocations=revocations,
-        notes=(*state.notes, *_waits(seen), *rolls, *_not_backed_up(storage)),
-        settled=_is_settled(result, nodes, revocations) and not state.problems and not rolls,
+        notes=(*state.notes, *_wait_notes(observed), *restart_notes, *_backup_notes(storage)),
+        settled=_is_settled(result, nodes, revocations) and not state.problems and not restart_notes,
         stalled=progress is not None and progress.stalled,
         progress="" if progress is None else progress.message,
         storage=storage,
     )
 
 
-def with_findings(base: WorldState, seen: ObservedLocalWorld, *, faults: Sequence[Fault] = ()) -> WorldState:
+def with_findings(base: WorldState, observed: ObservedLocalWorld, *, faults: Sequence[Fault] = ()) -> WorldState:
     """Run the health checks, and return a copy of ``base`` with the resulting conditions, deadlines, problems and
     notes.
 
     ``faults`` are additional reasons for the Degraded condition.
     """
-    before = {row["type"]: row for row in base.conditions}
-    found = evaluate_health(seen, before, found=[true(reasons.DEGRADED, *fault) for fault in faults])
-    deadlines = check_deadlines(seen, found, base.waits)
-    found += deadlines.overdue
-    problems = [item for item in found if item.type == reasons.DEGRADED and item.reason not in _WARNINGS]
-    told = [*_ELSEWHERE, *(item.reason for item in problems)]
-    if any(item.reason == reasons.QUORUM_LOST for item in found):
-        told += [NO_QUORUM, reasons.OTHERS_AWAY]  # they would name the same validators again
+    previous = {row["type"]: row for row in base.conditions}
+    findings = evaluate_health(observed, previous, found=[true(reasons.DEGRADED, *fault) for fault in faults])
+    deadlines = check_deadlines(observed, findings, base.waits)
+    findings += deadlines.overdue
+    problems = [item for item in findings if item.type == reasons.DEGRADED and item.reason not in _WARNING_REASONS]
+    without_note = [*_REASONS_WITHOUT_NOTE, *(item.reason for item in problems)]
+    if any(item.reason == reasons.QUORUM_LOST for item in findings):
+        without_note += [NO_QUORUM, reasons.OTHERS_AWAY]  # they would name the same validators again
     return dataclasses.replace(
         base,
-        conditions=tuple(serialize_conditions(merge_findings(found), before, now_ms=seen.now_ms)),
+        conditions=tuple(serialize_conditions(merge_findings(findings), previous, now_ms=observed.now_ms)),
         waits=deadlines.waits,
         problems=tuple(f"{item.reason}: {item.message}" for item in problems),
-        notes=tuple(dict.fromkeys(f"{item.reason}: {item.message}" for item in found if item.reason not in told)),
+        notes=tuple(
+            dict.fromkeys(f"{item.reason}: {item.message}" for item in findings if item.reason not in without_note)
+        ),
     )
 
 
-def _node(node: NodePlan, seen: ObservedLocalWorld, fleet: Fleet, poller: StatusPoller) -> NodeState:
-    report = poller.reports.get(node.node_id) or NodeStatus(node_id=node.node_id)
+def _node_state(node: NodePlan, observed: ObservedLocalWorld, fleet: Fleet, poller: StatusPoller) -> NodeState:
+    status = poller.reports.get(node.node_id) or NodeStatus(node_id=node.node_id)
     process = fleet.process(node.node_id)
     config = next((config for config in fleet.configs if config.node_id == node.node_id), None)
-    phase, message = _phase(node, seen, fleet, report, startup=poller.startups.get(node.node_id))
+    phase, message = _node_phase(node, observed, fleet, status, startup=poller.startups.get(node.node_id))
     return NodeState(
         name=node.name,
         node_id=node.node_id,
@@ -133,73 +152,75 @@ def _node(node: NodePlan, seen: ObservedLocalWorld, fleet: Fleet, poller: Status
         pid=None if process is None else process.pid,
         restarts=0 if process is None else max(0, process.starts - 1),
         url="" if config is None else f"http://{LOOPBACK}:{config.http_port}",
-        height=report.head.height,
-        lag=report.lag,
-        state_root=report.head.state_root,
-        epoch=report.directory.epoch,
-        active_key_id=report.active_key_id,
+        height=status.head.height,
+        lag=status.lag,
+        state_root=status.head.state_root,
+        epoch=status.directory.epoch,
+        active_key_id=status.active_key_id,
         message=message,
         stuck=phase == "Failed" and process is not None and process.is_stuck,
         is_loading=phase == "Starting" and node.node_id in poller.startups,
-        regaining=node.name in seen.statuses and report.regaining,
+        regaining=node.name in observed.statuses and status.regaining,
     )
 
 
-def _others(seen: ObservedLocalWorld) -> Iterator[MemberState]:
+def _remote_members(observed: ObservedLocalWorld) -> Iterator[MemberState]:
     """Yield the status of each member that another party runs, as the local nodes see it."""
-    phases = dict.fromkeys(seen.available, "Waiting") | dict.fromkeys(seen.present, "Voting")
-    for member in seen.directory.members if seen.directory else ():
-        views = [one for status in seen.statuses.values() for one in status.members if one.node_id == member.member_id]
-        absent = "Lagging" if any(view.connected for view in views) else "Away"
-        if member.member_id in seen.membership.elsewhere:
+    phases = dict.fromkeys(observed.available, "Waiting") | dict.fromkeys(observed.present, "Voting")
+    for member in observed.directory.members if observed.directory else ():
+        views = [
+            one for status in observed.statuses.values() for one in status.members if one.node_id == member.member_id
+        ]
+        absent_phase = "Lagging" if any(view.connected for view in views) else "Away"
+        if member.member_id in observed.membership.elsewhere:
             yield MemberState(
                 node_id=member.member_id,
                 party=party_of(member),
                 weight=member.weight,
                 address=address_of(member),
-                phase=phases.get(member.member_id, absent),
+                phase=phases.get(member.member_id, absent_phase),
                 height=max((view.height for view in views), default=0),
             )
 
 
-def _phase(
-    node: NodePlan, seen: ObservedLocalWorld, fleet: Fleet, report: NodeStatus, *, startup: Startup | None
+def _node_phase(
+    node: NodePlan, observed: ObservedLocalWorld, fleet: Fleet, status: NodeStatus, *, startup: Startup | None
 ) -> tuple[str, str]:
     """Return the phase of a node, and a message that explains it (possibly empty)."""
     process = fleet.process(node.node_id)
-    if seen.is_suspended(node):
-        return "Stopped" if seen.topology.world.spec.hibernated else "Suspended", ""
-    if process is None or has_left(node, seen):
+    if observed.is_suspended(node):
+        return "Stopped" if observed.topology.world.spec.hibernated else "Suspended", ""
+    if process is None or has_left(node, observed):
         return "Stopped", ""
     if startup is not None:
         if startup.is_stalled:
             return "Failed", f"{startup.description}; see {fleet.log_file(node.node_id)}"
         return "Starting", startup.description
-    if node.name not in seen.statuses:
-        why = process.trouble or ("" if process.is_young else "does not answer")
-        return ("Failed", f"{why}; see {fleet.log_file(node.node_id)}") if why else ("Starting", "")
+    if node.name not in observed.statuses:
+        cause = process.last_error or ("" if process.started_recently else "does not answer")
+        return ("Failed", f"{cause}; see {fleet.log_file(node.node_id)}") if cause else ("Starting", "")
     if node.leaving:
         return "Draining", ""
     if node.votes:
-        return _validator_phase(node, seen, report)
-    return ("Serving", "") if report.in_sync else ("Syncing", report.sync_reason)
+        return _validator_phase(node, observed, status)
+    return ("Serving", "") if status.in_sync else ("Syncing", status.sync_reason)
 
 
-def _validator_phase(node: NodePlan, seen: ObservedLocalWorld, report: NodeStatus) -> tuple[str, str]:
+def _validator_phase(node: NodePlan, observed: ObservedLocalWorld, status: NodeStatus) -> tuple[str, str]:
     """Return the phase and message of a voting validator that has responded to the latest poll."""
-    if not seen.is_member(node):
-        return "Syncing", "votes when it is admitted" if seen.topology.party else "joins when it has caught up"
-    if report.voting and report.in_sync:
+    if not observed.is_member(node):
+        return "Syncing", "votes when it is admitted" if observed.topology.party else "joins when it has caught up"
+    if status.voting and status.in_sync:
         return "Voting", ""
-    if node.node_id in seen.available:
+    if node.node_id in observed.available:
         return "Waiting", "too few validators are connected"
-    if report.sync_state == SYNCING:
-        return "Syncing", report.sync_reason
-    return "Lagging", report.sync_reason or "; ".join(report.key_problems) or "it has no key that counts"
+    if status.sync_state == SYNCING:
+        return "Syncing", status.sync_reason
+    return "Lagging", status.sync_reason or "; ".join(status.key_problems) or "it has no key that counts"
 
 
-def _key(name: str, rotation: Rotation, seen: ObservedLocalWorld) -> MembershipKeyState:
-    key = seen.topology.key(name)
+def _key_state(name: str, rotation: Rotation, observed: ObservedLocalWorld) -> MembershipKeyState:
+    key = observed.topology.key(name)
     active = next((item.key_id for item, state in rotation.keys if state.value == "Active"), "")
     return MembershipKeyState(
         name=name,
@@ -214,28 +235,28 @@ def _key(name: str, rotation: Rotation, seen: ObservedLocalWorld) -> MembershipK
     )
 
 
-def _revocations(seen: ObservedLocalWorld) -> Iterator[RevocationState]:
-    ids = {node.name: node.node_id for node in seen.topology.nodes}
-    for key_id, statement in seen.membership.statements.items():
-        pending = tuple(ids.get(name, name) for name in seen.unconfirmed(key_id))
-        confirmed = len(seen.listeners) - len(pending)
+def _revocation_states(observed: ObservedLocalWorld) -> Iterator[RevocationState]:
+    node_ids = {node.name: node.node_id for node in observed.topology.nodes}
+    for key_id, statement in observed.membership.statements.items():
+        pending = tuple(node_ids.get(name, name) for name in observed.unconfirmed(key_id))
+        confirmed = len(observed.listeners) - len(pending)
         yield RevocationState(key_id, statement.reason, applied_by=confirmed, pending_nodes=pending)
 
 
-def _waits(seen: ObservedLocalWorld) -> Iterator[str]:
+def _wait_notes(observed: ObservedLocalWorld) -> Iterator[str]:
     """Yield a note for each key rotation that is waiting, and for each node that is fetching missing blocks or blobs.
 
     The notes contain no counts, which would make them change on every reconcile.
     """
-    for name, rotation in seen.membership.plan.rotations.items() if seen.membership.plan else ():
+    for name, rotation in observed.membership.plan.rotations.items() if observed.membership.plan else ():
         if isinstance(rotation.step, Wait) and rotation.step.reason not in ("NotAMember", "AnotherChangePending"):
             yield f"rotation of {name}: {_wait_text(rotation.step)}"
-    for name, status in seen.statuses.items():
+    for name, status in observed.statuses.items():
         if status.storage_missing:
             yield f"{name} fetches blocks or blobs that its disk lacks"
 
 
-def _not_backed_up(storage: StorageSummary) -> Iterator[str]:
+def _backup_notes(storage: StorageSummary) -> Iterator[str]:
     """Yield a note if the bucket backup has a problem. It is only a note, because it blocks no change to the world."""
     if storage.bucket_problem:
         yield f"{reasons.NOT_BACKED_UP}: {storage.bucket_problem}"
@@ -247,13 +268,13 @@ def _wait_text(wait: Wait) -> str:
 
 def _is_settled(result: ReconcileResult, nodes: Sequence[NodeState], revocations: Sequence[RevocationState]) -> bool:
     """Return whether the world has converged on its manifests, apart from waits that only need time to pass."""
-    seen = result.observed
-    if seen.topology.world.spec.paused or seen.topology.world.spec.hibernated:
-        return all(node.phase in _AT_REST for node in nodes)
-    plan, pending = seen.membership.plan, seen.membership.pending
+    observed = result.observed
+    if observed.topology.world.spec.paused or observed.topology.world.spec.hibernated:
+        return all(node.phase in _STEADY_PHASES for node in nodes)
+    plan, pending = observed.membership.plan, observed.membership.pending
     if plan is None or result.acted or pending is not None or not isinstance(plan.members, Done):
         return False
     if any(revocation.pending_nodes for revocation in revocations):
         return False
-    rested = all(is_idle(rotation.step) for rotation in plan.rotations.values())
-    return rested and all(node.phase in _AT_REST for node in nodes)
+    rotations_idle = all(is_idle(rotation.step) for rotation in plan.rotations.values())
+    return rotations_idle and all(node.phase in _STEADY_PHASES for node in nodes)

@@ -35,25 +35,27 @@ class StatusPoller:
     async def poll(self, configs: Iterable[NodeConfig]) -> None:
         """Request the status of each configured node, and forget the nodes that are not in ``configs``."""
         self._ports = {config.node_id: config.http_port for config in configs}
-        answers = await asyncio.gather(*map(self._ask, self._ports))
-        by_node = dict(zip(self._ports, answers, strict=True))
-        self.startups = {node_id: answer for node_id, answer in by_node.items() if isinstance(answer, Startup)}
-        self.take({node_id: None if isinstance(answer, Startup) else answer for node_id, answer in by_node.items()})
+        responses = await asyncio.gather(*map(self._fetch_status, self._ports))
+        by_node = dict(zip(self._ports, responses, strict=True))
+        self.startups = {node_id: response for node_id, response in by_node.items() if isinstance(response, Startup)}
+        self.record(
+            {node_id: None if isinstance(response, Startup) else response for node_id, response in by_node.items()}
+        )
 
-    def take(self, answers: Mapping[str, NodeStatus | None]) -> None:
+    def record(self, responses: Mapping[str, NodeStatus | None]) -> None:
         """Record the results of a poll by node ID. None means no response, and leaves the node's previous status in
         place.
         """
-        self.answered = frozenset(node_id for node_id, answer in answers.items() if answer is not None)
+        self.answered = frozenset(node_id for node_id, response in responses.items() if response is not None)
         self.reports = {
-            node_id: answer or self.reports.get(node_id) or NodeStatus(node_id=node_id)
-            for node_id, answer in answers.items()
+            node_id: response or self.reports.get(node_id) or NodeStatus(node_id=node_id)
+            for node_id, response in responses.items()
         }
 
     def reachable(self) -> list[NodeStatus]:
         """Return the statuses of the nodes that responded to the latest poll, highest block height first."""
-        found = [self.reports[node_id] for node_id in self.answered]
-        return sorted(found, key=lambda status: (-status.head.height, status.node_id))
+        statuses = [self.reports[node_id] for node_id in self.answered]
+        return sorted(statuses, key=lambda status: (-status.head.height, status.node_id))
 
     def client(self, node_id: str) -> GatewayClient:
         """Return an API client, without retries, for a node that was included in the latest poll."""
@@ -67,7 +69,7 @@ class StatusPoller:
         if self._session is not None:
             await self._session.close()
 
-    async def _ask(self, node_id: str) -> NodeStatus | Startup | None:
+    async def _fetch_status(self, node_id: str) -> NodeStatus | Startup | None:
         """Return a node's status, its startup progress if it is still loading its data, or None if it does not
         respond.
         """

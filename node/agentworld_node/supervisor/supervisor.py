@@ -40,35 +40,35 @@ from agentworld_core.planning.genesis import check_shared_genesis
 from agentworld_core.planning.membership import plan_revocations
 from agentworld_core.planning.topology import Topology
 from agentworld_node.supervisor.control_server import ControlServer
-from agentworld_node.supervisor.desired import Applied, DesiredState, Outcome, declare, unsupported_fields
+from agentworld_node.supervisor.desired import ApplyResult, DesiredState, Outcome, merge_manifests, unsupported_fields
 from agentworld_node.supervisor.fleet import Fleet
-from agentworld_node.supervisor.genesis_modules import first_modules
+from agentworld_node.supervisor.genesis_modules import load_genesis_modules
 from agentworld_node.supervisor.lockfile import (
-    Lock,
+    SupervisorLock,
     SupervisorRecord,
-    orphans,
+    orphaned_supervisors,
     remove_record,
     running_copies,
     write_record,
 )
-from agentworld_node.supervisor.manifests import ConfigMap, Given, RefusedManifests, parse_documents
+from agentworld_node.supervisor.manifests import ConfigMap, LoadedManifest, RefusedManifests, parse_documents
 from agentworld_node.supervisor.ports import is_free
-from agentworld_node.supervisor.processes import bound_log, end_supervisors
-from agentworld_node.supervisor.reconciler import WorldDriver
-from agentworld_node.supervisor.share_links import Invitations, Wish
-from agentworld_node.supervisor.shared_genesis import pinned_genesis
+from agentworld_node.supervisor.processes import rotate_log, terminate_supervisors
+from agentworld_node.supervisor.reconciler import WorldReconciler
+from agentworld_node.supervisor.share_links import ShareLinks, ShareRequest
+from agentworld_node.supervisor.shared_genesis import fetch_pinned_genesis
 from agentworld_node.supervisor.status import UNSIGNED_PHASE, WorldState
-from agentworld_node.supervisor.status_builder import summarize, with_findings
+from agentworld_node.supervisor.status_builder import build_status, with_findings
 from agentworld_node.supervisor.status_poller import StatusPoller
-from agentworld_node.supervisor.time_control import TimeKeeper
-from agentworld_node.supervisor.world_dir import WorldFolder, last_port
+from agentworld_node.supervisor.time_control import TimeController
+from agentworld_node.supervisor.world_dir import WorldDir, last_port
 
 log = logging.getLogger(__name__)
 
-PASS_SECONDS = 1.0
-BUSY_PASS_SECONDS = 0.25
-COPIES_SECONDS = 30.0
-OUT = "supervisor.out"
+RECONCILE_INTERVAL_SECONDS = 1.0
+BUSY_RECONCILE_INTERVAL_SECONDS = 0.25
+COPY_CHECK_INTERVAL_SECONDS = 30.0
+OUTPUT_FILE = "supervisor.out"
 """The file in the world directory that receives the output of a supervisor that runs in the background."""
 
 
@@ -87,10 +87,10 @@ class Supervisor:
         port: int | None = None,
         on_state: Callable[[WorldState], None] = lambda _state: None,
     ):
-        self._home = WorldFolder(folder)
-        self._lock = Lock(self._home.folder)
+        self._world_dir = WorldDir(folder)
+        self._lock = SupervisorLock(self._world_dir.folder)
         self._port = port
-        self.time = TimeKeeper(self._home.folder)
+        self.time = TimeController(self._world_dir.folder)
         self._on_state = on_state
         self._stopping = asyncio.Event()
         self._wake = asyncio.Event()
@@ -98,19 +98,19 @@ class Supervisor:
         self._declared = DesiredState(())
         self._directory: Directory | None = None
         self._unknown_key_ids: tuple[str, ...] = ()
-        self._copied: list[str] = []
-        self._next_look = 0.0
-        self.state = WorldState(world="", world_id="", genesis_hash="", gateway="", data=str(self._home.folder))
-        self._invitations = Invitations(self._home.folder, lambda: self.state.gateway)
-        self._sharing = asyncio.Lock()
+        self._copy_warnings: list[str] = []
+        self._next_copy_check_at = 0.0
+        self.state = WorldState(world="", world_id="", genesis_hash="", gateway="", data=str(self._world_dir.folder))
+        self._share_links = ShareLinks(self._world_dir.folder, lambda: self.state.gateway)
+        self._share_lock = asyncio.Lock()
 
-    async def share(self, wish: Wish) -> None:
+    async def share(self, request: ShareRequest) -> None:
         """Start, change or stop sharing the world with guests, and put the current share links into ``state``."""
-        async with self._sharing:
+        async with self._share_lock:
             try:
-                await self._invitations.follow(wish)
+                await self._share_links.apply(request)
             finally:
-                self.state = dataclasses.replace(self.state, shared=self._invitations.links)
+                self.state = dataclasses.replace(self.state, shared=self._share_links.links)
 
     def stop(self) -> None:
         """Request a graceful shutdown. Further calls have no effect."""
@@ -119,11 +119,11 @@ class Supervisor:
 
     async def run(
         self,
-        given: Sequence[Given],
+        manifests: Sequence[LoadedManifest],
         *,
         config_maps: Sequence[ConfigMap] = (),
-        ready: Callable[[Applied], None] = lambda _applied: None,
-        share: Wish | None = None,
+        ready: Callable[[ApplyResult], None] = lambda _applied: None,
+        share: ShareRequest | None = None,
     ) -> None:
         """Apply the manifests and run the world until ``stop`` is called and all of its processes have exited.
 
@@ -133,25 +133,25 @@ class Supervisor:
         """
         # A previous supervisor may still be running although its directory at this path was deleted. It must exit
         # first, because its nodes occupy the ports.
-        await end_supervisors(orphans(self._home.folder))
-        self._home.prepare()
+        await terminate_supervisors(orphaned_supervisors(self._world_dir.folder))
+        self._world_dir.prepare()
         self._lock.acquire()
         control = ControlServer(self)
         try:
             # A supervisor that was killed has left a record with a URL at which nothing listens.
-            remove_record(self._home.folder)
-            self._declared, outcomes = self._merge(given)
-            modules = self._first_modules(self._declared, config_maps)
-            fleet = self._new_fleet(self._declared)
-            for node_id in await fleet.end_leftovers():
+            remove_record(self._world_dir.folder)
+            self._declared, outcomes = self._merge(manifests)
+            modules = self._genesis_modules(self._declared, config_maps)
+            fleet = self._create_fleet(self._declared)
+            for node_id in await fleet.terminate_leftovers():
                 log.warning("ended node %s, which an earlier supervisor had left behind", node_id)
             fleet.check_entry_port()
-            self._home.save_manifests(self._declared.manifests())
-            await self._take_genesis(self._declared.topology())
-            driver = WorldDriver(self._home, fleet, self._poller, self._declared)
-            genesis = driver.found(modules)
+            self._world_dir.save_manifests(self._declared.manifests())
+            await self._ensure_shared_genesis(self._declared.topology())
+            reconciler = WorldReconciler(self._world_dir, fleet, self._poller, self._declared)
+            genesis = reconciler.initialize(modules)
             if isinstance(genesis, Draft):
-                signed = await self._until_signed(driver, fleet, modules, control)
+                signed = await self._wait_for_signatures(reconciler, fleet, modules, control)
                 if signed is None:
                     return
                 genesis = signed
@@ -164,97 +164,99 @@ class Supervisor:
             )
             if share is not None:
                 await self.share(share)
-            ready(Applied(outcomes, self._notices(self._declared, given)))
-            await self._run_world(driver, fleet, control)
+            ready(ApplyResult(outcomes, self._notices(self._declared, manifests)))
+            await self._run_world(reconciler, fleet, control)
         finally:
             await control.stop()
-            await self._invitations.close()
+            await self._share_links.close()
             self._lock.release()
 
-    async def _until_signed(
-        self, driver: WorldDriver, fleet: Fleet, modules: Sequence[GenesisModule], control: ControlServer
+    async def _wait_for_signatures(
+        self, reconciler: WorldReconciler, fleet: Fleet, modules: Sequence[GenesisModule], control: ControlServer
     ) -> Genesis | None:
         """Wait until the genesis or rekey draft has enough signatures, and return the genesis.
 
         The control endpoint runs meanwhile, and the status names the missing signatures. Return None if the supervisor
         is asked to stop first.
         """
-        before = dataclasses.replace(self.state, world=self._declared.world.name, gateway=fleet.gateway_url)
-        self.state = before
-        self._on_state(before)
+        initial_state = dataclasses.replace(self.state, world=self._declared.world.name, gateway=fleet.gateway_url)
+        self.state = initial_state
+        self._on_state(initial_state)
         url = await control.start()
         while not self._stopping.is_set():
             self._wake.clear()
-            driver.declared = self._declared
-            genesis = driver.found(modules)
+            reconciler.declared = self._declared
+            genesis = reconciler.initialize(modules)
             if isinstance(genesis, Genesis):
-                self.state = before
+                self.state = initial_state
                 return genesis
-            state = with_findings(self.state, driver.unsigned(genesis))
+            state = with_findings(self.state, reconciler.unsigned(genesis))
             self.state = dataclasses.replace(state, phase=UNSIGNED_PHASE)
             self._on_state(self.state)
-            self._say_where(control, url)
+            self._publish_record(control, url)
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(PASS_SECONDS):
+                async with asyncio.timeout(RECONCILE_INTERVAL_SECONDS):
                     await self._wake.wait()
-        remove_record(self._home.folder)
+        remove_record(self._world_dir.folder)
         return None
 
-    def preview(self, given: Sequence[Given], *, config_maps: Sequence[ConfigMap] = ()) -> Applied:
+    def preview(self, manifests: Sequence[LoadedManifest], *, config_maps: Sequence[ConfigMap] = ()) -> ApplyResult:
         """Validate the manifests and the port as ``run`` does, and return the changes that ``run`` would apply.
 
         Raise the errors that ``run`` would raise for them. Nothing is written or started.
         """
-        declared, outcomes = self._merge(given)
-        self._first_modules(declared, config_maps)
-        self._new_fleet(declared).check_entry_port()
-        return Applied(outcomes, self._notices(declared, given))
+        declared, outcomes = self._merge(manifests)
+        self._genesis_modules(declared, config_maps)
+        self._create_fleet(declared).check_entry_port()
+        return ApplyResult(outcomes, self._notices(declared, manifests))
 
-    def apply(self, given: Sequence[Given], *, dry_run: bool = False) -> Applied:
+    def apply(self, manifests: Sequence[LoadedManifest], *, dry_run: bool = False) -> ApplyResult:
         """Merge manifests into the desired state, store it and trigger a reconcile. With ``dry_run``, only validate.
 
         If the manifests are rejected, raise RefusedManifests or InvalidField and change nothing.
         """
-        declared, outcomes = self._merge(given)
-        applied = Applied(outcomes, self._notices(declared, given))
+        declared, outcomes = self._merge(manifests)
+        applied = ApplyResult(outcomes, self._notices(declared, manifests))
         if not dry_run:
-            self._home.save_manifests(declared.manifests())
+            self._world_dir.save_manifests(declared.manifests())
             self._declared = declared
             self.state = dataclasses.replace(self.state, settled=False)
             self._wake.set()
         return applied
 
-    def _merge(self, given: Sequence[Given]) -> tuple[DesiredState, tuple[Outcome, ...]]:
+    def _merge(self, manifests: Sequence[LoadedManifest]) -> tuple[DesiredState, tuple[Outcome, ...]]:
         """Return the current or stored desired state with these manifests merged in, and the outcome for each of them.
 
         Raise RefusedManifests or InvalidField if the result is invalid or does not match the stored genesis.
         """
-        genesis = self._home.genesis()
-        before = self._declared if self._declared.items else self._stored(given)
-        has_world = any(isinstance(item.resource, World) for item in given)
-        if genesis is None and has_world and before is not None and before.world.spec.join is not None:
+        genesis = self._world_dir.genesis()
+        current = self._declared if self._declared.items else self._load_stored_state(manifests)
+        has_world = any(isinstance(item.resource, World) for item in manifests)
+        if genesis is None and has_world and current is not None and current.world.spec.join is not None:
             # The stored manifests were only written for a party card and name no world yet, so the new World replaces
             # them.
-            before = None
-        signing: dict[str, str] = {}
+            current = None
+        signing_keys: dict[str, str] = {}
         directory = self._directory
         if genesis is not None:
-            existing = [config.node_id for config in self._home.node_configs() if "validator" in config.roles]
-            if before is not None:
-                topology = before.topology(existing)
-                signing = {node.name: node.key for node in topology.nodes if node.node_id in existing}
-                directory = directory or _expected(genesis.directory, topology)
+            validator_ids = [config.node_id for config in self._world_dir.node_configs() if "validator" in config.roles]
+            if current is not None:
+                topology = current.topology(validator_ids)
+                signing_keys = {node.name: node.key for node in topology.nodes if node.node_id in validator_ids}
+                directory = directory or _planned_directory(genesis.directory, topology)
             else:
                 # The stored manifests are lost. The validators and their keys are inferred from the node directories
                 # instead, so that the new manifests cannot remove them unnoticed.
-                signing = {name: key for name in existing if (key := self._home.signs_with(name)) is not None}
-                members = [Member(member_id=name, peer_id="", keys=(), weight=1, roles=()) for name in existing]
+                signing_keys = {
+                    name: key for name in validator_ids if (key := self._world_dir.signing_key_name(name)) is not None
+                }
+                members = [Member(member_id=name, peer_id="", keys=(), weight=1, roles=()) for name in validator_ids]
                 directory = dataclasses.replace(genesis.directory, members=tuple(members))
-        declared, outcomes = declare(
-            before,
-            given,
-            settled=genesis is not None,
-            signing_keys=signing,
+        declared, outcomes = merge_manifests(
+            current,
+            manifests,
+            has_genesis=genesis is not None,
+            signing_keys=signing_keys,
             directory=directory,
             unknown_key_ids=self._unknown_key_ids,
         )
@@ -270,70 +272,74 @@ class Supervisor:
             raise InvalidField(
                 f"holds the world {genesis.world_id}, and the manifests are of another",
                 field="--data",
-                value=self._home.folder,
+                value=self._world_dir.folder,
                 remedy=f"give those of {genesis.world_id} with -f, or name another folder",
             )
         return declared, tuple(outcomes)
 
-    def _stored(self, given: Sequence[Given]) -> DesiredState | None:
+    def _load_stored_state(self, manifests: Sequence[LoadedManifest]) -> DesiredState | None:
         """Return the desired state that is stored in the world directory, or None if there is none.
 
         An invalid stored state is ignored with a warning if ``manifests`` include a World. Otherwise its error is
         raised.
         """
-        path = self._home.folder / "world.json"
+        path = self._world_dir.folder / "world.json"
         try:
-            stored = self._home.manifests()
-            return DesiredState(parse_documents((str(path), item) for item in stored).given) if stored else None
+            stored = self._world_dir.manifests()
+            return DesiredState(parse_documents((str(path), item) for item in stored).manifests) if stored else None
         except (InvalidField, RefusedManifests) as error:
-            if not any(isinstance(item.resource, World) for item in given):
+            if not any(isinstance(item.resource, World) for item in manifests):
                 raise
             log.warning("%s; the manifests that were given take its place", error)
             return None
 
-    def _first_modules(self, declared: DesiredState, config_maps: Sequence[ConfigMap]) -> tuple[GenesisModule, ...]:
+    def _genesis_modules(self, declared: DesiredState, config_maps: Sequence[ConfigMap]) -> tuple[GenesisModule, ...]:
         """Return the modules and initial state for a new world's genesis, or nothing if the genesis already exists.
 
         Raise RefusedManifests if they are missing or invalid.
         """
         world = next(item for item in declared.items if isinstance(item.resource, World))
-        return first_modules(world, config_maps) if self._home.genesis() is None else ()
+        return load_genesis_modules(world, config_maps) if self._world_dir.genesis() is None else ()
 
-    async def _take_genesis(self, topology: Topology) -> None:
+    async def _ensure_shared_genesis(self, topology: Topology) -> None:
         """Fetch and store the genesis that ``spec.join`` pins, if this is a party of a shared world that has none yet.
 
         Raise an AgentWorldError if the fetched or stored genesis does not match the manifest.
         """
-        spec, stored = topology.world.spec, self._home.genesis()
+        spec, stored = topology.world.spec, self._world_dir.genesis()
         if spec.join is not None:
-            self._home.make_first_keys(topology)
-            genesis = stored or await pinned_genesis(self._home, topology)
+            self._world_dir.create_initial_keys(topology)
+            genesis = stored or await fetch_pinned_genesis(self._world_dir, topology)
             check_shared_genesis(genesis, world_id=spec.world_id, pinned=spec.join.genesis_hash)
             if stored is None:
-                self._home.save_genesis(genesis)
+                self._world_dir.save_genesis(genesis)
 
-    def _notices(self, declared: DesiredState, given: Sequence[Given]) -> tuple[str, ...]:
+    def _notices(self, declared: DesiredState, manifests: Sequence[LoadedManifest]) -> tuple[str, ...]:
         """Return the warnings to show for the applied manifests, such as ignored fields and unknown revoked key IDs."""
-        genesis = self._home.genesis()
-        lines = [line for item in given for line in unsupported_fields(item.resource)]
-        if any(isinstance(item.resource, World) for item in given):
-            lines += [f"{item.reason}: {item.message}" for item in check_manifests(declared.topology(), genesis)]
-            lines += self._warn_of_addresses(declared.topology())
+        genesis = self._world_dir.genesis()
+        notices = [line for item in manifests for line in unsupported_fields(item.resource)]
+        if any(isinstance(item.resource, World) for item in manifests):
+            notices += [f"{item.reason}: {item.message}" for item in check_manifests(declared.topology(), genesis)]
+            notices += self._warn_of_addresses(declared.topology())
             modules = [manifest_of(item, "module") for item in split_modules(genesis.modules)[0]] if genesis else []
-            lines += [f"module {item['path']}: {item['message']}" for item in subscription_warnings(modules)]
+            notices += [f"module {item['path']}: {item['message']}" for item in subscription_warnings(modules)]
         if (
             genesis
             and declared.world.spec.network.is_libp2p_enabled(genesis.parameters.rules)
-            and (how := libp2p_notice())
+            and (install_hint := libp2p_notice())
         ):
-            says = "nodes of earlier releases and programs on libp2p cannot reach this world"
-            lines.append(f"{says}. If it has none, set spec.network.libp2p to false. Else: {how}")
-        keys = [item.resource for item in given if isinstance(item.resource, MembershipKey)]
+            warning = "nodes of earlier releases and programs on libp2p cannot reach this world"
+            notices.append(f"{warning}. If it has none, set spec.network.libp2p to false. Else: {install_hint}")
+        keys = [item.resource for item in manifests if isinstance(item.resource, MembershipKey)]
         if keys and self._directory is not None:
-            made = [item.key_id for key in declared.topology().keys for item in self._home.ring(key.name).generations]
-            unknown = plan_revocations(keys, self._directory, self._home.signed().revocations, own_key_ids=made).unknown
-            lines += [f"{reasons.UNKNOWN_KEY}: {describe_unknown_keys(unknown)}"] if unknown else []
-        return tuple(lines)
+            created_key_ids = [
+                item.key_id for key in declared.topology().keys for item in self._world_dir.ring(key.name).generations
+            ]
+            unknown = plan_revocations(
+                keys, self._directory, self._world_dir.signed().revocations, own_key_ids=created_key_ids
+            ).unknown
+            notices += [f"{reasons.UNKNOWN_KEY}: {describe_unknown_keys(unknown)}"] if unknown else []
+        return tuple(notices)
 
     def _warn_of_addresses(self, topology: Topology) -> list[str]:
         """Return a warning for each address in ``spec.join.addresses`` that the other parties cannot dial."""
@@ -342,109 +348,113 @@ class Supervisor:
         warnings = address_warnings(listed | own)
         return [warnings[node_id] for node_id in own if node_id in warnings]
 
-    def _new_fleet(self, declared: DesiredState) -> Fleet:
+    def _create_fleet(self, declared: DesiredState) -> Fleet:
         """Create the fleet of node processes, with the port for clients chosen as the class docstring describes."""
-        port, last = self._port, last_port(self._home.folder, declared.world.name)
+        port, previous_port = self._port, last_port(self._world_dir.folder, declared.world.name)
         if port is None:
-            port = last or declared.world.spec.gateway.service.port
-        elif port == 0 and last is not None and is_free(last):
-            port = last
-        return Fleet(self._home, entry_port=port)
+            port = previous_port or declared.world.spec.gateway.service.port
+        elif port == 0 and previous_port is not None and is_free(previous_port):
+            port = previous_port
+        return Fleet(self._world_dir, entry_port=port)
 
-    async def _run_world(self, driver: WorldDriver, fleet: Fleet, control: ControlServer) -> None:
+    async def _run_world(self, reconciler: WorldReconciler, fleet: Fleet, control: ControlServer) -> None:
         """Reconcile in a loop until a stop is requested or the world directory disappears, then stop all nodes."""
         try:
             url = await control.start()
             with contextlib.suppress(OSError):  # the reconcile reports a full disk
                 # Nodes that find a time control file trust each other's clocks, which is unsafe in a shared world.
                 if self._declared.world.spec.join is None:
-                    self.time.begin(url)
+                    self.time.reset(url)
             while not self._stopping.is_set():
                 self._wake.clear()
-                await self._check_folder(fleet)
-                busy = await self._pass(driver, fleet)
+                await self._check_world_dir(fleet)
+                busy = await self._reconcile(reconciler, fleet)
                 self._on_state(self.state)
                 with contextlib.suppress(OSError):  # the reconcile reports a full disk
-                    self._say_where(control, url)
+                    self._publish_record(control, url)
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(BUSY_PASS_SECONDS if busy else PASS_SECONDS):
+                    async with asyncio.timeout(BUSY_RECONCILE_INTERVAL_SECONDS if busy else RECONCILE_INTERVAL_SECONDS):
                         await self._wake.wait()
         finally:
             self.state = dataclasses.replace(self.state, phase="Stopping", settled=False)
             self._on_state(self.state)
             with contextlib.suppress(OSError):  # a full disk must not prevent the shutdown
-                driver.note_reached()
+                reconciler.save_reached_height()
             await fleet.stop()
             if self._lock.is_held():
-                remove_record(self._home.folder)
-                self.time.end()
+                remove_record(self._world_dir.folder)
+                self.time.delete_file()
             await self._poller.close()
 
-    async def _check_folder(self, fleet: Fleet) -> None:
+    async def _check_world_dir(self, fleet: Fleet) -> None:
         """Raise FolderGone if the world directory has been deleted, moved or replaced.
 
         If only single files are missing, recreate the lock file and the stored manifests.
         """
-        if not self._lock.is_held() or not self._home.is_whole(config.node_id for config in fleet.configs):
+        if not self._lock.is_held() or not self._world_dir.has_required_files(
+            config.node_id for config in fleet.configs
+        ):
             # A recursive deletion may still be in progress. Wait for it, so that we do not recreate files in a
             # directory that is being deleted.
-            await asyncio.sleep(PASS_SECONDS)
-            self._lock.check(self._home.genesis_file)
+            await asyncio.sleep(RECONCILE_INTERVAL_SECONDS)
+            self._lock.check(self._world_dir.genesis_file)
             with contextlib.suppress(SystemRefused):  # the reconcile reports a full disk
-                self._home.save_manifests(self._declared.manifests())
+                self._world_dir.save_manifests(self._declared.manifests())
 
-    async def _pass(self, driver: WorldDriver, fleet: Fleet) -> bool:
+    async def _reconcile(self, reconciler: WorldReconciler, fleet: Fleet) -> bool:
         """Run one reconcile, update ``state``, and return whether the next reconcile should follow soon.
 
         An exception is reported as a Degraded condition and not raised, so that it never stops the world.
         """
-        driver.declared = self._declared
+        reconciler.declared = self._declared
         try:
-            await fleet.bound_logs()
-            bound_log(self._home.folder / OUT)
-            result = await driver.run_once()
-            copies = tuple((reasons.WORLD_COPIED, says) for says in await self._copies())
+            await fleet.rotate_logs()
+            rotate_log(self._world_dir.folder / OUTPUT_FILE)
+            result = await reconciler.run_once()
+            copy_faults = tuple((reasons.WORLD_COPIED, warning) for warning in await self._find_running_copies())
         except Exception as error:
-            said = as_agentworld_error(error, "looking after the world", path=self._home.folder)
-            fault = true(reasons.DEGRADED, reasons.SUPERVISOR_FAILED, f"the supervisor cannot go on: {said}")
+            cause = as_agentworld_error(error, "looking after the world", path=self._world_dir.folder)
+            fault = true(reasons.DEGRADED, reasons.SUPERVISOR_FAILED, f"the supervisor cannot go on: {cause}")
             problems = (f"{fault.reason}: {fault.message}",)
             if problems != self.state.problems:
                 log.exception("this pass failed")
-            before = {row["type"]: row for row in self.state.conditions}
-            changed = serialize_conditions([fault, *mark_unobserved(before, fault.reason)], before, now_ms=unix_ms())
-            conditions = tuple((before | {row["type"]: row for row in changed}).values())
+            previous_conditions = {row["type"]: row for row in self.state.conditions}
+            changed = serialize_conditions(
+                [fault, *mark_unobserved(previous_conditions, fault.reason)], previous_conditions, now_ms=unix_ms()
+            )
+            conditions = tuple((previous_conditions | {row["type"]: row for row in changed}).values())
             self.state = dataclasses.replace(self.state, problems=problems, conditions=conditions, settled=False)
             return False
         membership = result.observed.membership
         self._directory = membership.directory or self._directory
         self._unknown_key_ids = membership.revocations.unknown
-        self.state = summarize(result, fleet, self._poller, base=self.state, other_faults=copies)
-        if driver.declared is not self._declared:
+        self.state = build_status(result, fleet, self._poller, base=self.state, other_faults=copy_faults)
+        if reconciler.declared is not self._declared:
             # New manifests were applied during this reconcile, so its result does not reflect them yet.
             self.state = dataclasses.replace(self.state, settled=False)
         return result.acted or not self.state.settled
 
-    async def _copies(self) -> list[str]:
+    async def _find_running_copies(self) -> list[str]:
         """Return a warning for each copy of this world's directory that another supervisor on this machine is running.
 
         The search is repeated only every 30 seconds, and its result is cached in between.
         """
         now = time.monotonic()
-        if now >= self._next_look:
-            self._next_look = now + COPIES_SECONDS
+        if now >= self._next_copy_check_at:
+            self._next_copy_check_at = now + COPY_CHECK_INTERVAL_SECONDS
             # Copies are recognized by an identical file. The other parties of a shared world have the same genesis too,
             # so a party compares a network identity instead.
-            topology, witness = self._declared.topology(), self._home.genesis_file.name
-            witness = f"keys/identities/{topology.members[0].node_id}.copy" if topology.party else witness
-            found = await asyncio.to_thread(running_copies, self._home.folder, witness)
-            self._copied = [
+            topology, marker = self._declared.topology(), self._world_dir.genesis_file.name
+            marker = f"keys/identities/{topology.members[0].node_id}.copy" if topology.party else marker
+            copies = await asyncio.to_thread(running_copies, self._world_dir.folder, marker)
+            self._copy_warnings = [
                 f"a copy of this world runs in {folder} (process {pid}): both sign with the same keys and go different "
                 f"ways; stop one with `agentworld down --data {shlex.quote(str(folder))}`"
-                for pid, folder in found
+                for pid, folder in copies
             ]
-        return self._copied
+        return self._copy_warnings
 
-    def _say_where(self, control: ControlServer, url: str) -> None:
+    def _publish_record(self, control: ControlServer, url: str) -> None:
         """Write ``supervisor.json``, which tells other commands the URL and token of the control endpoint."""
         record = SupervisorRecord(
             pid=os.getpid(),
@@ -454,10 +464,10 @@ class Supervisor:
             gateway=self.state.gateway,
             version=metadata.version("agent-world"),
         )
-        write_record(self._home.folder, record)
+        write_record(self._world_dir.folder, record)
 
 
-def _expected(directory: Directory, topology: Topology) -> Directory:
+def _planned_directory(directory: Directory, topology: Topology) -> Directory:
     """Return a copy of a membership directory with the members and fault model that the topology plans.
 
     It stands in for the active directory when manifests are validated before any node has reported one.

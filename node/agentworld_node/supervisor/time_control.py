@@ -18,21 +18,21 @@ from agentworld_core.errors import InvalidField, TimedOut
 from agentworld_node.supervisor.files import write_file
 from agentworld_node.time_control import PAUSED_POLL_SECONDS, TIME_FILE, TimeState, encode_time_state
 
-WISHES = ("pause", "step", "run")
+COMMANDS = ("pause", "step", "run")
 SPEEDS = (1, 2, 5, 10)
 """The allowed speed factors.
 
 A block has at most one beat, and by default there are ten blocks and one beat per second.
 """
-OPEN_MS = 300
+STEP_WINDOW_MS = 300
 """How long a step admits actions before its beat.
 
 This covers all waiting actions, even from clients that are retrying.
 """
-STEP_SECONDS = 20.0
+STEP_TIMEOUT_SECONDS = 20.0
 
 
-class TimeKeeper:
+class TimeController:
     """Pauses, steps and speeds up a world by writing its time control file.
 
     It is the only writer of that file, and handles one request at a time.
@@ -40,56 +40,56 @@ class TimeKeeper:
 
     def __init__(self, folder: Path):
         self._file = folder / TIME_FILE
-        self._hold = TimeState()
-        self._turn = asyncio.Lock()
+        self._state = TimeState()
+        self._lock = asyncio.Lock()
 
-    def begin(self, control: str) -> None:
+    def reset(self, control: str) -> None:
         """Reset the world to run at normal speed, whatever an earlier run has left in the file.
 
         ``control`` is the URL of the control endpoint, which the nodes pass on to clients. Raise OSError if the file
         cannot be written.
         """
-        self.end()
-        self._hold = TimeState(control=control)
-        write_file(self._file, encode_time_state(self._hold))
+        self.delete_file()
+        self._state = TimeState(control=control)
+        write_file(self._file, encode_time_state(self._state))
 
-    def end(self) -> None:
+    def delete_file(self) -> None:
         """Delete the time control file."""
         self._file.unlink(missing_ok=True)
 
-    async def change(self, wish: object, gateway: str) -> dict[str, Any]:
+    async def change(self, request: object, gateway: str) -> dict[str, Any]:
         """Apply a time control request, and return the resulting time state as the gateway at this URL reports it.
 
         The request is ``{"do": "pause" | "step" | "run", "speed": N}``, and both keys are optional. Raise InvalidField
         for any other request, and TimedOut if the beat of a step does not happen.
         """
-        if not isinstance(wish, dict) or wish.keys() - {"do", "speed"}:
-            raise InvalidField("must be an object of do and speed", field="body", value=wish)
-        for name, known in (("do", WISHES), ("speed", SPEEDS)):
-            if name in wish and (wish[name] not in known or type(wish[name]) is not type(known[0])):
-                raise InvalidField(f"must be one of {', '.join(map(str, known))}", field=name, value=wish[name])
-        async with self._turn, GatewayClient(gateway) as client:
-            paused = wish["do"] != "run" if "do" in wish else self._hold.paused
-            self._set(paused=paused, speed=wish.get("speed", self._hold.speed))
-            if wish.get("do") == "step":
+        if not isinstance(request, dict) or request.keys() - {"do", "speed"}:
+            raise InvalidField("must be an object of do and speed", field="body", value=request)
+        for name, allowed in (("do", COMMANDS), ("speed", SPEEDS)):
+            if name in request and (request[name] not in allowed or type(request[name]) is not type(allowed[0])):
+                raise InvalidField(f"must be one of {', '.join(map(str, allowed))}", field=name, value=request[name])
+        async with self._lock, GatewayClient(gateway) as client:
+            paused = request["do"] != "run" if "do" in request else self._state.paused
+            self._update(paused=paused, speed=request.get("speed", self._state.speed))
+            if request.get("do") == "step":
                 await self._step(client)
             return await client.time()
 
     async def _step(self, client: GatewayClient) -> None:
         """Admit the waiting actions to a paused world, and wait for one more beat if the world has beats."""
         beat = (await client.time())["beat"]
-        self._set(open_ms=monotonic_ms() + OPEN_MS, beat=0 if beat is None else beat + 1)
-        await asyncio.sleep(OPEN_MS / 1000)
-        deadline = monotonic_ms() + STEP_SECONDS * 1000
+        self._update(open_ms=monotonic_ms() + STEP_WINDOW_MS, beat=0 if beat is None else beat + 1)
+        await asyncio.sleep(STEP_WINDOW_MS / 1000)
+        deadline = monotonic_ms() + STEP_TIMEOUT_SECONDS * 1000
         while beat is not None and (await client.time())["beat"] == beat:
             if monotonic_ms() > deadline:
                 raise TimedOut("the beat of this step has not come yet", remedy="see why: agentworld status")
             await asyncio.sleep(PAUSED_POLL_SECONDS)
 
-    def _set(self, **changes: Any) -> None:
-        hold = dataclasses.replace(self._hold, **changes)
+    def _update(self, **changes: Any) -> None:
+        state = dataclasses.replace(self._state, **changes)
         try:
-            write_file(self._file, encode_time_state(hold), within=self._file.parent)
+            write_file(self._file, encode_time_state(state), within=self._file.parent)
         except OSError as error:
             raise system_refused(error, "time cannot be held", path=self._file) from error
-        self._hold = hold
+        self._state = state

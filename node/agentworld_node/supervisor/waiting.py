@@ -19,18 +19,18 @@ from agentworld_core.errors import AgentWorldError, NotAvailable, TimedOut
 from agentworld_node.supervisor.client import ControlClient
 from agentworld_node.supervisor.lockfile import (
     find_supervisor,
-    holders,
     is_running,
-    orphans,
+    lock_holders,
+    orphaned_supervisors,
     running_supervisor,
 )
-from agentworld_node.supervisor.processes import end_supervisors, full_disk, last_words
+from agentworld_node.supervisor.processes import describe_full_disk, exit_message, terminate_supervisors
 from agentworld_node.supervisor.status import WorldState
 
-START_SECONDS = 90.0
-SETTLE_SECONDS = 180.0
-STOP_SECONDS = 60.0
-PROBLEM_SECONDS = 30.0
+START_TIMEOUT_SECONDS = 90.0
+SETTLE_TIMEOUT_SECONDS = 180.0
+STOP_TIMEOUT_SECONDS = 60.0
+PROBLEM_TIMEOUT_SECONDS = 30.0
 """How long the same problems may persist before an applied change is reported as failed."""
 
 MAX_LOADING_RESTARTS = 2
@@ -45,7 +45,7 @@ class WorldFailed(AgentWorldError):
     code: ClassVar[str] = "world_failed"
 
 
-class _LongWork:
+class _LoadingProgress:
     """Tracks the nodes' progress in loading or restoring their data, so that a timeout can restart while it
     advances.
     """
@@ -78,7 +78,7 @@ class _LongWork:
 async def until_running(
     folder: Path,
     process: subprocess.Popen[bytes],
-    out: Path,
+    output_file: Path,
     *,
     on_progress: Callable[[str], None] = lambda _line: None,
 ) -> WorldState:
@@ -89,38 +89,42 @@ async def until_running(
     WorldFailed if the world cannot start, and TimedOut after 90 seconds without progress.
     """
     loop = asyncio.get_running_loop()
-    began = loop.time()
+    waiting_since = loop.time()
     state: WorldState | None = None
-    long_work = _LongWork(on_progress)
-    while loop.time() - began < START_SECONDS:
+    loading = _LoadingProgress(on_progress)
+    while loop.time() - waiting_since < START_TIMEOUT_SECONDS:
         if process.poll() is not None:
-            raise _ended(out)
-        record, obstacle = find_supervisor(folder), ""
+            raise _exit_error(output_file)
+        record, blocker = find_supervisor(folder), ""
         if record is not None:
             state = await ControlClient(record).world()
-            if state.runs:
+            if state.is_up:
                 return state
-            if long_work.advances(state):
-                began = loop.time()
-            obstacle = state.obstacle
-        elif loop.time() - began > PROBLEM_SECONDS:
-            obstacle = full_disk(folder)  # the supervisor may be unable to write supervisor.json
-        if obstacle:
+            if loading.advances(state):
+                waiting_since = loop.time()
+            blocker = state.blocker
+        elif loop.time() - waiting_since > PROBLEM_TIMEOUT_SECONDS:
+            blocker = describe_full_disk(folder)  # the supervisor may be unable to write supervisor.json
+        if blocker:
             remedy = f"the supervisor goes on trying; `agentworld down --data {shlex.quote(str(folder))}` ends it"
-            raise WorldFailed(f"the world does not run: {obstacle}", remedy=remedy)
+            raise WorldFailed(f"the world does not run: {blocker}", remedy=remedy)
         await asyncio.sleep(POLL_SECONDS)
-    raise TimedOut(f"the world does not run yet; see {out}", remedy=None if state is None else _what_is_wrong(state))
+    raise TimedOut(
+        f"the world does not run yet; see {output_file}", remedy=None if state is None else _describe_problems(state)
+    )
 
 
-def _ended(out: Path) -> NotAvailable:
+def _exit_error(output_file: Path) -> NotAvailable:
     """Build the error for a supervisor that has exited, from the last line of its output file.
 
     A missing file means that the world was reset, because a reset deletes it.
     """
-    if not out.exists():
+    if not output_file.exists():
         return NotAvailable("the world was reset while it started", remedy="start it again")
-    why = re.sub(r"^error \([a-z_]+\) ", "", last_words(out))  # Strip the prefix, because the new error gets its own.
-    return NotAvailable(f"the supervisor ended: {why}", remedy=f"see {out}")
+    cause = re.sub(
+        r"^error \([a-z_]+\) ", "", exit_message(output_file)
+    )  # Strip the prefix, because the new error gets its own.
+    return NotAvailable(f"the supervisor ended: {cause}", remedy=f"see {output_file}")
 
 
 async def until_settled(client: ControlClient) -> WorldState:
@@ -130,21 +134,21 @@ async def until_settled(client: ControlClient) -> WorldState:
     without progress in loading or restoring data.
     """
     loop = asyncio.get_running_loop()
-    began = since = loop.time()
+    waiting_since = problems_since = loop.time()
     problems: tuple[str, ...] = ()
-    long_work = _LongWork()
+    loading = _LoadingProgress()
     while True:
         state = await client.world()
         if state.settled:
             return state
-        if long_work.advances(state):
-            began = since = loop.time()
+        if loading.advances(state):
+            waiting_since = problems_since = loop.time()
         if state.problems != problems:
-            problems, since = state.problems, loop.time()
-        if state.obstacle or (problems and loop.time() - since > PROBLEM_SECONDS):
-            raise WorldFailed("the world does not become as the manifests say", remedy=_what_is_wrong(state))
-        if loop.time() - began > SETTLE_SECONDS:
-            raise TimedOut("the world is not yet as the manifests say", remedy=_what_is_wrong(state))
+            problems, problems_since = state.problems, loop.time()
+        if state.blocker or (problems and loop.time() - problems_since > PROBLEM_TIMEOUT_SECONDS):
+            raise WorldFailed("the world does not become as the manifests say", remedy=_describe_problems(state))
+        if loop.time() - waiting_since > SETTLE_TIMEOUT_SECONDS:
+            raise TimedOut("the world is not yet as the manifests say", remedy=_describe_problems(state))
         await asyncio.sleep(POLL_SECONDS)
 
 
@@ -154,18 +158,18 @@ async def stop_world(folder: Path) -> bool:
     Return False if the directory had been deleted while the supervisor was running, and True otherwise. Raise
     NotAvailable if no supervisor is running, and TimedOut if it does not exit in time.
     """
-    lost = [] if is_running(folder) else orphans(folder)
-    if lost:
-        await end_supervisors(lost)
+    orphan_pids = [] if is_running(folder) else orphaned_supervisors(folder)
+    if orphan_pids:
+        await terminate_supervisors(orphan_pids)
         return False
-    silent = [] if find_supervisor(folder) is not None else holders(folder)
+    unpublished_pids = [] if find_supervisor(folder) is not None else lock_holders(folder)
     # The supervisor has not published its control endpoint, because it is still starting or the disk is full.
-    if silent:
-        await end_supervisors(silent)
+    if unpublished_pids:
+        await terminate_supervisors(unpublished_pids)
         return True
     await ControlClient(running_supervisor(folder)).stop()
     loop = asyncio.get_running_loop()
-    deadline = loop.time() + STOP_SECONDS
+    deadline = loop.time() + STOP_TIMEOUT_SECONDS
     while is_running(folder):
         if loop.time() > deadline:
             raise TimedOut("the supervisor has not ended yet", remedy=f"see {folder / 'supervisor.log'}")
@@ -173,7 +177,7 @@ async def stop_world(folder: Path) -> bool:
     return True
 
 
-def _what_is_wrong(state: WorldState) -> str:
+def _describe_problems(state: WorldState) -> str:
     """Join the world's problems, node messages and notes into the remedy of an error."""
     nodes = [f"{node.node_id}: {node.phase.lower()}, {node.message}" for node in state.nodes if node.message]
     return "; ".join([*state.problems, *nodes, *state.notes]) or "see `agentworld status`"

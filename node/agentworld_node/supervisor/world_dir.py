@@ -66,18 +66,18 @@ from agentworld_core.planning.node_config import (
 )
 from agentworld_core.planning.topology import Topology
 from agentworld_core.signing import Ed25519Signer, key_id_of
-from agentworld_node.supervisor.files import check_links, locked, write_file
+from agentworld_node.supervisor.files import check_link_support, locked, write_file
 
 log = logging.getLogger(__name__)
 
-UNSIGNED = "unsigned"
-GATEWAY = "gateway.json"
-EDITABLE, ORIGIN = "world.yaml", "origin"
+UNSIGNED_DIR = "unsigned"
+_GATEWAY_FILE = "gateway.json"
+EDITABLE_MANIFESTS, ORIGIN_DIR = "world.yaml", "origin"
 
 _T = TypeVar("_T")
 
 
-class WorldFolder:
+class WorldDir:
     """Reads and writes the files of one local world: manifests, genesis, keys and node configurations.
 
     Every file is replaced atomically. A damaged file that can be recreated is moved aside and treated as missing.
@@ -90,8 +90,8 @@ class WorldFolder:
         self.peers_file = self.folder / PEERS_FILE
         self.settings_file = self.folder / SETTINGS_FILE
         self.secrets_folder = self.folder / "secrets"
-        self._parsed: dict[bytes, Ed25519Signer] = {}
-        self._genesis: tuple[bytes, Genesis] | None = None
+        self._signer_cache: dict[bytes, Ed25519Signer] = {}
+        self._genesis_cache: tuple[bytes, Genesis] | None = None
 
     def prepare(self) -> None:
         """Create the world directory if it is missing.
@@ -100,13 +100,13 @@ class WorldFolder:
         """
         try:
             self.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-            strangers = [path.name for path in self.folder.iterdir() if not _OWN_NAMES.fullmatch(path.name)]
-            check_links(self.folder)
+            unrelated = [path.name for path in self.folder.iterdir() if not _OWN_NAMES.fullmatch(path.name)]
+            check_link_support(self.folder)
         except OSError as error:
             raise InvalidField(
                 f"cannot be used: {reason_of(error)}", field="--data", value=self.folder, remedy=remedy_of(error)
             ) from error
-        if strangers and not (self.folder / "world.json").exists():
+        if unrelated and not (self.folder / "world.json").exists():
             raise InvalidField(
                 "is not empty and holds no world", field="--data", value=self.folder, remedy="name an empty folder"
             )
@@ -118,21 +118,21 @@ class WorldFolder:
         The keys are deleted too. In a new world of the same name, the votes that they signed for the old one would
         count as equivocation.
         """
-        bin_folder = self.folder / _DELETED
-        shutil.rmtree(bin_folder, ignore_errors=True)  # left over if an earlier call was interrupted
-        bin_folder.mkdir(mode=0o700)
-        staying = ("world.json", EDITABLE, ORIGIN, "lock", _DELETED)
-        inside = [path for path in sorted(self.folder.iterdir()) if path.name not in staying]
-        own = [path for path in inside if _MADE_HERE.fullmatch(path.name)]
+        trash_dir = self.folder / _TRASH_DIR
+        shutil.rmtree(trash_dir, ignore_errors=True)  # left over if an earlier call was interrupted
+        trash_dir.mkdir(mode=0o700)
+        preserved = ("world.json", EDITABLE_MANIFESTS, ORIGIN_DIR, "lock", _TRASH_DIR)
+        entries = [path for path in sorted(self.folder.iterdir()) if path.name not in preserved]
+        generated = [path for path in entries if _GENERATED_NAMES.fullmatch(path.name)]
         # Move everything aside before deleting it. Renaming is almost instant, so an interruption of the slow deletion
         # does not leave a partial world.
-        for path in own:
-            path.rename(bin_folder / path.name)
-        shutil.rmtree(bin_folder)
-        self._parsed.clear()
-        return [path.name for path in inside if path not in own]
+        for path in generated:
+            path.rename(trash_dir / path.name)
+        shutil.rmtree(trash_dir)
+        self._signer_cache.clear()
+        return [path.name for path in entries if path not in generated]
 
-    def is_whole(self, node_ids: Iterable[str]) -> bool:
+    def has_required_files(self, node_ids: Iterable[str]) -> bool:
         """Return whether the stored manifests, the genesis and the network identities of these nodes all exist."""
         identities = [self.node_folder(node_id) / "identity.pem" for node_id in node_ids]
         return all(path.exists() for path in (self.folder / "world.json", self.genesis_file, *identities))
@@ -157,9 +157,9 @@ class WorldFolder:
         except FileNotFoundError:
             return []
         except (ValueError, TypeError) as error:
-            again = f"agentworld up -f FILE --data {shlex.quote(str(self.folder))}"
-            remedy = f"give the manifests again: {again}; `agentworld init` writes some where they are lost"
-            raise _damaged(path, error, remedy) from error
+            command = f"agentworld up -f FILE --data {shlex.quote(str(self.folder))}"
+            remedy = f"give the manifests again: {command}; `agentworld init` writes some where they are lost"
+            raise _damaged_file_error(path, error, remedy) from error
 
     def save_manifests(self, manifests: Iterable[Mapping[str, Any]]) -> None:
         """Store the applied manifests in ``world.json``."""
@@ -170,13 +170,13 @@ class WorldFolder:
         try:
             data = self.genesis_file.read_bytes()
             # Cached, because a genesis with an initial state is slow to decode.
-            if self._genesis is None or self._genesis[0] != data:
-                self._genesis = data, decode(Genesis, data, limit=GENESIS_LIMIT)
-            return self._genesis[1]
+            if self._genesis_cache is None or self._genesis_cache[0] != data:
+                self._genesis_cache = data, decode(Genesis, data, limit=GENESIS_LIMIT)
+            return self._genesis_cache[1]
         except FileNotFoundError:
             return None
         except AgentWorldError as error:
-            raise _damaged(
+            raise _damaged_file_error(
                 self.genesis_file, error, "restore it from a backup, or from an archive of this world"
             ) from error
 
@@ -200,9 +200,9 @@ class WorldFolder:
         directory.
         """
         paths = sorted((self.folder / "revocations").glob("*.cbor"))
-        found = [self._read(path, lambda data: decode(Revocation, data)) for path in paths]
+        revocations = [self._read(path, lambda data: decode(Revocation, data)) for path in paths]
         return SignedDocuments(
-            revocations={statement.key_id: statement for statement in found if statement is not None},
+            revocations={statement.key_id: statement for statement in revocations if statement is not None},
             directory=self._read(self.folder / "next-directory.cbor", lambda data: decode(Directory, data)),
         )
 
@@ -234,8 +234,8 @@ class WorldFolder:
         The next start needs its addresses, because by then all founders may have moved from the addresses in the
         genesis.
         """
-        known = self.last_directory()
-        if known is None or known.epoch < directory.epoch:
+        stored = self.last_directory()
+        if stored is None or stored.epoch < directory.epoch:
             self._write(self.folder / "directory.cbor", encode(directory))
 
     def renewal(self) -> Draft | None:
@@ -246,7 +246,7 @@ class WorldFolder:
         path = self.folder / "renewal.cbor"
         return self._read(path, lambda data: read_draft(data, file=str(path)))
 
-    def save_renewal(self, draft: Draft) -> None:
+    def save_rekey_draft(self, draft: Draft) -> None:
         """Store the draft of the membership directory that gives a restored world new validator keys.
 
         Once the draft is fully signed, write it to the nodes' settings instead, and delete the draft file.
@@ -261,9 +261,9 @@ class WorldFolder:
 
     def unsigned(self) -> dict[str, bytes]:
         """Return the contents of the drafts that are waiting for signatures, by file name."""
-        paths = sorted((self.folder / UNSIGNED).glob("[!.]*.cbor"))
-        found = {path.name: self._read(path, bytes) for path in paths}
-        return {name: data for name, data in found.items() if data is not None}
+        paths = sorted((self.folder / UNSIGNED_DIR).glob("[!.]*.cbor"))
+        contents = {path.name: self._read(path, bytes) for path in paths}
+        return {name: data for name, data in contents.items() if data is not None}
 
     def save_unsigned(self, files: Mapping[str, bytes], *, before: Mapping[str, bytes]) -> None:
         """Replace the stored drafts with exactly ``files``, except for files that have changed concurrently.
@@ -271,15 +271,15 @@ class WorldFolder:
         ``before`` is the result of an earlier call of ``unsigned``. A file that differs from it, for example because a
         user has just signed it, is preserved for the next reconcile.
         """
-        folder = self.folder / UNSIGNED
+        folder = self.folder / UNSIGNED_DIR
         if files == before or (before and not folder.exists()):
             return
         try:
             folder.mkdir(mode=0o700, exist_ok=True)
             # `agentworld governance sign` takes the same lock, so it cannot write between our read and our writes.
             with locked(folder):
-                now = self.unsigned()
-                for name in [name for name in {**now, **files} if now.get(name) == before.get(name)]:
+                current = self.unsigned()
+                for name in [name for name in {**current, **files} if current.get(name) == before.get(name)]:
                     if name in files:
                         self._write(folder / name, files[name])
                     else:
@@ -291,11 +291,11 @@ class WorldFolder:
 
     def signers(self, key: str) -> dict[int, Ed25519Signer]:
         """Return the stored private keys of the MembershipKey named ``key``, by generation number."""
-        found = {}
+        signers = {}
         for path in sorted((self.folder / "keys" / key).glob("g*.pem")):
             if path.stem[1:].isdecimal():
-                found[int(path.stem[1:])] = key_files.load(path, parse=self._parse)
-        return found
+                signers[int(path.stem[1:])] = key_files.load(path, parse=self._parse_signer)
+        return signers
 
     def all_signers(self) -> list[Ed25519Signer]:
         """Return the stored private keys of all generations of all MembershipKeys."""
@@ -306,11 +306,11 @@ class WorldFolder:
         """Delete the given private keys of a MembershipKey, and keep their public keys in its ``ring.json``."""
         for number, signer in self.signers(key).items():
             if signer.key_id in key_ids:
-                folder, noted = self.folder / "keys" / key, self._notes(key)
-                ended = noted["ended"] | {str(number): signer.public_key.hex()}
-                self._write_json(folder / "ring.json", noted | {"ended": ended})
+                folder, metadata = self.folder / "keys" / key, self._ring_metadata(key)
+                ended = metadata["ended"] | {str(number): signer.public_key.hex()}
+                self._write_json(folder / "ring.json", metadata | {"ended": ended})
                 (folder / f"g{number}.pem").unlink(missing_ok=True)
-                self._parsed.clear()
+                self._signer_cache.clear()
 
     def make_key(self, key: str, generation: int, *, asked: int) -> Ed25519Signer:
         """Return the private key of one generation of a MembershipKey, creating it first if it does not exist.
@@ -319,13 +319,15 @@ class WorldFolder:
         """
         path = self.folder / "keys" / key / f"g{generation}.pem"
         if not path.exists():
-            noted = self._notes(key)
-            self._write_json(path.with_name("ring.json"), noted | {"asked": noted["asked"] | {str(generation): asked}})
+            metadata = self._ring_metadata(key)
+            self._write_json(
+                path.with_name("ring.json"), metadata | {"asked": metadata["asked"] | {str(generation): asked}}
+            )
             os.stat(self.folder)  # Raises if the world directory was deleted, so that we do not recreate a part of it.
             key_files.save(key_files.generate(), path)
         return key_files.load(path)
 
-    def make_first_keys(self, topology: Topology) -> None:
+    def create_initial_keys(self, topology: Topology) -> None:
         """Create the missing initial keys of a new world or party. Do nothing once there is a genesis.
 
         From then on, the membership reconcile decides which keys to create, based on the keys that the nodes trust.
@@ -334,23 +336,23 @@ class WorldFolder:
             number = key.spec.generation
             if key.spec.public_key:
                 if not self.ring(key.name).generations:
-                    self.note_public_key(key.name, number, key.spec.public_key, asked=number)
+                    self.record_public_key(key.name, number, key.spec.public_key, asked=number)
             elif not self.signers(key.name):
                 self.make_key(key.name, number, asked=number)
 
-    def note_public_key(self, key: str, generation: int, public_key: str, *, asked: int) -> None:
+    def record_public_key(self, key: str, generation: int, public_key: str, *, asked: int) -> None:
         """Record the public key of a generation whose private key is held offline.
 
         ``asked`` is the ``spec.generation`` of the manifest. Raise InvalidField if another generation already uses this
         key.
         """
-        noted, known = self._notes(key), self.ring(key).by_id(key_id_of(bytes.fromhex(public_key)))
-        if known is not None and known.generation != generation:
-            raise key_reuse_error(key, known.key_id, generation)
+        metadata, existing = self._ring_metadata(key), self.ring(key).by_id(key_id_of(bytes.fromhex(public_key)))
+        if existing is not None and existing.generation != generation:
+            raise key_reuse_error(key, existing.key_id, generation)
         changes = {"asked": {str(generation): asked}, "ended": {str(generation): public_key}}
         self._write_json(
             self.folder / "keys" / key / "ring.json",
-            noted | {name: noted[name] | change for name, change in changes.items()},
+            metadata | {name: metadata[name] | change for name, change in changes.items()},
         )
 
     def recover_keys(self, key: str, node_id: str, trusted: Collection[str]) -> bool:
@@ -359,14 +361,14 @@ class WorldFolder:
 
         Only the keys whose IDs are in ``trusted`` are copied.
         """
-        found = False
+        recovered = False
         for path in sorted((self.node_folder(node_id) / "keys").glob("g*.pem")):
             with contextlib.suppress(AgentWorldError):
-                copy = self.folder / "keys" / key / path.name
-                if key_files.load(path, parse=self._parse).key_id in trusted and not copy.exists():
-                    self._write(copy, path.read_bytes())
-                    found = True
-        return found
+                destination = self.folder / "keys" / key / path.name
+                if key_files.load(path, parse=self._parse_signer).key_id in trusted and not destination.exists():
+                    self._write(destination, path.read_bytes())
+                    recovered = True
+        return recovered
 
     def kept(self, manifests: Sequence[Mapping[str, Any]], topology: Topology) -> KeyBackup:
         """Return the manifests, keys and network identities that are needed, besides the blocks, to restore the
@@ -378,9 +380,9 @@ class WorldFolder:
             identities={node.node_id: self.identity(node.node_id) for node in topology.staying},
         )
 
-    def take_up(self, kept: KeyBackup) -> None:
+    def import_key_backup(self, backup: KeyBackup) -> None:
         """Write the keys and network identities from a key backup into this world directory."""
-        for name, key in kept.keys.items():
+        for name, key in backup.keys.items():
             for number, signer in key.signers.items():
                 self._write(self.folder / "keys" / name / f"g{number}.pem", signer.pem())
             ended = {
@@ -389,19 +391,19 @@ class WorldFolder:
                 if entry.generation not in key.signers
             }
             asked = {str(number): asked for number, asked in key.ring.asked.items()}
-            known = {"asked": asked, "ended": ended, "active_key_id": key.ring.active_key_id}
-            self._write_json(self.folder / "keys" / name / "ring.json", self._notes(name) | known)
-        for node_id, identity in kept.identities.items():
+            updates = {"asked": asked, "ended": ended, "active_key_id": key.ring.active_key_id}
+            self._write_json(self.folder / "keys" / name / "ring.json", self._ring_metadata(name) | updates)
+        for node_id, identity in backup.identities.items():
             self._write(self.folder / "keys" / "identities" / f"{node_id}.copy", identity.pem())
 
-    def lost_key(self, key: str, generation: int) -> Path:
+    def lost_key_path(self, key: str, generation: int) -> Path:
         """Return the path of a MembershipKey's lost private key file, for use in an error message.
 
         This is the newest generation that was created here if its file is missing, and otherwise ``generation``.
         """
-        made = [int(number) for number in self._notes(key)["asked"]]
+        generations = [int(number) for number in self._ring_metadata(key)["asked"]]
         folder = self.folder / "keys" / key
-        newest = folder / f"g{max(made, default=generation)}.pem"
+        newest = folder / f"g{max(generations, default=generation)}.pem"
         return folder / f"g{generation}.pem" if newest.exists() else newest
 
     def ring(self, key: str) -> KeyRing:
@@ -411,24 +413,24 @@ class WorldFolder:
         If the metadata in ``ring.json`` is lost, the newest key becomes the active one, and the waits of a rotation
         start again.
         """
-        noted = self._notes(key)
-        public_keys = {int(number): bytes.fromhex(text) for number, text in noted["ended"].items()}
+        metadata = self._ring_metadata(key)
+        public_keys = {int(number): bytes.fromhex(text) for number, text in metadata["ended"].items()}
         public_keys |= {number: signer.public_key for number, signer in self.signers(key).items()}
         ring = KeyRing(
             generations=tuple(key_entry(public_key, number) for number, public_key in sorted(public_keys.items())),
-            asked={number: int(noted["asked"].get(str(number), number)) for number in sorted(public_keys)},
-            progress=RotationProgress(**noted["progress"]),
+            asked={number: int(metadata["asked"].get(str(number), number)) for number in sorted(public_keys)},
+            progress=RotationProgress(**metadata["progress"]),
         )
-        active = ring.by_id(noted["active_key_id"]) or ring.newest
+        active = ring.by_id(metadata["active_key_id"]) or ring.newest
         return ring if active is None else dataclasses.replace(ring, active_key_id=active.key_id)
 
     def save_rotation(self, key: str, progress: RotationProgress, active_key_id: str) -> None:
         """Store the progress of a MembershipKey's rotation and the ID of its signing key in its ``ring.json``."""
         asked = {str(number): asked for number, asked in self.ring(key).asked.items()}
-        known = {"asked": asked, "active_key_id": active_key_id, "progress": dataclasses.asdict(progress)}
-        self._write_json(self.folder / "keys" / key / "ring.json", self._notes(key) | known)
+        updates = {"asked": asked, "active_key_id": active_key_id, "progress": dataclasses.asdict(progress)}
+        self._write_json(self.folder / "keys" / key / "ring.json", self._ring_metadata(key) | updates)
 
-    def _notes(self, key: str) -> dict[str, Any]:
+    def _ring_metadata(self, key: str) -> dict[str, Any]:
         """Return the contents of a MembershipKey's ``ring.json``, or empty defaults if it is missing or damaged.
 
         ``asked`` maps each generation to the ``spec.generation`` for which it was created. ``ended`` holds the public
@@ -436,12 +438,16 @@ class WorldFolder:
         """
 
         def read(text: bytes) -> dict[str, Any]:
-            found: dict[str, Any] = {"asked": {}, "ended": {}, "active_key_id": "", "progress": {}} | json.loads(text)
-            progress = {name: value for name, value in found["progress"].items() if name in _PROGRESS}
+            metadata: dict[str, Any] = {"asked": {}, "ended": {}, "active_key_id": "", "progress": {}} | json.loads(
+                text
+            )
+            progress = {name: value for name, value in metadata["progress"].items() if name in _PROGRESS_FIELDS}
             # These conversions only validate the entries: they raise if the file is damaged.
-            _ = [(int(number), int(asked)) for number, asked in found["asked"].items()]
-            _ = [(int(number), key_id_of(bytes.fromhex(public_key))) for number, public_key in found["ended"].items()]
-            return found | {"progress": progress}
+            _ = [(int(number), int(asked)) for number, asked in metadata["asked"].items()]
+            _ = [
+                (int(number), key_id_of(bytes.fromhex(public_key))) for number, public_key in metadata["ended"].items()
+            ]
+            return metadata | {"progress": progress}
 
         return self._read(self.folder / "keys" / key / "ring.json", read) or read(b"{}")
 
@@ -449,8 +455,8 @@ class WorldFolder:
 
     def node_configs(self) -> list[NodeConfig]:
         """Return the stored configurations of all nodes, sorted by node ID."""
-        folders = sorted((self.folder / "nodes").glob("*/config.json"))
-        configs = [self.node_config(path.parent.name) for path in folders]
+        paths = sorted((self.folder / "nodes").glob("*/config.json"))
+        configs = [self.node_config(path.parent.name) for path in paths]
         return [config for config in configs if config is not None]
 
     def node_config(self, node_id: str) -> NodeConfig | None:
@@ -459,11 +465,11 @@ class WorldFolder:
         def read(text: bytes) -> NodeConfig:
             # Ignore fields from other releases. The configuration is regenerated from the manifests anyway.
             stored = json.loads(text)
-            return NodeConfig.from_dict({name: value for name, value in stored.items() if name in _SETTINGS})
+            return NodeConfig.from_dict({name: value for name, value in stored.items() if name in _NODE_CONFIG_FIELDS})
 
         return self._read(self.node_folder(node_id) / "config.json", read)
 
-    def save_node_configs(self, configs: Iterable[NodeConfig], elsewhere: Iterable[Mapping[str, Any]] = ()) -> None:
+    def save_node_configs(self, configs: Iterable[NodeConfig], remote_peers: Iterable[Mapping[str, Any]] = ()) -> None:
         """Write each node's ``config.json``, and ``peers.json`` with the addresses of these nodes and of
         ``remote_peers``.
         """
@@ -474,11 +480,11 @@ class WorldFolder:
             addresses = [f"127.0.0.1:{config.p2p_port}"]
             row = {"node_id": config.node_id, "peer_id": peer_id, "addresses": addresses, "roles": list(config.roles)}
             peers.append(row)
-        self._write_json(self.peers_file, [*peers, *elsewhere])
+        self._write_json(self.peers_file, [*peers, *remote_peers])
 
     def save_entry_port(self, port: int) -> None:
         """Store the port at which clients reach the world, so that ``last_port`` can return it later."""
-        self._write_json(self.folder / GATEWAY, {"port": port})
+        self._write_json(self.folder / _GATEWAY_FILE, {"port": port})
 
     def save_settings(self, settings: NodeSettings) -> None:
         """Write the settings that all nodes reload while they run, with the local paths filled in.
@@ -486,16 +492,16 @@ class WorldFolder:
         The stored height, key backup and rekey directory are in the same file, and are preserved.
         """
         lease, secrets_folder = str(self.folder / "reconcile.json"), str(self.secrets_folder)
-        before = self._settings()
-        here = dataclasses.replace(
+        stored = self._settings()
+        merged = dataclasses.replace(
             settings,
             reconcile_lease=lease,
             secrets_folder=secrets_folder,
-            reached=before.reached,
-            sealed=before.sealed,
-            renewal=before.renewal,
+            reached=stored.reached,
+            sealed=stored.sealed,
+            renewal=stored.renewal,
         )
-        self._write_json(self.settings_file, here.to_dict())
+        self._write_json(self.settings_file, merged.to_dict())
 
     def reached(self) -> int:
         """Return the stored block height that the world is known to have reached, or 0 before its first block."""
@@ -523,10 +529,10 @@ class WorldFolder:
         self._write_json(self.settings_file, dataclasses.replace(self._settings(), sealed=sealed).to_dict())
 
     def _settings(self) -> NodeSettings:
-        known = self._read(self.settings_file, lambda data: NodeSettings.from_dict(json.loads(data)))
-        return NodeSettings() if known is None else known
+        stored = self._read(self.settings_file, lambda data: NodeSettings.from_dict(json.loads(data)))
+        return NodeSettings() if stored is None else stored
 
-    def keep_secrets(self, given: Mapping[str, bytes], secrets: Collection[SecretEntry]) -> list[str]:
+    def save_secrets(self, contents: Mapping[str, bytes], secrets: Collection[SecretEntry]) -> list[str]:
         """Store the entries of Secrets that the nodes need, and return a message for each one that is still missing.
 
         ``contents`` holds new values by file name. ``secrets`` lists all entries that are needed; any other stored
@@ -536,7 +542,7 @@ class WorldFolder:
         for path in self.secrets_folder.glob("[!.]*"):
             if path.name not in needed:
                 path.unlink(missing_ok=True)
-        for name, data in given.items():
+        for name, data in contents.items():
             self._write(self.secrets_folder / name, data)
         return self.missing_secrets(secrets)
 
@@ -555,13 +561,19 @@ class WorldFolder:
         A lost identity is restored from a backup copy under ``keys/identities``. A new identity would require a
         membership change, for which a small world has no quorum without this node.
         """
-        path, copy = self.node_folder(node_id) / "identity.pem", self.folder / "keys" / "identities" / f"{node_id}.copy"
-        known = self._read(path, lambda data: self._parse(data, field=str(path)))
-        if known is None:
-            known = self._read(copy, lambda data: self._parse(data, field=str(copy))) or key_files.generate()
-            self._write(path, known.pem())
-        self._write(copy, known.pem())
-        return known
+        path, backup_path = (
+            self.node_folder(node_id) / "identity.pem",
+            self.folder / "keys" / "identities" / f"{node_id}.copy",
+        )
+        identity = self._read(path, lambda data: self._parse_signer(data, field=str(path)))
+        if identity is None:
+            identity = (
+                self._read(backup_path, lambda data: self._parse_signer(data, field=str(backup_path)))
+                or key_files.generate()
+            )
+            self._write(path, identity.pem())
+        self._write(backup_path, identity.pem())
+        return identity
 
     def write_key_folder(self, node_id: str, generations: Mapping[int, Ed25519Signer], active: str) -> None:
         """Write exactly these private keys to a node's key directory, and mark the key with the ID ``active`` for
@@ -577,7 +589,7 @@ class WorldFolder:
             if path.name not in wanted:
                 path.unlink()
 
-    def signs_with(self, node_id: str) -> str | None:
+    def signing_key_name(self, node_id: str) -> str | None:
         """Return the name of the MembershipKey that a node's active signing key belongs to, or None if that is
         unknown.
         """
@@ -586,33 +598,35 @@ class WorldFolder:
         except OSError:
             return None
         names = (path.name for path in sorted((self.folder / "keys").glob("*")))
-        return next((name for name in names if any(one.key_id == active for one in self.signers(name).values())), None)
+        return next(
+            (name for name in names if any(signer.key_id == active for signer in self.signers(name).values())), None
+        )
 
-    def remove_node(self, node_id: str, *, data: bool) -> None:
+    def remove_node(self, node_id: str, *, delete_data: bool) -> None:
         """Delete the configuration of a node that has left, and optionally its data directory. Its identity is kept."""
         folder = self.node_folder(node_id)
         (folder / "config.json").unlink(missing_ok=True)
-        if data:
+        if delete_data:
             shutil.rmtree(folder / "data", ignore_errors=True)
 
-    def _parse(self, data: bytes, **names: str) -> Ed25519Signer:
+    def _parse_signer(self, data: bytes, **names: str) -> Ed25519Signer:
         """Parse a PEM private key. Results are cached, because each reconcile reads the same key files many times."""
-        signer = self._parsed.get(data)
+        signer = self._signer_cache.get(data)
         if signer is None:
-            signer = self._parsed[data] = Ed25519Signer.from_pem(data, **names)
+            signer = self._signer_cache[data] = Ed25519Signer.from_pem(data, **names)
         return signer
 
-    def _read(self, path: Path, read: Callable[[bytes], _T]) -> _T | None:
+    def _read(self, path: Path, parse: Callable[[bytes], _T]) -> _T | None:
         """Return the parsed contents of a file that can be recreated, or None if it is missing or unusable.
 
         An unusable file is renamed to ``NAME.unusable``. Other OSErrors, such as an I/O error, are raised, because they
         do not mean that the file is damaged.
         """
         try:
-            return read(path.read_bytes())
+            return parse(path.read_bytes())
         except (FileNotFoundError, NotADirectoryError):
             return None
-        except (PermissionError, IsADirectoryError, *_DAMAGE) as error:
+        except (PermissionError, IsADirectoryError, *_PARSE_ERRORS) as error:
             aside = path.with_name(f"{path.name}.unusable")
             log.warning("%s cannot be used (%s): it is put aside as %s, and made again", path, error, aside.name)
             if aside.is_dir():
@@ -630,8 +644,8 @@ class WorldFolder:
         self._write(path, (json.dumps(value, indent=2, sort_keys=True) + "\n").encode())
 
 
-_DELETED = ".deleted"
-_MADE_HERE = re.compile(
+_TRASH_DIR = ".deleted"
+_GENERATED_NAMES = re.compile(
     r"keys|nodes|revocations|secrets|unsigned|\.(world\.json|links)\..+|\.?share\.(json|([\d.]+\.)?pem)(\.[0-9a-f]+)?"
     r"|\.?(genesis\.cbor|(next-)?directory\.cbor|renewal\.cbor|supervisor\.(json|log|out)"
     r"|(lease|reconcile|peers|settings|gateway|time)\.json)"
@@ -641,14 +655,14 @@ _MADE_HERE = re.compile(
 
 Other names, such as ``keys-old``, are the user's.
 """
-_OWN_NAMES = re.compile(rf"{_MADE_HERE.pattern}|{re.escape(_DELETED)}|lock")
-_SETTINGS = frozenset(field.name for field in dataclasses.fields(NodeConfig))
-_DAMAGE = (ValueError, KeyError, TypeError, AttributeError, AgentWorldError)
+_OWN_NAMES = re.compile(rf"{_GENERATED_NAMES.pattern}|{re.escape(_TRASH_DIR)}|lock")
+_NODE_CONFIG_FIELDS = frozenset(field.name for field in dataclasses.fields(NodeConfig))
+_PARSE_ERRORS = (ValueError, KeyError, TypeError, AttributeError, AgentWorldError)
 """The exceptions that parsing a damaged file can raise."""
-_PROGRESS = frozenset(field.name for field in dataclasses.fields(RotationProgress))
+_PROGRESS_FIELDS = frozenset(field.name for field in dataclasses.fields(RotationProgress))
 
 
-def _damaged(path: Path, error: Exception, remedy: str) -> InvalidField:
+def _damaged_file_error(path: Path, error: Exception, remedy: str) -> InvalidField:
     return InvalidField(f"is damaged: {error}", field=str(path), remedy=remedy)
 
 
@@ -658,7 +672,7 @@ def last_port(folder: Path, world: str) -> int | None:
         (folder / "nodes").glob("*/config.json"), key=lambda path: path.parent.name != f"{world}-gateway-0"
     )
     # Earlier releases did not write gateway.json. They gave this port to the first gateway, or else to the first node.
-    for path, field in ((folder / GATEWAY, "port"), *((path, "http_port") for path in configs[:1])):
+    for path, field in ((folder / _GATEWAY_FILE, "port"), *((path, "http_port") for path in configs[:1])):
         with contextlib.suppress(OSError, ValueError, LookupError, TypeError):
             return int(json.loads(path.read_text())[field])
     return None

@@ -18,9 +18,9 @@ from agentworld_core.membership.party_cards import Card
 from agentworld_core.messages import Directory, Revocation
 from agentworld_core.planning.genesis import build_shared_genesis
 from agentworld_core.signing import unsigned
-from agentworld_node.supervisor.reconciler import WorldDriver
+from agentworld_node.supervisor.reconciler import WorldReconciler
 from agentworld_node.supervisor.status import WorldState
-from agentworld_node.supervisor.world_dir import UNSIGNED, WorldFolder
+from agentworld_node.supervisor.world_dir import UNSIGNED_DIR, WorldDir
 from tests.unit.node.supervisor.fakes import Chain, FakeClient, FakeFleet, FakePoller, OneMachine, declared, resource
 
 FOUR = ("ada", "bo", "cy", "di")
@@ -85,16 +85,16 @@ class Party(OneMachine):
     """One home; it has its keys at once, and runs when it is given a genesis."""
 
     def __init__(self, folder: Path, chain: SharedChain, *manifests: dict[str, Any]):
-        self.home, self.chain, self.declared = WorldFolder(folder), chain, declared(*manifests)
+        self.home, self.chain, self.declared = WorldDir(folder), chain, declared(*manifests)
         self.name = self.declared.world.name
         self.home.prepare()
-        self.home.make_first_keys(self.declared.topology())
+        self.home.create_initial_keys(self.declared.topology())
 
     def restart(self) -> None:
         self.fleet = FakeFleet(self.home)
         self.poller = SharedPoller(self.home, self.chain, self.fleet)
-        self.driver = WorldDriver(self.home, self.fleet, self.poller, self.declared)
-        self.driver.found()
+        self.driver = WorldReconciler(self.home, self.fleet, self.poller, self.declared)
+        self.driver.initialize()
         self.base = WorldState(world=self.name, world_id="aurora", genesis_hash="", gateway="", data="")
 
     def card(self) -> Card:
@@ -112,7 +112,7 @@ class Party(OneMachine):
 
     def sign(self, draft: Draft) -> None:
         """What a person does with ``agentworld governance sign``."""
-        file = self.home.folder / UNSIGNED / draft.file_name
+        file = self.home.folder / UNSIGNED_DIR / draft.file_name
         file.parent.mkdir(exist_ok=True)
         file.write_bytes(draft.signed(self.signer).encode())
 

@@ -13,7 +13,7 @@ from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.drafts import Draft, read_draft
 from agentworld_node.cli.app import FAILED, app
 from agentworld_node.cli.commands import governance
-from agentworld_node.supervisor.shared_genesis import Meeting
+from agentworld_node.supervisor.shared_genesis import GenesisExchange
 from agentworld_node.sync.genesis_check import FOUNDING
 from tests.unit.control.founders import Founders
 from tests.unit.node.running import eventually
@@ -32,8 +32,8 @@ class Collecting:
 
     def __init__(self, founders: Founders):
         self.home, self.handlers = founders["ada"].home, {}
-        meeting = Meeting(self, self.home, founders["ada"].declared.topology())
-        self.task = asyncio.create_task(meeting.collect(founders.draft, waits=lambda _draft: None))
+        meeting = GenesisExchange(self, self.home, founders["ada"].declared.topology())
+        self.task = asyncio.create_task(meeting.collect(founders.draft, on_waiting=lambda _draft: None))
 
     def serve(self, protocol, handler) -> None:
         self.handlers[protocol] = handler

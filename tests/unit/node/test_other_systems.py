@@ -22,7 +22,7 @@ from agentworld_core.errors import NotAvailable
 from agentworld_node.api import connections, limits
 from agentworld_node.storage.filesystem import File, sync_tree
 from agentworld_node.supervisor import interfaces
-from agentworld_node.supervisor.share_proxy import GUESTS, Door
+from agentworld_node.supervisor.share_proxy import GUEST_SOURCE_ADDRESS, ShareProxy
 from tests.prerequisites import needs_linux
 from tests.unit.node.running import eventually
 
@@ -110,7 +110,7 @@ async def test_readers_are_left_alone_without_tcp_info(monkeypatch: pytest.Monke
 
 
 @pytest.mark.real_time
-@pytest.mark.parametrize(("system", "source"), [("linux", GUESTS), ("darwin", "127.0.0.1")])
+@pytest.mark.parametrize(("system", "source"), [("linux", GUEST_SOURCE_ADDRESS), ("darwin", "127.0.0.1")])
 async def test_guests_come_from_an_address_that_the_system_has(
     system: str, source: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -122,7 +122,7 @@ async def test_guests_come_from_an_address_that_the_system_has(
     async with TestClient(TestServer(app)) as client:
         with monkeypatch.context() as patch:
             patch.setattr(sys, "platform", system)
-            door = Door({"look": "secret"}, lambda: f"http://127.0.0.1:{client.port}")
+            door = ShareProxy({"look": "secret"}, lambda: f"http://127.0.0.1:{client.port}")
         listening = socket.create_server(("127.0.0.1", 0))
         await door.open(listening, None)
         try:

@@ -16,7 +16,7 @@ from agentworld_core.membership.directory import key_entry
 from agentworld_core.messages import Genesis, Revocation
 from agentworld_core.signing import Ed25519Signer, add_signature
 from agentworld_node.supervisor.desired import DesiredState
-from agentworld_node.supervisor.restore import Plan, plan
+from agentworld_node.supervisor.restore import RestorePlan, plan_restore
 from agentworld_operator.plan.files import read_genesis
 from tests.unit.core.ledger.every_field import sample
 from tests.unit.operator.buckets import (
@@ -222,10 +222,10 @@ async def test_members_that_people_had_made_come_back_as_the_directory_names_the
 # What `agentworld restore` makes of a bucket where a person gives no manifest
 
 
-async def planned(buckets: Buckets, genesis_hash: str, *documents: dict[str, Any]) -> Plan:
+async def planned(buckets: Buckets, genesis_hash: str, *documents: dict[str, Any]) -> RestorePlan:
     """What a person gets who opens the keys."""
     place, given = BucketSource(ObjectStore(buckets.at("old")), genesis_hash), [("mine", item) for item in documents]
-    return await plan(place, given, height=None, identity=str(PERSON))
+    return await plan_restore(place, given, height=None, identity=str(PERSON))
 
 
 async def test_a_forged_world_does_not_count(buckets: Buckets) -> None:
@@ -237,22 +237,22 @@ async def test_a_forged_world_does_not_count(buckets: Buckets) -> None:
     buckets.add_copy(genesis_hash, forged)
     found = await planned(buckets, genesis_hash)
     assert (found.world.spec.image.repository, found.world.spec.backup.recipients) == ("", tuple(BACKUP["recipients"]))
-    assert found.copy.ignored == ()
+    assert found.restore_point.ignored == ()
 
 
 async def test_without_any_signed_copy_a_world_is_what_its_directory_says(buckets: Buckets) -> None:
     before, _, kept, genesis = await lost_world()
     genesis_hash = await of_an_earlier_release(buckets, before, manifests=[manifest("Validator", "heavy", weight=900)])
     found = await planned(buckets, genesis_hash)
-    topology = DesiredState(found.reading.given).topology()
+    topology = DesiredState(found.manifest_set.manifests).topology()
     assert topology.problems == ()
     assert {node.node_id: node.weight for node in topology.members} == {f"aurora-{number}": 1 for number in range(4)}
     assert (found.world.spec.image.repository, found.world.spec.backup.recipients) == ("", ())
-    made = found.copy.keys(topology)
+    made = found.restore_point.keys(topology)
     assert made is not None
     assert made.key_ids == kept.key_ids
     assert made.keys[GOVERNANCE].ring.active_key_id == genesis.directory.governance[0].key_id
-    assert "no copy of the keys there is signed" in found.copy.ignored[0]
+    assert "no copy of the keys there is signed" in found.restore_point.ignored[0]
 
 
 @pytest.mark.slow

@@ -16,7 +16,7 @@ from agentworld_node.cli.formats import Output
 from agentworld_node.cli.options import MANIFEST_FILES, Data, OutputOption
 from agentworld_node.cli.world_choice import check_project, choose_from_manifests, default_manifest_files, store_secrets
 from agentworld_node.supervisor.client import ControlClient
-from agentworld_node.supervisor.desired import Applied
+from agentworld_node.supervisor.desired import ApplyResult
 from agentworld_node.supervisor.lockfile import running_supervisor
 from agentworld_node.supervisor.waiting import until_settled
 
@@ -35,9 +35,9 @@ def apply(
     the current directory. If any change is not allowed, the command prints the reason and applies nothing.
     """
 
-    async def apply_manifests() -> Applied:
+    async def apply_manifests() -> ApplyResult:
         client = ControlClient(running_supervisor(choice.folder))
-        applied = await client.apply(choice.reading.given, dry_run=dry_run)
+        applied = await client.apply(choice.reading.manifests, dry_run=dry_run)
         if dry_run:
             return applied
         secret_notices = store_secrets(choice)

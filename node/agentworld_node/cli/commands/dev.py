@@ -73,12 +73,12 @@ from agentworld_node.cli.suggestions import format_command
 from agentworld_node.cli.supervision import clear_world, log_to_file, migration_notices
 from agentworld_node.cli.time_keys import handle_time_keys
 from agentworld_node.cli.world_choice import minimal_manifests
-from agentworld_node.supervisor.file_watcher import Saves
+from agentworld_node.supervisor.file_watcher import FileWatcher
 from agentworld_node.supervisor.lockfile import is_running
-from agentworld_node.supervisor.manifests import Reading
+from agentworld_node.supervisor.manifests import ManifestSet
 from agentworld_node.supervisor.ports import is_free
 from agentworld_node.supervisor.supervisor import Supervisor
-from agentworld_node.supervisor.world_dir import WorldFolder, last_port
+from agentworld_node.supervisor.world_dir import WorldDir, last_port
 from agentworld_node.util.interpreter import check_interpreter
 
 POLL_SECONDS = 0.1
@@ -244,8 +244,8 @@ async def _run_dev_world(
     check_interpreter()
     name = _world_name_for(files[0])
     existing = local_world(world_dir)
-    reading = minimal_manifests(name, gateway={"replicas": 0}) if existing is None else Reading((), ())
-    WorldFolder(world_dir).prepare()
+    reading = minimal_manifests(name, gateway={"replicas": 0}) if existing is None else ManifestSet((), ())
+    WorldDir(world_dir).prepare()
     log_to_file(world_dir / "supervisor.log")
     raise_open_file_limit()
     port = None if is_free(last_port(world_dir, name) or GATEWAY_PORT) else 0
@@ -255,12 +255,14 @@ async def _run_dev_world(
     message = f"starting the world {name}; it runs until Ctrl-C, and what happens in it is kept in {world_dir}"
     _print_message(output, {"world": name, "data": str(world_dir)}, message)
     supervisor_task = asyncio.create_task(
-        supervisor.run(reading.given, ready=lambda _applied: record_world(world_dir, str(files[0].resolve().parent)))
+        supervisor.run(
+            reading.manifests, ready=lambda _applied: record_world(world_dir, str(files[0].resolve().parent))
+        )
     )
     try:
-        while not supervisor.state.runs and not supervisor_task.done():
-            if supervisor.state.obstacle:
-                raise NotAvailable(f"the world does not run: {supervisor.state.obstacle}")
+        while not supervisor.state.is_up and not supervisor_task.done():
+            if supervisor.state.blocker:
+                raise NotAvailable(f"the world does not run: {supervisor.state.blocker}")
             await asyncio.sleep(POLL_SECONDS)
         if supervisor_task.done():
             await supervisor_task
@@ -316,7 +318,7 @@ class _WatchedFile:
             raise NotFound("there is no such file", field="FILE", value=file, remedy=remedy)
         self.file = file
         self.parameters = parameters
-        self.saves = Saves(file, dependency_files)
+        self.saves = FileWatcher(file, dependency_files)
         self.was_tried = False
         self.module_id = ""
         self.active_label = ""
@@ -347,10 +349,10 @@ class _DevSession:
     async def reload_saved_files(self, sources: Sequence[_WatchedFile], *, prune: bool) -> None:
         """Activate the files that were saved since the last call, and report active modules that have no file."""
         for source in sources:
-            if source.saves.look():
+            if source.saves.poll():
                 await self._reload(source)
                 source.was_tried = True
-            elif source.saves.has_gone:
+            elif source.saves.was_deleted:
                 message = f"{source.file} is gone or empty; its rules stay active until it has new ones"
                 _print_message(self._output, {"file": str(source.file), "gone": True}, message)
                 source.was_tried = True
@@ -447,7 +449,7 @@ class _DevSession:
             version, height = await self._activate(module)
         except AgentWorldError as error:
             if _is_transient(error):
-                source.saves.again()
+                source.saves.report_again()
             print_error(error, self._output)
             if source.active_label and self._output is not Output.json:
                 console.print(f"{source.active_label} stays in force", style="dim")
@@ -467,7 +469,7 @@ class _DevSession:
             await self._report_kept_state(source, module)
         except AgentWorldError as error:
             if _is_transient(error):
-                source.saves.again()  # The retry finds the module active, and repeats only these checks.
+                source.saves.report_again()  # The retry finds the module active, and repeats only these checks.
             print_error(error, self._output)
         if self._output is Output.json:
             return

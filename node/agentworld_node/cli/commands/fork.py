@@ -32,11 +32,11 @@ from agentworld_node.cli.progress import progress_bar
 from agentworld_node.cli.verification import new_sandbox
 from agentworld_node.cli.world_choice import minimal_manifests
 from agentworld_node.cli.world_sources import open_source
-from agentworld_node.supervisor.atomic_dir import new_folder
-from agentworld_node.supervisor.fork import fill, genesis_spec
+from agentworld_node.supervisor.atomic_dir import create_dir_atomically
+from agentworld_node.supervisor.fork import genesis_spec, write_fork
 from agentworld_node.supervisor.manifests import documents_in
 from agentworld_node.supervisor.ports import is_free
-from agentworld_node.supervisor.world_dir import EDITABLE
+from agentworld_node.supervisor.world_dir import EDITABLE_MANIFESTS
 
 
 @command(app)
@@ -86,7 +86,7 @@ async def fork(
     parameters = parse_parameters(module or [], settings)
     modules = [read_module(file, parameters=parameters.get(file)) for file in module or ()]
     world_dir = data or default_base_dir() / name
-    with new_folder(world_dir) as staging_dir:
+    with create_dir_atomically(world_dir) as staging_dir:
         async with _open_origin(source or gateway, bucket, filename or [], region, genesis_hash) as world_source:
             genesis = await check_trusted(world_source, genesis_hash)
             if genesis.world_id == name:
@@ -101,7 +101,7 @@ async def fork(
         if (beat_ms := chain.parameters.beat_ms) != NEW_WORLD.beat_ms:
             spec["beat"] = f"{beat_ms}ms" if beat_ms else "0s"
         reading = minimal_manifests(name, genesis=spec)
-        fill(staging_dir, reading, initial_state, new_modules, sandbox=new_sandbox())
+        write_fork(staging_dir, reading, initial_state, new_modules, sandbox=new_sandbox())
     return _fork_answer(name, world_dir, chain, [manifest for manifest, _ in new_modules])
 
 
@@ -129,7 +129,7 @@ def _fork_answer(name: str, world_dir: Path, chain: ChainState, new_manifests: l
         print_pairs("Another future", pairs)
         print_line(f"start it: agentworld up {world_arguments(world_dir)}{port}")
         print_line(
-            f"change it while it runs: edit {shlex.quote(str(world_dir / EDITABLE))}, and `agentworld apply -f` it"
+            f"change it while it runs: edit {shlex.quote(str(world_dir / EDITABLE_MANIFESTS))}, and `agentworld apply -f` it"
         )
 
     document = {

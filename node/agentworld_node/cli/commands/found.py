@@ -30,10 +30,10 @@ from agentworld_node.cli.founding import check_founder, create_wait_reporter, pr
 from agentworld_node.cli.local_party import empty_world_manifest, open_party
 from agentworld_node.cli.local_worlds import local_worlds
 from agentworld_node.cli.options import CardArgument, Data, Detach, OutputOption, Port, Threshold
-from agentworld_node.supervisor.genesis_modules import first_modules
+from agentworld_node.supervisor.genesis_modules import load_genesis_modules
 from agentworld_node.supervisor.manifests import parse_documents, read_manifests
-from agentworld_node.supervisor.shared_genesis import MAX_DRAFT_BYTES, meeting
-from agentworld_node.supervisor.world_dir import WorldFolder
+from agentworld_node.supervisor.shared_genesis import MAX_DRAFT_BYTES, open_genesis_exchange
+from agentworld_node.supervisor.world_dir import WorldDir
 
 
 @command(app)
@@ -85,8 +85,8 @@ def found(
         print_note(f"\nSend this to the others:\n\n  agentworld join {invitation.text()}\n")
 
         async def collect() -> Genesis:
-            async with meeting(party.world_files, party.topology, invitation.peers) as exchange:
-                return await exchange.collect(draft, waits=create_wait_reporter())
+            async with open_genesis_exchange(party.world_files, party.topology, invitation.peers) as exchange:
+                return await exchange.collect(draft, on_waiting=create_wait_reporter())
 
         party.adopt_genesis(asyncio.run(collect()), invitation.peers)
     return up(data=world_dir, port=port, detach=detach, output=output)
@@ -99,7 +99,7 @@ def _find_own_party_dir(cards: Sequence[Card], data: Path | None) -> Path | None
     """
     world_dirs = [data] if data else [world.folder for world in local_worlds()]
     dir_by_key_id = {
-        signer.key_id: world_dir for world_dir in world_dirs for signer in WorldFolder(world_dir).all_signers()
+        signer.key_id: world_dir for world_dir in world_dirs for signer in WorldDir(world_dir).all_signers()
     }
     party_dir = next(
         (dir_by_key_id[card.governance.key_id] for card in cards if card.governance.key_id in dir_by_key_id), None
@@ -117,10 +117,10 @@ def _create_genesis_builder(
     The manifests and modules are read only once.
     """
     reading = read_manifests(files) if files else parse_documents([("", empty_world_manifest(world_id))])
-    worlds = [item for item in reading.given if isinstance(item.resource, World)]
+    worlds = [item for item in reading.manifests if isinstance(item.resource, World)]
     if len(worlds) != 1:
         raise InvalidField("must hold one World", field="--file", value=", ".join(map(str, files)))
-    modules, resource = first_modules(worlds[0], reading.config_maps), cast("World", worlds[0].resource)
+    modules, resource = load_genesis_modules(worlds[0], reading.config_maps), cast("World", worlds[0].resource)
     world = dataclasses.replace(resource, spec=dataclasses.replace(resource.spec, world_id=world_id))
 
     def build_draft(now_ms: int) -> Draft:

@@ -41,7 +41,7 @@ from agentworld_node.cli.governance_keys import latest_directory
 from agentworld_node.cli.local_worlds import local_worlds, world_dir_for_gateway
 from agentworld_node.cli.options import DEFAULT_GATEWAY, CardArgument, Gateway, OutputOption, Threshold
 from agentworld_node.cli.signing_prompt import confirm, own_directory, with_own_names
-from agentworld_node.supervisor.world_dir import WorldFolder
+from agentworld_node.supervisor.world_dir import WorldDir
 from agentworld_node.util.input_files import decode_argument, read_file
 
 governance_app = command_group("governance", "Sign who is a member and which keys count, also without a network.")
@@ -219,7 +219,7 @@ def _find_local_signers(draft: Draft, file: Path) -> list[Ed25519Signer]:
         world_dir for world_dir in world_dirs if unsigned_dir(world_dir) == file.absolute().parent
     ] or world_dirs
     signers_by_party = [
-        [signer for signer in WorldFolder(world_dir).all_signers() if draft.may_sign(signer.key_id)]
+        [signer for signer in WorldDir(world_dir).all_signers() if draft.may_sign(signer.key_id)]
         for world_dir in world_dirs
     ]
     candidates = [signers for signers in signers_by_party if signers]

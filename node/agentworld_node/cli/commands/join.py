@@ -27,8 +27,8 @@ from agentworld_node.cli.local_party import Party, find_party_dir, open_party
 from agentworld_node.cli.options import Addresses, Data, Detach, OutputOption, Port
 from agentworld_node.supervisor.files import write_file
 from agentworld_node.supervisor.genesis_replacement import set_aside_genesis_data
-from agentworld_node.supervisor.lockfile import Lock
-from agentworld_node.supervisor.shared_genesis import meeting
+from agentworld_node.supervisor.lockfile import SupervisorLock
+from agentworld_node.supervisor.shared_genesis import open_genesis_exchange
 
 ReplaceGenesis = Annotated[
     bool,
@@ -72,8 +72,8 @@ def join(
     with open_party(name, data, address or [], new=True) as party:
 
         async def agree() -> tuple[Genesis, bool]:
-            async with meeting(party.world_files, party.topology, parsed_invitation.peers) as exchange:
-                draft = await exchange.ask(parsed_invitation)
+            async with open_genesis_exchange(party.world_files, party.topology, parsed_invitation.peers) as exchange:
+                draft = await exchange.fetch_draft(parsed_invitation)
                 votes = await exchange.early_votes(cast("Genesis", draft.document)) if draft.is_final else EarlyVotes()
                 print_genesis(draft, votes)
                 for skew in await exchange.compare_clocks(cast("Genesis", draft.document).directory):
@@ -81,7 +81,9 @@ def join(
                 is_founder = check_founder(party, draft)
                 if is_founder and draft.lacks() and sys.stdin.isatty() and not typer.confirm("Sign it?", err=True):
                     raise typer.Exit(FAILED)
-                return await exchange.agree(parsed_invitation, draft, waits=create_wait_reporter()), is_founder
+                return await exchange.sign_until_complete(
+                    parsed_invitation, draft, on_waiting=create_wait_reporter()
+                ), is_founder
 
         genesis, is_founder = asyncio.run(agree())
         party.adopt_genesis(genesis, parsed_invitation.peers)
@@ -109,10 +111,10 @@ def _replace_genesis(party: Party, invitation: Invitation) -> None:
         raise InvalidField("is that of the founding, which fits every copy", field="INVITATION", remedy=remedy)
 
     async def fetch() -> Genesis:
-        async with meeting(world_files, party.topology, invitation.peers) as exchange:
-            return cast("Genesis", (await exchange.ask(invitation)).document)
+        async with open_genesis_exchange(world_files, party.topology, invitation.peers) as exchange:
+            return cast("Genesis", (await exchange.fetch_draft(invitation)).document)
 
-    lock = Lock(world_files.folder)
+    lock = SupervisorLock(world_files.folder)
     lock.acquire()
     try:
         new = old if invitation.genesis_hash == genesis_hash(old) else asyncio.run(fetch())

@@ -19,7 +19,7 @@ from agentworld_node.cli.supervision import clear_world
 from agentworld_node.cli.world_choice import choose_world
 from agentworld_node.supervisor.lockfile import is_running
 from agentworld_node.supervisor.waiting import stop_world
-from agentworld_node.supervisor.world_dir import WorldFolder
+from agentworld_node.supervisor.world_dir import WorldDir
 
 
 @command(app)
@@ -33,7 +33,7 @@ def reset(
     Its manifests are kept.
     """
     target = _world_to_reset(world, data)
-    if WorldFolder(target.folder).last_directory() is not None:
+    if WorldDir(target.folder).last_directory() is not None:
         message = "is a party of a shared world, which nobody starts over alone, and whose quorum counts on these keys"
         remedy = f"to leave, have the others sign `agentworld governance prepare remove {target.name}`"
         raise InvalidField(message, field="WORLD", value=target.name, remedy=remedy)

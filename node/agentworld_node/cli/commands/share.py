@@ -16,7 +16,7 @@ from agentworld_node.cli.options import Data
 from agentworld_node.cli.sharing import AT_VARIABLE, share_world
 from agentworld_node.supervisor.client import ControlClient
 from agentworld_node.supervisor.lockfile import running_supervisor
-from agentworld_node.supervisor.share_links import Wish
+from agentworld_node.supervisor.share_links import ShareRequest
 
 _AT_HELP = (
     "IPv4 address of this machine, with :PORT or without; auto: that in its network. Default: as before, or auto."
@@ -44,7 +44,7 @@ async def share(
         if public or renew or off:
             raise InvalidField("cannot be combined with --public, --renew or --off", field="--certificate")
         return await _certificate_answer(world_dir)
-    return await share_world(world_dir, Wish(at=at, public=public, renew=renew, off=off))
+    return await share_world(world_dir, ShareRequest(at=at, public=public, renew=renew, off=off))
 
 
 async def _certificate_answer(world_dir: Path) -> Answer:

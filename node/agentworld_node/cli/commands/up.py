@@ -40,12 +40,12 @@ from agentworld_node.cli.world_choice import WorldChoice, check_project, choose_
 from agentworld_node.cli.world_view import JsonView, LiveView, PlainView, observe_command, print_links
 from agentworld_node.config_files import read_settings
 from agentworld_node.supervisor.client import ControlClient
-from agentworld_node.supervisor.desired import Applied, check_installed
+from agentworld_node.supervisor.desired import ApplyResult, check_installed
 from agentworld_node.supervisor.lockfile import is_running, running_supervisor
 from agentworld_node.supervisor.status import WorldState
-from agentworld_node.supervisor.supervisor import OUT, Supervisor
+from agentworld_node.supervisor.supervisor import OUTPUT_FILE, Supervisor
 from agentworld_node.supervisor.waiting import until_running
-from agentworld_node.supervisor.world_dir import WorldFolder
+from agentworld_node.supervisor.world_dir import WorldDir
 from agentworld_node.util.input_files import STANDARD_INPUT, read_file
 from agentworld_node.util.interpreter import check_interpreter
 
@@ -85,9 +85,9 @@ def up(
     if not detach:
         asyncio.run(_supervise(choice, port, output, share=share))
         return None
-    is_new = not WorldFolder(choice.folder).genesis_file.exists()
+    is_new = not WorldDir(choice.folder).genesis_file.exists()
     # Check this here, because the error line relayed from a failed supervisor has no room for the install command.
-    check_installed(choice.reading.given)
+    check_installed(choice.reading.manifests)
     process = _start_detached(choice.folder, choice.files, port, share=share)
     state, notices = asyncio.run(_wait_until_started(choice, process))
 
@@ -101,9 +101,9 @@ def up(
 async def _wait_until_started(choice: WorldChoice, process: subprocess.Popen[bytes]) -> tuple[WorldState, list[str]]:
     """Wait until a detached world is running, and return its state and the notices about its manifests."""
     state = await until_running(
-        choice.folder, process, choice.folder / OUT, on_progress=lambda line: errors.print(line, markup=False)
+        choice.folder, process, choice.folder / OUTPUT_FILE, on_progress=lambda line: errors.print(line, markup=False)
     )
-    manifests = choice.reading.given if choice.files else ()
+    manifests = choice.reading.manifests if choice.files else ()
     applied = await ControlClient(running_supervisor(choice.folder)).apply(manifests, dry_run=True)
     return state, [*choice.reading.notices, *applied.notices]
 
@@ -111,9 +111,9 @@ async def _wait_until_started(choice: WorldChoice, process: subprocess.Popen[byt
 def _preview(choice: WorldChoice, port: int | None) -> Answer:
     """Return the result of ``--dry-run``: the changes that starting the world would make."""
     if choice.folder.exists():
-        WorldFolder(choice.folder).prepare()
+        WorldDir(choice.folder).prepare()
     reading = choice.reading
-    applied = Supervisor(choice.folder, port=port).preview(reading.given, config_maps=reading.config_maps)
+    applied = Supervisor(choice.folder, port=port).preview(reading.manifests, config_maps=reading.config_maps)
     plan = "would go on with the world" if local_world(choice.folder) else "would make a new world"
     closing_line = f"{plan} in {choice.folder} (dry run)"
     notices = [*reading.notices, *applied.notices, *migration_notices(choice.folder)]
@@ -148,7 +148,7 @@ def _create_view(output: Output) -> JsonView | LiveView | PlainView:
 async def _supervise(choice: WorldChoice, port: int | None, output: Output, *, share: bool = False) -> None:
     """Run the supervisor in this process and display the world's state, until the world is stopped."""
     world_dir, reading = choice.folder, choice.reading
-    world_files = WorldFolder(world_dir)
+    world_files = WorldDir(world_dir)
     world_files.prepare()
     is_new = not world_files.genesis_file.exists()
     log_to_file(world_dir / "supervisor.log")
@@ -156,16 +156,18 @@ async def _supervise(choice: WorldChoice, port: int | None, output: Output, *, s
     view = _create_view(output)
     supervisor = Supervisor(world_dir, port=port, on_state=view.show)
 
-    def ready(applied: Applied) -> None:
+    def ready(applied: ApplyResult) -> None:
         record_world(world_dir, choice.project)
         secret_notices = store_secrets(choice)
         if output is Output.json:
             return
         # Omit the notices if we generated the default manifests ourselves, because the user did not write them.
-        notices = [*reading.notices, *applied.notices, *secret_notices] if choice.files or not reading.given else []
+        notices = [*reading.notices, *applied.notices, *secret_notices] if choice.files or not reading.manifests else []
         print_applied(applied.outcomes, notices)
         # In the background, this output goes to a log file that users may pass on, so we omit the secret share links.
-        is_logged = (world_dir / OUT).exists() and os.path.samestat((world_dir / OUT).stat(), os.fstat(1))
+        is_logged = (world_dir / OUTPUT_FILE).exists() and os.path.samestat(
+            (world_dir / OUTPUT_FILE).stat(), os.fstat(1)
+        )
         state = dataclasses.replace(supervisor.state, shared={}) if is_logged else supervisor.state
         _print_getting_started(state, is_new=is_new, detached=False)
 
@@ -176,7 +178,7 @@ async def _supervise(choice: WorldChoice, port: int | None, output: Output, *, s
         loop.add_signal_handler(signal_number, supervisor.stop)
     with view if isinstance(view, LiveView) else contextlib.nullcontext():
         share_request = default_share_request() if share else None
-        await supervisor.run(reading.given, config_maps=reading.config_maps, ready=ready, share=share_request)
+        await supervisor.run(reading.manifests, config_maps=reading.config_maps, ready=ready, share=share_request)
     if output is not Output.json:
         print_line(f"everything has stopped; go on where it was with: agentworld up {world_arguments(world_dir)}")
 
@@ -195,7 +197,7 @@ def _start_detached(
     world_dir: Path, files: Sequence[Path], port: int | None, *, share: bool = False
 ) -> subprocess.Popen[bytes]:
     """Start ``agentworld up`` for the world as a background process, and return the process."""
-    WorldFolder(world_dir).prepare()
+    WorldDir(world_dir).prepare()
     _refuse_running(world_dir)
     arguments = [sys.executable, "-m", "agentworld_node", "up", "--data", str(world_dir.absolute())]
     paths = [path if path == STANDARD_INPUT else path.absolute() for path in files]
@@ -204,9 +206,9 @@ def _start_detached(
         arguments += ["--port", str(port)]
     if share:
         arguments.append("--share")
-    (world_dir / OUT).unlink(missing_ok=True)
+    (world_dir / OUTPUT_FILE).unlink(missing_ok=True)
     # Open in append mode, so that the file can be truncated while the supervisor writes to it.
-    with (world_dir / OUT).open("ab") as out, tempfile.TemporaryFile(dir=world_dir) as stdin_copy:
+    with (world_dir / OUTPUT_FILE).open("ab") as out, tempfile.TemporaryFile(dir=world_dir) as stdin_copy:
         # This process has already consumed standard input, so the supervisor gets a copy of it.
         stdin_copy.write(read_file(STANDARD_INPUT) if STANDARD_INPUT in files else b"")
         stdin_copy.seek(0)
@@ -219,7 +221,7 @@ def _print_getting_started(state: WorldState, *, is_new: bool, detached: bool) -
     """Print the addresses and paths of a running world, the commands to try next, and any share links."""
     if notice := native_notice():
         print_applied((), [notice])
-    if read_settings(WorldFolder(Path(state.data)).settings_file).gateway.page:
+    if read_settings(WorldDir(Path(state.data)).settings_file).gateway.page:
         print_line(f"\nSee the world in a browser: {state.gateway}\n")
     data = shlex.quote(state.data)
     print_pairs(

@@ -18,7 +18,7 @@ from agentworld_core.codec import encode
 from agentworld_core.messages import Actions
 from agentworld_node.api import budget, connections
 from agentworld_node.ledger import ledger
-from agentworld_node.supervisor.share_proxy import Door
+from agentworld_node.supervisor.share_proxy import ShareProxy
 from tests.unit.node.api.test_server import CBOR, Http, committed, error_of, http
 from tests.unit.node.material import agent
 from tests.unit.node.running import PATIENCE, MemoryWorld, RunningNode, eventually
@@ -300,7 +300,7 @@ async def test_guests_that_read_nothing_do_not_fill_the_share_proxy(
     http: Http, node: RunningNode, clients: Clients
 ) -> None:
     await commit_objects(http)
-    door, listening = Door({"look": "secret"}, lambda: node.url), socket.create_server(("127.0.0.1", 0))
+    door, listening = ShareProxy({"look": "secret"}, lambda: node.url), socket.create_server(("127.0.0.1", 0))
     clients.port = listening.getsockname()[1]
     await door.open(listening, None)
     try:

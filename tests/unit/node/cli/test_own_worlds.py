@@ -32,8 +32,8 @@ from agentworld_node.cli.options import DEFAULT_GATEWAY
 from agentworld_node.cli.world_choice import WorldChoice, choose_world, conflicting_project, minimal_manifests
 from agentworld_node.cli.world_view import observe_command
 from agentworld_node.supervisor.status import WorldState
-from agentworld_node.supervisor.waiting import _ended
-from agentworld_node.supervisor.world_dir import WorldFolder
+from agentworld_node.supervisor.waiting import _exit_error
+from agentworld_node.supervisor.world_dir import WorldDir
 
 
 def invoke(*words: object, text: str | None = None) -> Result:
@@ -50,11 +50,11 @@ def base(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "share" / "agentworld"
 
 
-def make(folder: Path, name: str = "aurora") -> WorldFolder:
+def make(folder: Path, name: str = "aurora") -> WorldDir:
     """Puts a world that has run into a folder."""
-    home = WorldFolder(folder)
+    home = WorldDir(folder)
     home.prepare()
-    home.save_manifests(item.manifest for item in minimal_manifests(name).given)
+    home.save_manifests(item.manifest for item in minimal_manifests(name).manifests)
     home.make_key(f"{name}-governance", 1, asked=1)
     home.make_key(f"{name}-0-signing", 1, asked=1)
     home.genesis_file.write_bytes(b"genesis")
@@ -63,7 +63,7 @@ def make(folder: Path, name: str = "aurora") -> WorldFolder:
 
 
 def names(choice: WorldChoice) -> list[str]:
-    return [item.resource.name for item in choice.reading.given]
+    return [item.resource.name for item in choice.reading.manifests]
 
 
 class TestChoosing:
@@ -107,7 +107,7 @@ class TestChoosing:
 
     def test_why_a_supervisor_ended_is_one_error(self, tmp_path: Path) -> None:
         (tmp_path / "out").write_text("error (invalid_field) --port: is taken by another program\n")
-        assert str(_ended(tmp_path / "out")).startswith("the supervisor ended: --port: is taken")
+        assert str(_exit_error(tmp_path / "out")).startswith("the supervisor ended: --port: is taken")
 
     def test_how_a_world_is_watched_is_said_once_it_has_nodes(self, base: Path) -> None:
         state = WorldState(world="aurora", world_id="aurora", genesis_hash="ab", gateway="", data=str(base / "aurora"))

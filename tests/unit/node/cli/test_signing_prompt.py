@@ -120,7 +120,7 @@ def test_join_tells_signers_from_parties_that_are_only_listed(
         early_votes=AsyncMock(return_value=EarlyVotes(7, frozenset({"ada-0", "bo-0", "cy-0"}))),
         agree=AsyncMock(side_effect=NotAvailable("the test ends here")),
     )
-    monkeypatch.setattr(join_command, "meeting", lambda *_: contextlib.nullcontext(meeting))
+    monkeypatch.setattr(join_command, "open_genesis_exchange", lambda *_: contextlib.nullcontext(meeting))
     invitation = Invitation(world_id="aurora", genesis_hash=genesis_hash(draft.document), peers=[])
     output = CliRunner().invoke(app, ["join", invitation.text(), "--as", "eve"]).output
     lines = dict(re.findall(r"(?m)^  (\w+): .*; (.*)", output))

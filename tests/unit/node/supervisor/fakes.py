@@ -16,14 +16,14 @@ from agentworld_core.membership.revocation import check_revocation
 from agentworld_core.messages import Directory, Revocation, Revocations
 from agentworld_core.planning.node_config import NodeConfig
 from agentworld_node.keyring import KeyFolder
-from agentworld_node.supervisor.desired import DesiredState, declare
+from agentworld_node.supervisor.desired import DesiredState, merge_manifests
 from agentworld_node.supervisor.fleet import Fleet
 from agentworld_node.supervisor.manifests import parse_documents
-from agentworld_node.supervisor.reconciler import WorldDriver
+from agentworld_node.supervisor.reconciler import WorldReconciler
 from agentworld_node.supervisor.status import WorldState
-from agentworld_node.supervisor.status_builder import summarize
+from agentworld_node.supervisor.status_builder import build_status
 from agentworld_node.supervisor.status_poller import StatusPoller
-from agentworld_node.supervisor.world_dir import WorldFolder
+from agentworld_node.supervisor.world_dir import WorldDir
 
 
 def resource(kind: str, name: str, *, annotations: dict[str, str] | None = None, **spec: Any) -> dict[str, Any]:
@@ -51,7 +51,7 @@ def governance(
 
 def declared(*manifests: dict[str, Any], current: DesiredState | None = None) -> DesiredState:
     reading = parse_documents(("test", manifest) for manifest in manifests)
-    return declare(current, reading.given, settled=False, signing_keys={})[0]
+    return merge_manifests(current, reading.manifests, has_genesis=False, signing_keys={})[0]
 
 
 IDLE = ProgressVerdict(state="Idle", message="idle: no actions wait")
@@ -135,7 +135,7 @@ class FakeClient:
 class FakePoller(StatusPoller):
     """Says of every running node what a healthy node would say; its keys are those of its folder."""
 
-    def __init__(self, home: WorldFolder, chain: Chain, fleet: Fleet):
+    def __init__(self, home: WorldDir, chain: Chain, fleet: Fleet):
         super().__init__()
         self._home = home
         self._chain = chain
@@ -147,7 +147,7 @@ class FakePoller(StatusPoller):
         if not self._chain.directories:
             self._chain.directories.append(genesis.directory)
         self._chain.advance()
-        self.take({config.node_id: self._report(config, genesis_hash(genesis)) for config in configs})
+        self.record({config.node_id: self._report(config, genesis_hash(genesis)) for config in configs})
 
     def client(self, node_id: str) -> Any:
         if node_id in self._chain.silent:
@@ -187,15 +187,15 @@ class FakeProcess:
 
     pid: int | None = 1
     starts = 1
-    trouble = ""
-    is_young = True
+    last_error = ""
+    started_recently = True
     is_stuck = False
 
 
 class FakeFleet(Fleet):
     """Starts nothing; remembers who was started and stopped."""
 
-    def __init__(self, home: WorldFolder):
+    def __init__(self, home: WorldDir):
         super().__init__(home, entry_port=0)
         self.history: list[str] = []
 
@@ -214,7 +214,7 @@ class OneMachine:
     """A supervisor's parts put together over fakes; ``restart`` is what a killed supervisor's successor begins with."""
 
     def __init__(self, folder: Path, what: DesiredState, chain: Chain | None = None):
-        self.home = WorldFolder(folder)
+        self.home = WorldDir(folder)
         self.home.prepare()
         self.home.save_manifests(what.manifests())
         self.chain = chain or Chain()
@@ -224,8 +224,8 @@ class OneMachine:
     def restart(self) -> None:
         self.fleet = FakeFleet(self.home)
         self.poller = FakePoller(self.home, self.chain, self.fleet)
-        self.driver = WorldDriver(self.home, self.fleet, self.poller, self.declared)
-        self.driver.found()
+        self.driver = WorldReconciler(self.home, self.fleet, self.poller, self.declared)
+        self.driver.initialize()
         genesis = self.home.genesis()
         assert genesis is not None
         self.base = WorldState(
@@ -242,7 +242,7 @@ class OneMachine:
 
     async def once(self) -> WorldState:
         seen = await self.driver.run_once()
-        self.base = summarize(seen, self.fleet, self.poller, base=self.base)
+        self.base = build_status(seen, self.fleet, self.poller, base=self.base)
         return self.base
 
     async def passes(self, count: int) -> WorldState:

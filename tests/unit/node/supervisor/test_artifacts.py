@@ -13,7 +13,7 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import GenesisModule, genesis_module
 from agentworld_node.supervisor.genesis_modules import find_modules
-from agentworld_node.supervisor.manifests import Reading, RefusedManifests, read_manifests
+from agentworld_node.supervisor.manifests import ManifestSet, RefusedManifests, read_manifests
 from agentworld_sandbox import WasmSandbox
 
 EXAMPLE = Path(__file__).parents[4] / "examples" / "modules" / "counter"
@@ -45,14 +45,14 @@ def config_map(name: str = "counter", **fields: Any) -> dict[str, Any]:
     }
 
 
-def read(folder: Path, *documents: dict[str, Any]) -> Reading:
+def read(folder: Path, *documents: dict[str, Any]) -> ManifestSet:
     for number, document in enumerate(documents):
         (folder / f"{number}.json").write_text(json.dumps(document))
     return read_manifests([folder / f"{number}.json" for number in range(len(documents))])
 
 
-def found(reading: Reading, folder: Path) -> tuple[tuple[GenesisModule, ...], tuple[InvalidField, ...]]:
-    resource = reading.given[0].resource
+def found(reading: ManifestSet, folder: Path) -> tuple[tuple[GenesisModule, ...], tuple[InvalidField, ...]]:
+    resource = reading.manifests[0].resource
     return find_modules(resource.spec.genesis, reading.config_maps, folder, sandbox=WasmSandbox())  # type: ignore[union-attr]
 
 

@@ -8,12 +8,12 @@ import pytest
 
 from agentworld_core.errors import InvalidField
 from agentworld_node.storage.errors import StorageFailed
-from agentworld_node.supervisor.atomic_dir import new_folder
+from agentworld_node.supervisor.atomic_dir import create_dir_atomically
 
 
 def test_what_is_there_stays(tmp_path: Path) -> None:
     (tmp_path / "notes").write_text("mine")
-    with pytest.raises(InvalidField, match="is not empty"), new_folder(tmp_path):
+    with pytest.raises(InvalidField, match="is not empty"), create_dir_atomically(tmp_path):
         pass
     assert [path.name for path in tmp_path.iterdir()] == ["notes"]
 
@@ -21,16 +21,16 @@ def test_what_is_there_stays(tmp_path: Path) -> None:
 def test_a_folder_that_the_system_refuses_is_named(tmp_path: Path) -> None:
     with (
         pytest.raises(StorageFailed, match="the folder of the world failed: File name too long"),
-        new_folder(tmp_path / ("x" * 300)),
+        create_dir_atomically(tmp_path / ("x" * 300)),
     ):
         pass
 
 
 def test_after_an_error_there_is_no_folder_and_the_next_time_it_goes_on(tmp_path: Path) -> None:
-    with pytest.raises(OSError, match="too long"), new_folder(tmp_path / "aurora") as folder:
+    with pytest.raises(OSError, match="too long"), create_dir_atomically(tmp_path / "aurora") as folder:
         (folder / ("x" * 300)).mkdir()
     assert not [*tmp_path.iterdir()]
     (tmp_path / ".aurora.new" / "keys").mkdir(parents=True)  # of one that was killed
-    with new_folder(tmp_path / "aurora"):
+    with create_dir_atomically(tmp_path / "aurora"):
         pass
     assert [path.name for path in (tmp_path / "aurora").iterdir()] == ["lock"]

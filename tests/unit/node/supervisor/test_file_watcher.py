@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_node.supervisor.file_watcher import GONE_LOOKS, Saves
+from agentworld_node.supervisor.file_watcher import POLLS_UNTIL_DELETED, FileWatcher
 
 
-def looks(saves: Saves, count: int = 3) -> int:
+def looks(saves: FileWatcher, count: int = 3) -> int:
     """Looks several times, as time passes, and returns how often something was saved."""
-    return sum(saves.look() for _ in range(count))
+    return sum(saves.poll() for _ in range(count))
 
 
 def alone(_file: Path) -> list[Path]:
@@ -20,7 +20,7 @@ def alone(_file: Path) -> list[Path]:
 
 def test_each_save_counts_once_whichever_way_an_editor_writes_it(tmp_path: Path) -> None:
     path, other = tmp_path / "lake.py", tmp_path / "lake.py.swp"
-    saves = Saves(path, alone)
+    saves = FileWatcher(path, alone)
     assert looks(saves) == 0
     path.write_text("one")
     assert looks(saves) == 1, "a file that is there from the start, or comes later"
@@ -33,16 +33,16 @@ def test_each_save_counts_once_whichever_way_an_editor_writes_it(tmp_path: Path)
     assert looks(saves) == 0
     path.write_text("four, after it was deleted")
     assert looks(saves) == 1
-    saves.again()
+    saves.report_again()
     assert looks(saves) == 1, "when it could not be used"
 
 
 def test_what_is_still_written_is_not_taken(tmp_path: Path) -> None:
     path = tmp_path / "lake.py"
-    saves = Saves(path, alone)
+    saves = FileWatcher(path, alone)
     for length in range(1, 5):
         path.write_text("#" * length)
-        assert not saves.look()
+        assert not saves.poll()
     path.write_text("")
     assert looks(saves) == 0
     path.write_text("whole")
@@ -51,7 +51,7 @@ def test_what_is_still_written_is_not_taken(tmp_path: Path) -> None:
 
 def test_what_a_file_needs_is_watched_too_and_may_come_later(tmp_path: Path) -> None:
     code, manifest = tmp_path / "lake.wasm", tmp_path / "lake.json"
-    saves = Saves(code, lambda _file: [manifest])
+    saves = FileWatcher(code, lambda _file: [manifest])
     manifest.write_text("{}")
     assert looks(saves) == 0
     code.write_text("code")
@@ -64,9 +64,9 @@ def test_what_a_file_needs_is_watched_too_and_may_come_later(tmp_path: Path) -> 
 
 @pytest.mark.slow
 def test_a_file_that_does_not_come_back_is_told_once(tmp_path: Path) -> None:
-    saves = Saves(tmp_path / "lake.py", alone)
+    saves = FileWatcher(tmp_path / "lake.py", alone)
     told = []
-    for _ in range(GONE_LOOKS + 5):
-        saves.look()
-        told.append(saves.has_gone)
+    for _ in range(POLLS_UNTIL_DELETED + 5):
+        saves.poll()
+        told.append(saves.was_deleted)
     assert told.count(True) == 1

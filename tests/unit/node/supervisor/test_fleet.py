@@ -50,7 +50,7 @@ async def test_a_world_is_where_it_was_when_it_starts_again(tmp_path: Path) -> N
     machine.edit(world(1, gateway=GATEWAY))
     address = (await machine.settle()).gateway
     for port in (None, 0):
-        fleet = Supervisor(tmp_path, port=port)._new_fleet(machine.declared)
+        fleet = Supervisor(tmp_path, port=port)._create_fleet(machine.declared)
         fleet.configure(machine.declared.topology(), machine.declared.topology().nodes)
         assert fleet.gateway_url == address
         assert fleet.process("aurora-gateway-0") is None

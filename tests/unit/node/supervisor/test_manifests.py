@@ -10,7 +10,13 @@ from types import SimpleNamespace
 import pytest
 import yaml
 
-from agentworld_node.supervisor.manifests import Complaint, Reading, RefusedManifests, parse_documents, read_manifests
+from agentworld_node.supervisor.manifests import (
+    Complaint,
+    ManifestSet,
+    RefusedManifests,
+    parse_documents,
+    read_manifests,
+)
 from tests.unit.node.supervisor.fakes import key
 
 WORLD = """apiVersion: agentworld.dev/v1alpha1
@@ -38,13 +44,13 @@ def test_folders_files_documents_lists_and_json_are_read(tmp_path: Path) -> None
 
     reading = read_manifests([tmp_path, single])
 
-    assert [item.identity for item in reading.given] == [
+    assert [item.identity for item in reading.manifests] == [
         ("World", "aurora"),
         ("MembershipKey", "k1"),
         ("MembershipKey", "k2"),
         ("MembershipKey", "k3"),
     ]
-    assert reading.given[0].source == str(tmp_path / "a.yaml")
+    assert reading.manifests[0].source == str(tmp_path / "a.yaml")
     assert reading.notices == ()
 
 
@@ -53,20 +59,20 @@ def test_what_an_api_server_would_refuse_is_refused_here_while_what_is_stored_go
     text = f"{WORLD}  image: {{tag: no such}}\n  revocation: {{delivery: {{sinks: [{sink}]}}}}\n"
     says = [str(complaint) for complaint in refused(tmp_path, text)]
     assert [any(part in said for said in says) for part in ("put those in secretRef", "spec.image.tag")] == [True, True]
-    assert len(parse_documents([("the record of a world", yaml.safe_load(text))]).given) == 1
+    assert len(parse_documents([("the record of a world", yaml.safe_load(text))]).manifests) == 1
 
 
 def test_whoever_saved_them_manifests_mean_the_same(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "WORLD.YAML").write_bytes(WORLD.replace("\n", "\r\n").encode("utf-16"))
-    (given,) = read_manifests([tmp_path]).given
+    (given,) = read_manifests([tmp_path]).manifests
     annotated = {**given.manifest, "metadata": {"name": "aurora", "annotations": {"motto": "\N{EARTH GLOBE AMERICAS}"}}}
     (tmp_path / "world.json").write_text(json.dumps(annotated, indent="\t"))
-    (as_json,) = read_manifests([tmp_path / "world.json"]).given
+    (as_json,) = read_manifests([tmp_path / "world.json"]).manifests
     assert as_json.manifest == annotated
 
     typed = SimpleNamespace(buffer=BytesIO(WORLD.encode()))
     monkeypatch.setattr("sys.stdin", typed)
-    (piped,) = read_manifests([Path("-")]).given
+    (piped,) = read_manifests([Path("-")]).manifests
     assert (piped.resource, piped.source) == (given.resource, "standard input")
 
 
@@ -75,7 +81,7 @@ def test_objects_of_other_apis_are_left_out_and_named(tmp_path: Path) -> None:
 
     reading = read_manifests([tmp_path])
 
-    assert [str(item) for item in reading.given] == ["World aurora"]
+    assert [str(item) for item in reading.manifests] == ["World aurora"]
     assert reading.notices == (
         f"{tmp_path}/a.yaml: Namespace games is of another API and has no meaning on one machine",
     )
@@ -163,7 +169,7 @@ def test_times_stay_text(tmp_path: Path) -> None:
         f"spec: {{world: w, validator: v, revoked: [{{keyId: {'0' * 31}a, at: 2026-01-01T00:00:00Z}}]}}\n"
     )
 
-    assert read_manifests([path]).given[0].manifest["spec"]["revoked"][0]["at"] == "2026-01-01T00:00:00Z"
+    assert read_manifests([path]).manifests[0].manifest["spec"]["revoked"][0]["at"] == "2026-01-01T00:00:00Z"
 
 
 def test_a_file_of_something_else_is_one_problem(tmp_path: Path) -> None:
@@ -183,7 +189,7 @@ def test_secrets_are_taken_for_what_names_them_and_no_value_is_shown(tmp_path: P
     def secret(name: str, **entries: object) -> dict[str, object]:
         return {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, **entries}
 
-    def read(*secrets: dict[str, object]) -> Reading:
+    def read(*secrets: dict[str, object]) -> ManifestSet:
         (tmp_path / "world.json").write_text(json.dumps({"kind": "List", "items": [world | spec, *secrets]}))
         return read_manifests([tmp_path])
 

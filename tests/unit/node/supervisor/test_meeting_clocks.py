@@ -8,7 +8,7 @@ import pytest
 
 from agentworld_client.util.clock import unix_ms
 from agentworld_node.network.interface import Peer
-from agentworld_node.supervisor.shared_genesis import Meeting
+from agentworld_node.supervisor.shared_genesis import GenesisExchange
 from agentworld_node.sync.clocks import GET_TIME
 from tests.memory_network import MemoryHub
 from tests.unit.control.parties import Shared
@@ -36,4 +36,4 @@ async def test_a_clock_that_differs_is_named(tmp_path: Path, offset_ms: int | No
     own.set_peers([Peer(founder.peer_id)])
     await founder.start()
     await own.start()
-    assert await Meeting(own, joiner.home, joiner.declared.topology()).compare_clocks(directory) == expected
+    assert await GenesisExchange(own, joiner.home, joiner.declared.topology()).compare_clocks(directory) == expected

@@ -9,7 +9,7 @@ import pytest
 
 from agentworld_core.messages import Directory
 from agentworld_core.planning.membership import FORCE_REMOVE
-from agentworld_node.supervisor.desired import DesiredState, Outcome, declare
+from agentworld_node.supervisor.desired import DesiredState, Outcome, merge_manifests
 from agentworld_node.supervisor.manifests import RefusedManifests, parse_documents
 from tests.unit.core.membership.worlds import first_directory
 from tests.unit.node.supervisor.fakes import declared, governance, key, resource, world
@@ -22,8 +22,8 @@ def apply(
     signing: Mapping[str, str] | None = None,
     directory: Directory | None = None,
 ) -> tuple[DesiredState, list[Outcome]]:
-    given = parse_documents(("file.yaml", manifest) for manifest in manifests).given
-    return declare(current, given, settled=settled, signing_keys=signing or {}, directory=directory)
+    given = parse_documents(("file.yaml", manifest) for manifest in manifests).manifests
+    return merge_manifests(current, given, has_genesis=settled, signing_keys=signing or {}, directory=directory)
 
 
 def complaints(current: DesiredState | None, *manifests: dict[str, Any], **options: Any) -> list[str]:
@@ -53,7 +53,7 @@ def test_what_is_not_given_again_stays() -> None:
 def test_stored_manifests_are_read_back() -> None:
     first, _ = apply(None, world(4), key(), resource("Validator", "extra", world="aurora", weight=2))
 
-    again = DesiredState(parse_documents(("world.json", item) for item in first.manifests()).given)
+    again = DesiredState(parse_documents(("world.json", item) for item in first.manifests()).manifests)
     assert (again.world, again.validators, again.keys) == (first.world, first.validators, first.keys)
 
 
@@ -155,5 +155,5 @@ def test_more_revoked_keys_than_a_directory_holds_are_refused_before_any_is_sign
     assert "96 are left" in says
     apply(full, *keys(4000, 4096))
     # An earlier release took more. They cannot be taken back, and the world can still be changed.
-    items = parse_documents(("world.json", item) for item in keys(4000, 5000)).given
+    items = parse_documents(("world.json", item) for item in keys(4000, 5000)).manifests
     apply(DesiredState((*full.items, *items)), world(5))

@@ -17,8 +17,8 @@ from agentworld_core.signing import Ed25519Signer
 from agentworld_node.cli.draft_files import write_draft
 from agentworld_node.supervisor.desired import DesiredState
 from agentworld_node.supervisor.files import write_file
-from agentworld_node.supervisor.reconciler import WorldDriver
-from agentworld_node.supervisor.world_dir import WorldFolder
+from agentworld_node.supervisor.reconciler import WorldReconciler
+from agentworld_node.supervisor.world_dir import WorldDir
 from tests.effort import few_of
 from tests.unit.node.supervisor.fakes import Chain, FakeFleet, FakePoller, OneMachine, declared, governance, world
 from tests.unit.node.supervisor.test_reconciler import Killed, kill_at_write
@@ -44,15 +44,15 @@ def sign(folder: Path, *signers: Ed25519Signer) -> None:
 
 def begin(folder: Path) -> OneMachine:
     """Returns a world whose genesis two of three have signed."""
-    home = WorldFolder(folder)
+    home = WorldDir(folder)
     home.prepare()
     fleet = FakeFleet(home)
-    driver = WorldDriver(home, fleet, FakePoller(home, Chain(), fleet), wanted())
-    assert isinstance(driver.found(), Draft)
+    driver = WorldReconciler(home, fleet, FakePoller(home, Chain(), fleet), wanted())
+    assert isinstance(driver.initialize(), Draft)
     sign(folder, ADA)
-    assert isinstance(driver.found(), Draft)
+    assert isinstance(driver.initialize(), Draft)
     sign(folder, BOB, EVE)
-    assert isinstance(driver.found(), Genesis)
+    assert isinstance(driver.initialize(), Genesis)
     return OneMachine(folder, wanted())
 
 
@@ -116,7 +116,7 @@ async def test_a_supervisor_killed_at_any_write_loses_no_signature(
 
 
 async def test_a_signature_that_is_written_during_a_pass_stays_for_the_next(tmp_path: Path) -> None:
-    home = WorldFolder(tmp_path)
+    home = WorldDir(tmp_path)
     home.prepare()
     home.save_unsigned({"a.cbor": b"1", "b.cbor": b"1"}, before={})
     before = home.unsigned()
@@ -146,10 +146,10 @@ async def test_a_signature_that_comes_while_the_home_writes_the_same_file_stays(
 
 @pytest.mark.slow
 async def test_a_new_generation_needs_a_new_public_key(tmp_path: Path) -> None:
-    home = WorldFolder(tmp_path)
+    home = WorldDir(tmp_path)
     home.prepare()
-    home.note_public_key("ada", 1, ADA.public_key.hex(), asked=1)
+    home.record_public_key("ada", 1, ADA.public_key.hex(), asked=1)
     with pytest.raises(InvalidField, match="generation 2 of ada needs another key"):
-        home.note_public_key("ada", 2, ADA.public_key.hex(), asked=2)
-    home.note_public_key("ada", 2, BOB.public_key.hex(), asked=2)
+        home.record_public_key("ada", 2, ADA.public_key.hex(), asked=2)
+    home.record_public_key("ada", 2, BOB.public_key.hex(), asked=2)
     assert [key.key_id for key in home.ring("ada").generations] == [ADA.key_id, BOB.key_id]

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from agentworld_node.supervisor import processes
-from agentworld_node.supervisor.processes import NodeProcess, bound_log, end_leftover, start_time
+from agentworld_node.supervisor.processes import NodeProcess, rotate_log, start_time, terminate_leftover
 
 pytestmark = pytest.mark.real_time
 
@@ -36,7 +36,7 @@ async def eventually(condition: Callable[[], bool]) -> None:
 
 
 def test_a_node_whose_process_is_not_there_yet_is_not_one_that_does_not_answer(tmp_path: Path) -> None:
-    assert NodeProcess("aurora-0", tmp_path, command=("true",), prepare=lambda: None).is_young
+    assert NodeProcess("aurora-0", tmp_path, command=("true",), prepare=lambda: None).started_recently
 
 
 async def test_whatever_a_start_fails_of_the_next_one_follows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -44,7 +44,7 @@ async def test_whatever_a_start_fails_of_the_next_one_follows(tmp_path: Path, mo
     errors = [OSError(errno.ENOSPC, "No space left on device", str(tmp_path / "config.json")), KeyError("port")]
 
     def prepare() -> None:
-        seen.append(process.trouble)
+        seen.append(process.last_error)
         if errors:
             raise errors.pop(0)
 
@@ -81,9 +81,9 @@ def test_a_node_that_was_left_behind_is_ended_but_not_by_a_copy_of_its_folder(tm
         (original / "pid").write_text(noted)
         shutil.copytree(original, copy)
 
-        assert not asyncio.run(end_leftover(copy))
+        assert not asyncio.run(terminate_leftover(copy))
         assert left.poll() is None
-        assert asyncio.run(end_leftover(original))
+        assert asyncio.run(terminate_leftover(original))
 
 
 @pytest.mark.parametrize(
@@ -104,7 +104,7 @@ async def test_a_node_that_another_start_will_not_help_is_stuck(tmp_path: Path, 
     finally:
         await process.stop()
     assert before_starts[: len(stuck)] == stuck
-    assert process.trouble == f"ended with exit code 1: {said}"
+    assert process.last_error == f"ended with exit code 1: {said}"
 
 
 def test_a_log_is_bounded_while_it_is_written_to(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -112,9 +112,9 @@ def test_a_log_is_bounded_while_it_is_written_to(tmp_path: Path, monkeypatch: py
     path = tmp_path / "log"
     with path.open("ab", buffering=0) as log:
         log.write(b"first\n")
-        bound_log(path)
+        rotate_log(path)
         log.write(b"second\n")
-        bound_log(path)
+        rotate_log(path)
         log.write(b"third\n")
 
     assert path.read_bytes() == b"third\n"

@@ -23,7 +23,7 @@ from agentworld_node.supervisor import reconciler
 from agentworld_node.supervisor import world_dir as home_module
 from agentworld_node.supervisor.files import write_file
 from agentworld_node.supervisor.status import WorldState
-from agentworld_node.supervisor.world_dir import WorldFolder
+from agentworld_node.supervisor.world_dir import WorldDir
 from tests.effort import few_of
 from tests.unit.node.supervisor.fakes import Chain, OneMachine, declared, governance, key, resource, world
 
@@ -251,13 +251,13 @@ async def test_what_sinks_of_alerts_need_is_kept_for_the_owner_as_long_as_they_n
     machine = OneMachine(tmp_path, declared(world(4, revocation=revocation("pager", "mail"))))
     await machine.settle()
     secrets = machine.declared.world.spec.secrets
-    (lacking,) = machine.home.keep_secrets({"pager_token": b"sesame"}, secrets)
+    (lacking,) = machine.home.save_secrets({"pager_token": b"sesame"}, secrets)
     assert "no entry token of Secret mail" in lacking
-    assert machine.home.keep_secrets({"mail_token": b"open"}, secrets) == []
+    assert machine.home.save_secrets({"mail_token": b"open"}, secrets) == []
     pager = machine.home.secrets_folder / "pager_token"
     assert (pager.read_bytes(), pager.stat().st_mode & 0o777) == (b"sesame", 0o600)
     machine.edit(world(4, revocation=revocation("pager")))
-    assert machine.home.keep_secrets({}, machine.declared.world.spec.secrets) == []
+    assert machine.home.save_secrets({}, machine.declared.world.spec.secrets) == []
     assert [path.name for path in machine.home.secrets_folder.iterdir()] == ["pager_token"]
 
 
@@ -376,7 +376,7 @@ def test_the_home_is_not_taken_from_somebody_else(tmp_path: Path) -> None:
     (tmp_path / "thesis.txt").write_text("")
 
     with pytest.raises(Exception, match="holds no world"):
-        WorldFolder(tmp_path).prepare()
+        WorldDir(tmp_path).prepare()
 
 
 async def test_a_governance_key_that_is_gone_is_not_replaced_by_one_that_nobody_trusts(tmp_path: Path) -> None:

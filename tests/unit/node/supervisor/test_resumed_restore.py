@@ -54,7 +54,9 @@ async def restore(chain: Chain, folder: Path, *, height: int | None = None, at_h
     copy = SimpleNamespace(
         keys=lambda _: None, directory=chain.genesis.directory, revocations=(), height=height or len(chain.bundles)
     )
-    plan = restoring.Plan(copy=copy, reading=parse_documents([("test", manifest("World", "aurora", {}))]))
+    plan = restoring.RestorePlan(
+        restore_point=copy, manifest_set=parse_documents([("test", manifest("World", "aurora", {}))])
+    )
     options = {"keys": None, "new_keys": False, "secrets": {}, "trusted_genesis": None, "sandbox": None}
     report = await restoring.restore_world(ChainSource(chain), plan, folder, progress=progress, **options)
     return report, sorted(replayed)
@@ -136,10 +138,12 @@ class TestManifestsForACluster:
                 raise asyncio.CancelledError
 
         copy = SimpleNamespace(kept=None, revocations=(), height=height)
-        plan = restoring.Plan(copy=copy, reading=parse_documents([("test", manifest("World", "aurora", {}))]))
+        plan = restoring.RestorePlan(
+            restore_point=copy, manifest_set=parse_documents([("test", manifest("World", "aurora", {}))])
+        )
         options = {"place": None, "keys": None, "new_keys": False, "trusted_genesis": None}
         with pytest.raises(asyncio.CancelledError) if stop_at else nullcontext():
-            await restoring.manifests_of(ChainSource(chain), plan, progress=progress, **options)
+            await restoring.build_restore_manifests(ChainSource(chain), plan, progress=progress, **options)
         return sorted(verified)
 
     # Block 2 schedules a membership directory, which is not yet active at that height.

@@ -14,7 +14,7 @@ from aiohttp import web
 from agentworld_client.startup import Startup
 from agentworld_core.errors import TimedOut
 from agentworld_node.supervisor import waiting
-from agentworld_node.supervisor.status import NodeState, WorldState, differences
+from agentworld_node.supervisor.status import NodeState, WorldState, describe_changes
 from agentworld_node.supervisor.status_poller import StatusPoller
 from tests.unit.client.scripted import scripted
 from tests.unit.node.supervisor.fakes import FakeProcess, OneMachine, declared, world
@@ -104,9 +104,9 @@ async def test_status_shows_the_task_of_a_starting_node(
 ) -> None:
     machine = OneMachine(tmp_path, declared(world(4)))
     await machine.settle()
-    take = machine.poller.take
-    monkeypatch.setattr(FakeProcess, "is_young", False)
-    monkeypatch.setattr(machine.poller, "take", lambda answers: take(answers | {"aurora-1": None}))
+    take = machine.poller.record
+    monkeypatch.setattr(FakeProcess, "started_recently", False)
+    monkeypatch.setattr(machine.poller, "record", lambda answers: take(answers | {"aurora-1": None}))
     machine.poller.startups = {"aurora-1": Startup(REBUILDING, is_stalled=is_stalled)}
     state = await machine.passes(2)
     (node,) = [node for node in state.nodes if node.node_id == "aurora-1"]
@@ -118,5 +118,5 @@ def test_the_log_of_up_has_a_line_for_every_ten_percent() -> None:
     before, slightly_later, later = (
         state_with(is_loading=True, message=f"migrating, {done}%") for done in (41, 49, 50)
     )
-    assert differences(before, slightly_later) == []
-    assert differences(slightly_later, later) == ["validator aurora-0: starting (migrating, 50%)"]
+    assert describe_changes(before, slightly_later) == []
+    assert describe_changes(slightly_later, later) == ["validator aurora-0: starting (migrating, 50%)"]

@@ -11,7 +11,13 @@ from rich.console import Console
 
 from agentworld_client.status import StorageSummary
 from agentworld_node.cli.world_view import PlainView, headline, key_rows, world_table
-from agentworld_node.supervisor.status import MembershipKeyState, NodeState, RevocationState, WorldState, differences
+from agentworld_node.supervisor.status import (
+    MembershipKeyState,
+    NodeState,
+    RevocationState,
+    WorldState,
+    describe_changes,
+)
 
 NODE = NodeState(name="aurora-0", node_id="aurora-0", kind="validator", phase="Voting", pid=1, height=7, epoch=1)
 KEY = MembershipKeyState(
@@ -43,7 +49,7 @@ STATE = WorldState(
 
 
 def after(**changes: object) -> list[str]:
-    return differences(STATE, dataclasses.replace(STATE, **changes))  # type: ignore[arg-type]
+    return describe_changes(STATE, dataclasses.replace(STATE, **changes))  # type: ignore[arg-type]
 
 
 def test_the_state_survives_the_way_to_the_command_line() -> None:
@@ -71,8 +77,8 @@ def test_every_change_of_fact_is_a_sentence() -> None:
     assert after(phase="NoQuorum") == ["world aurora: noquorum"]
     assert after(progress="idle: no actions wait") == []
     stuck = dataclasses.replace(STATE, stalled=True, progress="no validator holds the writer lease")
-    assert differences(stuck, STATE) == ["no longer stalled"]
-    solved = differences(dataclasses.replace(STATE, problems=("disk full",)), STATE)
+    assert describe_changes(stuck, STATE) == ["no longer stalled"]
+    solved = describe_changes(dataclasses.replace(STATE, problems=("disk full",)), STATE)
     assert solved == ["no longer: disk full"]
 
 
@@ -82,7 +88,7 @@ def test_a_revocation_is_told_by_who_has_yet_to_confirm_it() -> None:
         f"key {'d' * 32} is revoked, not yet confirmed by aurora-1"
     ]
     confirmed = dataclasses.replace(pending, applied_by=2, pending_nodes=())
-    assert differences(
+    assert describe_changes(
         dataclasses.replace(STATE, revocations=(pending,)), dataclasses.replace(STATE, revocations=(confirmed,))
     ) == [f"key {'d' * 32} is revoked, confirmed by all 2 nodes"]
     fewer = dataclasses.replace(STATE.revocations[0], applied_by=0)
@@ -120,7 +126,7 @@ def test_a_world_cannot_run_when_too_many_nodes_are_stuck(stuck: list[str], tole
     kinds = {"v": "validator", "g": "gateway"}
     nodes = tuple(dataclasses.replace(NODE, kind=kinds[kind], stuck=True, message="is damaged") for kind in stuck)
 
-    obstacle = dataclasses.replace(STATE, nodes=(NODE, *nodes), tolerates=tolerates).obstacle
+    obstacle = dataclasses.replace(STATE, nodes=(NODE, *nodes), tolerates=tolerates).blocker
     assert ("is damaged" in obstacle) is blocked
 
 
@@ -128,7 +134,7 @@ def test_a_world_cannot_run_when_too_many_nodes_are_stuck(stuck: list[str], tole
 def test_a_world_without_blocks_cannot_run_unless_one_that_starts_has_them(phase: str, blocked: bool) -> None:
     lost = {"type": "Ready", "status": "False", "reason": "BlocksLost", "message": "all nodes have lost their blocks"}
     state = dataclasses.replace(STATE, conditions=(lost,), nodes=(dataclasses.replace(NODE, phase=phase),))
-    assert bool(state.obstacle) is blocked
+    assert bool(state.blocker) is blocked
 
 
 def test_the_state_of_another_version_is_read() -> None:

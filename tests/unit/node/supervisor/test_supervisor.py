@@ -19,18 +19,18 @@ async def test_manifests_that_come_during_a_pass_are_not_taken_for_done_at_its_e
     settled = await machine.settle()
     supervisor = Supervisor(tmp_path)
     supervisor._declared, supervisor._poller, supervisor.state = machine.declared, machine.poller, settled
-    await supervisor._pass(machine.driver, machine.fleet)
+    await supervisor._reconcile(machine.driver, machine.fleet)
     assert supervisor.state.settled
 
     run_once = machine.driver.run_once
 
     async def interrupted() -> ReconcileResult:
         seen = await run_once()
-        supervisor.apply(parse_documents([("more.yaml", world(2))]).given)
+        supervisor.apply(parse_documents([("more.yaml", world(2))]).manifests)
         return seen
 
     monkeypatch.setattr(machine.driver, "run_once", interrupted)
-    await supervisor._pass(machine.driver, machine.fleet)
+    await supervisor._reconcile(machine.driver, machine.fleet)
     assert not supervisor.state.settled
 
 
@@ -41,7 +41,7 @@ async def test_whoever_revokes_a_key_that_the_world_does_not_have_is_told_at_onc
     supervisor._declared, supervisor._directory = machine.declared, machine.chain.current
     held = machine.home.ring("aurora-0").active_key_id
     for key_id, told in ((held, False), ("ab" * 16, True)):
-        given = parse_documents([("more.yaml", key(revoked=[{"keyId": key_id}]))]).given
+        given = parse_documents([("more.yaml", key(revoked=[{"keyId": key_id}]))]).manifests
         notices = supervisor.apply(given, dry_run=True).notices
         assert any(f"revokes nothing: {key_id}" in notice for notice in notices) is told
 
@@ -54,7 +54,7 @@ async def test_without_libp2p_a_world_that_asks_for_it_is_refused_and_an_older_o
     monkeypatch.setattr("agentworld_client.util.extras.find_spec", lambda name: None if name == "libp2p" else name)
 
     def notices(**network: bool) -> str:
-        given = parse_documents([("world.yaml", world(1, genesis=rules, network=network))]).given
+        given = parse_documents([("world.yaml", world(1, genesis=rules, network=network))]).manifests
         return " ".join(Supervisor(tmp_path, port=0).apply(given, dry_run=True).notices)
 
     assert ("--no-deps libp2p==" in notices()) is told
@@ -64,7 +64,7 @@ async def test_without_libp2p_a_world_that_asks_for_it_is_refused_and_an_older_o
 
 
 def test_a_new_world_that_is_to_be_restored_names_the_command_for_that(tmp_path: Path) -> None:
-    given = parse_documents([("world.yaml", world(1, restore={"height": 4}))]).given
+    given = parse_documents([("world.yaml", world(1, restore={"height": 4}))]).manifests
     with pytest.raises(InvalidField, match=r"spec.restore: counts on Kubernetes.*run `agentworld restore`"):
         Supervisor(tmp_path).preview(given)
 
@@ -73,7 +73,7 @@ def test_a_new_world_that_is_to_be_restored_names_the_command_for_that(tmp_path:
 async def test_a_world_that_runs_ignores_from_what_it_might_have_been_restored(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path, declared(world(1)))
     await machine.settle()
-    Supervisor(tmp_path, port=0).preview(parse_documents([("w.yaml", world(1, restore={"height": 4}))]).given)
+    Supervisor(tmp_path, port=0).preview(parse_documents([("w.yaml", world(1, restore={"height": 4}))]).manifests)
 
 
 @pytest.mark.slow
@@ -89,7 +89,7 @@ async def test_where_the_manifests_are_lost_others_take_no_validator_and_no_key_
 
     for wrong, told in ((world(1), "aurora-1, aurora-2, aurora-3 may not"), (world(4), "MembershipKey first-key")):
         with pytest.raises(RefusedManifests, match=told):
-            Supervisor(tmp_path).preview(parse_documents([("again.yaml", wrong)]).given)
+            Supervisor(tmp_path).preview(parse_documents([("again.yaml", wrong)]).manifests)
     Supervisor(tmp_path, port=0).preview(first.items)
 
 
@@ -102,5 +102,5 @@ def test_a_party_that_moves_to_an_undialable_address_is_warned(tmp_path: Path, a
     supervisor = Supervisor(shared["ada"].home.folder)
     moved = party("ada", join={"genesisHash": shared.pinned, "addresses": [address]})
     supervisor._declared, supervisor._directory = declared(party("ada", pinned=shared.pinned)), shared.genesis.directory
-    notices = supervisor.apply(parse_documents([("world.yaml", moved)]).given, dry_run=True).notices
+    notices = supervisor.apply(parse_documents([("world.yaml", moved)]).manifests, dry_run=True).notices
     assert [warning in notice for notice in notices if address in notice] == ([True] if warning else [])

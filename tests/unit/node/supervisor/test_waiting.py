@@ -29,7 +29,7 @@ async def test_a_supervisor_without_room_for_its_record_is_told_of_and_can_be_st
     with subprocess.Popen([sys.executable, "-c", HOLDER, str(tmp_path)], stdout=subprocess.PIPE) as holder:  # noqa: ASYNC220 - it is the supervisor
         assert holder.stdout is not None
         assert holder.stdout.readline() == b"held\n"
-        monkeypatch.setattr(waiting, "PROBLEM_SECONDS", 0.0)
+        monkeypatch.setattr(waiting, "PROBLEM_TIMEOUT_SECONDS", 0.0)
         monkeypatch.setattr(processes, "MIN_FREE_BYTES", 1 << 62)
         with pytest.raises(waiting.WorldFailed, match=f"no room on the disk of {tmp_path}.*agentworld down --data"):
             await waiting.until_running(tmp_path, holder, tmp_path / "out")

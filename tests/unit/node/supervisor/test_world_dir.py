@@ -20,11 +20,11 @@ from agentworld_node.supervisor.files import write_file
 from agentworld_node.supervisor.lockfile import (
     AlreadyRuns,
     FolderGone,
-    Lock,
+    SupervisorLock,
     SupervisorRecord,
     find_supervisor,
     is_running,
-    orphans,
+    orphaned_supervisors,
     remove_record,
     running_copies,
     running_supervisor,
@@ -32,7 +32,7 @@ from agentworld_node.supervisor.lockfile import (
 )
 from agentworld_node.supervisor.ports import free_port, is_free
 from agentworld_node.supervisor.processes import last_line, start_time
-from agentworld_node.supervisor.world_dir import WorldFolder
+from agentworld_node.supervisor.world_dir import WorldDir
 from tests.prerequisites import needs_linux
 from tests.unit.node.supervisor.fakes import OneMachine, declared, key, world
 
@@ -47,14 +47,14 @@ def test_a_folder_that_holds_something_else_is_refused(tmp_path: Path) -> None:
     (tmp_path / "thesis.txt").write_text("")
 
     with pytest.raises(InvalidField, match=r"--data: is not empty and holds no world .*; name an empty folder"):
-        WorldFolder(tmp_path).prepare()
+        WorldDir(tmp_path).prepare()
 
 
 def test_a_folder_that_is_a_file_is_refused(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
 
     with pytest.raises(InvalidField, match="--data: cannot be used"):
-        WorldFolder(tmp_path / "file").prepare()
+        WorldDir(tmp_path / "file").prepare()
 
 
 def test_a_key_that_somebody_brings_is_used(tmp_path: Path) -> None:
@@ -80,14 +80,14 @@ def test_what_is_lost_about_a_key_ring_only_begins_anew(tmp_path: Path) -> None:
 def test_a_folder_of_a_newer_version_is_no_damaged_one(tmp_path: Path) -> None:
     (tmp_path / "world.json").write_text('{"format": 2, "manifests": []}')
     with pytest.raises(NewerFormat, match="nothing is damaged"):
-        WorldFolder(tmp_path).manifests()
+        WorldDir(tmp_path).manifests()
 
 
 @pytest.mark.parametrize(
     ("name", "remedy"), [("world.json", "give the manifests again"), ("genesis.cbor", "restore it from a backup")]
 )
 def test_a_damaged_file_of_the_world_is_named_with_the_way_out(tmp_path: Path, name: str, remedy: str) -> None:
-    home = WorldFolder(tmp_path)
+    home = WorldDir(tmp_path)
     write_file(tmp_path / name, b"{damaged")
 
     with pytest.raises(InvalidField, match=f"is damaged: .*; {remedy}") as caught:
@@ -147,7 +147,7 @@ def test_a_disk_without_links_is_refused_in_one_sentence(tmp_path: Path, monkeyp
 
     monkeypatch.setattr("os.symlink", refuse)
     with pytest.raises(InvalidField, match="--data: is on a disk that has no links"):
-        WorldFolder(tmp_path / "world").prepare()
+        WorldDir(tmp_path / "world").prepare()
 
 
 def test_another_genesis_is_not_made_for_nodes_that_have_blocks(tmp_path: Path) -> None:
@@ -168,7 +168,7 @@ def test_files_are_written_only_when_they_change(tmp_path: Path) -> None:
 
 
 def test_one_supervisor_holds_the_lock(tmp_path: Path) -> None:
-    first, second = Lock(tmp_path), Lock(tmp_path)
+    first, second = SupervisorLock(tmp_path), SupervisorLock(tmp_path)
     assert not is_running(tmp_path)
     first.acquire()
 
@@ -183,10 +183,10 @@ def test_one_supervisor_holds_the_lock(tmp_path: Path) -> None:
 def test_a_lock_whose_folder_is_gone_or_replaced_is_lost(tmp_path: Path) -> None:
     folder = tmp_path / "world"
     write_file(folder / "genesis.cbor", b"")
-    lock, other = Lock(folder), Lock(folder)
+    lock, other = SupervisorLock(folder), SupervisorLock(folder)
     lock.acquire()
     lock.check(folder / "genesis.cbor")
-    assert orphans(folder) == []
+    assert orphaned_supervisors(folder) == []
     (folder / "lock").unlink()
     lock.check(folder / "genesis.cbor")
     assert lock.is_held(), "a lock file that alone was deleted is made again"
@@ -218,7 +218,7 @@ def test_a_copy_that_runs_beside_its_original_is_seen(tmp_path: Path) -> None:
 
 
 def test_the_record_of_another_version_is_read(tmp_path: Path) -> None:
-    lock = Lock(tmp_path)
+    lock = SupervisorLock(tmp_path)
     lock.acquire()
     newer = dataclasses.asdict(RECORD) | {"pid": os.getpid(), "colour": "red"}
     write_file(tmp_path / "supervisor.json", json.dumps(newer).encode())
@@ -236,7 +236,7 @@ def test_the_record_of_a_dead_supervisor_counts_as_none(tmp_path: Path) -> None:
     with pytest.raises(NotAvailable, match="no supervisor runs the world of this folder"):
         running_supervisor(tmp_path)
 
-    lock = Lock(tmp_path)
+    lock = SupervisorLock(tmp_path)
     lock.acquire()
     assert running_supervisor(tmp_path) == RECORD
     remove_record(tmp_path)
@@ -251,7 +251,7 @@ def test_the_record_of_a_killed_supervisor_is_not_taken_for_that_of_the_next_one
     with subprocess.Popen(["true"]) as killed:
         pass
     write_record(tmp_path, dataclasses.replace(RECORD, pid=killed.pid))
-    lock = Lock(tmp_path)
+    lock = SupervisorLock(tmp_path)
     lock.acquire()
 
     with pytest.raises(NotAvailable, match="still starting"):

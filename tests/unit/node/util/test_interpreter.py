@@ -15,7 +15,7 @@ from agentworld_core.errors import Unsupported
 from agentworld_node.cli.app import FAILED, app
 from agentworld_node.storage.errors import StorageFailed
 from agentworld_node.storage.world_file import WorldFile
-from agentworld_node.supervisor.world_dir import WorldFolder
+from agentworld_node.supervisor.world_dir import WorldDir
 from agentworld_node.util.interpreter import check_interpreter
 
 
@@ -42,7 +42,7 @@ def test_no_world_is_created_with_an_old_sqlite(
     for name in ("AGENTWORLD_DATA", "AGENTWORLD_GATEWAY"):
         monkeypatch.delenv(name, raising=False)
     # Without the check, these commands would create the directory and then run a world for ever.
-    monkeypatch.setattr(WorldFolder, "prepare", lambda _self: pytest.fail("the data directory was created"))
+    monkeypatch.setattr(WorldDir, "prepare", lambda _self: pytest.fail("the data directory was created"))
     (tmp_path / "rules.py").touch()
     result = CliRunner().invoke(app, command)
     assert result.exit_code == FAILED

@@ -51,7 +51,7 @@ async def test_a_migration_is_announced_before_the_world_starts(
     monkeypatch.setattr(dev, "raise_open_file_limit", lambda: None)
     monkeypatch.setattr(dev, "is_free", lambda _port: False)
     folder = tmp_path / "world"
-    dev.WorldFolder(folder).prepare()
+    dev.WorldDir(folder).prepare()
     data = folder / "nodes" / "rules-0" / "data"
     data.parent.mkdir(parents=True)
     unpack(tmp_path / "legacy")["whole"].rename(data)

@@ -17,7 +17,7 @@ from agentworld_node.cli.app import FAILED, NO_ANSWER, NOT_VERIFIED, app
 from agentworld_node.cli.commands import fork
 from agentworld_node.supervisor.manifests import read_manifests
 from agentworld_node.supervisor.supervisor import Supervisor
-from agentworld_node.supervisor.world_dir import WorldFolder
+from agentworld_node.supervisor.world_dir import WorldDir
 
 COUNTER = Path(__file__).parents[5] / "examples" / "modules" / "counter" / "counter.wasm"
 RULES = """from agentworld import on, start
@@ -66,11 +66,11 @@ def test_the_folder_has_all_that_a_world_begins_with(archive: Path, tmp_path: Pa
     (state,) = (folder / "origin").glob("*.state")
     first = decode(FirstState, state.read_bytes(), limit=GENESIS_LIMIT)
     assert (first.height, first.state_root) == (2, found["origin"]["state_root"])
-    (world, _) = WorldFolder(folder).manifests()
+    (world, _) = WorldDir(folder).manifests()
     assert (world["metadata"]["name"], world["spec"]["genesis"]["beat"]) == ("test", "0s")
     assert Supervisor(folder, port=0).preview(()).outcomes == ()
     edited = read_manifests([folder / "world.yaml"])
-    assert {item.change for item in Supervisor(folder, port=0).preview(edited.given).outcomes} == {"unchanged"}
+    assert {item.change for item in Supervisor(folder, port=0).preview(edited.manifests).outcomes} == {"unchanged"}
     assert "not empty" in invoke("fork", "--as", "test", *words).stderr
 
 

@@ -182,7 +182,7 @@ def test_parties_that_cannot_reach_each_other_found_nothing() -> None:
 
 def test_a_party_without_a_world_is_told_how_to_get_one(monkeypatch: pytest.MonkeyPatch) -> None:
     card("ada")
-    monkeypatch.setattr(shared_genesis, "ANSWER_SECONDS", 0.3)
+    monkeypatch.setattr(shared_genesis, "RESPONSE_TIMEOUT_SECONDS", 0.3)
     nowhere = Invitation(world_id="shared", genesis_hash="0" * 64, peers=[f"127.0.0.1:{free_port()}"]).text()
     assert "nobody answers at 127.0.0.1" in refused("join", nowhere, exit_code=NO_ANSWER)
     assert "is no invitation" in refused("join", nowhere[:-3])
@@ -193,7 +193,7 @@ def test_a_party_without_a_world_is_told_how_to_get_one(monkeypatch: pytest.Monk
 def test_who_joins_again_is_sent_to_her_party_and_gets_no_second_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(shared_genesis, "ANSWER_SECONDS", 0.3)
+    monkeypatch.setattr(shared_genesis, "RESPONSE_TIMEOUT_SECONDS", 0.3)
     shared = Shared(tmp_path / "home" / "agentworld", ("ada", "bo"))
     shutil.rmtree(shared["bo"].home.folder)
     shared["ada"].home.save_manifests([party("ada")])
@@ -216,7 +216,7 @@ def test_a_founder_that_returns_with_rotated_keys_is_not_told_to_replace_itself(
     async def answer_with_genesis(*_arguments: object) -> Draft:
         return Draft(document=shared.genesis)
 
-    monkeypatch.setattr(shared_genesis.Meeting, "ask", answer_with_genesis)
+    monkeypatch.setattr(shared_genesis.GenesisExchange, "fetch_draft", answer_with_genesis)
     monkeypatch.setattr("agentworld_node.cli.commands.join.up", lambda **_options: None)
     invitation = Invitation(world_id="aurora", genesis_hash=shared.pinned, peers=[f"127.0.0.1:{free_port()}"])
     result = run("join", invitation.text(), "--as", "di")
