@@ -127,10 +127,11 @@ class KeyFolder:
             generation, key_id = max((generation, key_id) for key_id, generation in lost.items())
             # A newer key on disk is no cause for alarm: a rotation has finished, and this node has not seen it yet.
             if generation > max(loaded.generations.values(), default=0):
-                problems += (
+                message = (
                     f"key {key_id} of generation {generation} is gone from the key folder, and this process alone has"
-                    " it: restore it before the node stops",
+                    " it: restore it before the node stops"
                 )
+                problems += (message,)
         return KeySet(
             signers=loaded.signers | {key_id: self.keys.signers[key_id] for key_id in lost},
             generations=loaded.generations | lost,

@@ -209,9 +209,7 @@ class Observer:
             await asyncio.sleep(POLL_SECONDS)
 
     async def _check_peers(self) -> None:
-        """Probe the peers by fetching the genesis again, and raise an error if they are unreachable or the wrong
-        ones.
-        """
+        """Fetch the genesis again as a probe, and raise an error if the peers are unreachable or the wrong ones."""
         try:
             await self._origin.fetch_genesis(self.node.network)
         except Unsupported as error:

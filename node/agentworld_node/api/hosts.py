@@ -44,9 +44,7 @@ def build_host_check(listens_on: str, settings: SettingsFile) -> Middleware:
 
 
 def _is_allowed_host(request: web.Request, configured: Collection[str]) -> bool:
-    """Return whether the Host header is a local name, an IP address or a configured name, or comes from a local
-    proxy.
-    """
+    """Return whether the Host header is a local or configured name, an IP address, or set by a local proxy."""
     match = _HOST.fullmatch(request.headers.get("Host", ""))
     if match is None:
         return False

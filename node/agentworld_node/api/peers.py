@@ -84,9 +84,7 @@ def _identity_fields(names: dict[str, tuple[str, tuple[str, ...]]], peer_id: str
 
 
 def _score_fields(node: Node, peer_id: str, now: int) -> dict[str, Any]:
-    """Return the fields that describe a peer's reputation: latency, strikes, active bans and the reason for a
-    backoff.
-    """
+    """Return a peer's reputation as JSON fields: latency, strikes, active bans and the reason for a backoff."""
     score = node.scores.score(peer_id)
     return {
         "latency_ms": min((pace.mean_ms for pace in score.latencies.values()), default=None),

@@ -205,7 +205,10 @@ async def submit(request: web.Request) -> web.Response:
 
 
 def _are_governance_actions(node: Node, actions: list[ActionEnvelope]) -> bool:
-    """Return whether all actions carry a governance key. These bypass a pause, so that rules can be changed in it."""
+    """Return whether all actions carry a governance key.
+
+    Such actions are accepted while the world is paused, so that its rules can be changed during a pause.
+    """
     keys = {key.public_key for key in node.ledger.chain.directories[-1].directory.governance}
     return all(action.public_key in keys for action in actions)
 
