@@ -117,7 +117,8 @@ class WatchedFile(Generic[T]):
             problem = str(error)
         if problem and problem != self._problem:
             log.warning("%s changes nothing: %s", self._path.name, problem)
-        self._problem, self._version = problem, () if problem else version
+        self._problem = problem
+        self._version = () if problem else version  # after an error, read the file again even if it is unchanged
 
 
 SettingsFile = WatchedFile[NodeSettings]

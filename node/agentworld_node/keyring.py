@@ -170,9 +170,11 @@ class KeyFolder:
                 problems.append(f"{name}: {error}")
             except OSError as error:
                 problems.append(f"{name}: {error.strerror}; what it held stays")
-                active = active if match else self.keys.active_key_id
+                if not match:  # the file "active"
+                    active = self.keys.active_key_id
+                    continue
                 for key_id, generation in self.keys.generations.items():
-                    if match and generation == int(match.group(1)):
+                    if generation == int(match.group(1)):
                         signers[key_id], generations[key_id] = self.keys.signers[key_id], generation
         if active and active not in signers:
             problems.append(f"active: names the key {active}, which is not in the folder")

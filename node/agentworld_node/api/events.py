@@ -62,9 +62,10 @@ async def serve_events(
     """Handle a request for events: return a JSON list, or stream until the last requested block or a disconnect."""
     accepts = request.headers.get("Accept", "")
     as_list = JSON in accepts and SSE not in accepts
-    start = query_integer(
-        request, "from", 1 if as_list or "to" in request.query else node.ledger.height + 1, 1, MAX_HEIGHT
-    )
+    # By default, an endless stream starts with the next block, and a list or a bounded stream with the first one.
+    is_bounded = as_list or "to" in request.query
+    default_start = 1 if is_bounded else node.ledger.height + 1
+    start = query_integer(request, "from", default_start, 1, MAX_HEIGHT)
     to = query_integer(request, "to", MAX_HEIGHT, 1, MAX_HEIGHT)
     if to < start:
         raise InvalidField(f"is before the first height, {start}", field="to", value=to)
@@ -112,13 +113,16 @@ async def _list_blocks(
     If a size or time limit ends the list early, its field ``next`` is the height to resume at.
     """
     block_texts: list[bytes] = []
-    size, read_count, height, last = 0, 0, start, min(to, node.ledger.height)
+    size = read_count = 0
+    height = start
+    last = min(to, node.ledger.height)
     end = min(last + 1, start + MAX_SEARCHED_BLOCKS)
     deadline = time.monotonic() + LIST_SECONDS
     while height < end and size < MAX_BLOCKS_BYTES and read_count < MAX_BLOCKS:
         blocks, height, count = await _read_blocks(node, height, end, event_filter, max_blocks=MAX_BLOCKS - read_count)
         block_texts += [text for _, text in blocks]
-        size, read_count = size + sum(len(text) for _, text in blocks), read_count + count
+        size += sum(len(text) for _, text in blocks)
+        read_count += count
         if time.monotonic() > deadline:
             break
     next_height = str(height if height <= last else "null").encode()
@@ -179,7 +183,9 @@ def _read_local_blocks(
             if len(text) > READ_BATCH_BYTES / READ_BATCH_BLOCKS:
                 return matches, height + 1, count  # a large block ends the batch
     ledger.index_events(non_matches)
-    return matches, end if len(heights) < max_blocks else heights[-1] + 1, len(heights)
+    # If the search stopped at max_blocks, the range after the last candidate has not been searched yet.
+    next_height = end if len(heights) < max_blocks else heights[-1] + 1
+    return matches, next_height, len(heights)
 
 
 class _Stream:

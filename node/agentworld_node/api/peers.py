@@ -73,7 +73,7 @@ async def providers_document(node: Node, content_hash: str) -> dict[str, Any]:
 def _peer_names(node: Node) -> dict[str, tuple[str, tuple[str, ...]]]:
     """Map each known peer id to its node id and roles, from the membership directory or else from the peers file."""
     chain = node.ledger.chain
-    listed = {peer.peer_id: (peer.node_id, ("storage",) * peer.stores) for peer in node.peers_file.content}
+    listed = {peer.peer_id: (peer.node_id, ("storage",) if peer.stores else ()) for peer in node.peers_file.content}
     members = chain.directory_at(chain.next_height).members
     return listed | {member.peer_id: (member.member_id, member.roles) for member in members}
 

@@ -198,10 +198,13 @@ async def submit(request: web.Request) -> web.Response:
     result = results[0]
     if isinstance(result, AgentWorldError):
         raise result
-    pending_status = 504 if wait == "committed" else 202
-    return web.json_response(
-        _result_document(result), status=200 if isinstance(result.receipt, Receipt) else pending_status
-    )
+    if isinstance(result.receipt, Receipt):
+        http_status = 200
+    elif wait == "committed":
+        http_status = 504
+    else:
+        http_status = 202
+    return web.json_response(_result_document(result), status=http_status)
 
 
 def _are_governance_actions(node: Node, actions: list[ActionEnvelope]) -> bool:
@@ -278,11 +281,10 @@ async def receipt(request: web.Request) -> web.Response:
         return web.json_response(fields)
     is_remote = isinstance(result, Receipt) and result.height < node.ledger.first_height
     async with request.app[LIMITS].large_response(request, is_slow=is_remote):
-        fields |= (
-            {"action": _action_document(result.action)}
-            if isinstance(result, PendingAction)
-            else await _receipt_details(node, result)
-        )
+        if isinstance(result, PendingAction):
+            fields["action"] = _action_document(result.action)
+        else:
+            fields |= await _receipt_details(node, result)
         return web.json_response(fields)
 
 
@@ -466,7 +468,8 @@ async def state(request: web.Request) -> web.Response:
     key, proof = request.match_info["key"], query_flag(request, "proof")
     is_past = _may_need_past_state(request)
     is_large = len(request.app[NODE].ledger.chain.tree.get(key.encode()) or b"") > SMALL_BYTES
-    async with request.app[LIMITS].large_response(request, is_slow=is_past) if is_past or is_large else nullcontext():
+    turn = request.app[LIMITS].large_response(request, is_slow=is_past) if is_past or is_large else nullcontext()
+    async with turn:
         entry = (await _requested_state(request)).read(key, proof=proof)
     if not entry["found"] and "proof" not in entry:
         raise NotFound("the state has no such key", field="key", value=key, remedy="?proof=1 proves that")
@@ -589,10 +592,17 @@ async def time_(request: web.Request) -> web.Response:
     """Get the time control state: whether the world is paused, its speed, its last beat and the local control URL."""
     node = request.app[NODE]
     node.time_control.reload()
-    time_state, last = node.time_control.state, last_beat(node.ledger.chain.tree) if node.ledger.executes else None
-    fields = {"paused": time_state.paused, "speed": time_state.speed, "beat": None if last is None else last.beat}
-    fields["beat_postponed"] = node.executor.beat.is_postponed
-    return web.json_response(fields | {"control": time_state.control or None, "recording": time_state.recording})
+    time_state = node.time_control.state
+    last = last_beat(node.ledger.chain.tree) if node.ledger.executes else None
+    fields = {
+        "paused": time_state.paused,
+        "speed": time_state.speed,
+        "beat": None if last is None else last.beat,
+        "beat_postponed": node.executor.beat.is_postponed,
+        "control": time_state.control or None,
+        "recording": time_state.recording,
+    }
+    return web.json_response(fields)
 
 
 async def peers(request: web.Request) -> web.Response:

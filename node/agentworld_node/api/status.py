@@ -84,7 +84,7 @@ class StatusReporter:
             voting=signer is not None,
             writer=writer or "",
             writer_term=term,
-            sync_state=IN_SYNC if reason is None else LAGGING if sync.in_touch else SYNCING,
+            sync_state=_sync_state(node, is_ready=reason is None),
             sync_reason=reason or "",
             lag=max(0, sync.network_height - chain.height),
             regaining=node.bucket_fallback.may_help and sync.lost_blocks,
@@ -137,6 +137,12 @@ class StatusReporter:
                 "store_answers": lease.answers,
             }
         return document | _view_document(view, snapshot.connected)
+
+
+def _sync_state(node: Node, *, is_ready: bool) -> str:
+    if is_ready:
+        return IN_SYNC
+    return LAGGING if node.sync.in_touch else SYNCING
 
 
 def _storage_state(node: Node) -> str:

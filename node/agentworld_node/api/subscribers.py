@@ -11,7 +11,7 @@ import asyncio
 import json
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
@@ -93,8 +93,9 @@ class BlockRenderer:
                 return None
             causes = {self._events[position]["caused_by"] for position in events}
             outcomes = sorted(position for cause in causes for position in self._outcome_indexes.get(cause, ()))
-        shown = (",".join(map(self._part, some)) for some in ((~position for position in outcomes), events))
-        return '{}[{}],"events":[{}]}}'.format(self._json_prefix, *shown).encode()
+        outcomes_json = ",".join(self._part(~position) for position in outcomes)
+        events_json = ",".join(map(self._part, events))
+        return f'{self._json_prefix}[{outcomes_json}],"events":[{events_json}]}}'.encode()
 
     def _part(self, index: int) -> str:
         """Return the JSON of the event at ``index``. A negative index, ``~i``, means the outcome of action ``i``."""
@@ -166,7 +167,13 @@ class Subscribers:
         Its stream must already have handled all blocks up to ``height``.
         """
         names, agents = subscriber.event_filter.keys
-        keys = [""] if subscriber.to < MAX_HEIGHT else [f"@{agent}" for agent in agents] or names or [""]
+        keys: Collection[str]
+        if subscriber.to < MAX_HEIGHT:
+            keys = [""]  # a bounded stream must see its last block to end, even if that block does not match
+        elif agents:
+            keys = [f"@{agent}" for agent in agents]
+        else:
+            keys = names or [""]
         for key in keys:
             self._by_key[key].add(subscriber)
         try:
@@ -182,7 +189,9 @@ class Subscribers:
 
         The latest block counts only once the subscriber has received it, because its delivery may still be in progress.
         """
-        return (subscriber.next_height if subscriber.is_behind else max(subscriber.next_height, self.height)) - 1
+        if subscriber.is_behind:
+            return subscriber.next_height - 1
+        return max(subscriber.next_height, self.height) - 1
 
     def wake(self) -> None:
         """Wake all subscribers, so that they notice that the node is stopping."""

@@ -19,7 +19,8 @@ from agentworld_core.text_input import decode_text, format_position, parse_json_
 # The limit on the number of values after aliases are expanded, which guards against "billion laughs" documents.
 MAX_VALUES = 1_000_000
 _TAG = "tag:yaml.org,2002:"
-_BOOLEAN_WORDS = ("y", "yes", "true", "on", "n", "no", "false", "off")
+_TRUE_WORDS = ("y", "yes", "true", "on")
+_BOOLEAN_WORDS = (*_TRUE_WORDS, "n", "no", "false", "off")
 _IS_JSON = re.compile(r'\s*(//|/\*|\{\s*(["}]|//|/\*|\Z)|\[\s*[\[{])')
 _YAML_ONLY_SYNTAX = re.compile(r'("(?:[^"\\\n]|\\.)*")|#[^\n]*|,(?=(?:\s|#[^\n]*)*[}\]])')
 """Matches ``#`` comments and trailing commas, which YAML allows in JSON. Group 1 matches strings, to skip them."""
@@ -122,7 +123,7 @@ class _Loader(yaml.SafeLoader):
         word = str(self.construct_scalar(node)).lower()
         if word not in _BOOLEAN_WORDS:
             raise _RejectedNode(node, "is neither true nor false", "write true or false")
-        return word in _BOOLEAN_WORDS[:4]
+        return word in _TRUE_WORDS
 
     def construct_string(self, node: yaml.ScalarNode) -> str:
         """Construct a string, and reject unpaired surrogates, which UTF-8 cannot encode."""
@@ -139,7 +140,13 @@ class _Loader(yaml.SafeLoader):
         try:
             octal = re.fullmatch(r"([-+]?)0([0-7]+)", text)
             integer = re.fullmatch(r"[-+]?(0[xob].+|0|[1-9][0-9]*)", text, re.IGNORECASE)
-            value = int("".join(octal.groups()), 8) if octal else int(text, 0) if integer else _parse_float(text)
+            value: int | float
+            if octal:
+                value = int("".join(octal.groups()), 8)
+            elif integer:
+                value = int(text, 0)
+            else:
+                value = _parse_float(text)
             if not -(2**63) <= value < 2**64:
                 raise ValueError(text)
         except ValueError:
