@@ -70,18 +70,17 @@ from agentworld_node.api.limits import (
     in_decoder_thread,
     while_serving,
 )
+from agentworld_node.api.openapi import Operation, openapi_document
 from agentworld_node.api.page import page_file
 from agentworld_node.api.peers import peers_document, providers_document
 from agentworld_node.api.requests import (
     JSON,
-    Operation,
     attribute_to_body,
     build_query_check,
     check_media_type,
     compressed_json_response,
     decode_message,
     errors_as_json,
-    openapi_document,
     parse_json_body,
     parse_number,
     query_flag,

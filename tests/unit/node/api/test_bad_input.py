@@ -20,7 +20,8 @@ from aiohttp.test_utils import make_mocked_request
 
 from agentworld_core.codec import encode
 from agentworld_core.messages import Actions, Directory
-from agentworld_node.api.requests import errors_as_json, openapi_document
+from agentworld_node.api.openapi import openapi_document
+from agentworld_node.api.requests import errors_as_json
 from agentworld_node.api.server import OPERATIONS
 from tests.unit.fuzz.mutate import mutated
 from tests.unit.node.conftest import ALONE

@@ -37,7 +37,7 @@ from agentworld_core.ordering.mempool import RETRY_AFTER_MS
 from agentworld_core.signing import sign
 from agentworld_core.world.actions import sign_action
 from agentworld_node.api import limits, subscribers
-from agentworld_node.api.requests import openapi_document
+from agentworld_node.api.openapi import openapi_document
 from agentworld_node.api.server import OPERATIONS, build_app
 from tests.effort import few_of
 from tests.prerequisites import needs_linux

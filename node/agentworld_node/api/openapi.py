@@ -1,0 +1,192 @@
+"""Generate the OpenAPI document of the HTTP API from the server's route table."""
+
+from __future__ import annotations
+
+import dataclasses
+import re
+from collections.abc import Iterable
+from importlib import metadata
+from typing import Any
+
+from aiohttp import web
+
+from agentworld_core.dataclass import dataclass
+from agentworld_core.messages import ActionEnvelope
+from agentworld_core.world.tree import MAX_KEY_BYTES
+from agentworld_node.api.limits import (
+    MAX_BLOCKS,
+    MAX_BUCKETS,
+    MAX_FILTER_CHARACTERS,
+    MAX_HEIGHT,
+    MAX_STATE_ENTRIES,
+    MAX_WAIT_SECONDS,
+)
+
+_JSON, _CBOR, _TEXT = "application/json", "application/cbor", "text/plain"
+
+
+@dataclass(frozen=True)
+class Operation:
+    """A route with the details that OpenAPI needs: its query parameters and the media types of its response."""
+
+    route: web.RouteDef
+    query: tuple[str, ...] = ()
+    media: tuple[str, ...] = (_JSON,)
+
+    @property
+    def method(self) -> str:
+        return self.route.method.lower()
+
+    @property
+    def summary(self) -> str:
+        """The first line of the handler's docstring, converted to Markdown."""
+        return (self.route.handler.__doc__ or "").partition("\n")[0].replace("``", "`")
+
+    @property
+    def path(self) -> str:
+        """The route's path without the regular expressions of its parameters."""
+        return re.sub(r":[^}]*", "", self.route.path)
+
+
+_RECEIPT = {"$ref": "#/components/schemas/Receipt"}
+_ERROR = {"$ref": "#/components/schemas/Error"}
+
+# The responses other than 200 whose body is not always an Error. For each path and status code, the value is the
+# description, the media type and the schema.
+_OTHER_RESPONSES: dict[str, dict[str, tuple[str, str, dict[str, Any]]]] = {
+    "/v1/actions": {
+        "202": ("Pooled", _JSON, _RECEIPT),
+        "504": (
+            "Not committed in time, and still pooled; or the body came too slowly",
+            _JSON,
+            {"oneOf": [_RECEIPT, _ERROR]},
+        ),
+    },
+    "/livez": {"503": ("Only a restart helps; the text says why", _TEXT, {"type": "string"})},
+    "/readyz": {"503": ("Give it no work now; the text says why", _TEXT, {"type": "string"})},
+}
+
+_HASH = {"type": "string", "pattern": "^[0-9a-f]{64}$"}
+_FLAG = {"type": "string", "enum": ["0", "1", "false", "true"]}
+_KEY = {"type": "string", "maxLength": MAX_KEY_BYTES}
+_FILTER = {"type": "string", "maxLength": MAX_FILTER_CHARACTERS}
+_HEIGHT = {"type": "integer", "minimum": 1, "maximum": MAX_HEIGHT}
+
+# The description and schema of each parameter. A key of the form "PATH NAME" overrides the entry for one path.
+_PARAMETERS: dict[str, tuple[str, dict[str, Any]]] = {
+    "wait": (
+        "pooled (default) answers at once; committed answers when the action is in a block",
+        {"type": "string", "enum": ["pooled", "committed"]},
+    ),
+    "timeout_s": (
+        "seconds to wait for wait=committed; after it 504 and the action stays pooled",
+        {"type": "integer", "minimum": 1, "maximum": MAX_WAIT_SECONDS},
+    ),
+    "from": ("first height", _HEIGHT),
+    "to": ("last height", _HEIGHT),
+    "kind": ("only events of these kinds, such as agent.*,lake.caught", _FILTER),
+    "agent": ("only what this agent did or met with", {**_FILTER, "maxLength": 63}),
+    "full": ("1 adds what was signed, what it caused, and who signed the block", _FLAG),
+    "buckets": ("how many spans at most", {"type": "integer", "minimum": 1, "maximum": MAX_BUCKETS}),
+    "height": ("that of another state than the newest", {**_HEIGHT, "minimum": 0}),
+    "since": ("only what differs from the state after this block", {**_HEIGHT, "minimum": 0}),
+    "limit": ("how many at most", {"type": "integer", "minimum": 1, "maximum": MAX_BLOCKS}),
+    "/v1/state limit": ("how many at most", {"type": "integer", "minimum": 1, "maximum": MAX_STATE_ENTRIES}),
+    "proof": ("1 adds a Merkle proof of presence or absence", _FLAG),
+    "force": ("1 allows revoking the last usable governance key", _FLAG),
+    "restore": ("1 says that the directory comes from a copy of the world", _FLAG),
+    "action_id": ("content id of the action", _HASH),
+    "block": ("height or block hash", {"type": "string", "pattern": "^([0-9]{1,19}|[0-9a-f]{64})$"}),
+    "epoch": ("number of the epoch, or latest", {"type": "string", "pattern": "^([0-9]{1,19}|latest)$"}),
+    "key": ("state key such as agent/alice", {"type": "string", "minLength": 1}),
+    "hash": ("content id", _HASH),
+    "name": ("name of the file", {"type": "string"}),
+    "prefix": ("what the keys begin with, such as object/; all keys without it", _KEY),
+    "after": ("the key behind which to go on", _KEY),
+    "sequence": (
+        "number of the entry behind which to go on",
+        {"type": "integer", "minimum": 0, "maximum": MAX_HEIGHT},
+    ),
+}
+
+
+def openapi_document(operations: Iterable[Operation]) -> dict[str, Any]:
+    """Build the OpenAPI 3.1 document for a list of operations."""
+    paths: dict[str, dict[str, Any]] = {}
+    for operation in operations:
+        method, path, summary = operation.method, operation.path, operation.summary
+        entry: dict[str, Any] = {
+            "summary": summary,
+            "operationId": f"{method}_{path.strip('/').replace('/', '_').replace('{', '').replace('}', '')}",
+            "parameters": [_parameter(name, "query", path) for name in operation.query] + _path_parameters(path),
+            "responses": {
+                "200": {"description": summary, "content": {media_type: {} for media_type in operation.media}},
+                **{
+                    status: {"description": description, "content": {media_type: {"schema": schema}}}
+                    for status, (description, media_type, schema) in _OTHER_RESPONSES.get(path, {}).items()
+                },
+                "default": {
+                    "description": "Error",
+                    "content": {_JSON: {"schema": _ERROR}},
+                },
+            },
+        }
+        if method == "post":
+            entry["requestBody"] = {"required": True, "content": _request_body(path)}
+        paths.setdefault(path, {})[method] = entry
+    return {
+        "openapi": "3.1.0",
+        "info": {"title": "agent-world node", "version": metadata.version("agent-world")},
+        "paths": paths,
+        "components": {"schemas": {"Error": _error_schema(), "Action": _action_schema(), "Receipt": _receipt_schema()}},
+    }
+
+
+def _parameter(name: str, location: str, path: str = "") -> dict[str, Any]:
+    description, schema = _PARAMETERS.get(f"{path} {name}") or _PARAMETERS[name]
+    return {"name": name, "in": location, "required": location == "path", "description": description, "schema": schema}
+
+
+def _path_parameters(path: str) -> list[dict[str, Any]]:
+    return [_parameter(part[1:-1], "path") for part in path.split("/") if part.startswith("{")]
+
+
+def _request_body(path: str) -> dict[str, Any]:
+    if path != "/v1/actions":
+        return {_CBOR: {}}
+    action = {"$ref": "#/components/schemas/Action"}
+    action_list = {
+        "type": "object",
+        "required": ["actions"],
+        "properties": {"actions": {"type": "array", "items": action}},
+    }
+    return {_CBOR: {}, _JSON: {"schema": {"oneOf": [action, action_list]}}}
+
+
+def _error_schema() -> dict[str, Any]:
+    string_fields = {
+        name: {"type": "string"} for name in ("code", "message", "reason", "field", "value", "remedy", "waiting")
+    }
+    inner = {"type": "object", "required": ["code", "message", "retryable"], "properties": string_fields}
+    inner["properties"] = {**string_fields, "retryable": {"type": "boolean"}, "retry_after_ms": {"type": "integer"}}
+    return {"type": "object", "required": ["error"], "properties": {"error": inner}}
+
+
+def _action_schema() -> dict[str, Any]:
+    names = [field.name for field in dataclasses.fields(ActionEnvelope)]
+    integers = {"nonce", "timestamp_ms"}
+    properties = {name: {"type": "integer" if name in integers else "string"} for name in names}
+    for name in ("payload_cbor", "signature", "public_key"):
+        properties[name]["description"] = "bytes in hexadecimal"
+    return {"type": "object", "required": names, "additionalProperties": False, "properties": properties}
+
+
+def _receipt_schema() -> dict[str, Any]:
+    properties: dict[str, Any] = {name: {"type": "string"} for name in ("action_id", "code", "message")}
+    properties |= {name: {"type": "integer"} for name in ("accepted_at_ms", "height", "position")}
+    properties |= {name: {"type": "boolean"} for name in ("ok", "duplicate")}
+    properties["status"] = {"type": "string", "enum": ["pooled", "committed"]}
+    events = {"first": {"type": "integer"}, "count": {"type": "integer"}}
+    properties["events"] = {"type": "object", "properties": events}
+    properties["results"] = {"type": "object", "description": "what modules have answered, by their ids"}
+    return {"type": "object", "required": ["action_id", "status"], "properties": properties}
