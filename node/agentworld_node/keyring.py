@@ -173,9 +173,10 @@ class KeyFolder:
                 if not match:  # the file "active"
                     active = self.keys.active_key_id
                     continue
-                for key_id, generation in self.keys.generations.items():
-                    if generation == int(match.group(1)):
-                        signers[key_id], generations[key_id] = self.keys.signers[key_id], generation
+                generation = int(match.group(1))
+                previous_ids = [key_id for key_id, number in self.keys.generations.items() if number == generation]
+                for key_id in previous_ids:
+                    signers[key_id], generations[key_id] = self.keys.signers[key_id], generation
         if active and active not in signers:
             problems.append(f"active: names the key {active}, which is not in the folder")
         self._parsed = parsed
