@@ -70,8 +70,8 @@ spec:
       priority: 1
     schema:
       openAPIV3Schema:
-        description: Validator is a member node of a World that normally executes blocks and votes on them. It defines the
-          node's pod, volume, network identity and voting weight.
+        description: Validator is a node of a World that, by default, executes blocks, votes on them and stores them. It defines
+          the node's pod, volume, network identity and voting weight.
         type: object
         required: [spec]
         properties:
@@ -358,8 +358,7 @@ spec:
                         maxItems: 8
                         x-kubernetes-list-type: atomic
                         items:
-                          description: A set of pods, and the topology domain that this pod should share with them (affinity)
-                            or avoid (anti-affinity).
+                          description: A set of pods whose topology domain this pod should share (affinity) or avoid (anti-affinity).
                           type: object
                           required: [topologyKey]
                           properties:
@@ -617,8 +616,7 @@ spec:
                         maxItems: 8
                         x-kubernetes-list-type: atomic
                         items:
-                          description: A set of pods, and the topology domain that this pod should share with them (affinity)
-                            or avoid (anti-affinity).
+                          description: A set of pods whose topology domain this pod should share (affinity) or avoid (anti-affinity).
                           type: object
                           required: [topologyKey]
                           properties:

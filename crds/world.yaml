@@ -664,8 +664,8 @@ spec:
                                 maxItems: 8
                                 x-kubernetes-list-type: atomic
                                 items:
-                                  description: A set of pods, and the topology domain that this pod should share with them
-                                    (affinity) or avoid (anti-affinity).
+                                  description: A set of pods whose topology domain this pod should share (affinity) or avoid
+                                    (anti-affinity).
                                   type: object
                                   required: [topologyKey]
                                   properties:
@@ -926,8 +926,8 @@ spec:
                                 maxItems: 8
                                 x-kubernetes-list-type: atomic
                                 items:
-                                  description: A set of pods, and the topology domain that this pod should share with them
-                                    (affinity) or avoid (anti-affinity).
+                                  description: A set of pods whose topology domain this pod should share (affinity) or avoid
+                                    (anti-affinity).
                                   type: object
                                   required: [topologyKey]
                                   properties:
@@ -2043,8 +2043,8 @@ spec:
                                 maxItems: 8
                                 x-kubernetes-list-type: atomic
                                 items:
-                                  description: A set of pods, and the topology domain that this pod should share with them
-                                    (affinity) or avoid (anti-affinity).
+                                  description: A set of pods whose topology domain this pod should share (affinity) or avoid
+                                    (anti-affinity).
                                   type: object
                                   required: [topologyKey]
                                   properties:
@@ -2305,8 +2305,8 @@ spec:
                                 maxItems: 8
                                 x-kubernetes-list-type: atomic
                                 items:
-                                  description: A set of pods, and the topology domain that this pod should share with them
-                                    (affinity) or avoid (anti-affinity).
+                                  description: A set of pods whose topology domain this pod should share (affinity) or avoid
+                                    (anti-affinity).
                                   type: object
                                   required: [topologyKey]
                                   properties:
@@ -3053,8 +3053,8 @@ spec:
                                 maxItems: 8
                                 x-kubernetes-list-type: atomic
                                 items:
-                                  description: A set of pods, and the topology domain that this pod should share with them
-                                    (affinity) or avoid (anti-affinity).
+                                  description: A set of pods whose topology domain this pod should share (affinity) or avoid
+                                    (anti-affinity).
                                   type: object
                                   required: [topologyKey]
                                   properties:
@@ -3315,8 +3315,8 @@ spec:
                                 maxItems: 8
                                 x-kubernetes-list-type: atomic
                                 items:
-                                  description: A set of pods, and the topology domain that this pod should share with them
-                                    (affinity) or avoid (anti-affinity).
+                                  description: A set of pods whose topology domain this pod should share (affinity) or avoid
+                                    (anti-affinity).
                                   type: object
                                   required: [topologyKey]
                                   properties:

@@ -654,7 +654,7 @@ class _MembershipReconciler:
             revoked=_all_revoked_keys(current, result.statements),
             replace_first=result.revocations.replace_first,
             lost=result.lost,
-            elsewhere=self._remote_members,
+            remote_members=self._remote_members,
             now_ms=self._observation.now_ms,
         )
 
@@ -693,7 +693,7 @@ class _MembershipReconciler:
         )
         result = await self._publish_directory(current, result, plan.publish, collector)
         active = await self._write_key_directories(active, plan.rotations.values())
-        for name, key_id in plan.ended:
+        for name, key_id in plan.keys_to_destroy:
             # This is safe now, because the key has just been removed from the key directories.
             await self._backend.destroy_keys(name, [key_id])
         return replace(result, active=active)

@@ -21,9 +21,7 @@ _DATE_TIME_PATTERN = r"^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)$
 
 
 def crd_violations(resource: Resource, manifest: Mapping[str, Any]) -> list[InvalidField]:
-    """Return the errors that an API server would report for a ``manifest`` that was already parsed into
-    ``resource``.
-    """
+    """Return the errors that an API server would report for ``manifest``, whose parsed form is ``resource``."""
     return list(_spec_violations(type(resource.spec), manifest.get("spec"), "spec"))
 
 

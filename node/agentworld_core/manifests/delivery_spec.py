@@ -102,9 +102,7 @@ class SinkSpec:
 
 @dataclass(frozen=True, kw_only=True)
 class AlertsSpec:
-    """The thresholds at which a comparison of revocation lists raises alerts, and the suppression of repeated
-    alerts.
-    """
+    """The thresholds for alerts about differing revocation lists, and the suppression of repeated alerts."""
 
     #: Number of validators that must disagree about the revoked keys before a warning is raised.
     warn_diverged: Annotated[int, integer(1, 256)] = 1

@@ -159,9 +159,7 @@ class Field:
 
 
 def camel_case(attribute: str) -> str:
-    """Return the manifest name of an attribute: camel case without ``_ms``, so ``retry_period_ms`` is
-    ``retryPeriod``.
-    """
+    """Return the manifest name of an attribute, such as ``retryPeriod`` for ``retry_period_ms``."""
     first, *others = attribute.removesuffix("_ms").split("_")
     return first + "".join(word.capitalize() for word in others)
 
@@ -280,8 +278,7 @@ def _to_json_value(value: Any) -> Any:
 
 
 def prune_to_schema(check: Check | type[Any], value: Any) -> Any:
-    """Return raw data without the fields that its declaration does not know, and with lists cut to their maximum
-    length.
+    """Return raw data without undeclared fields, and with each list cut to its maximum length.
 
     A list item that has only unknown fields is dropped entirely, because it describes a feature of a later release.
     """
@@ -578,8 +575,9 @@ def duration(minimum: str, maximum: str, *, allow_zero: bool = False) -> Check:
 
 
 def _parse_manifest_quantity(value: object) -> str:
-    """Return a Kubernetes quantity as a string, or raise InvalidField with a suggestion such as ``10G`` for ``10
-    GB``.
+    """Return a Kubernetes quantity as a string, or raise InvalidField.
+
+    The error suggests a correction where possible, such as ``10G`` for ``10 GB``.
     """
     raw_text = str(value) if type(value) in (int, str) else ""
     if not _is_quantity(raw_text):

@@ -112,7 +112,8 @@ class NodeSelectorRequirement:
     key: LabelKey  #: Label key or field path that the requirement applies to.
     #: Relationship between the label or field and the values.
     operator: Annotated[str, choice("In", "NotIn", "Exists", "DoesNotExist", "Gt", "Lt")]
-    values: ShortStrings = ()  #: Values to compare with. Gt and Lt take exactly one, and Exists and DoesNotExist take none.
+    #: Values to compare with. Gt and Lt take exactly one, and Exists and DoesNotExist take none.
+    values: ShortStrings = ()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -158,9 +159,7 @@ class NodeAffinity:
 
 @dataclass(frozen=True, kw_only=True)
 class PodAffinityTerm:
-    """A set of pods, and the topology domain that this pod should share with them (affinity) or avoid
-    (anti-affinity).
-    """
+    """A set of pods whose topology domain this pod should share (affinity) or avoid (anti-affinity)."""
 
     #: Node label that defines the topology domain, such as kubernetes.io/hostname or topology.kubernetes.io/zone.
     topology_key: LabelKey

@@ -173,7 +173,8 @@ class VolumeSpec:
         Immutable(
             "the storage class of a volume cannot be changed",
             "make another Validator instead",
-            f"{_UNLESS_DEGRADED}(has(self.{{path}}) ? self.{{path}} : '') == (has(oldSelf.{{path}}) ? oldSelf.{{path}} : '')",
+            f"{_UNLESS_DEGRADED}(has(self.{{path}}) ? self.{{path}} : '')"
+            " == (has(oldSelf.{path}) ? oldSelf.{path} : '')",
         ),
     ] = ""
     #: Additional labels for the PersistentVolumeClaim, for example for backup or cost tools.

@@ -89,8 +89,10 @@ class _ResourceBase:
 
 @dataclass(frozen=True, kw_only=True)
 class World(_ResourceBase):
-    """World is a deterministic, replayable simulation for agents. It defines the validators that run the simulation,
-    the gateways through which agents reach it, and the keys that govern its membership.
+    """World is a deterministic, replayable simulation for agents.
+
+    It defines the validators that run the simulation, the gateways through which agents reach it, and the keys that
+    govern its membership.
     """
 
     RULES: ClassVar = (
@@ -114,8 +116,9 @@ class World(_ResourceBase):
 
 @dataclass(frozen=True, kw_only=True)
 class Validator(_ResourceBase):
-    """Validator is a member node of a World that normally executes blocks and votes on them. It defines the node's pod,
-    volume, network identity and voting weight.
+    """Validator is a node of a World that, by default, executes blocks, votes on them and stores them.
+
+    It defines the node's pod, volume, network identity and voting weight.
     """
 
     RULES: ClassVar = (_name_rule("Validator"),)
@@ -125,8 +128,9 @@ class Validator(_ResourceBase):
 
 @dataclass(frozen=True, kw_only=True)
 class MembershipKey(_ResourceBase):
-    """MembershipKey is a named signing key of a World, used by a validator or for governance. It controls the
-    generations, the rotation and the revocation of that key.
+    """MembershipKey is a named signing key of a World, used by a validator or for governance.
+
+    It controls the generations, the rotation and the revocation of that key.
     """
 
     RULES: ClassVar = (_name_rule("MembershipKey"),)

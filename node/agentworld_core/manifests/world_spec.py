@@ -82,8 +82,10 @@ class ArtifactSpec:
 
 @dataclass(frozen=True, kw_only=True)
 class ModuleSpec:
-    """A module that is active from the first block. Its manifest must be stored next to its code: for the key
-    counter.wasm, under counter.json or, failing that, under manifest.json.
+    """A module that is active from the first block.
+
+    Its manifest must be stored next to its code: for the key counter.wasm, under counter.json or, failing that, under
+    manifest.json.
     """
 
     module_id: Annotated[str, identifier]  #: Id of the module. Must match the module's manifest.
@@ -319,9 +321,7 @@ class ObjectStoreSpec:
 
     @property
     def url(self) -> str:
-        """The base URL for requests to the bucket, without a path. Unless ``path_style`` is set, the host has the
-        bucket.
-        """
+        """The base URL for requests, without a path. Without ``path_style``, the host name includes the bucket."""
         domain_suffix = ".cn" if self.region.startswith("cn-") else ""
         url = self.endpoint.rstrip("/") or f"https://s3.{self.signing_region}.amazonaws.com{domain_suffix}"
         return url if self.path_style else url.replace("://", f"://{self.bucket}.", 1)
@@ -416,9 +416,7 @@ class ServiceSpec:
 
 @dataclass(frozen=True, kw_only=True)
 class ObserverServiceSpec(ServiceSpec):
-    """The settings of the observers' Service, which also exposes the peer port if it is a NodePort or a
-    LoadBalancer.
-    """
+    """The settings of the observers' Service. A NodePort or LoadBalancer Service also exposes the peer port."""
 
     RULES: ClassVar = (
         Rule(

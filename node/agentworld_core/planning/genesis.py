@@ -200,7 +200,7 @@ class ArtifactSource:
     ``description`` identifies the source in error messages, such as ``ConfigMap counter``.
     """
 
-    says: str
+    description: str
     files: Mapping[str, bytes]
 
 
@@ -288,7 +288,7 @@ def _load_initial_state(
     except AgentWorldError as error:
         raise InvalidField(
             f"holds no state that a world can begin with: {error}",
-            field=f"{_STATE_FIELD}: {source.says}, {key}",
+            field=f"{_STATE_FIELD}: {source.description}, {key}",
             remedy="give the file that `agentworld fork` has made",
         ) from error
 
@@ -302,8 +302,8 @@ def _load_module(
     """
     source, key = _locate_artifact(spec.artifact, f"{field}.artifact", config_maps, sources)
     manifest_key = _find_manifest_key(source, key, f"{field}.artifact")
-    code, manifest_field = source.files[key], f"{field}.artifact: {source.says}, {manifest_key}"
-    check_size([GenesisModule(b"", code)], f"{field}.artifact: {source.says}, {key}")
+    code, manifest_field = source.files[key], f"{field}.artifact: {source.description}, {manifest_key}"
+    check_size([GenesisModule(b"", code)], f"{field}.artifact: {source.description}, {key}")
     if len(source.files[manifest_key]) > MAX_MANIFEST_BYTES:
         raise InvalidField(f"has more than {MAX_MANIFEST_BYTES} bytes: no manifest is that large", field=manifest_field)
     document = read_json(source.files[manifest_key], manifest_field)
@@ -316,7 +316,7 @@ def _load_module(
         ("version", spec.version, manifest.version),
     ):
         if expected != actual:
-            message = f"is not what the manifest says ({source.says}, {manifest_key}): {actual}"
+            message = f"is not what the manifest says ({source.description}, {manifest_key}): {actual}"
             raise InvalidField(
                 message, field=f"{field}.{path}", value=expected, remedy=f"write {actual}, or mend the manifest"
             )
@@ -351,7 +351,7 @@ def _locate_artifact(
     if key not in source.files:
         keys = ", ".join(sorted(source.files)[:8]) or "nothing"
         raise InvalidField(
-            f"is not in {source.says}, which holds {keys}",
+            f"is not in {source.description}, which holds {keys}",
             field=f"{field}.configMapKeyRef.key",
             value=key,
             remedy="name the key that holds the code, or add it",
@@ -384,7 +384,7 @@ def _find_manifest_key(source: ArtifactSource, key: str, field: str) -> str:
         if name in source.files and name != key:
             return name
     raise InvalidField(
-        f"has no manifest beside it in {source.says}",
+        f"has no manifest beside it in {source.description}",
         field=field,
         value=key,
         remedy=f"add the module's manifest as {MANIFEST_KEY} or {specific_key}",

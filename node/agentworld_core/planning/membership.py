@@ -90,7 +90,7 @@ class MembershipInputs:
     replace_first: Sequence[str] = ()
     lost: Collection[str] = ()
     """The names of the MembershipKeys for which the control plane has lost every private key that the nodes trust."""
-    elsewhere: Collection[str] = ()
+    remote_members: Collection[str] = ()
     """The ids of the members that another control plane runs. ``reports`` has those that local nodes see in sync."""
     now_ms: int
 
@@ -110,16 +110,14 @@ class MembershipPlan:
 
     keys_to_create: tuple[tuple[str, int], ...]
     keys_to_activate: tuple[tuple[str, str], ...]
-    ended: tuple[tuple[str, str], ...]
+    keys_to_destroy: tuple[tuple[str, str], ...]
     publish: DirectoryChanges | None
     rotations: Mapping[str, Rotation]
     members: Step
 
 
 def plan_membership(inputs: MembershipInputs) -> MembershipPlan:
-    """Plan the next step of every key rotation and member change, and select at most one directory change to
-    publish.
-    """
+    """Plan the next step of all key rotations and member changes, and select one directory change to publish."""
     rotations = {
         key.name: _plan_key_rotation(inputs, key) for key in keys_in_use(inputs.topology) if key.name in inputs.rings
     }
@@ -140,7 +138,7 @@ def plan_membership(inputs: MembershipInputs) -> MembershipPlan:
     return MembershipPlan(
         keys_to_create=tuple((name, step.generation) for name, step in steps if isinstance(step, MakeKey)),
         keys_to_activate=tuple((name, step.key_id) for name, step in steps if isinstance(step, SwitchSigning)),
-        ended=tuple(
+        keys_to_destroy=tuple(
             (name, key_id)
             for name, rotation in rotations.items()
             for key_id in _destroyable_key_ids(inputs, name, rotation)
@@ -243,9 +241,7 @@ def keys_in_use(topology: Topology) -> list[MembershipKey]:
 
 
 def node_of_key(topology: Topology, key_name: str) -> NodePlan | None:
-    """Return the validator that signs with the named MembershipKey, or None if there is none, as for a governance
-    key.
-    """
+    """Return the validator that signs with the named MembershipKey, or None if no validator does."""
     return next((node for node in topology.nodes if node.kind == "validator" and node.key == key_name), None)
 
 
@@ -296,10 +292,10 @@ def _plan_member_step(inputs: MembershipInputs, rotations: Mapping[str, Rotation
     wanted = [
         WantedMember(member=member, synced=member.member_id in inputs.reports)
         for member in inputs.current.members
-        if member.member_id in inputs.elsewhere
+        if member.member_id in inputs.remote_members
     ]
     governance = governance_keys(inputs.current).get(inputs.topology.party)
-    for node in [node for node in inputs.topology.members if node.node_id not in inputs.elsewhere]:
+    for node in [node for node in inputs.topology.members if node.node_id not in inputs.remote_members]:
         existing = find_member(inputs.current, node.node_id)
         ring, peer_id = inputs.rings.get(node.key), inputs.peer_ids.get(node.node_id)
         signing_key = None if ring is None else ring.active or ring.newest
@@ -697,9 +693,7 @@ def plan_members(
 
 
 def explain_missing_quorum(directory: Directory, *, present: Collection[str]) -> str | None:
-    """Return a message that explains why the ``present`` members have no quorum in a directory, or None if they
-    have.
-    """
+    """Return an explanation if the ``present`` members have no quorum in ``directory``, and None otherwise."""
     if is_quorum(directory, present):
         return None
     absent = [member.member_id for member in directory.members if member.member_id not in present]
@@ -731,8 +725,9 @@ def _next_to_leave(current: Directory, unwanted: Collection[str], present: Colle
 
 
 def explain_too_many_leaving(current: Directory, leaving: Collection[str]) -> str | None:
-    """Return a message that explains why the members cannot all leave, even over several epochs, or None if they
-    can.
+    """Return an explanation if the ``leaving`` members cannot all be removed safely, and None otherwise.
+
+    They may leave over several epochs, each of which removes only the weight that the quorum can spare.
     """
     while leaving:
         batch = _next_to_leave(current, leaving)

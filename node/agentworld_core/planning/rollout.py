@@ -26,8 +26,9 @@ _TURN_EXPIRY_MS = 600_000
 _STUCK_MS = 600_000
 """A rollout that has replaced no pod for this long is stuck."""
 
-# The parties of a shared world replace validators in turns of this length, which follow from the wall clock.
 PARTY_TURN_MS = 120_000
+"""The parties of a shared world replace validators in turns of this length, which follow from the wall clock."""
+
 _PARTY_START_WINDOW_MS = 30_000
 """A party starts a replacement only within this time from the start of its turn.
 
@@ -49,11 +50,11 @@ class RolloutNode:
 
     name: str
     outdated: bool = False
-    writes: bool = False
-    lacks: str = ""
+    is_sequencer: bool = False
+    problem: str = ""
     votes: bool = False
-    keep: str = ""
-    strangers: tuple[str, ...] = ()
+    keep_reason: str = ""
+    unconnected_peers: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -65,7 +66,7 @@ class RolloutStep:
     """
 
     replace: str = ""
-    waits: str = ""
+    wait_reason: str = ""
     held: bool = False
     until_ms: int | None = None
 
@@ -76,13 +77,15 @@ def rollout_hold(strategy: UpdateStrategySpec, *, now_ms: int) -> RolloutStep | 
     Such a hold applies to all pods, including gateways and observers.
     """
     if strategy.pause:
-        return RolloutStep(held=True, waits="spec.updateStrategy.pause is set; they are replaced once it is false")
+        return RolloutStep(
+            held=True, wait_reason="spec.updateStrategy.pause is set; they are replaced once it is false"
+        )
     window = strategy.window
     opens_ms = now_ms if window is None else window.next_open_ms(now_ms)
     if window is None or opens_ms == now_ms:
         return None
     message = f"spec.updateStrategy.window is closed; they are replaced from {window.start} UTC on"
-    return RolloutStep(held=True, waits=message, until_ms=opens_ms)
+    return RolloutStep(held=True, wait_reason=message, until_ms=opens_ms)
 
 
 def validator_rollout_hold(strategy: UpdateStrategySpec, *, now_ms: int) -> RolloutStep | None:
@@ -93,7 +96,7 @@ def validator_rollout_hold(strategy: UpdateStrategySpec, *, now_ms: int) -> Roll
     held = rollout_hold(strategy, now_ms=now_ms)
     if held is None and strategy.type == "OnDelete":
         message = "spec.updateStrategy.type is OnDelete; each is replaced when you delete its pod"
-        return RolloutStep(held=True, waits=message)
+        return RolloutStep(held=True, wait_reason=message)
     return held
 
 
@@ -112,18 +115,20 @@ def next_step(
         return held
     # Every updated validator must be healthy first. If one does not recover, the next one would not recover either.
     for node in nodes:
-        if node.lacks and not node.outdated:
-            return RolloutStep(waits=f"{node.name} {node.lacks}")
+        if node.problem and not node.outdated:
+            return RolloutStep(wait_reason=f"{node.name} {node.problem}")
     # Unhealthy and non-voting validators go first, because restarting them costs the least. The sequencer goes last, so
     # that the lease moves only once.
-    candidate, *others = sorted(outdated, key=lambda node: (bool(node.keep), not node.lacks, node.votes, node.writes))
-    if candidate.keep:
-        return RolloutStep(waits=f"{candidate.name} {candidate.keep}")
+    candidate, *others = sorted(
+        outdated, key=lambda node: (bool(node.keep_reason), not node.problem, node.votes, node.is_sequencer)
+    )
+    if candidate.keep_reason:
+        return RolloutStep(wait_reason=f"{candidate.name} {candidate.keep_reason}")
     for node in others:
-        if node.lacks and (not candidate.lacks or (candidate.votes and not node.votes)):
-            return RolloutStep(waits=f"{node.name} {node.lacks}")
-    wait_reason = "" if candidate.lacks else followers or _describe_missing_connection(nodes, candidate)
-    return RolloutStep(waits=wait_reason) if wait_reason else RolloutStep(replace=candidate.name)
+        if node.problem and (not candidate.problem or (candidate.votes and not node.votes)):
+            return RolloutStep(wait_reason=f"{node.name} {node.problem}")
+    wait_reason = "" if candidate.problem else followers or _describe_missing_connection(nodes, candidate)
+    return RolloutStep(wait_reason=wait_reason) if wait_reason else RolloutStep(replace=candidate.name)
 
 
 def wait_for_other_parties(
@@ -141,13 +146,13 @@ def wait_for_other_parties(
     # If no member is down, proceed even if the quorum needs all of them, as with three parties. Waiting would not help,
     # and the world only pauses briefly for each replacement.
     if absent and not is_quorum(directory, [name for name in present if name != member_id]):
-        return RolloutStep(waits=f"the quorum needs {member_id} while others are away: {', '.join(absent)}")
+        return RolloutStep(wait_reason=f"the quorum needs {member_id} while others are away: {', '.join(absent)}")
     cycle_ms = PARTY_TURN_MS * len(party_order)
     since_turn_start_ms = (now_ms - PARTY_TURN_MS * party_order.index(party_of_id(member_id))) % cycle_ms
     if since_turn_start_ms < _PARTY_START_WINDOW_MS:
         return None
     message = f"parties take turns, and that of {party_of_id(member_id)} comes every {cycle_ms // 60_000} minutes"
-    return RolloutStep(waits=message, until_ms=now_ms - since_turn_start_ms + cycle_ms)
+    return RolloutStep(wait_reason=message, until_ms=now_ms - since_turn_start_ms + cycle_ms)
 
 
 def _describe_missing_connection(nodes: Sequence[RolloutNode], candidate: RolloutNode) -> str:
@@ -158,7 +163,7 @@ def _describe_missing_connection(nodes: Sequence[RolloutNode], candidate: Rollou
     old pods for half a minute.
     """
     for node in nodes:
-        unconnected = [name for name in node.strangers if candidate.name not in (node.name, name)]
+        unconnected = [name for name in node.unconnected_peers if candidate.name not in (node.name, name)]
         if unconnected:
             return f"{node.name} has yet to meet {', '.join(unconnected)}"
     return ""

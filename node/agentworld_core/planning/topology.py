@@ -201,9 +201,7 @@ def follower_spec(world: World, kind: str) -> FollowerSpec:
 
 
 def governance_key_names(world: World) -> tuple[str, ...]:
-    """Return the names of the world's governance keys: those in its spec, or else the implied
-    ``<world>-governance``.
-    """
+    """Return the names of the governance keys in the World's spec, or else the implied ``<world>-governance``."""
     return world.spec.governance.keys or (f"{world.name}-governance",)
 
 
@@ -342,9 +340,7 @@ def _collect_keys(
 
 
 def _key_problems(world: World, validators: list[Validator], keys: list[MembershipKey]) -> Iterator[InvalidField]:
-    """Yield an error for each missing, duplicate or unsuitable governance key, and each Validator without a unique
-    key.
-    """
+    """Yield errors for missing, duplicate or unsuitable governance keys, and for Validators with no or several keys."""
     purposes = {key.name: key.spec.purpose for key in keys}
     public_keys = {key.name: key.spec.public_key for key in keys if key.spec.public_key}
     owners: dict[str, str] = {}

@@ -185,7 +185,7 @@ def _roll_blocker(spec: Mapping[str, Any], *, now_ms: int) -> str:
         if spec.get(field):
             return f"spec.{field} is set; they are once it is false"
     delay = validator_rollout_hold(read_spec(UpdateStrategySpec, spec.get("updateStrategy")), now_ms=now_ms)
-    return "" if delay is None else delay.waits
+    return "" if delay is None else delay.wait_reason
 
 
 @command(plugin)

@@ -72,7 +72,7 @@ class ObservedLocalWorld(ObservedWorld):
         if self.directory is None:
             return ""
         step = wait_for_other_parties(self.directory, node.node_id, present=self.present, now_ms=self.now_ms)
-        return "" if step is None else step.waits
+        return "" if step is None else step.wait_reason
 
     def how_to_restore(self) -> str:
         world_path = shlex.quote(str(self.folder))

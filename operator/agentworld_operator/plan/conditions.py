@@ -107,10 +107,10 @@ def _rollout_findings(facts: WorldFacts) -> Iterator[Condition]:
     if step is None:
         return
     if step.held:
-        summary = f"an older image or template runs in {names}: {step.waits}"
+        summary = f"an older image or template runs in {names}: {step.wait_reason}"
         yield false(reasons.PROGRESSING, reasons.ROLLOUT_PENDING, summary)
     else:
-        summary = f"being replaced: {step.replace}" if step.replace else step.waits
+        summary = f"being replaced: {step.replace}" if step.replace else step.wait_reason
         remaining = [name for name in facts.outdated if name != step.replace]
         suffix = f". Left: {listing(remaining)}" if remaining else ""
         yield true(reasons.PROGRESSING, reasons.ROLLING, f"{summary}{suffix}")

@@ -121,7 +121,9 @@ class _Rollout:
 
         # Pods that are outdated only by the default image do not count as outdated until it is this World's turn.
         image_only = [
-            node.name for node in candidates if node.outdated and not node.keep and self._only_image_changed(node.name)
+            node.name
+            for node in candidates
+            if node.outdated and not node.keep_reason and self._only_image_changed(node.name)
         ]
         turn_wait = ""
         if hold is None and (deferred_images or (image_only and strategy.type == "RollingUpdate")):
@@ -139,17 +141,17 @@ class _Rollout:
         step = next_step(candidates, strategy, now_ms=scope.now_ms, followers=follower_wait)
         if step is not None:
             if step.replace and not any(node.name in self._nodes.statuses for node in self._validators):
-                step = RolloutStep(waits="no validator answers")
+                step = RolloutStep(wait_reason="no validator answers")
         elif hold is not None and (deferred_edits or deferred_images):
             step = hold
         elif turn_wait:
-            step = RolloutStep(held=True, waits=turn_wait, until_ms=scope.now_ms + TURN_RECHECK_MS)
+            step = RolloutStep(held=True, wait_reason=turn_wait, until_ms=scope.now_ms + TURN_RECHECK_MS)
         elif follower_wait:
-            step = RolloutStep(waits=follower_wait, until_ms=scope.now_ms + RECHECK_MS)
+            step = RolloutStep(wait_reason=follower_wait, until_ms=scope.now_ms + RECHECK_MS)
 
         if step is None or (step.held and not follower_wait):
             # Keep the turn until the last replaced validator is back, because it may still fail with the new image.
-            if not any(node.lacks for node in candidates):
+            if not any(node.problem for node in candidates):
                 self._turns.end(scope.qualified_name)
             return step
         return step if step.replace else dataclasses.replace(step, until_ms=scope.now_ms + RECHECK_MS)
@@ -160,11 +162,11 @@ class _Rollout:
         data_format = status.data_format if status is not None else 0
         canary_wait = await run_canary(scope, node, pod, needed=self._quorum_needs(node), data_format=data_format)
         if canary_wait:
-            return RolloutStep(waits=f"{node.name} {canary_wait}", until_ms=scope.now_ms + RECHECK_MS)
+            return RolloutStep(wait_reason=f"{node.name} {canary_wait}", until_ms=scope.now_ms + RECHECK_MS)
         if party_wait := self._wait_for_other_parties(node):
             return party_wait
         if self._only_image_changed(node.name) and not self._turns.resume(scope.qualified_name, now_ms=scope.now_ms):
-            return RolloutStep(held=True, waits=self._describe_turns(), until_ms=scope.now_ms + TURN_RECHECK_MS)
+            return RolloutStep(held=True, wait_reason=self._describe_turns(), until_ms=scope.now_ms + TURN_RECHECK_MS)
         await scope.applier.delete(pod)
         await delete_canaries(scope, keep=[name for name in self._outdated_pods if name != node.name])
         return None
@@ -216,9 +218,9 @@ class _Rollout:
         """Ask for a turn to roll out a new default image. Return the reason for waiting, or an empty string."""
         world = self._scope.qualified_name
         # A World that cannot start its rollout anyway must not occupy a turn.
-        unready = next((node for node in candidates if node.lacks and not node.outdated), None)
+        unready = next((node for node in candidates if node.problem and not node.outdated), None)
         if unready is not None and not self._turns.has(world):
-            return f"{unready.name} {unready.lacks}"
+            return f"{unready.name} {unready.problem}"
         if self._turns.take(world, now_ms=self._scope.now_ms):
             return ""
         return self._describe_turns()
@@ -265,11 +267,11 @@ class _Rollout:
         return RolloutNode(
             name=node.name,
             outdated=self._cluster.pod(node.name).exists and node.name in self._outdated_pods and not node.leaving,
-            writes=self._cluster.sequencer.node_id == node.node_id,
-            lacks=next(self._unready_reasons(node), ""),
+            is_sequencer=self._cluster.sequencer.node_id == node.node_id,
+            problem=next(self._unready_reasons(node), ""),
             votes=self._can_vote(node),
-            keep=self._reason_to_keep(node),
-            strangers=self._unconnected_peers(node),
+            keep_reason=self._reason_to_keep(node),
+            unconnected_peers=self._unconnected_peers(node),
         )
 
     def _can_vote(self, node: NodePlan) -> bool:

@@ -33,7 +33,9 @@ KEY = signer("aurora-1").key_id
 REVOKED = {"statements": {KEY: statement(KEY, GOVERNANCE)}}
 REFUSED = Refusal(error=StateMismatch("is not what follows"), node="aurora-1")
 TOO_MANY = RefusedChange("TooManyLeaving", "no quorum is left", ("aurora-1",))
-PLAN = MembershipPlan(keys_to_create=(), keys_to_activate=(), ended=(), publish=None, rotations={}, members=Done())
+PLAN = MembershipPlan(
+    keys_to_create=(), keys_to_activate=(), keys_to_destroy=(), publish=None, rotations={}, members=Done()
+)
 IDLE = ProgressVerdict(state="Idle", message="idle: no actions wait")
 STARTING = ProgressVerdict(state="Starting", message="this node is starting")
 EMPTY = {"head": Head(), "sync_state": "lagging"}

@@ -671,8 +671,8 @@ spec:
                                 maxItems: 8
                                 x-kubernetes-list-type: atomic
                                 items:
-                                  description: A set of pods, and the topology domain that this pod should share with them
-                                    (affinity) or avoid (anti-affinity).
+                                  description: A set of pods whose topology domain this pod should share (affinity) or avoid
+                                    (anti-affinity).
                                   type: object
                                   required: [topologyKey]
                                   properties:
@@ -933,8 +933,8 @@ spec:
                                 maxItems: 8
                                 x-kubernetes-list-type: atomic
                                 items:
-                                  description: A set of pods, and the topology domain that this pod should share with them
-                                    (affinity) or avoid (anti-affinity).
+                                  description: A set of pods whose topology domain this pod should share (affinity) or avoid
+                                    (anti-affinity).
                                   type: object
                                   required: [topologyKey]
                                   properties:
@@ -2050,8 +2050,8 @@ spec:
                                 maxItems: 8
                                 x-kubernetes-list-type: atomic
                                 items:
-                                  description: A set of pods, and the topology domain that this pod should share with them
-                                    (affinity) or avoid (anti-affinity).
+                                  description: A set of pods whose topology domain this pod should share (affinity) or avoid
+                                    (anti-affinity).
                                   type: object
                                   required: [topologyKey]
                                   properties:
@@ -2312,8 +2312,8 @@ spec:
                                 maxItems: 8
                                 x-kubernetes-list-type: atomic
                                 items:
-                                  description: A set of pods, and the topology domain that this pod should share with them
-                                    (affinity) or avoid (anti-affinity).
+                                  description: A set of pods whose topology domain this pod should share (affinity) or avoid
+                                    (anti-affinity).
                                   type: object
                                   required: [topologyKey]
                                   properties:
@@ -3060,8 +3060,8 @@ spec:
                                 maxItems: 8
                                 x-kubernetes-list-type: atomic
                                 items:
-                                  description: A set of pods, and the topology domain that this pod should share with them
-                                    (affinity) or avoid (anti-affinity).
+                                  description: A set of pods whose topology domain this pod should share (affinity) or avoid
+                                    (anti-affinity).
                                   type: object
                                   required: [topologyKey]
                                   properties:
@@ -3322,8 +3322,8 @@ spec:
                                 maxItems: 8
                                 x-kubernetes-list-type: atomic
                                 items:
-                                  description: A set of pods, and the topology domain that this pod should share with them
-                                    (affinity) or avoid (anti-affinity).
+                                  description: A set of pods whose topology domain this pod should share (affinity) or avoid
+                                    (anti-affinity).
                                   type: object
                                   required: [topologyKey]
                                   properties:

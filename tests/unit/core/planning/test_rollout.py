@@ -19,8 +19,8 @@ def step(*nodes: RolloutNode, followers: str = "", now_ms: int = NOW, **strategy
 
 def node(name: str, what: str = "", **more: Any) -> RolloutNode:
     """Returns a validator; ``what`` says whether it is old (outdated), away, or the writer."""
-    lacks = "does not vote" if "away" in what else ""
-    return RolloutNode(name=name, outdated="old" in what, writes="writer" in what, lacks=lacks, **more)
+    problem = "does not vote" if "away" in what else ""
+    return RolloutNode(name=name, outdated="old" in what, is_sequencer="writer" in what, problem=problem, **more)
 
 
 def test_without_an_outdated_validator_there_is_no_roll() -> None:
@@ -34,7 +34,7 @@ def test_without_an_outdated_validator_there_is_no_roll() -> None:
         ([node("a", "old writer"), node("b", "old"), node("c", "old")], "b"),
         ([node("a", "old writer"), node("b"), node("c")], "a"),
         ([node("a", "old"), node("b", "old"), node("c", "old away")], "c"),
-        ([node("a", "old", keep="its key is lost"), node("b", "old")], "b"),
+        ([node("a", "old", keep_reason="its key is lost"), node("b", "old")], "b"),
         ([node("a", "old away", votes=True), node("b", "old away")], "b"),
         ([node("a", "old away", votes=True), node("b", "old away", votes=True)], "a"),
     ],
@@ -49,23 +49,25 @@ def test_who_has_nothing_to_lose_goes_first_and_the_writer_last(nodes: list[Roll
         ([node("a", "away"), node("b", "old")], "a does not vote"),
         # Else a bad image would take one after the other.
         ([node("a", "away"), node("b", "old away")], "a does not vote"),
-        ([node("a", "old away", keep="its key is lost"), node("b", "old")], "a does not vote"),
-        ([node("a", "old away", votes=True), node("b", "old away", keep="its key is lost")], "b does not vote"),
-        ([node("a", "old", keep="its key is lost"), node("b")], "a its key is lost"),
+        ([node("a", "old away", keep_reason="its key is lost"), node("b", "old")], "a does not vote"),
+        ([node("a", "old away", votes=True), node("b", "old away", keep_reason="its key is lost")], "b does not vote"),
+        ([node("a", "old", keep_reason="its key is lost"), node("b")], "a its key is lost"),
     ],
 )
 def test_nobody_is_replaced_while_another_is_away(nodes: list[RolloutNode], waits: str) -> None:
-    assert step(*nodes) == RolloutStep(waits=waits)
+    assert step(*nodes) == RolloutStep(wait_reason=waits)
 
 
 def test_two_that_have_not_met_keep_only_those_between_them() -> None:
-    apart = [node("a", strangers=("b",)), node("b", "old", strangers=("a",))]
+    apart = [node("a", unconnected_peers=("b",)), node("b", "old", unconnected_peers=("a",))]
     assert step(*apart, node("c")) == RolloutStep(replace="b")
-    assert step(*apart[:1], node("b", strangers=("a",)), node("c", "old")) == RolloutStep(waits="a has yet to meet b")
+    assert step(*apart[:1], node("b", unconnected_peers=("a",)), node("c", "old")) == RolloutStep(
+        wait_reason="a has yet to meet b"
+    )
 
 
 def test_followers_go_first_unless_a_validator_has_nothing_to_lose() -> None:
-    assert step(node("a", "old"), followers="the gateway") == RolloutStep(waits="the gateway")
+    assert step(node("a", "old"), followers="the gateway") == RolloutStep(wait_reason="the gateway")
     assert step(node("a", "old away"), node("b"), followers="the gateway") == RolloutStep(replace="a")
 
 
@@ -73,7 +75,7 @@ def test_the_strategy_holds_a_roll_and_says_what_ends_that() -> None:
     for strategy, words in (({"pause": True}, "pause is set"), ({"type": "OnDelete"}, "delete its pod")):
         held = step(node("a", "old"), node("b", "away"), **strategy)
         assert held is not None
-        assert (held.held, held.replace, words in held.waits) == (True, "", True)
+        assert (held.held, held.replace, words in held.wait_reason) == (True, "", True)
 
 
 @pytest.mark.parametrize(
