@@ -21,11 +21,7 @@ def check_recipient(value: str) -> str:
     """
     data = value.removeprefix(f"{_PREFIX}1")
     is_well_formed = len(data) == 58 and value != data and not set(data) - set(_BECH32_ALPHABET)
-    expanded_prefix = [*(ord(char) >> 5 for char in _PREFIX), 0, *(ord(char) & 31 for char in _PREFIX)]
-    if (
-        not is_well_formed
-        or functools.reduce(_bech32_step, [*expanded_prefix, *map(_BECH32_ALPHABET.index, data)], 1) != 1
-    ):
+    if not is_well_formed or not _has_valid_checksum(data):
         raise InvalidField(
             "is not a public key of age",
             value=value,
@@ -34,11 +30,19 @@ def check_recipient(value: str) -> str:
     return value
 
 
+def _has_valid_checksum(data: str) -> bool:
+    """Return whether the part of an age public key after ``age1`` ends in the correct Bech32 checksum (BIP 173)."""
+    expanded_prefix = [*(ord(char) >> 5 for char in _PREFIX), 0, *(ord(char) & 31 for char in _PREFIX)]
+    return functools.reduce(_bech32_step, [*expanded_prefix, *map(_BECH32_ALPHABET.index, data)], 1) == 1
+
+
 def _bech32_step(checksum: int, value: int) -> int:
     """Feed one 5-bit value into a running Bech32 checksum, and return the new checksum."""
-    top_bits, checksum = checksum >> 25, (checksum & 0x1FFFFFF) << 5 ^ value
+    top_bits = checksum >> 25
+    checksum = ((checksum & 0x1FFFFFF) << 5) ^ value
     for bit, generator in enumerate(_BECH32_GENERATORS):
-        checksum ^= generator if top_bits >> bit & 1 else 0
+        if (top_bits >> bit) & 1:
+            checksum ^= generator
     return checksum
 
 

@@ -43,15 +43,7 @@ def _value_violations(check: Check, value: Any, path: str, marks: tuple[Any, ...
         yield InvalidField(f"must be {' or '.join(allowed)}", field=path, value=value, remedy=remedy)
         return
     if isinstance(value, str):
-        patterns = {schema["pattern"]: check.format_rule.message} if check.format_rule else {}
-        patterns |= (
-            {_DATE_TIME_PATTERN: "is no time such as 2026-01-31T12:00:00Z"}
-            if schema.get("format") == "date-time"
-            else {}
-        )
-        rules = [mark for mark in marks if isinstance(mark, Rule)]
-        patterns |= {matched[1]: rule.message for rule in rules if (matched := _CEL_MATCHES.fullmatch(rule.cel))}
-        for pattern, message in patterns.items():
+        for pattern, message in _required_patterns(check, marks).items():
             if re.search(pattern, value) is None:
                 yield InvalidField(message, field=path)  # The value is omitted because it may contain credentials.
     if isinstance(check.nested, type):
@@ -62,9 +54,21 @@ def _value_violations(check: Check, value: Any, path: str, marks: tuple[Any, ...
     elif isinstance(check.nested, Check):
         entries = value.items() if isinstance(value, Mapping) else enumerate(value)
         for name, item in entries:
-            yield from _value_violations(
-                check.nested, item, f"{path}[{name}]" if isinstance(name, int) else f"{path}.{name}"
-            )
+            item_path = f"{path}[{name}]" if isinstance(name, int) else f"{path}.{name}"
+            yield from _value_violations(check.nested, item, item_path)
+
+
+def _required_patterns(check: Check, marks: tuple[Any, ...]) -> dict[str, str]:
+    """Return the regular expressions that the CRD requires a string field to match, each with its error message."""
+    patterns = {}
+    if check.format_rule:
+        patterns[check.schema["pattern"]] = check.format_rule.message
+    if check.schema.get("format") == "date-time":
+        patterns[_DATE_TIME_PATTERN] = "is no time such as 2026-01-31T12:00:00Z"
+    for mark in marks:
+        if isinstance(mark, Rule) and (matched := _CEL_MATCHES.fullmatch(mark.cel)):
+            patterns[matched[1]] = mark.message
+    return patterns
 
 
 def _passthrough_violations(spec: type[Any], value: object, path: str) -> Iterator[InvalidField]:

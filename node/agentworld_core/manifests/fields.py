@@ -171,14 +171,19 @@ def fields_of(spec: Any, spelling: Callable[[str], str] = camel_case) -> Mapping
 
 @functools.cache
 def _fields_of(spec: Any, spelling: Callable[[str], str]) -> Mapping[str, Field]:
-    hints, fields = typing.get_type_hints(spec, include_extras=True), {}
+    hints = typing.get_type_hints(spec, include_extras=True)
+    fields = {}
     for field in dataclasses.fields(spec):
         declared = hints[field.name]
         default = field.default if field.default_factory is MISSING else field.default_factory()
-        hint, *marks = typing.get_args(declared) if typing.get_origin(declared) is typing.Annotated else (declared,)
+        if typing.get_origin(declared) is typing.Annotated:
+            hint, *marks = typing.get_args(declared)
+        else:
+            hint, marks = declared, []
         check = next((mark for mark in marks if isinstance(mark, Check)), None) or _implicit_check(hint, spelling)
         # A nested spec that is absent is not reported as a whole. Each of its required fields is reported instead.
-        check = required(check) if default is MISSING and not isinstance(check.nested, type) else check
+        if default is MISSING and not isinstance(check.nested, type):
+            check = required(check)
         fields[spelling(field.name)] = Field(field.name, check, default, tuple(marks))
     return fields
 
@@ -207,7 +212,8 @@ def read_spec(spec: type[_Spec], data: object, spelling: Callable[[str], str] = 
     belong in the spec's ``__post_init__``. As on an API server, they are checked only if every field is valid by
     itself.
     """
-    raw_values, fields = {} if data is None else mapping(data), fields_of(spec, spelling)
+    raw_values = {} if data is None else mapping(data)
+    fields = fields_of(spec, spelling)
     parts = [(str(name), _unknown_field_parser(fields), None) for name in raw_values if name not in fields]
     parts += [
         (name, field.check, raw_values.get(name))
@@ -282,12 +288,18 @@ def prune_to_schema(check: Check | type[Any], value: Any) -> Any:
 
     A list item that has only unknown fields is dropped entirely, because it describes a feature of a later release.
     """
-    nested, schema = (check, {}) if isinstance(check, type) else (check.nested, check.schema)
+    nested = check if isinstance(check, type) else check.nested
     if isinstance(value, Mapping) and isinstance(nested, type):
         fields = fields_of(nested)
         return {name: prune_to_schema(fields[name].check, item) for name, item in value.items() if name in fields}
-    if isinstance(value, list) and isinstance(nested, Check):
-        return [pruned for item in value[: schema["maxItems"]] if (pruned := prune_to_schema(nested, item)) or not item]
+    if isinstance(value, list) and isinstance(check, Check) and isinstance(nested, Check):
+        pruned_items = []
+        for item in value[: check.schema["maxItems"]]:
+            pruned = prune_to_schema(nested, item)
+            was_empty = not item
+            if pruned or was_empty:
+                pruned_items.append(pruned)
+        return pruned_items
     return value
 
 
@@ -339,10 +351,10 @@ def items(check: Check, limit: int = 256, *, unique_by: Sequence[str] = (), **sc
                 )
         return parsed
 
-    merge_keywords = (
-        {"x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": list(unique_by)} if unique_by else {}
-    )
-    keywords = {"type": "array", "maxItems": limit, "x-kubernetes-list-type": "atomic", **merge_keywords, **schema}
+    keywords: dict[str, Any] = {"type": "array", "maxItems": limit, "x-kubernetes-list-type": "atomic"}
+    if unique_by:
+        keywords |= {"x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": list(unique_by)}
+    keywords |= schema
     return Check(parse, keywords, check)
 
 
@@ -554,22 +566,24 @@ def duration(minimum: str, maximum: str, *, allow_zero: bool = False) -> Check:
 
     With ``allow_zero``, ``0s`` is accepted as well.
     """
-    range_rule = f"duration(self) >= duration('{minimum}') && duration(self) <= duration('{maximum}')"
-    or_zero, zero_rule = (" or 0s", "duration(self) == duration('0s') || ") if allow_zero else ("", "")
+    rule = {
+        "rule": f"duration(self) >= duration('{minimum}') && duration(self) <= duration('{maximum}')",
+        "message": f"must lie between {minimum} and {maximum}",
+    }
+    remedy = f"use {minimum} to {maximum}"
+    if allow_zero:
+        rule["rule"] = "duration(self) == duration('0s') || " + rule["rule"]
+        rule["message"] += ", or be 0s"
+        remedy += " or 0s"
 
     def parse(value: object) -> int:
         milliseconds = parse_duration(value, field="")
-        is_disabled = allow_zero and milliseconds == 0
-        if not is_disabled and not parse_duration(minimum, field="") <= milliseconds <= parse_duration(
-            maximum, field=""
-        ):
-            raise InvalidField("is out of range", value=value, remedy=f"use {minimum} to {maximum}{or_zero}")
+        if allow_zero and milliseconds == 0:
+            return 0
+        if not parse_duration(minimum, field="") <= milliseconds <= parse_duration(maximum, field=""):
+            raise InvalidField("is out of range", value=value, remedy=remedy)
         return milliseconds
 
-    rule = {
-        "rule": zero_rule + range_rule,
-        "message": f"must lie between {minimum} and {maximum}{or_zero.replace(' or', ', or be')}",
-    }
     schema = {"type": "string", "minLength": 2, "maxLength": 32, "pattern": _DURATION_PATTERN}
     return Check(parse, {**schema, "x-kubernetes-validations": [rule]}, format_rule=DURATION_FORMAT)
 
@@ -582,10 +596,8 @@ def _parse_manifest_quantity(value: object) -> str:
     raw_text = str(value) if type(value) in (int, str) else ""
     if not _is_quantity(raw_text):
         corrected = "".join(raw_text.split()).removesuffix("B")
-        general_remedy = "use a number with a unit, such as 10Gi or 500m"
-        raise InvalidField(
-            "is not a quantity", value=value, remedy=f"write {corrected}" if _is_quantity(corrected) else general_remedy
-        )
+        remedy = f"write {corrected}" if _is_quantity(corrected) else "use a number with a unit, such as 10Gi or 500m"
+        raise InvalidField("is not a quantity", value=value, remedy=remedy)
     return raw_text
 
 
@@ -667,7 +679,9 @@ def _guess_duration(text: str) -> int | None:
 
     Returns None if the text is not recognized.
     """
-    rest, total = re.sub(r"\Ap(?=[0-9]+d)|\Apt|(?<=d)t", "", text.lower()), 0
+    # Remove the designators P and T of ISO 8601, which leaves only numbers and units.
+    rest = re.sub(r"\Ap(?=[0-9]+d)|\Apt|(?<=d)t", "", text.lower())
+    total = 0
     while part := _NUMBER_AND_UNIT.match(rest):
         unit = next((unit for unit, pattern in _UNIT_SPELLINGS.items() if re.fullmatch(pattern, part[2])), None)
         if unit is None:

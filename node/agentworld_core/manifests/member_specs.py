@@ -343,20 +343,21 @@ class MembershipKeySpec:
 
     def _key_source_violations(self, old: MembershipKeySpec, *, settled: bool) -> Iterator[InvalidField]:
         """Yield an error if the key source changes within a generation, or a new generation reuses the public key."""
-        secret_name, public_key = self.secret_ref.name if self.secret_ref else None, self.public_key or None
-        same_secret, same_public_key = self.secret_ref == old.secret_ref, self.public_key == old.public_key
+        public_key = self.public_key or None
+        same_public_key = self.public_key == old.public_key
         if self.generation != old.generation:
             if public_key and same_public_key:
-                message, remedy = (
-                    "a new generation needs a new public key",
-                    "write that of another, or remove publicKey",
-                )
                 yield InvalidField(
-                    message, field="spec.publicKey", value=public_key, remedy=f"{remedy} to have a key made"
+                    "a new generation needs a new public key",
+                    field="spec.publicKey",
+                    value=public_key,
+                    remedy="write that of another, or remove publicKey to have a key made",
                 )
             return
-        message, remedy = "the key of this generation exists already", "raise generation by one together with"
-        if settled and not same_secret:
+        message = "the key of this generation exists already"
+        remedy = "raise generation by one together with"
+        if settled and self.secret_ref != old.secret_ref:
+            secret_name = self.secret_ref.name if self.secret_ref else None
             yield InvalidField(message, field="spec.secretRef", value=secret_name, remedy=f"{remedy} secretRef")
         if not same_public_key:
             yield InvalidField(message, field="spec.publicKey", value=public_key, remedy=f"{remedy} publicKey")

@@ -52,7 +52,10 @@ class WindowSpec:
     def next_open_ms(self, now_ms: int) -> int:
         """Return the Unix time in milliseconds at which the window next opens, or ``now_ms`` if it is open now."""
         since_start_ms = (now_ms - self.start_ms) % _DAY_MS
-        return now_ms if since_start_ms < (self.end_ms - self.start_ms) % _DAY_MS else now_ms + _DAY_MS - since_start_ms
+        length_ms = (self.end_ms - self.start_ms) % _DAY_MS
+        if since_start_ms < length_ms:
+            return now_ms
+        return now_ms + _DAY_MS - since_start_ms
 
 
 def _ms_after_midnight(time_of_day: str) -> int:

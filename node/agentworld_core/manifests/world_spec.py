@@ -140,16 +140,14 @@ class GenesisSpec:
     #: Initial size limit of the world's state, in bytes. Defaults to 134217728 (128 MiB). Nodes need about four times
     #: as much memory. Use `agentworld proposal state-limit` to change the limit of a running world. Requires protocol
     #: version 4 or later.
-    max_state_bytes: Annotated[
-        int | None, integer(MIN_STATE_LIMIT, MAX_STATE_LIMIT), GenesisParameter("max_state_bytes")
-    ] = None
+    max_state_bytes: Annotated[int | None, _state_limit, GenesisParameter("max_state_bytes")] = None
     #: Named parameters for the kernel and the modules, as integers or strings.
     parameters: Annotated[Mapping[str, Any], passthrough(_parameter, maxProperties=64), Unused()] = dataclasses.field(
         default_factory=dict
     )
 
     def __post_init__(self) -> None:
-        if self.rules is not None and not (self.rules >= FORK_VERSION if self.state else self.rules != FORK_VERSION):
+        if not self._is_protocol_version_allowed():
             raise InvalidField(
                 f"must be {FORK_VERSION} or more where the world begins with a state, and something else where not",
                 field="rules",
@@ -160,6 +158,17 @@ class GenesisSpec:
             raise InvalidField(
                 f"needs rules {BOUNDED_STATE} or later", field="maxStateBytes", remedy="remove it, or remove rules"
             )
+
+    def _is_protocol_version_allowed(self) -> bool:
+        """Return whether the protocol version in ``rules`` is allowed, depending on whether the world is a fork.
+
+        A fork needs ``FORK_VERSION`` or later. Any other world may use every version except ``FORK_VERSION``.
+        """
+        if self.rules is None:
+            return True
+        if self.state:
+            return self.rules >= FORK_VERSION
+        return self.rules != FORK_VERSION
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -253,9 +262,10 @@ class SequencerSpec:
                 retry_period_ms=self.retry_period_ms,
             )
         except InvalidField as error:
-            is_duration = error.field == "duration_ms"
-            value = format_duration(self.lease_duration_ms if is_duration else self.renew_deadline_ms)
-            field = "leaseDuration" if is_duration else "renewDeadline"
+            if error.field == "duration_ms":
+                field, value = "leaseDuration", format_duration(self.lease_duration_ms)
+            else:
+                field, value = "renewDeadline", format_duration(self.renew_deadline_ms)
             remedy = "leaseDuration > renewDeadline > retryPeriod x 1.2; the defaults are 15s, 10s, 2s"
             raise InvalidField(error.message, field=field, value=value, remedy=remedy) from None
 

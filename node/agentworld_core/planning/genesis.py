@@ -230,8 +230,9 @@ def references_blobs(genesis: GenesisSpec) -> bool:
 def artifacts_of(genesis: GenesisSpec) -> list[ArtifactSpec]:
     """Return the artifact references of the modules and of the initial state. An invalid state reference is skipped."""
     artifacts = [item.artifact for item in genesis.modules]
-    with contextlib.suppress(InvalidManifest):
-        artifacts += [read_spec(ArtifactSpec, genesis.state)] if genesis.state else []
+    if genesis.state:
+        with contextlib.suppress(InvalidManifest):
+            artifacts.append(read_spec(ArtifactSpec, genesis.state))
     return artifacts
 
 

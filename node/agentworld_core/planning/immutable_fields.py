@@ -34,11 +34,8 @@ def check_change(
     violations = []
     for path, immutable in marked_fields(type(old.spec), Immutable):
         if path in new_values:
-            remedy = (
-                f"leave {old_values[path]}, or {immutable.remedy}"
-                if old_values[path]
-                else f"remove it, or {immutable.remedy}"
-            )
+            revert = f"leave {old_values[path]}" if old_values[path] else "remove it"
+            remedy = f"{revert}, or {immutable.remedy}"
             violations.append(InvalidField(immutable.reason, field=path, value=new_values[path] or None, remedy=remedy))
     for path in ("spec.validators.template.storage.size", "spec.storage.size"):
         if path in new_values and (parse_quantity(new_values[path]) or 0) < (parse_quantity(old_values[path]) or 0):
@@ -100,11 +97,12 @@ def ineffective_fields(resource: Resource) -> list[str]:
     if not isinstance(resource, World):
         return []
     configured = changed_fields(resource.spec)
-    # The key backup is stored in the bucket, so recipients have no effect without one.
-    paths = ["spec.backup"] if resource.spec.backup.recipients and resource.spec.storage.object_store is None else []
-    paths += [path for path in _JOINTLY_DECIDED_FIELDS if path in configured and resource.spec.join is not None]
-    return paths + [
-        unused_path
-        for unused_path, _ in marked_fields(WorldSpec, Unused)
-        if any(path.startswith(unused_path) for path in configured)
-    ]
+    paths = []
+    if resource.spec.backup.recipients and resource.spec.storage.object_store is None:
+        paths.append("spec.backup")  # The key backup is stored in the bucket, so it needs one.
+    if resource.spec.join is not None:
+        paths += [path for path in _JOINTLY_DECIDED_FIELDS if path in configured]
+    for unused_path, _ in marked_fields(WorldSpec, Unused):
+        if any(path.startswith(unused_path) for path in configured):
+            paths.append(unused_path)
+    return paths

@@ -129,11 +129,11 @@ def plan_membership(inputs: MembershipInputs) -> MembershipPlan:
     ordinary_steps = [rotation.step for name, rotation in rotations.items() if name not in urgent]
     if is_shared(inputs.current):
         # A member change needs the approval of other parties, which may take days, so it must not block rotations.
-        publish, members = _select_change_as_party(inputs, _first_change([*urgent_steps, *ordinary_steps]), members)
+        first_change = _first_change([*urgent_steps, *ordinary_steps])
+        publish, members = _select_change_as_party(inputs, first_change, members)
     else:
-        publish, members = _select_change_as_owner(
-            inputs, _first_change([*urgent_steps, members, *ordinary_steps]), members
-        )
+        first_change = _first_change([*urgent_steps, members, *ordinary_steps])
+        publish, members = _select_change_as_owner(inputs, first_change, members)
     steps = [(name, rotation.step) for name, rotation in rotations.items()]
     return MembershipPlan(
         keys_to_create=tuple((name, step.generation) for name, step in steps if isinstance(step, MakeKey)),
@@ -163,7 +163,8 @@ def _select_change_as_owner(
     ``publish`` is the change that a rotation or a member change needs. If there is none, changed settings are
     published, or else revocations that no directory lists yet.
     """
-    fault_model_blocker, upgrade_blocker = _fault_model_blocker(inputs), _protocol_upgrade_blocker(inputs)
+    fault_model_blocker = _fault_model_blocker(inputs)
+    upgrade_blocker = _protocol_upgrade_blocker(inputs)
     if publish is not None:
         keys, threshold = _next_governance(inputs, publish.governance)
         publish = dataclasses.replace(publish, governance=keys, governance_threshold=threshold)
@@ -172,7 +173,10 @@ def _select_change_as_owner(
             inputs, keep_fault_model=fault_model_blocker is not None, keep_protocol_version=upgrade_blocker is not None
         )
         publish = publish or _unlisted_revocations(inputs)
-    return publish, (fault_model_blocker or upgrade_blocker or members) if isinstance(members, Done) else members
+    if isinstance(members, Done):
+        # No member change is in progress, so report a blocked change of the settings in its place.
+        return publish, fault_model_blocker or upgrade_blocker or members
+    return publish, members
 
 
 def _select_change_as_party(
@@ -224,12 +228,9 @@ def remote_member_ids(
     def is_own(member: Member) -> bool:
         if topology.party or party_of(member):
             return party_of(member) == topology.party
-        is_named = party_of_id(member.member_id) == topology.world.name or find_member(
-            genesis_directory, member.member_id
-        )
-        return bool(is_named) or any(
-            name in held_ids for name in (member.peer_id, *(key.key_id for key in member.keys))
-        )
+        if party_of_id(member.member_id) == topology.world.name or find_member(genesis_directory, member.member_id):
+            return True
+        return member.peer_id in held_ids or any(key.key_id in held_ids for key in member.keys)
 
     return [member.member_id for member in current.members if not is_own(member)]
 
@@ -298,10 +299,13 @@ def _plan_member_step(inputs: MembershipInputs, rotations: Mapping[str, Rotation
     for node in [node for node in inputs.topology.members if node.node_id not in inputs.remote_members]:
         existing = find_member(inputs.current, node.node_id)
         ring, peer_id = inputs.rings.get(node.key), inputs.peer_ids.get(node.node_id)
-        signing_key = None if ring is None else ring.active or ring.newest
+        signing_key = None
+        if ring is not None:
+            signing_key = ring.active or ring.newest
         if signing_key is not None and peer_id is not None:
             member = build_member(node, peer_id, existing.keys if existing else (signing_key,))
-            member = with_party_labels(member, governance=governance, address=node.address) if governance else member
+            if governance:
+                member = with_party_labels(member, governance=governance, address=node.address)
             report = inputs.reports.get(node.node_id)
             # A new member must join with the key that it will keep signing with, so a key change has to finish first.
             ready = existing is not None or not isinstance(rotations[node.key].step, MakeKey | SwitchSigning)
@@ -330,8 +334,10 @@ def _plan_key_rotation(inputs: MembershipInputs, key: MembershipKey) -> Rotation
     """Plan the next rotation step of one MembershipKey."""
     ring = inputs.rings[key.name]
     node = node_of_key(inputs.topology, key.name)
-    member_id = None if key.spec.purpose == "Governance" else node.node_id if node is not None else ""
-    if member_id is None and is_shared(inputs.current) and not _is_admitted(inputs):
+    member_id: str | None = None
+    if key.spec.purpose != "Governance":
+        member_id = node.node_id if node is not None else ""
+    elif is_shared(inputs.current) and not _is_admitted(inputs):
         # No member has this id, so the governance key waits like the key of a validator that has not joined yet.
         member_id = f"party {inputs.topology.party}"
     rotation_inputs = RotationInputs(
@@ -401,9 +407,9 @@ def _settings_change(
     would change.
     """
     current = inputs.current
-    protocol_version = (
-        current.rules if keep_protocol_version else max(current.rules, inputs.topology.world.spec.governance.rules or 0)
-    )
+    protocol_version = current.rules
+    if not keep_protocol_version:
+        protocol_version = max(current.rules, inputs.topology.world.spec.governance.rules or 0)
     keys, threshold = _next_governance(inputs, None)
     fault_model = current.fault_model if keep_fault_model else inputs.topology.world.spec.consensus.fault_model
     current_settings = (len(current.governance), current.governance_threshold, current.fault_model, current.rules)
@@ -434,7 +440,8 @@ def _next_governance(inputs: MembershipInputs, trusted: Iterable[KeyEntry] | Non
     usable_by_ring = [[item.key_id for item in ring.generations if item.key_id in usable] for ring in rings]
     superseded = [key_id for key_ids in usable_by_ring for key_id in key_ids[:-1]]
     remaining = tuple(key for key in trusted if key.key_id not in superseded)
-    if len(rings) < len(names) or len([key_ids for key_ids in usable_by_ring if key_ids]) < spec.threshold:
+    signer_count = len([key_ids for key_ids in usable_by_ring if key_ids])
+    if len(rings) < len(names) or signer_count < spec.threshold:
         # Not enough of the listed keys are trusted yet. Their rotations add them, and until then the old keys and the
         # old threshold must stay.
         return remaining, inputs.current.governance_threshold
@@ -477,7 +484,9 @@ def wanted_generation(
         return max(newest.generation + 1, spec.generation)
     due_ms = next_rotation_ms(spec, ring, now_ms=now_ms)
     is_due = due_ms is not None and now_ms >= due_ms
-    return newest.generation + 1 if is_due or newest.key_id in replace_first else newest.generation
+    if is_due or newest.key_id in replace_first:
+        return newest.generation + 1
+    return newest.generation
 
 
 def next_rotation_ms(spec: MembershipKeySpec, ring: KeyRing, *, now_ms: int) -> int | None:
@@ -495,7 +504,9 @@ def next_rotation_ms(spec: MembershipKeySpec, ring: KeyRing, *, now_ms: int) -> 
     if rotation.window is None:
         return due_ms
     opens_ms = rotation.window.next_open_ms(max(due_ms, now_ms))
-    return due_ms if opens_ms == now_ms else opens_ms
+    if opens_ms == now_ms:
+        return due_ms  # The rotation is due, and the window is open.
+    return opens_ms
 
 
 # Revocation requests.
@@ -561,7 +572,7 @@ def plan_revocations(
     revoked = {*already_revoked, *listed}
     trusted, governance_ids = trusted_key_ids(directory), {key.key_id for key in directory.governance}
     world_key_ids = trusted.union(own_key_ids)
-    capacity = MAX_REVOKED - len(listed | revoked & world_key_ids)
+    capacity = MAX_REVOKED - len(listed | (revoked & world_key_ids))
     requests = [
         RevocationRequest(key.name, entry, key.metadata.annotations.get(FORCE_REVOKE) == "true")
         for key in keys
@@ -577,8 +588,9 @@ def plan_revocations(
         key_id = request.entry.key_id
         if key_id in revoked or key_id not in world_key_ids:
             continue
-        skips_governance_check = request.forced or key_id not in governance_ids or is_shared(directory)
-        problem = "" if skips_governance_check else _explain_governance_loss(directory, key_id, revoked)
+        problem = ""
+        if not request.forced and key_id in governance_ids and not is_shared(directory):
+            problem = _explain_governance_loss(directory, key_id, revoked)
         if len(sign) >= capacity:
             refused[key_id] = f"{MAX_REVOKED} keys are revoked, and no directory holds more; {_ROTATE_INSTEAD}"
         elif problem:

@@ -81,8 +81,10 @@ def rollout_hold(strategy: UpdateStrategySpec, *, now_ms: int) -> RolloutStep | 
             held=True, wait_reason="spec.updateStrategy.pause is set; they are replaced once it is false"
         )
     window = strategy.window
-    opens_ms = now_ms if window is None else window.next_open_ms(now_ms)
-    if window is None or opens_ms == now_ms:
+    if window is None:
+        return None
+    opens_ms = window.next_open_ms(now_ms)
+    if opens_ms == now_ms:
         return None
     message = f"spec.updateStrategy.window is closed; they are replaced from {window.start} UTC on"
     return RolloutStep(held=True, wait_reason=message, until_ms=opens_ms)
@@ -117,18 +119,37 @@ def next_step(
     for node in nodes:
         if node.problem and not node.outdated:
             return RolloutStep(wait_reason=f"{node.name} {node.problem}")
-    # Unhealthy and non-voting validators go first, because restarting them costs the least. The sequencer goes last, so
-    # that the lease moves only once.
-    candidate, *others = sorted(
-        outdated, key=lambda node: (bool(node.keep_reason), not node.problem, node.votes, node.is_sequencer)
-    )
+    candidate, *others = sorted(outdated, key=_replacement_order)
     if candidate.keep_reason:
         return RolloutStep(wait_reason=f"{candidate.name} {candidate.keep_reason}")
     for node in others:
-        if node.problem and (not candidate.problem or (candidate.votes and not node.votes)):
+        if _blocks_replacement(node, candidate):
             return RolloutStep(wait_reason=f"{node.name} {node.problem}")
-    wait_reason = "" if candidate.problem else followers or _describe_missing_connection(nodes, candidate)
-    return RolloutStep(wait_reason=wait_reason) if wait_reason else RolloutStep(replace=candidate.name)
+    # Only a healthy candidate also waits for the followers and for missing connections.
+    if not candidate.problem:
+        wait_reason = followers or _describe_missing_connection(nodes, candidate)
+        if wait_reason:
+            return RolloutStep(wait_reason=wait_reason)
+    return RolloutStep(replace=candidate.name)
+
+
+def _replacement_order(node: RolloutNode) -> tuple[bool, bool, bool, bool]:
+    """Return the sort key that decides which outdated validator is replaced first.
+
+    Validators whose pods must be kept come after all others. Unhealthy and non-voting validators go first, because
+    restarting them costs the least. The sequencer goes last, so that the lease moves only once.
+    """
+    is_healthy = not node.problem
+    return bool(node.keep_reason), is_healthy, node.votes, node.is_sequencer
+
+
+def _blocks_replacement(node: RolloutNode, candidate: RolloutNode) -> bool:
+    """Return whether ``candidate`` must not be replaced because another validator, ``node``, is in a worse state."""
+    if not node.problem:
+        return False
+    if not candidate.problem:
+        return True
+    return candidate.votes and not node.votes
 
 
 def wait_for_other_parties(

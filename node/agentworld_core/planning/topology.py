@@ -161,7 +161,8 @@ def plan_world(world: World, validators: Iterable[Validator], keys: Iterable[Mem
     names = [validator.name for validator in all_validators]
     for kind, roles in FOLLOWERS.items():
         # Skip the names that Validators use. An earlier release allowed a Validator to have a follower's name.
-        free_names = (name for name in (f"{world.name}-{kind}-{n}" for n in itertools.count()) if name not in names)
+        numbered_names = (f"{world.name}-{kind}-{number}" for number in itertools.count())
+        free_names = (name for name in numbered_names if name not in names)
         replicas = itertools.islice(free_names, follower_spec(world, kind).replicas)
         nodes += [NodePlan(name=name, node_id=name, kind=kind, roles=roles) for name in replicas]
     voters = [node for node in nodes if node.votes and not node.leaving]
@@ -217,7 +218,15 @@ def build_node_config(topology: Topology, node: NodePlan) -> NodeConfig:
 
     The caller adds the parts that depend on where the node runs: paths, ports, peers and the location of the lease.
     """
-    spec, rate = topology.world.spec, topology.world.spec.gateway.rate_limit
+    spec = topology.world.spec
+    max_per_source = spec.mempool.max_per_source
+    if max_per_source is None:
+        max_per_source = default_max_per_source(spec.mempool.max_actions)
+    # Validators get the rate limit too, because only the network setup can keep clients from reaching them directly.
+    rate_per_second = burst = 0
+    if rate_limit := spec.gateway.rate_limit:
+        rate_per_second = rate_limit.requests_per_second
+        burst = rate_limit.burst or rate_per_second
     return NodeConfig(
         world_id=spec.world_id,
         node_id=node.node_id,
@@ -229,16 +238,13 @@ def build_node_config(topology: Topology, node: NodePlan) -> NodeConfig:
         ),
         mempool_max_actions=spec.mempool.max_actions,
         mempool_max_per_actor=spec.mempool.max_per_actor,
-        mempool_max_per_source=default_max_per_source(spec.mempool.max_actions)
-        if spec.mempool.max_per_source is None
-        else spec.mempool.max_per_source,
+        mempool_max_per_source=max_per_source,
         mempool_expiry_ms=spec.mempool.expiry_ms,
         verification_workers=spec.mempool.verification_workers,
         retain_snapshots=spec.storage.retain_snapshots,
         max_blob_bytes=spec.storage.max_blob_bytes,
-        # Validators get the limit too, because only the network setup can keep clients from reaching them directly.
-        rate_limit_per_second=rate.requests_per_second if rate else 0,
-        rate_limit_burst=rate.burst or rate.requests_per_second if rate else 0,
+        rate_limit_per_second=rate_per_second,
+        rate_limit_burst=burst,
     )
 
 
@@ -324,7 +330,8 @@ def _collect_keys(
     another MembershipKey has its name.
     """
     existing = {key.name: key for key in candidates if key.spec.world == world.name}
-    keys, key_names = dict(existing), {}
+    keys = dict(existing)
+    key_names = {}
     if not world.spec.governance.keys:
         name = governance_key_names(world)[0]
         keys.setdefault(name, _implied_key(world, name, validator=""))
@@ -334,7 +341,8 @@ def _collect_keys(
             keys[validator.name] = _implied_key(world, validator.name, validator=validator.name)
             matching = [validator.name]
         user_created = [name for name in matching if keys[name].metadata.labels.get(IMPLIED_LABEL) != "true"]
-        key_names[validator.name] = (user_created or matching or [""])[0]
+        preferred = user_created or matching
+        key_names[validator.name] = preferred[0] if preferred else ""
     implied = [key for name, key in keys.items() if name not in existing]
     return sorted(keys.values(), key=lambda item: _natural_sort_key(item.name)), implied, key_names
 
@@ -393,14 +401,15 @@ def _validator_node(world: World, validator: Validator, key_names: dict[str, str
     # which rejects that role. Other node roles stay even if they have no effect, because dropping them would make every
     # existing pod that has one look outdated.
     roles = [role for role in validator.spec.roles if role in ROLES and not (votes and role == "executor")]
+    if votes:
+        roles.append("sequencer")  # Every voting validator may become the sequencer.
     join_addresses = world.spec.join.addresses if world.spec.join else ()
     addresses = {f"{world.name}-{number}": address for number, address in enumerate(join_addresses)}
     return NodePlan(
         name=validator.name,
         node_id=validator.spec.validator_id,
         kind="validator",
-        # Every voting validator may become the sequencer.
-        roles=tuple(dict.fromkeys([*roles, "sequencer"] if votes else roles)),
+        roles=tuple(dict.fromkeys(roles)),
         weight=validator.spec.weight,
         key=key_names[validator.name],
         leaving=validator.spec.drain or validator.metadata.deleting or is_surplus(world, validator),
