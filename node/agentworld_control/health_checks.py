@@ -33,7 +33,8 @@ from agentworld_core.planning.immutable_fields import (
     ineffective_fields,
     modules_differ_from_genesis,
 )
-from agentworld_core.planning.membership import FORCE_REMOVE, OLDER_NODES, TOO_MANY_LEAVING
+from agentworld_core.planning.member_changes import TOO_MANY_LEAVING
+from agentworld_core.planning.membership import FORCE_REMOVE, OLDER_NODES
 from agentworld_core.planning.topology import Topology
 from agentworld_core.world.modules.capacity import size_warning
 from agentworld_core.world.modules.state_records import APPROVED, PROPOSED

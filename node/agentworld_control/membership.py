@@ -56,19 +56,21 @@ from agentworld_core.membership.revocation import check_revocation
 from agentworld_core.membership.rotation import NodeReport, RefusedChange, Rotation, Wait
 from agentworld_core.messages import Directory, Genesis, KeyEntry, Revocation, RevokedKey
 from agentworld_core.planning.membership import (
-    FORCE_REVOKE,
-    MAX_REVOCATIONS_PER_RECONCILE,
     MembershipInputs,
     MembershipPlan,
-    RevocationPlan,
     build_next_directory,
     is_valid_successor,
     keys_in_use,
     next_rotation_ms,
     node_of_key,
     plan_membership,
-    plan_revocations,
     remote_member_ids,
+)
+from agentworld_core.planning.revocations import (
+    FORCE_REVOKE,
+    MAX_REVOCATIONS_PER_RECONCILE,
+    RevocationPlan,
+    plan_revocations,
 )
 from agentworld_core.planning.topology import NodePlan, Topology
 from agentworld_core.signing import signed_bytes, valid_signatures

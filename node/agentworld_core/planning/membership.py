@@ -13,21 +13,17 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import field
 
 from agentworld_core.dataclass import dataclass
-from agentworld_core.errors import InvalidField, StateMismatch
-from agentworld_core.manifests.member_specs import MembershipKeySpec, RevokedSpec
+from agentworld_core.errors import InvalidField
+from agentworld_core.manifests.member_specs import MembershipKeySpec
 from agentworld_core.manifests.resources import MembershipKey
 from agentworld_core.membership.directory import (
     DirectoryChanges,
     directory_hash,
     find_member,
-    is_quorum,
     is_shared,
     next_directory,
-    quorum_weight,
-    total_weight,
     trusted_key_ids,
 )
 from agentworld_core.membership.parties import (
@@ -38,7 +34,6 @@ from agentworld_core.membership.parties import (
     party_of_id,
     with_party_labels,
 )
-from agentworld_core.membership.revocation import check_governance_remains
 from agentworld_core.membership.rotation import (
     Done,
     KeyRing,
@@ -54,6 +49,7 @@ from agentworld_core.membership.rotation import (
 )
 from agentworld_core.messages import MAX_REVOKED, Directory, KeyEntry, Member, RevokedKey
 from agentworld_core.planning.genesis import build_member
+from agentworld_core.planning.member_changes import WantedMember, explain_missing_quorum, plan_members
 from agentworld_core.planning.topology import NodePlan, Topology
 
 FORCE_REMOVE = "agentworld.dev/force-remove"
@@ -61,9 +57,6 @@ FORCE_REMOVE = "agentworld.dev/force-remove"
 
 It must be ``true`` on every leaving Validator, or on the World.
 """
-
-TOO_MANY_LEAVING = "TooManyLeaving"
-"""The reason for refusing a removal when the quorum cannot spare a leaving member. ``FORCE_REMOVE`` overrides it."""
 
 OLDER_NODES = "OlderNodes"
 """The reason why a protocol upgrade waits: some validators have not reported that they support the version."""
@@ -466,9 +459,6 @@ def _loses_all_keys(member: Member, key_id: str, revoked_ids: Collection[str]) -
     return any(key.key_id == key_id for key in member.keys) and all(key.key_id in revoked_ids for key in member.keys)
 
 
-# Key generations.
-
-
 def wanted_generation(
     spec: MembershipKeySpec, ring: KeyRing, *, now_ms: int, replace_first: Collection[str] = ()
 ) -> int:
@@ -507,254 +497,3 @@ def next_rotation_ms(spec: MembershipKeySpec, ring: KeyRing, *, now_ms: int) -> 
     if opens_ms == now_ms:
         return due_ms  # The rotation is due, and the window is open.
     return opens_ms
-
-
-# Revocation requests.
-
-FORCE_REVOKE = "agentworld.dev/force-revoke"
-"""The annotation that, set to ``true`` on a MembershipKey, executes its revocations even if the world may halt."""
-
-
-@dataclass(frozen=True)
-class RevocationRequest:
-    """One pending entry of ``spec.revoked``.
-
-    ``key`` names its MembershipKey, and ``forced`` reflects ``FORCE_REVOKE``.
-    """
-
-    key: str
-    entry: RevokedSpec
-    forced: bool
-
-
-@dataclass(frozen=True, kw_only=True)
-class RevocationPlan:
-    """The decision for each pending revocation request.
-
-    - ``sign``: the requests for which a revocation statement should be signed now.
-    - ``replace_first``: the ids of the keys that must be replaced before they are revoked.
-    - ``refused``: the reason and the remedy for each refused request, by key id.
-    - ``unknown``: the ids that match no key of the world. No node trusts them, so there is nothing to sign. If such a
-      key appears later, it is revoked then.
-    """
-
-    sign: tuple[RevocationRequest, ...] = ()
-    replace_first: tuple[str, ...] = ()
-    refused: Mapping[str, str] = field(default_factory=dict)
-    unknown: tuple[str, ...] = ()
-
-
-MAX_REVOCATIONS_PER_RECONCILE = 64
-"""The maximum number of revocations that one reconcile signs, and that are sent to a node together.
-
-Each revocation costs every node a disk write, and the nodes must keep voting in the meantime.
-"""
-
-
-def plan_revocations(
-    keys: Iterable[MembershipKey],
-    directory: Directory,
-    already_revoked: Collection[str],
-    *,
-    own_key_ids: Collection[str] = (),
-    present: Collection[str] = (),
-) -> RevocationPlan:
-    """Decide for each pending entry of ``spec.revoked`` whether to sign it now, defer it or refuse it.
-
-    ``already_revoked`` holds the ids of the keys that have a revocation statement, ``own_key_ids`` the key ids of all
-    MembershipKeys, and ``present`` the ids of the members that can vote now.
-
-    Unless it is forced, a revocation that would leave too few usable governance keys is refused. One that would cost
-    the quorum is deferred until the key has been replaced, because a world without a quorum could not activate the
-    replacement.
-    """
-    listed = {item.key_id for item in directory.revoked}
-    revoked = {*already_revoked, *listed}
-    trusted, governance_ids = trusted_key_ids(directory), {key.key_id for key in directory.governance}
-    world_key_ids = trusted.union(own_key_ids)
-    capacity = MAX_REVOKED - len(listed | (revoked & world_key_ids))
-    requests = [
-        RevocationRequest(key.name, entry, key.metadata.annotations.get(FORCE_REVOKE) == "true")
-        for key in keys
-        for entry in key.spec.revoked
-        if entry.key_id not in revoked
-    ]
-    # Keys that the nodes currently trust are the most urgent.
-    requests.sort(key=lambda request: request.entry.key_id not in trusted)
-    sign: list[RevocationRequest] = []
-    replace_first: list[str] = []
-    refused: dict[str, str] = {}
-    for request in requests:
-        key_id = request.entry.key_id
-        if key_id in revoked or key_id not in world_key_ids:
-            continue
-        problem = ""
-        if not request.forced and key_id in governance_ids and not is_shared(directory):
-            problem = _explain_governance_loss(directory, key_id, revoked)
-        if len(sign) >= capacity:
-            refused[key_id] = f"{MAX_REVOKED} keys are revoked, and no directory holds more; {_ROTATE_INSTEAD}"
-        elif problem:
-            refused[key_id] = problem
-        elif key_id in governance_ids and key_id in own_key_ids and is_shared(directory):
-            replace_first.append(key_id)  # A party needs its current governance key to sign for the next one.
-        elif not request.forced and key_id in trusted and _breaks_quorum(directory, revoked, key_id, present):
-            replace_first.append(key_id)
-        else:
-            sign.append(request)
-            revoked.add(key_id)
-    unknown = dict.fromkeys(request.entry.key_id for request in requests if request.entry.key_id not in world_key_ids)
-    return RevocationPlan(
-        sign=tuple(sign[:MAX_REVOCATIONS_PER_RECONCILE]),
-        replace_first=tuple(replace_first),
-        refused=refused,
-        unknown=tuple(unknown),
-    )
-
-
-_ROTATE_INSTEAD = "raise spec.generation of the MembershipKey instead: when its overlap is over, nothing trusts the key"
-
-
-def _explain_governance_loss(directory: Directory, key_id: str, revoked: Collection[str]) -> str:
-    """Return why revoking ``key_id`` would leave too few governance keys, or an empty string if it would not."""
-    try:
-        check_governance_remains(directory, key_id, revoked_key_ids=revoked)
-    except StateMismatch as error:
-        return f"{error.message}; raise spec.generation of the governance key first"
-    return ""
-
-
-def _breaks_quorum(directory: Directory, revoked: Collection[str], key_id: str, present: Collection[str]) -> bool:
-    """Return whether revoking the key now would leave the ``present`` members without a quorum to replace it.
-
-    Returns False if the members have no quorum even with this key, because waiting would not help then. In a shared
-    world, every revocation of a member's last key is assumed to endanger the quorum.
-    """
-    before, after = _members_with_valid_key(directory, revoked), _members_with_valid_key(directory, {*revoked, key_id})
-    if after == before or explain_missing_quorum(directory, present=before) is not None:
-        return False
-    if is_shared(directory):
-        return True  # Other parties may be revoking their keys at the same time, and a revocation cannot be undone.
-    return explain_missing_quorum(directory, present=[name for name in after if name in present]) is not None
-
-
-def _members_with_valid_key(directory: Directory, revoked: Collection[str]) -> list[str]:
-    """Return the ids of the members that have at least one key that is not revoked."""
-    return [member.member_id for member in directory.members if any(key.key_id not in revoked for key in member.keys)]
-
-
-# Member changes.
-
-
-@dataclass(frozen=True)
-class WantedMember:
-    """A desired member of the directory. ``synced`` is true if its node has caught up with the chain."""
-
-    member: Member
-    synced: bool
-
-
-def plan_members(
-    wanted: Sequence[WantedMember],
-    current: Directory,
-    pending: Directory | None,
-    *,
-    revoked: Sequence[RevokedKey] = (),
-    force: bool = False,
-    present: Collection[str] = (),
-) -> Step:
-    """Return the next step toward the ``wanted`` members: a directory change, a wait, a refusal, or ``Done``.
-
-    ``current`` is the active directory, and ``pending`` is one that is submitted or committed but not active yet.
-    ``revoked`` holds all known revocations, and ``present`` the ids of the nodes that are in sync. ``force`` skips the
-    quorum safety checks. The keys of existing members are not changed here, since key rotation does that.
-    """
-    by_id = {item.member.member_id: item.member for item in wanted}
-    unwanted = tuple(member.member_id for member in current.members if member.member_id not in by_id)
-    if not wanted:
-        message = "a world keeps at least one member; to stop it, set spec.hibernated"
-        return RefusedChange("LastMember", message, unwanted)
-    leaving = unwanted if force else _next_to_leave(current, unwanted, present)
-    if unwanted and not leaving:
-        return RefusedChange(TOO_MANY_LEAVING, explain_too_many_leaving(current, unwanted) or "", unwanted)
-    newcomers = [item for item in wanted if find_member(current, item.member.member_id) is None]
-    joining = [item.member for item in newcomers if item.synced]
-    staying = [
-        _update_member(member, by_id.get(member.member_id, member))
-        for member in current.members
-        if member.member_id not in leaving
-    ]
-    if not staying and not joining:
-        return Wait("JoiningToSync", tuple(item.member.member_id for item in newcomers))
-    members = tuple(sorted((*staying, *joining), key=lambda member: member.member_id))
-    if members == tuple(sorted(current.members, key=lambda member: member.member_id)):
-        syncing = tuple(item.member.member_id for item in newcomers)
-        return Wait("JoiningToSync", syncing) if syncing else Done()
-    if pending is not None:
-        return Wait("DirectoryPending")
-    changed = dataclasses.replace(current, members=members)
-    reweighted = tuple(item.member_id for item in current.members if _is_weight_changed(item, changed))
-    if (leaving or reweighted) and not force:
-        voters = [item.member.member_id for item in wanted if item.synced]
-        voters += [name for name in unwanted if name in present]
-        problem = explain_missing_quorum(changed, present=voters)
-        if problem is not None:
-            verdict = "may not leave" if leaving else "may not have another weight"
-            return RefusedChange("OthersAway", problem, leaving or reweighted, verdict)
-    descriptions = [*(f"add {member.member_id}" for member in joining), *(f"remove {name}" for name in leaving)]
-    return DirectoryChanges(members=members, revoked=tuple(revoked), reason=", ".join(descriptions) or "update members")
-
-
-def explain_missing_quorum(directory: Directory, *, present: Collection[str]) -> str | None:
-    """Return an explanation if the ``present`` members have no quorum in ``directory``, and None otherwise."""
-    if is_quorum(directory, present):
-        return None
-    absent = [member.member_id for member in directory.members if member.member_id not in present]
-    needed, total = quorum_weight(directory), total_weight(directory)
-    are, them = ("is", "it") if len(absent) == 1 else ("are", "them")
-    message = f"weight {needed} of {total} would have to vote then, and {', '.join(absent)} {are} away or behind"
-    return f"{message}; bring {them} back first, or have {them} leave instead"
-
-
-def _update_member(member: Member, wanted: Member) -> Member:
-    """Return ``member`` with the peer id, weight and roles of ``wanted``. Its keys are kept."""
-    return dataclasses.replace(member, peer_id=wanted.peer_id, weight=wanted.weight, roles=wanted.roles)
-
-
-def _next_to_leave(current: Directory, unwanted: Collection[str], present: Collection[str] = ()) -> tuple[str, ...]:
-    """Return the ids of the ``unwanted`` members that can leave together in the next epoch.
-
-    Their total weight does not exceed the weight that the quorum can spare. Members that are not ``present`` are chosen
-    first.
-    """
-    spare_weight = total_weight(current) - quorum_weight(current)
-    weights = {member.member_id: member.weight for member in current.members if member.member_id in unwanted}
-    chosen = []
-    for name in sorted(sorted(weights, reverse=True), key=lambda name: name in present):
-        if weights[name] <= spare_weight:
-            spare_weight -= weights[name]
-            chosen.append(name)
-    return tuple(sorted(chosen))
-
-
-def explain_too_many_leaving(current: Directory, leaving: Collection[str]) -> str | None:
-    """Return an explanation if the ``leaving`` members cannot all be removed safely, and None otherwise.
-
-    They may leave over several epochs, each of which removes only the weight that the quorum can spare.
-    """
-    while leaving:
-        batch = _next_to_leave(current, leaving)
-        if not batch:
-            needed, total = quorum_weight(current), total_weight(current)
-            message = f"a quorum takes weight {needed} of {total} then, and needs each of them"
-            return f"{message}; keep {', '.join(sorted(leaving))}, or force it"
-        current = dataclasses.replace(
-            current, members=tuple(member for member in current.members if member.member_id not in batch)
-        )
-        leaving = [name for name in leaving if name not in batch]
-    return None
-
-
-def _is_weight_changed(member: Member, changed: Directory) -> bool:
-    """Return whether the ``changed`` directory lists the member with a different weight."""
-    updated = find_member(changed, member.member_id)
-    return updated is not None and updated.weight != member.weight

@@ -20,7 +20,8 @@ from agentworld_core.manifests.pod_template import ValidatorTemplate
 from agentworld_core.manifests.resources import MembershipKey, Metadata, Resource, Validator, World
 from agentworld_core.messages import MAX_REVOKED, Directory
 from agentworld_core.planning.immutable_fields import check_change
-from agentworld_core.planning.membership import FORCE_REMOVE, explain_too_many_leaving, is_removal_forced
+from agentworld_core.planning.member_changes import explain_too_many_leaving
+from agentworld_core.planning.membership import FORCE_REMOVE, is_removal_forced
 from agentworld_core.planning.topology import IMPLIED_LABEL, WORLD_LABEL, Topology, plan_world, reserved_name_error
 from agentworld_node.supervisor.manifests import Complaint, LoadedManifest, RefusedManifests
 

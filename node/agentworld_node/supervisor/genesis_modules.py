@@ -17,7 +17,7 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.resources import World
 from agentworld_core.manifests.world_spec import GenesisSpec
 from agentworld_core.messages import GENESIS_LIMIT, GenesisModule
-from agentworld_core.planning.genesis import (
+from agentworld_core.planning.artifacts import (
     ArtifactSource,
     artifacts_of,
     referenced_config_maps,

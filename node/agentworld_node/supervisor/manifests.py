@@ -20,12 +20,7 @@ from agentworld_core.manifests.crd_rules import crd_violations
 from agentworld_core.manifests.fields import InvalidManifest
 from agentworld_core.manifests.resources import GROUP, KINDS, Resource, World, parse_manifest
 from agentworld_core.manifests.world_spec import GenesisSpec
-from agentworld_core.planning.genesis import (
-    ARTIFACT_LABEL,
-    ArtifactSource,
-    referenced_config_maps,
-    references_blobs,
-)
+from agentworld_core.planning.artifacts import ARTIFACT_LABEL, ArtifactSource, referenced_config_maps, references_blobs
 from agentworld_node.util.input_files import STANDARD_INPUT, read_file, source_name
 from agentworld_node.util.yaml_documents import read_documents
 

@@ -37,7 +37,7 @@ from agentworld_core.membership.drafts import Draft
 from agentworld_core.membership.parties import address_warnings, addresses_of
 from agentworld_core.messages import Directory, Genesis, GenesisModule, Member, manifest_of, split_modules
 from agentworld_core.planning.genesis import check_shared_genesis
-from agentworld_core.planning.membership import plan_revocations
+from agentworld_core.planning.revocations import plan_revocations
 from agentworld_core.planning.topology import Topology
 from agentworld_node.supervisor.control_server import ControlServer
 from agentworld_node.supervisor.desired import ApplyResult, DesiredState, Outcome, merge_manifests, unsupported_fields

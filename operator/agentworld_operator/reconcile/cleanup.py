@@ -14,7 +14,8 @@ from agentworld_client.status import CONTINUE_AT
 from agentworld_control import conditions as reasons
 from agentworld_core.membership.directory import find_member
 from agentworld_core.messages import Directory
-from agentworld_core.planning.membership import FORCE_REMOVE, FORCE_REVOKE
+from agentworld_core.planning.membership import FORCE_REMOVE
+from agentworld_core.planning.revocations import FORCE_REVOKE
 from agentworld_core.planning.topology import IMPLIED_LABEL, VALIDATOR_LABEL, Topology, is_surplus
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.plan.keys import KEY_LABEL

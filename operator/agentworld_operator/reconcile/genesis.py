@@ -22,7 +22,7 @@ from agentworld_core.manifests.world_spec import GenesisSpec
 from agentworld_core.membership.directory import check_first_directory, check_threshold
 from agentworld_core.membership.drafts import Draft
 from agentworld_core.messages import Genesis, split_modules
-from agentworld_core.planning.genesis import (
+from agentworld_core.planning.artifacts import (
     ARTIFACT_LABEL,
     ArtifactSource,
     ResolvedModules,

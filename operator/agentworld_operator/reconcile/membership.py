@@ -13,7 +13,7 @@ from agentworld_control.party import build_card
 from agentworld_core.errors import InvalidField
 from agentworld_core.membership.directory import find_member
 from agentworld_core.messages import Directory
-from agentworld_core.planning.membership import explain_missing_quorum
+from agentworld_core.planning.member_changes import explain_missing_quorum
 from agentworld_operator.plan.observation import NodeObservation
 from agentworld_operator.plan.services import services_without_address
 from agentworld_operator.reconcile.backend import key_id_in

@@ -20,7 +20,8 @@ from agentworld_core.errors import InvalidField, StateMismatch
 from agentworld_core.membership.directory import DirectoryChanges
 from agentworld_core.membership.drafts import Draft
 from agentworld_core.membership.rotation import Done, RefusedChange
-from agentworld_core.planning.membership import MembershipPlan, RevocationPlan
+from agentworld_core.planning.membership import MembershipPlan
+from agentworld_core.planning.revocations import RevocationPlan
 from agentworld_core.planning.topology import plan_world
 from tests.unit.core.manifests.samples import validator, world
 from tests.unit.core.membership.worlds import signer, statement, successor

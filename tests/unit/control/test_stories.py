@@ -25,7 +25,8 @@ from agentworld_core.membership.directory import (
     next_directory,
 )
 from agentworld_core.messages import Revocation
-from agentworld_core.planning.membership import FORCE_REMOVE, FORCE_REVOKE
+from agentworld_core.planning.membership import FORCE_REMOVE
+from agentworld_core.planning.revocations import FORCE_REVOKE
 from agentworld_core.signing import Ed25519Signer, add_signature
 from agentworld_node.supervisor import reconciler
 from tests.effort import few_of

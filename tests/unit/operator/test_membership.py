@@ -15,7 +15,8 @@ from agentworld_client.status import MemberRevocations, Reconciliation
 from agentworld_core.codec import encode
 from agentworld_core.ids import peer_id_of
 from agentworld_core.messages import Revocation
-from agentworld_core.planning.membership import FORCE_REMOVE, FORCE_REVOKE
+from agentworld_core.planning.membership import FORCE_REMOVE
+from agentworld_core.planning.revocations import FORCE_REVOKE
 from agentworld_core.signing import Ed25519Signer
 from tests.effort import few_of
 from tests.unit.core.ledger.every_field import sample

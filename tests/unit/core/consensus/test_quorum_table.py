@@ -23,7 +23,7 @@ from agentworld_core.membership.directory import (
 )
 from agentworld_core.membership.rotation import RefusedChange
 from agentworld_core.messages import PRECOMMIT, PREVOTE, Directory
-from agentworld_core.planning.membership import WantedMember, plan_members
+from agentworld_core.planning.member_changes import WantedMember, plan_members
 from tests.unit.core.consensus.bench import Bench, R, only, proposal, vote
 from tests.unit.core.membership.worlds import first_directory, member, signed, successor, with_member, without_member
 

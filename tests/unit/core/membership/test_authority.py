@@ -17,7 +17,7 @@ from agentworld_core.membership.directory import (
 from agentworld_core.membership.revocation import check_revocation
 from agentworld_core.membership.rotation import Done, Wait
 from agentworld_core.messages import Directory
-from agentworld_core.planning.membership import WantedMember, plan_members
+from agentworld_core.planning.member_changes import WantedMember, plan_members
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.membership.worlds import (
     first_directory,

@@ -5,7 +5,7 @@ import dataclasses
 from agentworld_core.membership.directory import DirectoryChanges, check_next_directory, next_directory
 from agentworld_core.membership.rotation import Done, RefusedChange, Step, Wait
 from agentworld_core.messages import Directory, Member
-from agentworld_core.planning.membership import WantedMember, plan_members
+from agentworld_core.planning.member_changes import WantedMember, plan_members
 from tests.unit.core.membership.worlds import first_directory, member, signed, with_member
 
 FOUR = first_directory({"a": 1, "b": 1, "c": 1, "d": 1})

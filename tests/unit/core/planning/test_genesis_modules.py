@@ -13,14 +13,14 @@ from agentworld_core.ledger.fork_state import export_fork_state
 from agentworld_core.manifests.fields import InvalidManifest
 from agentworld_core.manifests.world_spec import GenesisSpec
 from agentworld_core.messages import genesis_module, pieces_of
-from agentworld_core.planning.genesis import (
+from agentworld_core.planning.artifacts import (
     ArtifactSource,
     ResolvedModules,
-    build_genesis,
     referenced_config_maps,
     references_blobs,
     resolve_modules,
 )
+from agentworld_core.planning.genesis import build_genesis
 from agentworld_core.planning.immutable_fields import modules_differ_from_genesis
 from agentworld_core.planning.topology import plan_world
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION

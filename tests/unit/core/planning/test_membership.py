@@ -21,19 +21,21 @@ from agentworld_core.membership.rotation import Done, NodeReport, RefusedChange,
 from agentworld_core.messages import MAX_REVOKED, Directory, RevokedKey
 from agentworld_core.planning.membership import (
     FORCE_REMOVE,
-    FORCE_REVOKE,
-    MAX_REVOCATIONS_PER_RECONCILE,
     KeyRing,
     MembershipInputs,
-    RevocationPlan,
     build_next_directory,
     is_valid_successor,
     keys_in_use,
     next_rotation_ms,
     node_of_key,
     plan_membership,
-    plan_revocations,
     wanted_generation,
+)
+from agentworld_core.planning.revocations import (
+    FORCE_REVOKE,
+    MAX_REVOCATIONS_PER_RECONCILE,
+    RevocationPlan,
+    plan_revocations,
 )
 from agentworld_core.planning.topology import Topology, plan_world
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION

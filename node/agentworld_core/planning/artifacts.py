@@ -1,0 +1,238 @@
+"""Resolve the artifacts that ``spec.genesis`` refers to: the modules, and the initial state of a fork.
+
+The operator and the local supervisor collect *sources* and pass them to ``resolve_modules``. A source is a ConfigMap
+or, on one machine, a directory that stands in for one. An artifact is identified by a source and a key in it, or by its
+content id. A module's manifest is stored next to its code: for the key ``counter.wasm``, under ``counter.json`` or,
+failing that, under ``manifest.json``.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable, Mapping, Sequence
+
+from agentworld_core.codec import decode
+from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import AgentWorldError, InvalidField
+from agentworld_core.hashing import content_id
+from agentworld_core.ledger.fork_state import FirstState, import_fork_state
+from agentworld_core.manifests.fields import InvalidManifest, read_spec
+from agentworld_core.manifests.world_spec import ArtifactSpec, GenesisSpec, ModuleSpec
+from agentworld_core.messages import (
+    GENESIS_LIMIT,
+    GenesisModule,
+    genesis_module,
+    pieces_of,
+)
+from agentworld_core.world.modules.genesis_modules import check_module, check_size
+from agentworld_core.world.modules.manifest import parse_manifest
+from agentworld_core.world.modules.parsing import read_json
+from agentworld_core.world.modules.sandbox import Sandbox
+from agentworld_core.world.tree import Tree
+
+ARTIFACT_LABEL = "agentworld.dev/artifact"
+"""The label that is set to ``true`` on the ConfigMaps that are searched for ``blob`` artifacts."""
+
+MANIFEST_KEY = "manifest.json"
+MAX_MANIFEST_BYTES = 64 * 1024
+_MODULES_FIELD = "spec.genesis.modules"
+_STATE_FIELD = "spec.genesis.state"
+
+
+@dataclass(frozen=True)
+class ArtifactSource:
+    """A set of named files in which artifacts are looked up: a ConfigMap, or a local directory that stands in for one.
+
+    ``description`` identifies the source in error messages, such as ``ConfigMap counter``.
+    """
+
+    description: str
+    files: Mapping[str, bytes]
+
+
+@dataclass(frozen=True)
+class ResolvedModules:
+    """The result of ``resolve_modules``.
+
+    ``modules`` holds the genesis entries: the modules sorted by id, followed by the chunks of a fork's initial state.
+    It is incomplete if there are ``problems``.
+    """
+
+    modules: tuple[GenesisModule, ...] = ()
+    problems: tuple[InvalidField, ...] = ()
+
+
+def referenced_config_maps(genesis: GenesisSpec) -> tuple[str, ...]:
+    """Return the names of the ConfigMaps that the genesis spec refers to, without duplicates."""
+    references = [artifact.config_map_key_ref for artifact in artifacts_of(genesis)]
+    return tuple(dict.fromkeys(reference.name for reference in references if reference))
+
+
+def references_blobs(genesis: GenesisSpec) -> bool:
+    """Return whether the genesis spec refers to a module or to the initial state by content id only."""
+    return any(artifact.blob for artifact in artifacts_of(genesis))
+
+
+def artifacts_of(genesis: GenesisSpec) -> list[ArtifactSpec]:
+    """Return the artifact references of the modules and of the initial state. An invalid state reference is skipped."""
+    artifacts = [item.artifact for item in genesis.modules]
+    if genesis.state:
+        with contextlib.suppress(InvalidManifest):
+            artifacts.append(read_spec(ArtifactSpec, genesis.state))
+    return artifacts
+
+
+def resolve_modules(
+    genesis: GenesisSpec,
+    *,
+    config_maps: Mapping[str, ArtifactSource],
+    other_sources: Iterable[ArtifactSource] = (),
+    sandbox: Sandbox | None = None,
+) -> ResolvedModules:
+    """Load and validate the modules and the initial state that the genesis spec refers to.
+
+    ConfigMap references are looked up in ``config_maps`` by name. Content ids are searched for in ``config_maps`` and
+    in ``other_sources``. Each module gets the checks that a running world would apply, and its code is validated too if
+    a ``sandbox`` is given. Errors are collected in the result instead of being raised.
+    """
+    sources = [*config_maps.values(), *other_sources]
+    loaded: list[tuple[str, GenesisModule]] = []
+    problems: list[InvalidField] = []
+    state, inherited = b"", None
+    try:
+        state, inherited = _load_initial_state(genesis, config_maps, sources)
+    except InvalidField as error:
+        problems.append(error)
+    for index, spec in enumerate(genesis.modules):
+        try:
+            module = _load_module(spec, f"{_MODULES_FIELD}[{index}]", config_maps, sources)
+            check_module(module, f"{_MODULES_FIELD}[{index}] ({spec.module_id})", inherited=inherited, sandbox=sandbox)
+        except InvalidField as error:
+            problems.append(error)
+            continue
+        loaded.append((spec.module_id, module))
+    modules = tuple([module for _, module in sorted(loaded, key=lambda item: item[0])])
+    if not problems:
+        try:
+            check_size(modules, _MODULES_FIELD)
+        except InvalidField as error:
+            problems.append(error)
+    return ResolvedModules((*modules, *pieces_of(state)), tuple(problems))
+
+
+def _load_initial_state(
+    genesis: GenesisSpec, config_maps: Mapping[str, ArtifactSource], sources: Sequence[ArtifactSource]
+) -> tuple[bytes, Tree | None]:
+    """Return a fork's encoded initial state and the state tree that it inherits, or ``(b"", None)`` without a state.
+
+    Raises InvalidField if the file is missing or invalid.
+    """
+    if not genesis.state:
+        return b"", None
+    source, key = _locate_artifact(read_spec(ArtifactSpec, genesis.state), _STATE_FIELD, config_maps, sources)
+    try:
+        return source.files[key], import_fork_state(decode(FirstState, source.files[key], limit=GENESIS_LIMIT))
+    except AgentWorldError as error:
+        raise InvalidField(
+            f"holds no state that a world can begin with: {error}",
+            field=f"{_STATE_FIELD}: {source.description}, {key}",
+            remedy="give the file that `agentworld fork` has made",
+        ) from error
+
+
+def _load_module(
+    spec: ModuleSpec, field: str, config_maps: Mapping[str, ArtifactSource], sources: Sequence[ArtifactSource]
+) -> GenesisModule:
+    """Load the code and the manifest of one module, and raise InvalidField unless they match each other and ``spec``.
+
+    ``field`` is the path of ``spec`` in the World, for error messages.
+    """
+    source, key = _locate_artifact(spec.artifact, f"{field}.artifact", config_maps, sources)
+    manifest_key = _find_manifest_key(source, key, f"{field}.artifact")
+    code, manifest_field = source.files[key], f"{field}.artifact: {source.description}, {manifest_key}"
+    check_size([GenesisModule(b"", code)], f"{field}.artifact: {source.description}, {key}")
+    if len(source.files[manifest_key]) > MAX_MANIFEST_BYTES:
+        raise InvalidField(f"has more than {MAX_MANIFEST_BYTES} bytes: no manifest is that large", field=manifest_field)
+    document = read_json(source.files[manifest_key], manifest_field)
+    if not isinstance(document, dict):
+        raise InvalidField("must be a map", field=manifest_field, value=type(document).__name__)
+    document = {"wasm_hash": content_id(code), **document}
+    manifest = parse_manifest(document, manifest_field)
+    for path, expected, actual in (
+        ("moduleId", spec.module_id, manifest.module_id),
+        ("version", spec.version, manifest.version),
+    ):
+        if expected != actual:
+            message = f"is not what the manifest says ({source.description}, {manifest_key}): {actual}"
+            raise InvalidField(
+                message, field=f"{field}.{path}", value=expected, remedy=f"write {actual}, or mend the manifest"
+            )
+    if manifest.wasm_hash != content_id(code):
+        raise InvalidField(
+            f"is not the code in {key}, which has {content_id(code)}",
+            field=f"{manifest_field}: wasm_hash",
+            value=manifest.wasm_hash,
+            remedy="give the code that the manifest names, or leave wasm_hash out",
+        )
+    return genesis_module(document, code)
+
+
+def _locate_artifact(
+    artifact: ArtifactSpec, field: str, config_maps: Mapping[str, ArtifactSource], sources: Sequence[ArtifactSource]
+) -> tuple[ArtifactSource, str]:
+    """Return the source that holds an artifact and the artifact's key in it, or raise InvalidField if there is none."""
+    reference = artifact.config_map_key_ref
+    if reference is None:
+        return _find_blob(artifact.blob, f"{field}.blob", sources)
+    name, key = reference.name, reference.key
+    source = config_maps.get(name)
+    if source is None:
+        files = [key] if field == _STATE_FIELD else [key, MANIFEST_KEY]
+        raise InvalidField(
+            "there is no such ConfigMap",
+            field=f"{field}.configMapKeyRef.name",
+            value=name,
+            remedy=f"make it: kubectl create configmap {name} {' '.join(f'--from-file={file}' for file in files)}"
+            f" (on one machine a folder {name} beside the World's manifest will do)",
+        )
+    if key not in source.files:
+        keys = ", ".join(sorted(source.files)[:8]) or "nothing"
+        raise InvalidField(
+            f"is not in {source.description}, which holds {keys}",
+            field=f"{field}.configMapKeyRef.key",
+            value=key,
+            remedy="name the key that holds the code, or add it",
+        )
+    return source, key
+
+
+def _find_blob(blob: str, field: str, sources: Sequence[ArtifactSource]) -> tuple[ArtifactSource, str]:
+    """Return the source and the key of the first file with the content id ``blob``, or raise InvalidField."""
+    for source in sources:
+        for key, data in source.files.items():
+            if content_id(data) == blob:
+                return source, key
+    raise InvalidField(
+        f"nothing has this content id in {len(sources)} places that were searched",
+        field=field,
+        value=blob,
+        remedy=f"label the ConfigMap that holds the code {ARTIFACT_LABEL}=true (on one machine put the file beside the"
+        " World's manifest), or name it by configMapKeyRef",
+    )
+
+
+def _find_manifest_key(source: ArtifactSource, key: str, field: str) -> str:
+    """Return the key of the manifest for the code under ``key``: ``<name>.json``, or else ``manifest.json``.
+
+    Raises InvalidField if the source has neither.
+    """
+    specific_key = f"{key.removesuffix('.wasm')}.json"
+    for name in (specific_key, MANIFEST_KEY):
+        if name in source.files and name != key:
+            return name
+    raise InvalidField(
+        f"has no manifest beside it in {source.description}",
+        field=field,
+        value=key,
+        remedy=f"add the module's manifest as {MANIFEST_KEY} or {specific_key}",
+    )
