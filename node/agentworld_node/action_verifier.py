@@ -40,7 +40,7 @@ CACHED_COMMITTED_ACTIONS = 4096
 MAX_DEFAULT_WORKERS = 8
 """The cap on the default number of threads. A pod sees all cores of its machine, regardless of its CPU limit."""
 _MIN_ACTIONS_PER_THREAD = 8
-"""A smaller share of actions does not justify another thread."""
+"""The fewest actions that justify the use of another verification thread."""
 _SIGNATURE_BATCH_SIZE = 32
 """The number of actions that one call of the Rust extension verifies, which takes about 2 ms."""
 _MAX_SAFE_INTEGER = 2**53 - 1

@@ -19,7 +19,7 @@ from agentworld_node.config_files import WatchedFile, read_json
 from agentworld_node.util.aio import sleep_aligned
 
 TIME_FILE = "time.json"
-"""The file is next to the node's peers file. If it does not exist, as on Kubernetes, time control is disabled."""
+"""The time control file, next to the peers file. If it does not exist, as on Kubernetes, time control is disabled."""
 PAUSED_POLL_SECONDS = 0.05
 PAUSED_TIMEOUT_SECONDS = 5.0
 """How long a submission waits in a paused world before it is refused. This is well below client and proxy timeouts."""
