@@ -1,1 +1,1 @@
-"""Network of a node: a port, its adapter on TLS streams, and libp2p as a guest of that."""
+"""Peer-to-peer networking: the Network interface, its TLS implementation, and an optional libp2p adapter."""

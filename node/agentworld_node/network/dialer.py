@@ -1,4 +1,4 @@
-"""Dialer: keeps a connection with every listed peer, with backoff."""
+"""Keep a connection open to every listed peer, redialing with exponential backoff and jitter."""
 
 from __future__ import annotations
 
@@ -22,11 +22,13 @@ logger = logging.getLogger(__name__)
 
 _FIRST_DELAY = 0.2
 _MOST_DELAY = 5.0
-_STABLE_SECONDS = 5.0  # a connection that lasted this long ends the waiting for earlier failures
-_HEAD_START = 0.5  # the larger peer id lets the smaller dial first, so that they seldom dial each other at once
+_STABLE_SECONDS = 5.0  # a connection that lasts this long resets the backoff
+# The node with the larger peer id delays its dials by this long, so that two nodes rarely dial each other at once.
+_HEAD_START = 0.5
 _RESOLVE_SECONDS = 5.0
 _DIAL_SECONDS = 8.0
 _MOST_ADDRESSES = 4
+# Two connections in opposite directions that open within this time count as a simultaneous dial.
 _SIMULTANEOUS_SECONDS = 3.0
 
 Dial = Callable[[str, int, str, str], Awaitable[str]]
@@ -38,15 +40,17 @@ was resolved (empty if the address was an IP address).
 
 
 class _Target:
+    """The dialing state of one listed peer."""
+
     def __init__(self, peer: Peer):
         self.peer = peer
-        self.peer_id = peer.peer_id  # where anybody will do, who has answered last
-        self.unresolved = ""  # the host that no name server could say anything about at the last try
+        self.peer_id = peer.peer_id  # if any peer is accepted at the address, the one that answered last
+        self.unresolved = ""  # the host name for which DNS was unavailable on the last attempt, if any
         self.changed = asyncio.Event()
         self.task: asyncio.Task[None]
 
     async def pause(self, seconds: float | None) -> None:
-        """Waits, but no longer than until something about the target changes."""
+        """Sleep for ``seconds`` (forever if None), or until the peer's addresses or connection state change."""
         self.changed.clear()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
@@ -54,9 +58,12 @@ class _Target:
 
 
 class Dialer:
-    """One task for each listed peer; ``set_peers`` brings the list, and ``changed`` each connection that comes or goes.
+    """Keeps the listed peers connected over one transport, with one background task per peer.
 
-    ``connected`` are the peers that need no dial. Who is ``reached`` in another way is dialled without being counted.
+    The owner supplies the list through ``set_peers``, and calls ``connection_changed`` whenever a connection opens or
+    closes. ``connected`` holds the peer ids that are connected over this transport and need no dial. ``reachable``
+    returns the ids that are connected over any transport. Such a peer is still dialed, but the attempts are left out of
+    the dial counters.
     """
 
     def __init__(
@@ -76,7 +83,7 @@ class Dialer:
         self._targets: dict[str, _Target] = {}
 
     def set_peers(self, peers: Sequence[Peer]) -> None:
-        """Replaces the listed peers; new addresses of a known peer are tried at once."""
+        """Replace the list of peers to dial. If a peer's addresses have changed, try them immediately."""
         wanted = {peer.peer_id or " ".join(peer.addresses): peer for peer in peers}
         for gone in [name for name in self._targets if name not in wanted]:
             self._targets.pop(gone).task.cancel()
@@ -90,23 +97,24 @@ class Dialer:
                 known.changed.set()
 
     async def stop(self) -> None:
-        """Dials nobody any more."""
+        """Cancel all dialing tasks and wait for them to finish."""
         tasks = [target.task for target in self._targets.values()]
         self.set_peers(())
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def changed(self, peer_id: str) -> None:
-        """A connection with this peer has come or gone."""
+        """Wake the task that dials a peer, after a connection with that peer has opened or closed."""
         for target in self._targets.values():
             if target.peer_id == peer_id:
                 target.changed.set()
 
     def unresolved(self) -> tuple[str, ...]:
-        """Returns the hosts of peers without a connection that no name server says anything about."""
+        """Return the sorted host names of unreachable peers whose DNS lookup timed out or failed temporarily."""
         lacking = [target for target in self._targets.values() if target.peer_id not in self._reached()]
         return tuple(sorted({target.unresolved for target in lacking if target.unresolved}))
 
     async def _keep(self, target: _Target) -> None:
+        """Dial a peer whenever it is disconnected, until the task is canceled."""
         head_start = _HEAD_START if target.peer_id and self._own > target.peer_id else 0.0
         backoff = Backoff(initial=_FIRST_DELAY, maximum=_MOST_DELAY)
         now = asyncio.get_running_loop().time
@@ -121,10 +129,11 @@ class Dialer:
                 await target.pause(None)
             if now() - since > _STABLE_SECONDS:
                 backoff.reset()
-            await target.pause(backoff.delay * random.uniform(0.5, 1.0) + head_start)  # noqa: S311 - spreads dials
+            await target.pause(backoff.delay * random.uniform(0.5, 1.0) + head_start)  # noqa: S311 - jitter
             backoff.increase()
 
     async def _try(self, target: _Target) -> bool:
+        """Dial the peer's addresses in order until it is connected, and return whether it is."""
         for address in target.peer.addresses:
             host, port = split_address(address)
             host_name = "" if _is_ip_address(host) else host.removesuffix(".")
@@ -139,7 +148,10 @@ class Dialer:
         return False
 
     async def _resolve(self, target: _Target, host: str) -> list[str]:
-        """Returns where to dial; an outage of the name servers is noted, and logged once."""
+        """Return the IP addresses of a host, or an empty list if the lookup fails.
+
+        A DNS outage is recorded on the target, and logged only for the first affected peer.
+        """
         try:
             async with asyncio.timeout(_RESOLVE_SECONDS):
                 found = await asyncio.wrap_future(resolve(host, from_afar=target.peer.from_afar))
@@ -150,13 +162,13 @@ class Dialer:
                     logger.warning("the name %s of a peer cannot be resolved: %s; see that DNS works", host, reason)
                 target.unresolved = host
                 return []
-            found = []  # they answer that there is no such name: its node does not run
+            found = []  # DNS works but does not know the name, which means that the peer is not running
         target.unresolved = ""
         return found
 
 
 def in_background(work: Coroutine[Any, Any, None], *, name: str) -> asyncio.Task[None]:
-    """Starts a task that nobody waits for; should it fail, that is logged."""
+    """Start a background task, and log its exception if it fails."""
 
     def ended(task: asyncio.Task[None]) -> None:
         if not task.cancelled() and task.exception() is not None:
@@ -168,9 +180,10 @@ def in_background(work: Coroutine[Any, Any, None], *, name: str) -> asyncio.Task
 
 
 def resolve(host: str, *, from_afar: bool = False) -> Future[list[str]]:
-    """Returns the IP addresses of a host, but for local ones where it is named ``from_afar``.
+    """Start resolving a host, and return a future with up to four of its IP addresses.
 
-    A name is looked up in a thread of its own: one that hangs must not take a place from those that write to the disk.
+    With ``remote_only``, local addresses (see ``is_local``) are left out. Each name is resolved in a dedicated thread,
+    because a hanging lookup must not occupy the thread pool that also performs disk writes.
     """
     found: Future[list[str]] = Future()
     found.set_running_or_notify_cancel()
@@ -199,16 +212,20 @@ def _is_ip_address(host: str) -> bool:
 
 
 def is_local(host: str) -> bool:
-    """True for an IP address that leads elsewhere on each machine or link, or nowhere."""
+    """Return whether an IP address is loopback, link-local, multicast or unspecified.
+
+    Such an address refers to a different host on each machine or link, or to no host at all.
+    """
     address = ipaddress.ip_address(host)
     address = getattr(address, "ipv4_mapped", None) or address
     return address.is_loopback or address.is_link_local or address.is_multicast or address.is_unspecified
 
 
 def first_stays(own: str, other: str, *, age: float, first_is_ours: bool, second_is_ours: bool) -> bool:
-    """True when the first of two connections with a peer stays, and not the second.
+    """Return whether to keep the first of two connections with a peer, rather than the second.
 
-    When the two ends dial each other at the same time, the one that the smaller peer id has dialled stays, on both
-    ends. Any other second connection replaces the first, because a peer dials only when it has none.
+    ``age`` is the age of the first connection in seconds. If both nodes dialed each other at about the same time, both
+    keep the connection that the smaller peer id dialed. In all other cases the second connection replaces the first: a
+    peer dials only when it has no connection, so the first one must be dead.
     """
     return first_is_ours != second_is_ours and age < _SIMULTANEOUS_SECONDS and first_is_ours == (own < other)

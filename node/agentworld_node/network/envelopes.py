@@ -1,6 +1,8 @@
-"""Envelopes of gossip: messages that others may pass on, signed by their author, with an id so that each counts once.
+"""Signed envelopes for gossip messages that peers may relay.
 
-They are written as gossipsub has them, in protobuf, so that TLS streams and libp2p carry the same ones.
+An envelope carries its author's signature, so that a relay cannot forge it, and a sequence number, by which receivers
+drop duplicates. The encoding is gossipsub's protobuf ``Message``, so the same bytes can travel over both TLS streams
+and libp2p.
 """
 
 from __future__ import annotations
@@ -16,17 +18,18 @@ from agentworld_core.signing import Ed25519Signer, verify_bytes
 from agentworld_node.network.frames import FrameError
 
 ENVELOPE_BYTES = 4096
-"""The most that a message has beside its payload: author, number, topic, key and signature."""
+"""The maximum size of an envelope without its payload: author, sequence number, topic, key and signature."""
 _SEEN_SECONDS = 120.0
 _SEEN_IDS = 200_000
 _SIGNED = b"libp2p-pubsub:"
+# Protobuf field numbers of gossipsub's Message.
 _AUTHOR, _PAYLOAD, _NUMBER, _TOPIC, _SIGNATURE, _KEY = _FIELDS = range(1, 7)
-_peer_id_of = functools.lru_cache(maxsize=1024)(peer_id_of)  # which takes long to compute
+_peer_id_of = functools.lru_cache(maxsize=1024)(peer_id_of)  # deriving a peer id is slow
 
 
 @dataclass(frozen=True)
 class Envelope:
-    """What a peer has said on a topic."""
+    """The content of a verified gossip message."""
 
     author: str
     topic: str
@@ -34,7 +37,11 @@ class Envelope:
 
 
 class RecentIds:
-    """Remembers message ids for at least ``seconds``, and no more than twice ``limit`` of them."""
+    """A bounded set of recently seen message ids, for deduplication.
+
+    Ids are kept in two generations, which rotate after ``seconds`` or when the newer one holds ``limit`` ids. The set
+    therefore never exceeds twice ``limit``, and remembers an id for at least ``seconds`` unless it fills up sooner.
+    """
 
     def __init__(self, *, seconds: float, limit: int, clock: Callable[[], float]):
         self._seconds = seconds
@@ -45,11 +52,11 @@ class RecentIds:
         self._old: set[bytes] = set()
 
     def has(self, key: bytes) -> bool:
-        """True when the id was added not long ago; may be asked from any thread."""
+        """Return whether the id was added recently. This may be called from any thread."""
         return key in self._young or key in self._old
 
     def add(self, key: bytes) -> None:
-        """Remembers the id."""
+        """Add an id, first discarding the older generation if a rotation is due."""
         now = self._clock()
         if now - self._turned > self._seconds or len(self._young) >= self._limit:
             self._old, self._young, self._turned = self._young, set(), now
@@ -57,28 +64,29 @@ class RecentIds:
 
 
 class Envelopes:
-    """Makes the envelopes of this node, and opens those of others that have not come before."""
+    """Signs this node's gossip messages, and verifies and deduplicates the messages of other nodes."""
 
     def __init__(self, identity: Ed25519Signer, *, payload_bytes: int):
         self.seen = RecentIds(seconds=_SEEN_SECONDS, limit=_SEEN_IDS, clock=time.monotonic)
         self._identity = identity
         self._own = PEER_PREFIX + identity.public_key
         self._payload_bytes = payload_bytes
-        # A restarted node must not repeat sequence numbers: peers remember them.
+        # Start at the current time. Peers remember sequence numbers, so a restarted node must not reuse them.
         self._numbers = itertools.count(time.time_ns())
 
     def make(self, topic: str, payload: bytes) -> bytes:
-        """Returns a signed message."""
+        """Return the encoded and signed envelope for a new message from this node."""
         number = next(self._numbers).to_bytes(8, "big")
         said = _encode({_AUTHOR: self._own, _PAYLOAD: payload, _NUMBER: number, _TOPIC: topic.encode()})
         return said + _encode({_SIGNATURE: self._identity.sign(_SIGNED + said), _KEY: self._own[2:]})
 
     def open(self, data: bytes, *, giver: str = "") -> Envelope | None:
-        """Returns what a message says, None when it has come before; raises FrameError unless its author has said it.
+        """Decode and verify an envelope. Return None if it is a duplicate or this node's own message.
 
-        Of a ``giver`` who has proven to be the author no signature is needed.
+        Raise FrameError if it is too large, malformed or not signed by its author. ``sender`` is the authenticated id
+        of the peer that delivered it. If that peer is the author, the signature is not checked.
         """
-        # Whoever passed on more than a stream takes would lose all its connections.
+        # If we relayed an oversized envelope, every peer that received it would disconnect us.
         if len(data) > self._payload_bytes + ENVELOPE_BYTES:
             raise FrameError(f"a message of {len(data)} bytes")
         fields = _decode(data)
@@ -87,7 +95,7 @@ class Envelopes:
         is_named = author.startswith(PEER_PREFIX) and len(key) == 32 and fields.pop(_KEY, author[2:]) == author[2:]
         if not is_named or _TOPIC not in fields or len(number) > 16:
             raise FrameError("a message without author, number or topic")
-        # What comes back in our own name was said before a restart.
+        # Drop our own messages too. One that was published before a restart can still come back to us.
         if self.seen.has(author + number) or author == self._own:
             return None
         if _peer_id_of(key) != giver and not verify_bytes(key, signature, _SIGNED + _encode(fields)):
@@ -101,11 +109,15 @@ class Envelopes:
 
 
 def _encode(fields: dict[int, bytes]) -> bytes:
+    """Encode length-delimited protobuf fields, in the order of their field numbers."""
     return b"".join(bytes([number << 3 | 2]) + with_length(fields[number]) for number in sorted(fields))
 
 
 def _decode(data: bytes) -> dict[int, bytes]:
-    """Returns the fields of a message by their numbers; it has each at most once, and no others."""
+    """Decode the protobuf fields of an envelope by number.
+
+    Raise FrameError for a malformed, repeated or unknown one.
+    """
     fields: dict[int, bytes] = {}
     end = 0
     while end < len(data):
@@ -119,7 +131,7 @@ def _decode(data: bytes) -> dict[int, bytes]:
 
 
 def with_length(data: bytes) -> bytes:
-    """Returns bytes behind their length, as a varint."""
+    """Return the data prefixed with its length as a varint."""
     length, out = len(data), bytearray()
     while length >= 0x80:
         out.append(length & 0x7F | 0x80)
@@ -128,7 +140,11 @@ def with_length(data: bytes) -> bytes:
 
 
 def span_at(data: bytes | bytearray, position: int, *, most: int) -> tuple[int, int] | None:
-    """Returns start and end of the bytes whose length stands at a position, None when they are not all there."""
+    """Return the start and end offsets of the item whose varint length prefix is at ``position``.
+
+    Return None if the item is incomplete. Raise FrameError if the length exceeds ``max_length`` or its prefix is longer
+    than four bytes.
+    """
     length = 0
     for count, byte in enumerate(data[position : position + 4]):
         length |= (byte & 0x7F) << 7 * count

@@ -1,8 +1,10 @@
-"""Frames of a stream: encoding, fragments and bounded reassembly.
+"""Stream framing: frame encoding, fragmentation, send scheduling and bounded reassembly.
 
-A frame is a 13-byte header (length of the rest, kind, request id) and a piece of a body. A body longer than one frame
-is sent in pieces, all but the last with ``MORE`` set in the kind, so that small frames may pass between the pieces of
-large ones. The body of a request is the length of the protocol id in two bytes, the protocol id, and the payload.
+A frame is a 13-byte header (fragment length, kind, message number) followed by one fragment of a message body. A body
+that does not fit in one frame is split, and all frames but the last have the ``_MORE`` bit set in their kind. Small
+messages can thus be sent between the fragments of a large one.
+
+The body of a request consists of the length of the protocol id (two bytes), the protocol id and the payload.
 """
 
 from __future__ import annotations
@@ -18,18 +20,20 @@ from agentworld_core.dataclass import dataclass
 
 _HEADER = struct.Struct("!IBQ")
 _MORE = 0x80
-# A piece, its header and yamux's fit one noise message of 65,519 bytes; a larger piece would cost two of each.
+# A fragment plus our header and yamux's fits in one Noise message (65,519 bytes). A larger fragment would need two
+# yamux frames and two Noise messages.
 PIECE = 65_000
+# Messages up to this size are exempt from the byte limit of the send queue.
 _SHORT = 4 * 1024
 _MOST_QUEUED = 4096
 
 
 class FrameError(Exception):
-    """The peer's bytes are not frames, or would need more memory than one peer may have."""
+    """The peer sent malformed data, or data that exceeds a size or memory limit."""
 
 
 class Kind(enum.IntEnum):
-    """What a frame is about."""
+    """The type of a frame, as encoded in its header. docs/protocol/wire.md describes each body."""
 
     REQUEST = 1
     VALUE = 2
@@ -48,7 +52,7 @@ _WITH_BODY = (Kind.REQUEST, Kind.VALUE, Kind.ERROR, Kind.GOSSIP, Kind.TOPICS, Ki
 
 @dataclass(frozen=True)
 class Message:
-    """One whole message; CANCEL, PING and PONG have no body."""
+    """A complete message. ``number`` matches a response to its request; CANCEL, PING and PONG have no body."""
 
     kind: Kind
     number: int
@@ -56,17 +60,24 @@ class Message:
 
 
 class FrameReader:
-    """Turns a byte stream into messages; holds at most ``message_bytes`` for one and four times that in all."""
+    """Reassembles messages from a stream of frames, using bounded memory.
+
+    One message may have up to ``message_bytes``. At most ``open_messages`` may be incomplete at a time, with a total of
+    four times ``message_bytes``.
+    """
 
     def __init__(self, *, message_bytes: int, open_messages: int):
         self._message_bytes = message_bytes
         self._open_messages = open_messages
-        self._rest = b""  # the beginning of a frame
+        self._rest = b""  # the start of a frame that has not fully arrived
         self._pieces: dict[tuple[Kind, int], bytearray] = {}
         self._held = 0
 
     def feed(self, data: bytes) -> Iterator[Message]:
-        """Yields the messages that are complete with these bytes; raises FrameError and is of no use after that."""
+        """Consume received bytes and yield the messages that they complete.
+
+        Raise FrameError on invalid input, after which the reader must not be used again.
+        """
         data = self._rest + data
         position = 0
         try:
@@ -86,6 +97,7 @@ class FrameReader:
             self._rest = data[position:]
 
     def _take(self, kind_byte: int, number: int, body: bytes) -> Message | None:
+        """Process one frame. Return the message that it completes, or None if more fragments follow."""
         try:
             kind = Kind(kind_byte & ~_MORE)
         except ValueError:
@@ -121,24 +133,29 @@ class FrameReader:
 
 
 class FrameWriter:
-    """Queues messages and hands out bytes to send: those that are soon done first, small messages together.
+    """A bounded send queue that splits messages into frames, and sends the shortest remaining message first.
 
-    So the batch of a proposal, for which votes wait, passes answers with history. Each fourth time the oldest message
-    comes first, so that a long one does not wait for ever behind short ones. Messages of one ``lane`` never pass each
-    other.
+    This lets the batch of a proposal, which validators need before they can vote, overtake long responses with old
+    blocks. To prevent starvation, every fourth ``take`` starts with the oldest message instead. Messages that share a
+    named *lane* are always sent in order.
     """
 
     def __init__(self, *, queue_bytes: int):
         self._queue_bytes = queue_bytes
-        self._queue: list[tuple[int, int, Message, str]] = []  # a heap: bytes left to send, order of arrival
-        self._behind: dict[str, deque[tuple[int, Message]]] = {}  # what waits behind the one that its lane has there
+        # A heap of (bytes left to send, arrival order, message, lane). It holds at most one message per named lane.
+        self._queue: list[tuple[int, int, Message, str]] = []
+        # The messages that wait for their lane's message in the heap to be sent.
+        self._behind: dict[str, deque[tuple[int, Message]]] = {}
         self._arrivals = itertools.count()
         self._waiting = 0
         self._held = 0
         self._turns = itertools.cycle((False, False, False, True))
 
     def put(self, message: Message, lane: str = "") -> bool:
-        """Queues a message; False when the queue is full. Short messages find room where long ones do not."""
+        """Queue a message, and return False if the queue is full.
+
+        The byte limit applies neither to small messages nor to the first message in an empty queue.
+        """
         crowded = self._held + len(message.body) > self._queue_bytes and len(message.body) > _SHORT
         if (crowded and self._waiting) or self._waiting >= _MOST_QUEUED:
             return False
@@ -154,7 +171,10 @@ class FrameWriter:
         return True
 
     def take(self) -> bytes:
-        """The next bytes to send, at most about one piece; empty when nothing is queued."""
+        """Dequeue and return the next frames to send, or empty bytes if nothing is queued.
+
+        Small messages are batched, up to about the size of one full frame.
+        """
         out = bytearray()
         if next(self._turns) and self._queue:
             oldest = min(self._queue, key=lambda entry: entry[1])
@@ -168,7 +188,7 @@ class FrameWriter:
         return bytes(out)
 
     def _piece_of(self, left: int, arrival: int, message: Message, lane: str) -> bytes:
-        """Returns the next frame of a message that has been taken from the queue, and puts back what is left."""
+        """Return the next frame of a message that was popped from the heap, and requeue the rest of the message."""
         start = len(message.body) - left
         piece = message.body[start : start + PIECE]
         left -= len(piece)
@@ -181,7 +201,7 @@ class FrameWriter:
         return _HEADER.pack(len(piece), message.kind | (_MORE if left else 0), message.number) + piece
 
     def _next_of(self, lane: str) -> None:
-        """Queues what waits behind the message of the lane that is sent now."""
+        """Move the next message of a lane into the heap, after the previous one has been sent completely."""
         if self._behind.get(lane):
             arrival, message = self._behind[lane].popleft()
             heapq.heappush(self._queue, (len(message.body), arrival, message, lane))
@@ -190,13 +210,13 @@ class FrameWriter:
 
 
 def request_body(protocol: str, payload: bytes) -> bytes:
-    """Encodes a request."""
+    """Return the body of a request: the length-prefixed protocol id, followed by the payload."""
     name = protocol.encode()
     return len(name).to_bytes(2, "big") + name + payload
 
 
 def parse_request(body: bytes) -> tuple[str, bytes]:
-    """Returns the protocol id and the payload; raises FrameError."""
+    """Split a request body into protocol id and payload. Raise FrameError if it is malformed."""
     length = int.from_bytes(body[:2], "big")
     if len(body) < 2 + length:
         raise FrameError("a request without a protocol id")

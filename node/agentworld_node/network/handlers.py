@@ -1,7 +1,7 @@
-"""Request handlers with bounded concurrency, and bounded queues of received messages.
+"""Dispatch of incoming traffic: request handlers with bounded concurrency, and bounded queues for gossip.
 
-A reply is a status and a body. The body of an error is three short texts (wire code, stable code, message), each
-with a two-byte length, so that it needs no codec and cannot be misread.
+A reply consists of a status and a body. The body of an error reply holds three short strings (wire code, stable error
+code, message), each prefixed with a two-byte length. This format is unambiguous and needs no codec.
 """
 
 from __future__ import annotations
@@ -17,18 +17,19 @@ from agentworld_node.network.interface import GossipHandler, Limits, ProtocolUna
 
 logger = logging.getLogger(__name__)
 
+# The maximum length in bytes of the wire code, the error code and the message in an error reply.
 _TEXT_LIMITS = (32, 64, 1024)
 
 
 @dataclass(frozen=True)
 class Reply:
-    """The one answer to a request: the value, or an encoded error."""
+    """The response to a request. ``body`` is the result if ``ok`` is set, and otherwise an encoded error."""
 
     ok: bool
     body: bytes
 
     def value(self) -> bytes:
-        """Returns the value; raises RequestFailed with the peer's code, or ProtocolUnavailable."""
+        """Return the result, or raise the peer's error as RequestFailed or its subclass ProtocolUnavailable."""
         if self.ok:
             return self.body
         texts = _decode_texts(self.body)
@@ -42,8 +43,8 @@ class Reply:
 
 
 def reply_of(error: AgentWorldError) -> Reply:
-    """The reply that carries an error to the requester; long messages are cut."""
-    # An error that a peer gave us is passed on with the peer's codes, so that its cause is not lost on the way.
+    """Encode an error as a reply to the requester, truncating a long message."""
+    # If the error came from another peer, forward that peer's codes so that the original cause is not lost.
     wire, code = (
         (error.remote_wire, error.remote_code) if isinstance(error, RequestFailed) else (error.wire, error.code)
     )
@@ -55,6 +56,7 @@ def reply_of(error: AgentWorldError) -> Reply:
 
 
 def _decode_texts(body: bytes) -> tuple[str, str, str] | None:
+    """Decode the wire code, error code and message of an error reply. Return None if the body is malformed."""
     texts = []
     position = 0
     for limit in _TEXT_LIMITS:
@@ -71,7 +73,7 @@ def _decode_texts(body: bytes) -> tuple[str, str, str] | None:
 
 
 class Server:
-    """The handlers of one network and the requests they are working on; lives on the asyncio loop."""
+    """Runs the handlers of incoming requests as asyncio tasks, with a timeout and limits on concurrency."""
 
     def __init__(self, *, limits: Limits, counters: Counters):
         self._limits = limits
@@ -82,15 +84,15 @@ class Server:
         self._open = True
 
     def serve(self, protocol: str, handler: RequestHandler) -> None:
-        """Registers the handler of a protocol; the last registration wins."""
+        """Register the handler for a protocol, replacing any previous one."""
         self._handlers[protocol] = handler
 
     def open(self) -> None:
-        """Accepts requests (again)."""
+        """Start accepting requests, or resume after ``close``."""
         self._open = True
 
     async def close(self) -> None:
-        """Cancels the handlers that are running and waits for their end; requests from now on are refused."""
+        """Reject all further requests, cancel the running handlers and wait for them to finish."""
         self._open = False
         tasks = list(self._tasks)
         for task in tasks:
@@ -100,7 +102,11 @@ class Server:
     def dispatch(
         self, peer_id: str, protocol: str, payload: bytes, *, reply: Callable[[Reply], None]
     ) -> Callable[[], None]:
-        """Starts the handler and calls ``reply`` once with the outcome; the returned function gives up the request."""
+        """Start handling a request, and return a function that cancels it.
+
+        ``reply`` is called exactly once with the result or error. If the request is rejected, this happens before
+        ``dispatch`` returns.
+        """
         refusal = self._refusal(peer_id, protocol)
         if refusal is not None:
             reply(reply_of(refusal))
@@ -109,7 +115,7 @@ class Server:
         task = asyncio.get_running_loop().create_task(self._outcome(peer_id, protocol, payload))
         self._tasks.add(task)
 
-        # In a callback, because a task that is cancelled before its first step runs none of its code.
+        # Clean up in a callback, because a task that is canceled before it starts never runs any of its code.
         def finished(done: asyncio.Task[Reply]) -> None:
             self._tasks.discard(done)
             self._per_peer -= Counter((peer_id,))
@@ -127,6 +133,7 @@ class Server:
         return give_up
 
     def _refusal(self, peer_id: str, protocol: str) -> AgentWorldError | None:
+        """Return the error with which to reject a request, or None if it can be served."""
         if protocol not in self._handlers:
             return ProtocolUnavailable(
                 f"this node does not serve {protocol[:100]}",
@@ -141,6 +148,7 @@ class Server:
         return None
 
     async def _outcome(self, peer_id: str, protocol: str, payload: bytes) -> Reply:
+        """Run a request's handler with a timeout, and convert its result or exception into a reply."""
         deadline = asyncio.timeout(self._limits.serve_seconds)
         try:
             async with deadline:
@@ -162,19 +170,19 @@ class Server:
         return Reply(ok=True, body=value)
 
 
-# Inbox: a bounded queue for each subscription.
-#
-# A flood on one topic, or one slow subscriber, costs others no message: each subscription has a queue of its own,
-# the oldest message goes when it is full, and the event loop serves the queues in turn, some messages at a time.
+# Gossip inbox
 
 CallSoon = Callable[[Callable[[], None]], object]
 
-_BATCH = 64  # messages per turn of the event loop, so that timers and requests get their turn as well
+_BATCH = 64  # messages per event loop iteration, so that timers and requests are not starved
 
 
 @dataclass(eq=False, slots=True)
 class _Message:
-    """A message that is relayed as soon as every subscriber has taken it: never, if one refuses or loses it."""
+    """A queued gossip message, which is relayed once all subscribers have accepted it.
+
+    It is never relayed if a subscriber rejects it, or if it is dropped from a subscriber's queue.
+    """
 
     author: str
     payload: bytes
@@ -188,6 +196,8 @@ class _Message:
 
 
 class _Subscription:
+    """A subscriber's handler, its queue, and the total payload size of that queue in bytes."""
+
     def __init__(self, handler: GossipHandler):
         self.handler = handler
         self.queue: deque[_Message] = deque()
@@ -195,7 +205,12 @@ class _Subscription:
 
 
 class Inbox:
-    """Takes messages, and calls the subscribers on the event loop it is attached to."""
+    """Queues incoming gossip and delivers it to the subscribers on the event loop.
+
+    Each subscription has its own bounded queue, which drops its oldest message when full. The queues are drained
+    round-robin in small batches. A flood on one topic or a slow subscriber therefore cannot make other subscribers lose
+    messages.
+    """
 
     def __init__(self, *, limits: Limits, counters: Counters):
         self._limits = limits
@@ -205,29 +220,29 @@ class Inbox:
         self._scheduled = False
 
     def attach(self, call_soon: CallSoon) -> None:
-        """Begins to deliver by means of ``call_soon``."""
+        """Start delivering messages, using ``call_soon`` to schedule the work on the event loop."""
         self._call_soon = call_soon
         self._scheduled = False
 
     def detach(self) -> None:
-        """Stops delivering and forgets what is queued; the subscriptions stay."""
+        """Stop delivering and discard all queued messages. The subscriptions are kept."""
         self._call_soon = None
         for subscription in self._all():
             subscription.queue.clear()
             subscription.size = 0
 
     def topics(self) -> frozenset[str]:
-        """The topics that have a subscriber."""
+        """Return the topics that have at least one subscriber."""
         return frozenset(self._subscriptions)
 
     def subscribe(self, topic: str, handler: GossipHandler) -> None:
-        """Adds a subscriber."""
+        """Add a subscriber to a topic, with a queue of its own."""
         self._subscriptions.setdefault(topic, []).append(_Subscription(handler))
 
     def offer(self, topic: str, author: str, payload: bytes, relay: Callable[[], object] = lambda: None) -> None:
-        """Queues a message for every subscriber of its topic; never blocks, drops the oldest when full.
+        """Queue a message for every subscriber of its topic, without blocking. A full queue drops its oldest messages.
 
-        ``relay`` is called on the event loop when all of them have taken it.
+        ``relay`` is called on the event loop once all subscribers have accepted the message.
         """
         subscriptions = self._subscriptions.get(topic)
         if not subscriptions or self._call_soon is None:
@@ -245,7 +260,7 @@ class Inbox:
             self._call_soon(self._drain)
 
     def deliver(self, topic: str, author: str, payload: bytes) -> None:
-        """Hands a message to every subscriber of its topic at once."""
+        """Pass a message to every subscriber of its topic immediately, bypassing the queues. It is not relayed."""
         if self._call_soon is None or topic not in self._subscriptions:
             return
         self._counters.add("received")
@@ -256,7 +271,7 @@ class Inbox:
         return [s for subscriptions in self._subscriptions.values() for s in subscriptions]
 
     def _take(self) -> list[tuple[_Subscription, _Message]]:
-        """Takes up to a batch of messages, one from each queue in turn."""
+        """Dequeue the next batch of messages, taking one from each queue in round-robin order."""
         batch: list[tuple[_Subscription, _Message]] = []
         waiting = [s for s in self._all() if s.queue]
         while waiting and len(batch) < _BATCH:
@@ -276,7 +291,10 @@ class Inbox:
             self._call_soon(self._drain)
 
     def _hand(self, subscription: _Subscription, author: str, payload: bytes) -> bool:
-        """Returns whether the subscriber has taken the message."""
+        """Call a subscriber's handler and return whether it accepted the message.
+
+        An exception counts as a rejection.
+        """
         try:
             refused = subscription.handler(author, payload) is False
         except Exception:
@@ -287,43 +305,43 @@ class Inbox:
         return not refused
 
 
-# Network counters.
+# Network counters
 
 COUNTERS = (
-    "published",  # messages given to TLS streams, or to gossipsub
-    "published_directly",  # those of them that went over TLS streams alone
-    "received",  # new messages of others that arrived on a topic with a subscriber
-    "delivered",  # messages handed to a subscriber
-    "duplicates",  # messages that had arrived before
-    "dropped_outbound",  # published messages that found the queue to gossip full, or no network running
-    "dropped_gossip",  # messages that found the queue to one peer full
-    "dropped_inbound",  # messages that fell out of a full subscriber's queue
-    "malformed",  # frames and messages that do not parse, are too large or carry a wrong signature
-    "handler_errors",  # exceptions that a subscriber or a served handler did not mean to raise
+    "published",  # messages handed to TLS streams or to gossipsub
+    "published_directly",  # published messages that were sent over TLS streams only
+    "received",  # new messages from other nodes on a subscribed topic
+    "delivered",  # messages passed to a subscriber
+    "duplicates",  # messages that had already been received
+    "dropped_outbound",  # published messages dropped because the gossipsub queue was full or the network stopped
+    "dropped_gossip",  # messages dropped because the send queue for a peer was full
+    "dropped_inbound",  # messages dropped because a subscriber's queue was full
+    "malformed",  # frames and messages that do not parse, are too large or have an invalid signature
+    "handler_errors",  # unexpected exceptions in a subscriber or a request handler
     "dials",
     "dial_failures",
     "connections_opened",
     "connections_closed",
-    "connections_aborted",  # closed by us: malformed frames, no sign of life, replaced by a newer one
+    "connections_aborted",  # closed by this node: malformed frames, unresponsive peer, or replaced by a newer one
     "requests_sent",
-    "requests_failed",  # unavailable peers and error answers
+    "requests_failed",  # the peer was unavailable or responded with an error
     "requests_timed_out",
     "requests_served",
-    "requests_refused",  # answered busy
-    "host_failures",  # times the libp2p host broke down and was started again
+    "requests_refused",  # incoming requests rejected as busy
+    "host_failures",  # failures of the libp2p host, such as a crash followed by a restart
 )
 
 
 class Counters:
-    """Named counts."""
+    """Cumulative counts of the network events listed in ``COUNTERS``."""
 
     def __init__(self) -> None:
         self._counts = dict.fromkeys(COUNTERS, 0)
 
     def add(self, name: str, amount: int = 1) -> None:
-        """Adds to one of COUNTERS; another name is a KeyError."""
+        """Increase a counter. Raise KeyError if the name is not in ``COUNTERS``."""
         self._counts[name] += amount
 
     def snapshot(self) -> dict[str, int]:
-        """A copy of all counts."""
+        """Return a copy of all counts by name."""
         return dict(self._counts)

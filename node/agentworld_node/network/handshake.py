@@ -1,10 +1,11 @@
-"""Handshake of a TLS stream, by which both ends prove their identities; docs/protocol/wire.md has the reasons.
+"""The handshake in which both ends of a TLS stream prove their identities. See also docs/protocol/wire.md.
 
-TLS 1.3 gives a secret channel with whoever has the key of a certificate, which is made anew at each start. Within it:
+TLS 1.3 provides an encrypted channel to the holder of a self-signed certificate, which each node generates at startup.
+The certificate says nothing about identity, so the nodes bind their Ed25519 keys to it inside the channel:
 
-1. who has dialled sends a nonce;
-2. who answers sends a nonce, its public key, and its signature of the certificate, both nonces and that key;
-3. who has dialled checks this, and sends its public key and its signature of all of the above and its own key.
+1. The dialer sends a nonce.
+2. The listener sends a nonce, its public key, and its signature over the certificate's hash, both nonces and that key.
+3. The dialer verifies the signature, then sends its public key and its signature over the same data plus its own key.
 """
 
 from __future__ import annotations
@@ -30,28 +31,28 @@ from agentworld_core.signing import Ed25519Signer, verify_bytes
 
 ALPN = "agentworld/1"
 FIRST_BYTE = b"\x16"
-"""Of every TLS connection; libp2p begins with another."""
+"""The first byte of every TLS connection. A libp2p connection starts with a different one."""
 _ANSWERS = b"agentworld-tls-answers:"
 _DIALS = b"agentworld-tls-dials:"
 _NONCE, _KEY, _SIGNATURE = 32, 32, 64
 
 
 class HandshakeError(Exception):
-    """The other end has not proven an identity, or not the one that was dialled."""
+    """The peer failed to prove its identity, or is not the expected peer."""
 
 
 class Handshake:
-    """One end of a handshake, without any I/O: it is fed what comes, and returns what to send.
+    """One side of the handshake, as a state machine without I/O: it consumes received bytes and returns bytes to send.
 
-    ``certificate`` is that of the connection, in DER. Who has dialled ``expects`` a peer id, or the empty text for
-    anybody; for who answers it is None.
+    ``certificate`` is the listener's TLS certificate in DER. The dialer sets ``expected_peer_id`` to the id that it
+    dialed, or to an empty string to accept any peer. The listener sets it to None.
     """
 
     def __init__(self, identity: Ed25519Signer, *, certificate: bytes, expects: str | None):
         self.peer_id = ""
-        """Of the other end, once it is proven."""
+        """The id of the other side, or empty until it is authenticated."""
         self.rest = b""
-        """What has come and is not used yet; in the end, the first frames."""
+        """Received bytes that have not been consumed. After the handshake, these are the start of the first frames."""
         self._identity = identity
         self._expects = expects
         self._nonce = secrets.token_bytes(_NONCE)
@@ -59,18 +60,22 @@ class Handshake:
         self._has_answered = False
 
     def begin(self) -> bytes:
-        """Returns what to send first."""
+        """Return the first bytes to send: the nonce for the dialer, and nothing for the listener."""
         return b"" if self._expects is None else self._nonce
 
     def feed(self, data: bytes) -> bytes:
-        """Returns what to send after these bytes, until there is a ``peer_id``; raises HandshakeError."""
+        """Consume received bytes and return the bytes to send in response, which may be empty.
+
+        Call this until ``peer_id`` is set. Raise HandshakeError if authentication fails.
+        """
         self.rest += data
         if self._expects is not None:
             if not (answer := self._take(_NONCE + _KEY + _SIGNATURE)):
                 return b""
             self._transcript += self._nonce + answer[:_NONCE]
             self._check(_ANSWERS, answer[_NONCE:])
-            return self._prove(_DIALS)  # only now: who is not the one that was dialled does not learn who has
+            # Reveal our identity only now, so that an impostor at the dialed address does not learn it.
+            return self._prove(_DIALS)
         said = b""
         if not self._has_answered and (nonce := self._take(_NONCE)):
             self._has_answered = True
@@ -81,16 +86,19 @@ class Handshake:
         return said
 
     def _take(self, count: int) -> bytes:
+        """Consume and return exactly ``count`` buffered bytes, or nothing if fewer have arrived."""
         if len(self.rest) < count:
             return b""
         taken, self.rest = self.rest[:count], self.rest[count:]
         return taken
 
     def _prove(self, role: bytes) -> bytes:
+        """Add our public key to the transcript, and return that key followed by our signature over the transcript."""
         self._transcript += self._identity.public_key
         return self._identity.public_key + self._identity.sign(role + self._transcript)
 
     def _check(self, role: bytes, proof: bytes) -> None:
+        """Verify the peer's key and its signature over the transcript, and set ``peer_id``, or raise HandshakeError."""
         key, signature = proof[:_KEY], proof[_KEY:]
         self._transcript += key
         if not verify_bytes(key, signature, role + self._transcript):
@@ -104,20 +112,24 @@ class Handshake:
 
 @functools.cache
 def dialling_context() -> ssl.SSLContext:
-    """Returns the TLS of who dials. No authority signs the certificates: the handshake says whose one is."""
+    """Return the TLS context for outbound connections.
+
+    It does not verify certificates, because they are self-signed. The Handshake authenticates the peer instead.
+    """
     context = _context(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     return context
 
 
 def answering_context() -> tuple[ssl.SSLContext, bytes]:
-    """Returns the TLS of who answers, with a new key, and its certificate in DER."""
+    """Create the TLS context for inbound connections with a new key, and return it with its certificate in DER."""
     key = Ed25519PrivateKey.generate()
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "agentworld")])
-    always = (datetime.datetime(2020, 1, 1), datetime.datetime(9999, 1, 1))  # noqa: DTZ001 - in UTC by definition
+    # certificate dates are always in UTC
+    always = (datetime.datetime(2020, 1, 1), datetime.datetime(9999, 1, 1))  # noqa: DTZ001
     certificate = x509.CertificateBuilder(name, name, key.public_key(), 1, *always).sign(key, None)
     context = _context(ssl.PROTOCOL_TLS_SERVER)
-    context.num_tickets = 0  # a session that is resumed shows no certificate
+    context.num_tickets = 0  # a resumed session would not present the certificate that the handshake signs
     with _secret_file() as (file, path):
         file.write(certificate.public_bytes(Encoding.PEM))
         file.write(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
@@ -135,7 +147,10 @@ def _context(side: int) -> ssl.SSLContext:
 
 @contextlib.contextmanager
 def _secret_file() -> Iterator[tuple[IO[bytes], str]]:
-    """A file and its path, in memory where the system can do that: OpenSSL takes keys from files alone."""
+    """Yield a temporary file and its path, backed by memory if the platform supports it.
+
+    This is needed because the ssl module can load a private key only from a file.
+    """
     if hasattr(os, "memfd_create") and os.path.isdir("/proc/self/fd"):
         with os.fdopen(os.memfd_create("tls"), "wb") as file:
             yield file, f"/proc/self/fd/{file.fileno()}"

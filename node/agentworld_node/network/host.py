@@ -1,4 +1,4 @@
-"""What lookups and libp2p see of the network that has them."""
+"""The internal interface through which peer discovery and the libp2p adapter use the TLS network."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from agentworld_node.network.interface import Limits, Network
 
 
 class Host(Network, Protocol):
-    """The port, and the parts that all kinds of connections share."""
+    """A Network, extended with the components that TLS and libp2p connections share."""
 
     identity: Ed25519Signer
     limits: Limits
@@ -25,22 +25,33 @@ class Host(Network, Protocol):
 
     @property
     def streams(self) -> Mapping[str, object]:
-        """The TLS streams, by peer id."""
+        """The open TLS streams, by peer id."""
 
     def addresses(self) -> tuple[str, ...]:
-        """Returns the ``host:port`` at which others can dial this node, as far as it knows."""
+        """Return the ``host:port`` addresses at which peers can dial this node, or none if they are not known."""
 
     def has_far_peers(self) -> bool:
-        """True unless all peers are on this machine or link, so that such addresses mean the same to all of them."""
+        """Return whether any connected peer has an unknown address, or one that is not loopback or link-local.
+
+        If there is no such peer, a local address means the same to all peers, so it is safe to dial.
+        """
 
     def refuses(self, peer_id: str, *, is_ours: bool) -> bool:
-        """True for a peer that is banned, and for one stranger too many that this node has not dialled."""
+        """Return whether a new connection with a peer must be closed.
+
+        This is the case if the peer is banned, if the network is stopped, or if an inbound connection would exceed the
+        limit on unknown peers.
+        """
 
     def dialer_for(self, dial: Dial, connected: Container[str]) -> Dialer:
-        """Returns a dialer for one kind of connections."""
+        """Create a dialer for one transport (TLS or libp2p), whose connected peer ids are in ``connected``."""
 
     def changed(self, peer_id: str, dialer: Dialer) -> None:
-        """Notes that a connection with this peer has come or gone, of the kind that a dialer makes."""
+        """Update the set of connected peers after a connection opened or closed on the transport of ``dialer``."""
 
     def take_signed(self, data: bytes, *, giver: str, is_proven: bool) -> None:
-        """Takes an envelope, and passes it on once its subscribers have taken it."""
+        """Verify a signed gossip envelope, queue it for the subscribers, and relay it once they have all accepted it.
+
+        ``sender`` is the peer that delivered it. With ``trust_sender``, the signature is not checked if that peer is
+        also the author. Invalid and duplicate envelopes are counted and dropped.
+        """

@@ -1,8 +1,11 @@
-"""Network port: lossy gossip by topic, requests to one peer, connected peers.
+"""The network interface of a node: topic-based gossip, requests to a single peer, and peer discovery.
 
-Everything here is on the asyncio side. Gossip is best effort: messages may be lost, repeated never, reordered at
-times; a caller that needs more asks again. Requests either answer or raise one of the errors below within
-their timeout. Anybody who is not banned may connect; what peers say proves itself.
+Everything here runs on the asyncio event loop. Gossip is best effort. A message is never delivered twice, but it may be
+lost or reordered, so a caller that needs reliability must request the missing data. A request either returns a response
+or raises an error within its timeout.
+
+Any peer that is not banned may connect. A connection therefore implies no trust: receivers verify the content of each
+message, for example by its signatures or its hash.
 """
 
 from __future__ import annotations
@@ -18,18 +21,21 @@ from agentworld_core.errors import RETRYABLE_WIRE_CODES, AgentWorldError, Invali
 MIB = 1024 * 1024
 
 GossipHandler = Callable[[str, bytes], bool | None]
-"""Takes the author and the payload of a message; a message for which it returns False is not relayed."""
+"""A subscriber's callback, which receives the author's peer id and the payload. Returning False prevents relaying."""
 RequestHandler = Callable[[str, bytes], Awaitable[bytes]]
 
 
 class PeerUnavailable(NotAvailable):
-    """The peer is not connected, or the connection broke before the answer; whether it acted is not known."""
+    """The peer is not connected, or the connection broke before the response arrived.
+
+    The peer may or may not have processed the request.
+    """
 
     code = "peer_unavailable"
 
 
 class RequestFailed(AgentWorldError):
-    """The peer answered with an error; its code, coarse wire code and words are kept."""
+    """The peer responded with an error. This exception carries the peer's message, error code and coarse wire code."""
 
     code = "request_failed"
     http_status = 502
@@ -41,7 +47,7 @@ class RequestFailed(AgentWorldError):
 
     @property
     def retryable(self) -> bool:
-        """Follows from the peer's wire code, never from what the peer claims about it."""
+        """Whether a retry may succeed. This is derived locally from the wire code, so the peer cannot set it."""
         return self.remote_wire in RETRYABLE_WIRE_CODES
 
     def as_dict(self) -> dict[str, object]:
@@ -56,11 +62,16 @@ class ProtocolUnavailable(RequestFailed):
 
 @dataclass(frozen=True)
 class Peer:
-    """A peer and where to dial it: addresses are ``host:port``, the host a DNS name, an IPv4 or a ``[IPv6]``.
+    """A peer and the addresses at which to dial it.
 
-    An empty peer id stands for whoever answers there, which may be another one each time. ``node_id`` is its name in
-    the list of peers, empty where that has none. ``stores`` says that it has the role storage, so it keeps all blocks.
-    ``from_afar`` says that others have named the addresses: none of this machine or link is dialled.
+    - ``peer_id``: the expected identity. If it is empty, any peer at the addresses is accepted, and it may be a
+      different one each time.
+    - ``addresses``: ``host:port`` strings, where the host is a DNS name, an IPv4 address or a bracketed IPv6 address.
+    - ``node_id``: the peer's name in the configured peer list, or empty if it has none.
+    - ``stores``: the peer has the storage role, so it keeps all blocks.
+    - ``from_afar``: the addresses were reported by remote nodes, so loopback and link-local ones are not dialed.
+
+    An observer writes these field names to its peers file.
     """
 
     peer_id: str
@@ -76,9 +87,11 @@ class Peer:
 
 @dataclass(frozen=True)
 class Limits:
-    """What one network may hold and send; whatever is over a limit is refused or dropped and counted.
+    """Resource limits of a network. A message or request that exceeds a limit is rejected or dropped, and counted.
 
-    Sizes in bytes, times in seconds. Queues are bounded in messages and in bytes, whichever is reached first.
+    Sizes are in bytes and times in seconds. A queue is full when it reaches either its message limit or its byte limit.
+    The ``serve_`` limits apply to incoming requests, and ``requests_per_peer`` to concurrent outgoing ones.
+    ``unknown_peers`` limits the inbound connections of peers that were not passed to ``Network.admit`` as known.
     """
 
     publish_bytes: int = MIB - 8 * 1024
@@ -93,89 +106,106 @@ class Limits:
 
 
 class Network(Protocol):
-    """A node's place on the network. All methods are called on, and all handlers run on, one asyncio loop."""
+    """A node's connection to its peers.
+
+    All methods must be called on one asyncio loop, which also runs all handlers.
+    """
 
     peer_id: str
 
     @property
     def discovery(self) -> Discovery:
-        """What this node hears and says about who has what."""
+        """The service through which this node announces its data and finds the data of other nodes."""
 
     async def start(self) -> None:
-        """Listens and begins to dial; raises NotAvailable when the address cannot be used."""
+        """Start listening and dialing peers. Raise NotAvailable if the listen address cannot be used."""
 
     async def stop(self) -> None:
-        """Ends within seconds, leaving no thread or socket; requests under way raise PeerUnavailable. Idempotent."""
+        """Stop the network within seconds, releasing all threads and sockets.
+
+        Requests in progress raise PeerUnavailable. Calling this again has no effect.
+        """
 
     async def publish(self, topic: str, payload: bytes) -> None:
-        """Gives a message to the gossip of a topic; lost messages are counted, not reported. Raises TooLarge."""
+        """Gossip a message to the subscribers of a topic.
+
+        Raise TooLarge if the payload exceeds the limit. A dropped message only increments a counter.
+        """
 
     def subscribe(self, topic: str, handler: GossipHandler) -> None:
-        """Calls ``handler(author, payload)`` for messages of others from now on.
+        """Call ``handler(author, payload)`` for each future message that another node publishes on the topic.
 
-        A message is relayed after all subscribers of this node have taken it, so that no node spreads what it refuses.
-        Messages that are to be relayed wait in a bounded queue of the subscription; when it is full the oldest goes.
+        A message is relayed only after all local subscribers have accepted it, so a node never spreads a message that
+        it rejects. Relayable messages wait in a bounded queue per subscription, which drops its oldest message when
+        full.
         """
 
     async def request(self, peer_id: str, protocol: str, payload: bytes, *, timeout: float) -> bytes:  # noqa: ASYNC109
-        """Returns the peer's answer; raises PeerUnavailable, TimedOut, TooLarge, Busy or RequestFailed."""
+        """Send a request to a connected peer and return its response.
+
+        ``timeout`` is in seconds. Raise PeerUnavailable, TimedOut, TooLarge, Busy or RequestFailed on failure.
+        """
 
     def serve(self, protocol: str, handler: RequestHandler) -> None:
-        """Answers requests of a protocol with ``await handler(peer_id, payload)``; the last registration wins.
+        """Serve requests for a protocol with ``await handler(peer_id, payload)``, replacing any previous handler.
 
-        An AgentWorldError raised by the handler reaches the requester as RequestFailed with the same code.
+        If the handler raises an AgentWorldError, the requester gets a RequestFailed with that code as ``remote_code``.
         """
 
     def set_peers(self, peers: Sequence[Peer]) -> None:
-        """Replaces the peers to stay connected with; peers that are gone from the list are no longer dialled."""
+        """Replace the list of peers to stay connected to. Peers that are removed from the list are not redialed."""
 
     def admit(self, known: Collection[str], *, banned: Collection[str]) -> None:
-        """Replaces who is known and who is banned, by peer id.
+        """Replace the sets of known and banned peer ids.
 
-        Banned peers lose their connection and get none. Of those that are not known only a few may connect.
+        Banned peers are disconnected and cannot reconnect. Only a limited number of unknown peers may connect.
         """
 
     def connected(self) -> tuple[str, ...]:
-        """The peer ids that have an open connection, sorted."""
+        """Return the sorted ids of the peers that have an open connection."""
 
     def unresolved(self) -> tuple[str, ...]:
-        """The host names of peers without a connection for which no name server gives an answer, sorted."""
+        """Return the sorted host names of disconnected peers whose DNS lookup timed out or failed temporarily."""
 
     def counters(self) -> Mapping[str, int]:
-        """What happened since the start; the names are ``COUNTERS`` of ``agentworld_node.network.handlers``."""
+        """Return the cumulative event counts by name. ``handlers.COUNTERS`` lists the names."""
 
 
 NumberOf = Callable[[bytes], int]
-"""Returns the number of a value that proves itself, such as its height; raises a typed error for any other."""
+"""Verifies a discovery value and returns its version, such as a block height. Raises AgentWorldError if invalid."""
 
 
 class Discovery(Protocol):
-    """Hints on who has what. Anybody may give them, and they may be late; nothing depends on them.
+    """A best-effort directory of which nodes provide which data, and a small key-value store shared among peers.
 
-    Without peers, nothing is found and nothing is said; that is no error.
+    Results are only hints: any peer can supply them, and they may be stale, so correctness must not depend on them.
+    Without peers, lookups return nothing and announcements reach no other node; neither is an error.
     """
 
     heard_by: int | None
-    """How many nodes have taken what this one said last, refused values aside; None while that is not known."""
+    """The number of nodes that accepted this node's last announcement, or None if it is not known yet.
+
+    A value that all nodes reject leaves the number unchanged.
+    """
 
     def keep(self, key: str, number_of: NumberOf) -> None:
-        """Keeps values of this key for others, of several the one with the greatest number."""
+        """Start storing values of this key for other nodes. Only the valid value with the highest version is kept."""
 
     async def provide(self, key: str) -> None:
-        """Says that this node has what the key stands for. Others forget it after a while."""
+        """Announce that this node provides the data identified by the key. The announcement expires unless repeated."""
 
     async def providers(self, key: str) -> Sequence[Peer]:
-        """Returns other nodes that say so."""
+        """Return the other nodes that have announced that they provide the key."""
 
     async def put(self, key: str, value: bytes) -> None:
-        """Gives a value to nodes that keep this key."""
+        """Send a value to the nodes that store this key."""
 
     async def get(self, key: str) -> Sequence[bytes]:
-        """Returns the different values that nodes have for a key, unchecked."""
+        """Return the distinct values that nodes store for a key. The caller must verify them."""
 
 
 def peer_at(address: str) -> Peer:
-    """Returns the peer at a ``host:port``, or at the multiaddress of a TCP port; raises InvalidField for any other."""
+    """Parse ``host:port`` or a TCP multiaddress into a Peer. Raise InvalidField for any other format."""
     parts = address.split("/")
     peer_id = ""
     if parts[-2:-1] == ["p2p"]:
@@ -188,23 +218,23 @@ def peer_at(address: str) -> Peer:
     return Peer(peer_id, (address,))
 
 
-_ALL = ("0.0.0.0", "::")  # noqa: S104 - whoever configures a node says on which addresses it listens
+_ALL = ("0.0.0.0", "::")  # noqa: S104 - the node's configuration chooses the listen address
 
 
 def listens_on_all(host: str) -> bool:
-    """True when a host to listen on stands for all addresses of the machine."""
+    """Return whether a listen host is a wildcard address, which stands for all addresses of the machine."""
     return host in _ALL
 
 
 def hosts_to_listen_on(host: str) -> tuple[str, ...]:
-    """Returns the hosts to open a socket for; all addresses take one for each family that the kernel has."""
+    """Return the hosts to bind a socket to. A wildcard expands to one host per supported address family."""
     if not listens_on_all(host):
         return (host,)
     return _ALL if socket.has_dualstack_ipv6() else _ALL[:1]
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """Splits ``host:port`` (an IPv6 host in brackets); raises InvalidField that says what would be right."""
+    """Split ``host:port`` or ``[ipv6]:port`` into host and port. Raise InvalidField if it is malformed."""
     host, _, port = address.rpartition(":")
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]

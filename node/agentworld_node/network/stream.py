@@ -1,8 +1,8 @@
-"""Stream of frames with one peer, whatever carries its bytes: requests both ways, gossip, and signs of life.
+"""A multiplexed stream to one peer over any transport: requests in both directions, gossip and keepalive pings.
 
-Requests carry numbers and overtake each other. Requests and gossip have a bounded queue each and take turns, so that
-neither a flood nor a long answer holds up the other. A peer that sends what does not parse loses the stream, and so
-does one that does not answer a ping.
+Requests are numbered, so they can complete out of order. Requests and gossip have separate bounded send queues that are
+flushed alternately, so neither a gossip flood nor a long response blocks the other kind of traffic. The stream is
+closed if the peer sends malformed data or does not respond to a ping.
 """
 
 from __future__ import annotations
@@ -29,19 +29,26 @@ from agentworld_node.network.interface import Limits, PeerUnavailable
 
 logger = logging.getLogger(__name__)
 
+# The kinds of frames that the requesting and the responding side send. libp2p uses one stream for each direction.
 ASKED = frozenset((Kind.REQUEST, Kind.CANCEL, Kind.PING))
 ANSWERED = frozenset((Kind.VALUE, Kind.ERROR, Kind.PONG))
 CHECK_SECONDS = 2.0
 QUIET_SECONDS = 4.0
-"""After which a peer is pinged,"""
+"""A peer is pinged after it has sent nothing for this long."""
 SILENT_SECONDS = 8.0
-"""and after so many more it loses the stream."""
+"""The stream is closed if the peer still sends nothing for this long after a ping."""
+# Allowance for the protocol id in the size of a request.
 _PROTOCOL_BYTES = 512
+# Allowance for partially received gossip messages, of which there is at most one per lane (topic).
 _LANES = 64
 
 
 class Stream(asyncio.Protocol):
-    """A stream on which the peer may send the kinds that it ``takes``; what is sent before it has a transport waits."""
+    """An asyncio protocol that exchanges framed requests, responses and gossip with one peer.
+
+    A frame whose kind is not in ``accepted_kinds`` closes the stream. Messages that are sent before the transport is
+    connected stay queued until then.
+    """
 
     def __init__(self, peer_id: str, *, takes: Collection[Kind], server: Server, limits: Limits, counters: Counters):
         self.peer_id = peer_id
@@ -54,20 +61,25 @@ class Stream(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._reader = FrameReader(
             message_bytes=max(limits.request_bytes + _PROTOCOL_BYTES, limits.publish_bytes + ENVELOPE_BYTES),
-            open_messages=2 * limits.requests_per_peer + _LANES,  # requests, answers and gossip
+            open_messages=2 * limits.requests_per_peer + _LANES,  # requests, responses and gossip
         )
         self._gossip = FrameWriter(queue_bytes=limits.queue_bytes)
         self._requests = FrameWriter(queue_bytes=4 * limits.request_bytes)
-        self._serving: dict[int, tuple[int, Callable[[], None]]] = {}  # the size of each, and what gives it up
+        # The payload size and the cancel function of each incoming request in progress, by request number.
+        self._serving: dict[int, tuple[int, Callable[[], None]]] = {}
         self._numbers = itertools.count(1)
         self._will_flush = self._paused = False
         self._quiet = 0.0
+        # The value of ``_idle_seconds`` when the unanswered ping was sent, or None if there is no such ping.
         self._pinged: float | None = None
 
-    # What the network does with it.
+    # Methods called by the network
 
     async def ask(self, protocol: str, payload: bytes) -> Reply:
-        """Returns the peer's reply; raises Busy or PeerUnavailable. When it is cancelled, the peer is told."""
+        """Send a request and return the peer's reply. If the caller is canceled, tell the peer to cancel the request.
+
+        Raise Busy if too many requests are pending or queued, and PeerUnavailable if the stream closes.
+        """
         if self.is_closed:
             raise PeerUnavailable(f"the connection to {self.peer_id} broke, or it serves no requests")
         if len(self.calls) >= self._limits.requests_per_peer:
@@ -83,14 +95,15 @@ class Stream(asyncio.Protocol):
                 self._send(Message(Kind.CANCEL, number))
 
     def give(self, kind: Kind, body: bytes, *, lane: str) -> bool:
-        """Queues gossip behind that of the same lane; False when the peer takes it too slowly."""
+        """Queue a gossip message behind the earlier messages of its lane. Return False if the send queue is full."""
         self._flush_soon()
         return self._gossip.put(Message(kind, next(self._numbers), body), lane)
 
     def check(self, *, quiet_seconds: float = QUIET_SECONDS) -> None:
-        """Pings a quiet peer, and gives up a silent one; is called every CHECK_SECONDS.
+        """Ping the peer if it has been idle for ``ping_after_seconds``, and abort the stream if a ping has timed out.
 
-        It counts calls, not time: a node that was held up itself has not read what its peers have said meanwhile.
+        This must be called every ``CHECK_INTERVAL_SECONDS``. It measures time by counting calls instead of reading a
+        clock. If this node stalls, it has not read its peers' messages either, and must not consider them unresponsive.
         """
         if self._pinged is not None and self._quiet >= self._pinged + SILENT_SECONDS:
             self.abort(f"it was silent for {self._quiet:.0f} s")
@@ -100,14 +113,17 @@ class Stream(asyncio.Protocol):
         self._quiet += CHECK_SECONDS
 
     def abort(self, why: str) -> None:
-        """Ends the stream for something that its peer has done."""
+        """Close the stream because of the peer's behavior, log the reason and count the abort."""
         if not self.is_closed:
             logger.debug("the stream with %s ends: %s", self.peer_id, why)
             self._counters.add("connections_aborted")
             self.close()
 
     def close(self) -> None:
-        """Ends the stream at once: what is in it is lost, and requests fail both ways."""
+        """Close the stream immediately, discarding unsent data.
+
+        Outgoing requests fail with PeerUnavailable, and the handlers of incoming requests are canceled.
+        """
         self.is_closed = True
         transport, self._transport = self._transport, None
         if transport is not None:
@@ -119,7 +135,7 @@ class Stream(asyncio.Protocol):
         for _, give_up in serving.values():
             give_up()
 
-    # What its transport does with it.
+    # Methods called by the transport
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
@@ -152,7 +168,7 @@ class Stream(asyncio.Protocol):
             self.abort(str(error))
 
     def take(self, message: Message) -> None:
-        """Does what a message of requests asks for; raises FrameError."""
+        """Handle an incoming request, response, cancellation or ping. Raise FrameError on a protocol violation."""
         kind, number = message.kind, message.number
         if kind is Kind.REQUEST:
             self._serve(number, *parse_request(message.body))
@@ -166,6 +182,7 @@ class Stream(asyncio.Protocol):
                 call.set_result(Reply(ok=kind is Kind.VALUE, body=message.body))
 
     def _serve(self, number: int, protocol: str, payload: bytes) -> None:
+        """Dispatch an incoming request to the server, and send the reply when it is ready."""
         if number in self._serving or len(payload) > self._limits.request_bytes + _PROTOCOL_BYTES:
             raise FrameError(f"a request of {len(payload)} bytes, or with the number of another")
 
@@ -183,7 +200,7 @@ class Stream(asyncio.Protocol):
             answer(reply_of(Busy("as many requests as allowed are being served")))
             return
         give_up = self._server.dispatch(self.peer_id, protocol, payload, reply=answer)
-        if number in self._serving:  # else it was refused at once
+        if number in self._serving:  # otherwise it was rejected synchronously
             self._serving[number] = len(payload), give_up
 
     def _send(self, message: Message) -> bool:
@@ -193,10 +210,11 @@ class Stream(asyncio.Protocol):
     def _flush_soon(self) -> None:
         if not self._will_flush:
             self._will_flush = True
-            asyncio.get_running_loop().call_soon(self.flush)  # what is said in one turn of the loop goes together
+            # Batch all messages that are queued during one iteration of the event loop.
+            asyncio.get_running_loop().call_soon(self.flush)
 
     def flush(self) -> None:
-        """Writes what is queued, as far as the transport takes it."""
+        """Write queued frames until the queues are empty or the transport pauses writing."""
         self._will_flush = False
         while self._transport is not None and not self._paused:
             if not (data := self._gossip.take() + self._requests.take()):

@@ -1,8 +1,17 @@
-"""The Network port on TLS streams: one with each peer, for requests, gossip and lookups, all on the node's event loop.
+"""The Network implementation over TLS.
 
-libp2p can be a guest on the same port, for peers that speak nothing else. Bans, limits and queues are those of this
-network, whichever way something comes. A peer that sends what does not parse loses the connection, and may dial again;
-a message with a wrong signature is dropped and counted, and the peer that passed it on stays.
+Each pair of peers shares one TLS stream, which multiplexes requests, gossip and discovery lookups. Everything runs on
+the node's event loop.
+
+Gossip has a fast path. If this node has a TLS stream with every known peer and every connected peer, it sends each
+message directly and unsigned, and no peer relays it. Otherwise it sends a signed envelope, which receivers relay to the
+peers that the author cannot reach. To avoid duplicates, peers tell each other to which *neighbors* they are connected.
+
+The same TCP port can also serve libp2p, for peers that support nothing else. The first byte of an inbound connection
+selects the transport. Both transports share this network's bans, limits and queues.
+
+A peer that sends a malformed frame is disconnected, but may dial again. A message with an invalid signature is dropped
+and counted, and the peer that relayed it stays connected.
 """
 
 from __future__ import annotations
@@ -53,19 +62,21 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 _OPEN_SECONDS = 5.0
-_OPENING = 256  # connections that are not ready yet; one more takes the place of the oldest
-_OPENING_PER_HOST = 32  # so that one stranger who says nothing does not keep out all others
+# Limit on inbound connections that are still in their handshake. A further connection evicts the oldest one.
+_OPENING = 256
+_OPENING_PER_HOST = 32  # keeps one host that opens idle connections from locking out all others
 _LINES_BYTES = 16 * 1024
 _MOST_NEIGHBOURS = 250
-_UNSENT_BYTES = 128 * 1024  # more of a long answer in the socket would hold up the votes behind it
+# Limit on the unsent data in a socket. With a larger buffer, a long response would delay the votes queued behind it.
+_UNSENT_BYTES = 128 * 1024
 
 
 @dataclass(frozen=True)
 class NetworkConfig:
-    """Who a node is on the network and where it listens.
+    """A node's network identity and listen address.
 
-    ``seed`` is the 32-byte Ed25519 seed of the network identity; port 0 means any free port. ``announce`` are the
-    ``host:port`` for peers to dial; it is needed when listening on all interfaces.
+    ``seed`` is the 32-byte Ed25519 seed of the identity. A ``listen_port`` of 0 selects any free port. ``announce``
+    lists the ``host:port`` addresses for peers to dial, and is needed when the node listens on all interfaces.
     """
 
     seed: bytes
@@ -75,9 +86,10 @@ class NetworkConfig:
 
 
 class TlsStream(Stream):
-    """A stream that begins with the handshake, and is of use once the peer has told its topics.
+    """A Stream over TLS, which first authenticates the peer and becomes usable once the peer has sent its topics.
 
-    Who has dialled ``expects`` a peer id, or the empty text for anybody.
+    For an outbound stream, ``expected_peer_id`` is the id that was dialed, or empty to accept any peer. For an inbound
+    stream it is None.
     """
 
     def __init__(self, network: TlsNetwork, *, expects: str | None = None):
@@ -90,7 +102,7 @@ class TlsStream(Stream):
         self.topics: frozenset[str] = frozenset()
         self.neighbours: frozenset[str] = frozenset()
         self.settled = asyncio.Event()
-        """Set when it is of use, or never will be."""
+        """Set once the stream has either become usable or been closed."""
         self._network = network
         self._expects = expects
         self._unsettled = 0
@@ -106,7 +118,8 @@ class TlsStream(Stream):
         self.host = address[0]
         self._transport.set_write_buffer_limits(_UNSENT_BYTES)
         for name, value in (("TCP_USER_TIMEOUT", int(SILENT_SECONDS * 1000)), ("TCP_NOTSENT_LOWAT", _UNSENT_BYTES)):
-            with contextlib.suppress(AttributeError, OSError):  # not every system has them, and nothing depends on them
+            # these optimizations are not available on every platform
+            with contextlib.suppress(AttributeError, OSError):
                 own.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
         certificate = tls.getpeercert(binary_form=True) if self.is_ours else self._network.certificate
         self._handshake = Handshake(self._network.identity, certificate=certificate, expects=self._expects)
@@ -127,10 +140,11 @@ class TlsStream(Stream):
             if self._network.refuses(self.peer_id, is_ours=self.is_ours):
                 self.close()
                 return
-            if self.is_ours:  # the other end tells its own when it has taken the stream
+            if self.is_ours:  # the accepting side sends its topics only after it has admitted the stream
                 self.tell(Kind.TOPICS, self._network.inbox.topics())
         super().data_received(data)
-        if not self.settled.is_set():  # and so not counted among the strangers yet
+        # Until setup is done, the peer does not count against the limit on unknown peers, so bound its input here.
+        if not self.settled.is_set():
             self._unsettled += len(data)
             if self._unsettled > 2 * _LINES_BYTES:
                 self.abort("it sends more than its topics")
@@ -155,8 +169,9 @@ class TlsStream(Stream):
             super().take(message)
 
     def tell(self, kind: Kind, names: Collection[str]) -> None:
-        """Tells the peer on which TOPICS this node wants messages, or who its NEIGHBOURS are."""
-        # The newest list counts, so none may pass another, and none be lost.
+        """Send the peer this node's current list of topics (Kind.TOPICS) or neighbors (Kind.NEIGHBORS)."""
+        # Each list replaces the previous one. The lane keeps the lists in order, and if one cannot be queued we close
+        # the stream, because the peer would otherwise keep a stale list.
         if not self.give(kind, "\n".join(sorted(names)).encode(), lane=kind.name):
             self.abort("it does not read")
 
@@ -167,14 +182,17 @@ class TlsStream(Stream):
 
 
 def lines_of(body: bytes) -> frozenset[str]:
-    """Returns the names in a list of topics or neighbours; raises FrameError."""
+    """Parse a newline-separated list of topics or peer ids. Raise FrameError if it is too long."""
     if len(body) > _LINES_BYTES:
         raise FrameError(f"{len(body)} bytes of names")
     return frozenset(body.decode("utf-8", "replace").split("\n")) - {""}
 
 
 class TlsNetwork:
-    """A node on the network; implements Network and Host. It has libp2p as a guest while ``libp2p`` says so."""
+    """Implements Network and Host over TLS streams.
+
+    The ``libp2p`` callback is polled, and the libp2p adapter runs for as long as it returns True.
+    """
 
     def __init__(self, config: NetworkConfig, *, limits: Limits | None = None, libp2p: Callable[[], bool] = bool):
         if len(config.seed) != 32:
@@ -201,9 +219,9 @@ class TlsNetwork:
         self._dialer = self.dialer_for(self._dial, self.streams)
         self._listeners: list[socket.socket] = []
         self._tasks: list[asyncio.Task[None]] = []
-        self._opening: dict[asyncio.Task[None], str] = {}  # with the host that each comes from, the oldest first
+        self._opening: dict[asyncio.Task[None], str] = {}  # the remote host of each handshake task, oldest first
 
-    # The port.
+    # Network interface
 
     async def start(self) -> None:
         if self._listeners:
@@ -236,7 +254,7 @@ class TlsNetwork:
         self.inbox.detach()
         await self._send_guest_away()
         await self.server.close()
-        await asyncio.sleep(0)  # in which the loop closes the sockets
+        await asyncio.sleep(0)  # let the event loop close the sockets
 
     async def publish(self, topic: str, payload: bytes) -> None:
         if len(payload) > self.limits.publish_bytes:
@@ -246,7 +264,7 @@ class TlsNetwork:
             return
         is_direct = len(self.streams) == len(self._connected)
         if is_direct and self.known and self.streams.keys() >= self.known:
-            # Everybody gets it from this node, so nobody passes it on, and it needs no signature.
+            # All peers get the message directly from this node, so it is not relayed and needs no signature.
             self._give(Kind.GOSSIP, topic, request_body(topic, payload), self.streams.values())
         else:
             message = self.envelopes.make(topic, payload)
@@ -311,21 +329,22 @@ class TlsNetwork:
     def counters(self) -> Mapping[str, int]:
         return self.counts.snapshot()
 
-    # Gossip.
+    # Gossip
 
     def take_signed(self, data: bytes, *, giver: str, is_proven: bool) -> None:
         try:
             envelope = self.envelopes.open(data, giver=giver if is_proven else "")
         except FrameError:
-            self.counts.add("malformed")  # it may be the fault of its author alone
+            self.counts.add("malformed")  # keep the connection: the author may be at fault, not the sender
             return
         if envelope is None:
             self.counts.add("duplicates")
             return
 
         def pass_on() -> None:
-            # A member has told its neighbours. What others say counts as told by who gave it, who could lie about
-            # that: so never for the word of a member.
+            # Skip the peers that already have the message. A known author has sent it to its own neighbors. For an
+            # unknown author, we assume instead that the sender has relayed it to the sender's neighbors. The sender
+            # could suppress a message by lying about them, so we never rely on this for a known author.
             source = envelope.author if envelope.author in self.known else giver
             told = {envelope.author, giver, *(self.streams[source].neighbours if source in self.streams else ())}
             others = [one for one in self.streams.values() if one.peer_id not in told and source not in one.neighbours]
@@ -336,11 +355,12 @@ class TlsNetwork:
         self.inbox.offer(envelope.topic, envelope.author, envelope.payload, pass_on)
 
     def _give(self, kind: Kind, topic: str, body: bytes, streams: Collection[TlsStream]) -> None:
+        """Queue a gossip message on each of the streams whose peer subscribes to the topic."""
         for stream in streams:
             if topic in stream.topics and not stream.give(kind, body, lane=topic):
                 self.counts.add("dropped_gossip")
 
-    # Connections, of both kinds.
+    # Connection management for both transports
 
     def addresses(self) -> tuple[str, ...]:
         host = self.config.listen_host
@@ -364,12 +384,14 @@ class TlsNetwork:
         self._tell_neighbours()
 
     def _dial_peers(self) -> None:
+        """Pass the listed peers that are not banned to the dialers, if the network is running."""
         for dialer in [self._dialer, *([self.guest.dialer] if self.guest else [])] if self._listeners else []:
             dialer.set_peers([peer for peer in self._peers if peer.peer_id not in self._banned])
         self._tell_neighbours()
 
     def _tell_neighbours(self) -> None:
-        # Without strangers: each one that came and went would be told to all.
+        """Send the list of connected known or listed peers on all TLS streams, if it has changed."""
+        # Omit unknown peers. Otherwise each one that connects or disconnects would cause an update to all peers.
         named = self.known.union(peer.peer_id for peer in self._peers)
         neighbours = [peer_id for peer_id in self._connected if peer_id in named][:_MOST_NEIGHBOURS]
         if neighbours != self._neighbours:
@@ -394,7 +416,10 @@ class TlsNetwork:
                 logger.warning("%s; it is tried again", error)
 
     async def _follow_wish(self) -> None:
-        """Takes libp2p in, or sends it away; raises NotAvailable when it does not start."""
+        """Start or stop the libp2p adapter to match the current setting.
+
+        Raise NotAvailable if it fails to start. If libp2p cannot be imported, log one warning and continue without it.
+        """
         if not self._wants_guest():
             await self._send_guest_away()
         elif self.guest is None and not self._lacks_libp2p:
@@ -418,10 +443,13 @@ class TlsNetwork:
         if guest is not None:
             await guest.stop()
 
-    # TLS streams.
+    # TLS streams
 
     def opened(self, stream: TlsStream) -> None:
-        """The peer is ready for messages: of two streams with it one stays."""
+        """Register a stream that has completed its setup, or close it if the peer is rejected.
+
+        If the peer already has a stream, only one of the two is kept.
+        """
         peer_id, first = stream.peer_id, self.streams.get(stream.peer_id)
         stream.since = time.monotonic()
         is_second = first is not None and first_stays(
@@ -437,7 +465,7 @@ class TlsNetwork:
         self.streams[peer_id] = stream
         self.counts.add("connections_opened")
         stream.tell(Kind.TOPICS, self.inbox.topics())
-        stream.flush()  # they come first, and what is shorter would pass them in the queue
+        stream.flush()  # the topics must arrive first, and a shorter message would overtake them in the queue
         stream.tell(Kind.NEIGHBOURS, self._neighbours)
         if first is not None:
             self.counts.add("connections_closed")
@@ -445,13 +473,14 @@ class TlsNetwork:
         self.changed(peer_id, self._dialer)
 
     def closed(self, stream: TlsStream) -> None:
-        """A stream is gone."""
+        """Unregister a closed stream, unless it was never registered or has already been replaced."""
         if self.streams.get(stream.peer_id) is stream:
             del self.streams[stream.peer_id]
             self.counts.add("connections_closed")
             self.changed(stream.peer_id, self._dialer)
 
     async def _dial(self, ip: str, port: int, peer_id: str, host_name: str = "") -> str:
+        """Open a TLS stream to an address and return the authenticated peer id."""
         stream, loop = TlsStream(self, expects=peer_id), asyncio.get_running_loop()
         # The host name is sent as SNI, so that one proxy with TLS passthrough can route to several nodes.
         await _open(
@@ -461,13 +490,13 @@ class TlsNetwork:
 
     async def _accept_forever(self, listener: socket.socket) -> None:
         while True:
-            await _readable(listener)  # the loop's own accept loses a connection when it is cancelled
+            await _readable(listener)  # loop.sock_accept can lose a connection when it is canceled
             try:
                 connection, (host, *_) = listener.accept()
                 connection.setblocking(False)
             except (BlockingIOError, ConnectionAbortedError):
                 continue
-            except OSError as error:  # too many open files, mostly
+            except OSError as error:  # usually too many open files
                 logger.warning("a connection of a peer cannot be taken: %s", reason_of(error))
                 await asyncio.sleep(1)
                 continue
@@ -482,6 +511,7 @@ class TlsNetwork:
                 task.add_done_callback(self._opening.pop)
 
     async def _accept(self, connection: socket.socket) -> None:
+        """Hand an inbound connection to TLS or libp2p, depending on its first byte."""
         loop, stream = asyncio.get_running_loop(), TlsStream(self)
         try:
             async with asyncio.timeout(_OPEN_SECONDS):
@@ -496,7 +526,7 @@ class TlsNetwork:
 
 
 async def _open(stream: TlsStream, securing: Awaitable[object]) -> None:
-    """Returns when a stream is of use; raises OSError or PeerUnavailable when it will not be."""
+    """Wait for the TLS connection and the stream's setup. Raise OSError or PeerUnavailable if either fails."""
     try:
         await securing
         await stream.settled.wait()
@@ -517,6 +547,7 @@ async def _readable(connection: socket.socket) -> None:
 
 
 def _listen(host: str, port: int) -> socket.socket:
+    """Create a non-blocking listening socket. Raise NotAvailable if the address cannot be bound."""
     try:
         listener = socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
     except OSError as error:
