@@ -16,10 +16,10 @@ from agentworld_node.network.handlers import Counters, Inbox, Reply, Server
 from agentworld_node.network.interface import (
     GossipHandler,
     Limits,
-    NumberOf,
     Peer,
     PeerUnavailable,
     RequestHandler,
+    ValueValidator,
 )
 
 
@@ -91,12 +91,12 @@ class MemoryDiscovery:
 
     def __init__(self, network: MemoryNetwork):
         self._network = network
-        self._kept: dict[str, NumberOf] = {}
+        self._kept: dict[str, ValueValidator] = {}
         self.values: dict[str, bytes] = {}
         self.provided: set[str] = set()
         self.heard_by: int | None = None
 
-    def keep(self, key: str, number_of: NumberOf) -> None:
+    def register_key(self, key: str, number_of: ValueValidator) -> None:
         self._kept[key] = number_of
 
     async def provide(self, key: str) -> None:

@@ -42,7 +42,7 @@ from agentworld_core.planning.node_config import PEERS_FILE, NodeConfig, host_po
 from agentworld_node.api.server import REPORTER, http_server
 from agentworld_node.config_files import read_genesis
 from agentworld_node.ledger.data_dir import wrong_genesis_error
-from agentworld_node.network.interface import Network, Peer, ProtocolUnavailable, RequestFailed, peer_at
+from agentworld_node.network.interface import Network, Peer, ProtocolUnavailable, RequestFailed, parse_peer
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from agentworld_node.node import Node
 from agentworld_node.sync.blobs import Content
@@ -95,7 +95,7 @@ class Origin:
     def parse_peers(self) -> list[Peer]:
         """Parse the peer addresses. Raises InvalidField if one is malformed."""
         try:
-            return [peer_at(address.strip()) for address in self.peers]
+            return [parse_peer(address.strip()) for address in self.peers]
         except InvalidField as error:
             error.field = "--peer"
             raise

@@ -20,14 +20,14 @@ from agentworld_node.network.interface import Peer, split_address
 
 logger = logging.getLogger(__name__)
 
-_FIRST_DELAY = 0.2
-_MOST_DELAY = 5.0
+_INITIAL_BACKOFF_SECONDS = 0.2
+_MAX_BACKOFF_SECONDS = 5.0
 _STABLE_SECONDS = 5.0  # a connection that lasts this long resets the backoff
 # The node with the larger peer id delays its dials by this long, so that two nodes rarely dial each other at once.
-_HEAD_START = 0.5
-_RESOLVE_SECONDS = 5.0
-_DIAL_SECONDS = 8.0
-_MOST_ADDRESSES = 4
+_HEAD_START_SECONDS = 0.5
+_RESOLVE_TIMEOUT_SECONDS = 5.0
+_DIAL_TIMEOUT_SECONDS = 8.0
+_MAX_IPS_PER_HOST = 4
 # Two connections in opposite directions that open within this time count as a simultaneous dial.
 _SIMULTANEOUS_SECONDS = 3.0
 
@@ -49,7 +49,7 @@ class _Target:
         self.changed = asyncio.Event()
         self.task: asyncio.Task[None]
 
-    async def pause(self, seconds: float | None) -> None:
+    async def wait(self, seconds: float | None) -> None:
         """Sleep for ``seconds`` (forever if None), or until the peer's addresses or connection state change."""
         self.changed.clear()
         with contextlib.suppress(TimeoutError):
@@ -68,33 +68,33 @@ class Dialer:
 
     def __init__(
         self,
-        own: str,
+        own_id: str,
         dial: Dial,
         *,
         connected: Container[str],
-        reached: Callable[[], Container[str]],
+        reachable: Callable[[], Container[str]],
         counters: Counters,
     ):
-        self._own = own
+        self._own_id = own_id
         self._dial = dial
         self._connected = connected
-        self._reached = reached
+        self._reachable = reachable
         self._counters = counters
         self._targets: dict[str, _Target] = {}
 
     def set_peers(self, peers: Sequence[Peer]) -> None:
         """Replace the list of peers to dial. If a peer's addresses have changed, try them immediately."""
         wanted = {peer.peer_id or " ".join(peer.addresses): peer for peer in peers}
-        for gone in [name for name in self._targets if name not in wanted]:
-            self._targets.pop(gone).task.cancel()
+        for removed in [name for name in self._targets if name not in wanted]:
+            self._targets.pop(removed).task.cancel()
         for name, peer in wanted.items():
-            known = self._targets.get(name)
-            if known is None:
+            existing = self._targets.get(name)
+            if existing is None:
                 self._targets[name] = target = _Target(peer)
-                target.task = in_background(self._keep(target), name="dial")
-            elif known.peer != peer:
-                known.peer = peer
-                known.changed.set()
+                target.task = start_background_task(self._keep_connected(target), name="dial")
+            elif existing.peer != peer:
+                existing.peer = peer
+                existing.changed.set()
 
     async def stop(self) -> None:
         """Cancel all dialing tasks and wait for them to finish."""
@@ -110,36 +110,36 @@ class Dialer:
 
     def unresolved(self) -> tuple[str, ...]:
         """Return the sorted host names of unreachable peers whose DNS lookup timed out or failed temporarily."""
-        lacking = [target for target in self._targets.values() if target.peer_id not in self._reached()]
-        return tuple(sorted({target.unresolved for target in lacking if target.unresolved}))
+        unreachable = [target for target in self._targets.values() if target.peer_id not in self._reachable()]
+        return tuple(sorted({target.unresolved for target in unreachable if target.unresolved}))
 
-    async def _keep(self, target: _Target) -> None:
+    async def _keep_connected(self, target: _Target) -> None:
         """Dial a peer whenever it is disconnected, until the task is canceled."""
-        head_start = _HEAD_START if target.peer_id and self._own > target.peer_id else 0.0
-        backoff = Backoff(initial=_FIRST_DELAY, maximum=_MOST_DELAY)
+        head_start = _HEAD_START_SECONDS if target.peer_id and self._own_id > target.peer_id else 0.0
+        backoff = Backoff(initial=_INITIAL_BACKOFF_SECONDS, maximum=_MAX_BACKOFF_SECONDS)
         now = asyncio.get_running_loop().time
-        await target.pause(head_start)
+        await target.wait(head_start)
         while True:
             if target.peer_id not in self._connected and target.peer.addresses:
-                is_missed = target.peer_id not in self._reached()
-                self._counters.add("dials", is_missed)
-                self._counters.add("dial_failures", not await self._try(target) and is_missed)
-            since = now()
+                is_unreachable = target.peer_id not in self._reachable()
+                self._counters.add("dials", is_unreachable)
+                self._counters.add("dial_failures", not await self._try_addresses(target) and is_unreachable)
+            connected_at = now()
             while target.peer_id in self._connected:
-                await target.pause(None)
-            if now() - since > _STABLE_SECONDS:
+                await target.wait(None)
+            if now() - connected_at > _STABLE_SECONDS:
                 backoff.reset()
-            await target.pause(backoff.delay * random.uniform(0.5, 1.0) + head_start)  # noqa: S311 - jitter
+            await target.wait(backoff.delay * random.uniform(0.5, 1.0) + head_start)  # noqa: S311 - jitter
             backoff.increase()
 
-    async def _try(self, target: _Target) -> bool:
+    async def _try_addresses(self, target: _Target) -> bool:
         """Dial the peer's addresses in order until it is connected, and return whether it is."""
         for address in target.peer.addresses:
             host, port = split_address(address)
             host_name = "" if _is_ip_address(host) else host.removesuffix(".")
             for ip in await self._resolve(target, host):
                 try:
-                    async with asyncio.timeout(_DIAL_SECONDS):
+                    async with asyncio.timeout(_DIAL_TIMEOUT_SECONDS):
                         target.peer_id = await self._dial(ip, port, target.peer.peer_id, host_name)
                 except (AgentWorldError, OSError) as error:
                     logger.debug("dialling %s at %s: %r", target.peer_id, address, error)
@@ -153,54 +153,54 @@ class Dialer:
         A DNS outage is recorded on the target, and logged only for the first affected peer.
         """
         try:
-            async with asyncio.timeout(_RESOLVE_SECONDS):
-                found = await asyncio.wrap_future(resolve(host, from_afar=target.peer.from_afar))
+            async with asyncio.timeout(_RESOLVE_TIMEOUT_SECONDS):
+                ips = await asyncio.wrap_future(resolve(host, remote_only=target.peer.from_afar))
         except (OSError, UnicodeError) as error:
             if isinstance(error, TimeoutError) or getattr(error, "errno", None) == socket.EAI_AGAIN:
                 if not self.unresolved():
-                    reason = getattr(error, "strerror", None) or f"no answer in {_RESOLVE_SECONDS:g} s"
+                    reason = getattr(error, "strerror", None) or f"no answer in {_RESOLVE_TIMEOUT_SECONDS:g} s"
                     logger.warning("the name %s of a peer cannot be resolved: %s; see that DNS works", host, reason)
                 target.unresolved = host
                 return []
-            found = []  # DNS works but does not know the name, which means that the peer is not running
+            ips = []  # DNS works but does not know the name, which means that the peer is not running
         target.unresolved = ""
-        return found
+        return ips
 
 
-def in_background(work: Coroutine[Any, Any, None], *, name: str) -> asyncio.Task[None]:
+def start_background_task(coroutine: Coroutine[Any, Any, None], *, name: str) -> asyncio.Task[None]:
     """Start a background task, and log its exception if it fails."""
 
-    def ended(task: asyncio.Task[None]) -> None:
+    def log_failure(task: asyncio.Task[None]) -> None:
         if not task.cancelled() and task.exception() is not None:
             logger.error("the network's task %s has failed", name, exc_info=task.exception())
 
-    task = asyncio.create_task(work, name=name)
-    task.add_done_callback(ended)
+    task = asyncio.create_task(coroutine, name=name)
+    task.add_done_callback(log_failure)
     return task
 
 
-def resolve(host: str, *, from_afar: bool = False) -> Future[list[str]]:
+def resolve(host: str, *, remote_only: bool = False) -> Future[list[str]]:
     """Start resolving a host, and return a future with up to four of its IP addresses.
 
     With ``remote_only``, local addresses (see ``is_local``) are left out. Each name is resolved in a dedicated thread,
     because a hanging lookup must not occupy the thread pool that also performs disk writes.
     """
-    found: Future[list[str]] = Future()
-    found.set_running_or_notify_cancel()
+    future: Future[list[str]] = Future()
+    future.set_running_or_notify_cancel()
 
     def look_up() -> None:
         try:
             ips = dict.fromkeys(str(info[4][0]) for info in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM))
         except (OSError, UnicodeError) as error:
-            found.set_exception(error)
+            future.set_exception(error)
         else:
-            found.set_result([ip for ip in ips if not (from_afar and is_local(ip))][:_MOST_ADDRESSES])
+            future.set_result([ip for ip in ips if not (remote_only and is_local(ip))][:_MAX_IPS_PER_HOST])
 
     if _is_ip_address(host):
         look_up()
     else:
         threading.Thread(target=look_up, name="resolve", daemon=True).start()
-    return found
+    return future
 
 
 def _is_ip_address(host: str) -> bool:
@@ -221,11 +221,17 @@ def is_local(host: str) -> bool:
     return address.is_loopback or address.is_link_local or address.is_multicast or address.is_unspecified
 
 
-def first_stays(own: str, other: str, *, age: float, first_is_ours: bool, second_is_ours: bool) -> bool:
+def keeps_first_connection(
+    own_id: str, peer_id: str, *, age: float, first_is_outbound: bool, second_is_outbound: bool
+) -> bool:
     """Return whether to keep the first of two connections with a peer, rather than the second.
 
     ``age`` is the age of the first connection in seconds. If both nodes dialed each other at about the same time, both
     keep the connection that the smaller peer id dialed. In all other cases the second connection replaces the first: a
     peer dials only when it has no connection, so the first one must be dead.
     """
-    return first_is_ours != second_is_ours and age < _SIMULTANEOUS_SECONDS and first_is_ours == (own < other)
+    return (
+        first_is_outbound != second_is_outbound
+        and age < _SIMULTANEOUS_SECONDS
+        and first_is_outbound == (own_id < peer_id)
+    )

@@ -17,11 +17,11 @@ from agentworld_core.ids import PEER_PREFIX, peer_id_of
 from agentworld_core.signing import Ed25519Signer, verify_bytes
 from agentworld_node.network.frames import FrameError
 
-ENVELOPE_BYTES = 4096
+ENVELOPE_OVERHEAD_BYTES = 4096
 """The maximum size of an envelope without its payload: author, sequence number, topic, key and signature."""
-_SEEN_SECONDS = 120.0
-_SEEN_IDS = 200_000
-_SIGNED = b"libp2p-pubsub:"
+_SEEN_TTL_SECONDS = 120.0
+_SEEN_IDS_PER_GENERATION = 200_000
+_SIGNATURE_PREFIX = b"libp2p-pubsub:"
 # Protobuf field numbers of gossipsub's Message.
 _AUTHOR, _PAYLOAD, _NUMBER, _TOPIC, _SIGNATURE, _KEY = _FIELDS = range(1, 7)
 _peer_id_of = functools.lru_cache(maxsize=1024)(peer_id_of)  # deriving a peer id is slow
@@ -47,58 +47,62 @@ class RecentIds:
         self._seconds = seconds
         self._limit = limit
         self._clock = clock
-        self._turned = clock()
-        self._young: set[bytes] = set()
-        self._old: set[bytes] = set()
+        self._rotated_at = clock()
+        self._current: set[bytes] = set()
+        self._previous: set[bytes] = set()
 
     def has(self, key: bytes) -> bool:
         """Return whether the id was added recently. This may be called from any thread."""
-        return key in self._young or key in self._old
+        return key in self._current or key in self._previous
 
     def add(self, key: bytes) -> None:
         """Add an id, first discarding the older generation if a rotation is due."""
         now = self._clock()
-        if now - self._turned > self._seconds or len(self._young) >= self._limit:
-            self._old, self._young, self._turned = self._young, set(), now
-        self._young.add(key)
+        if now - self._rotated_at > self._seconds or len(self._current) >= self._limit:
+            self._previous, self._current, self._rotated_at = self._current, set(), now
+        self._current.add(key)
 
 
-class Envelopes:
+class EnvelopeCodec:
     """Signs this node's gossip messages, and verifies and deduplicates the messages of other nodes."""
 
     def __init__(self, identity: Ed25519Signer, *, payload_bytes: int):
-        self.seen = RecentIds(seconds=_SEEN_SECONDS, limit=_SEEN_IDS, clock=time.monotonic)
+        self.seen = RecentIds(seconds=_SEEN_TTL_SECONDS, limit=_SEEN_IDS_PER_GENERATION, clock=time.monotonic)
         self._identity = identity
-        self._own = PEER_PREFIX + identity.public_key
+        self._own_author = PEER_PREFIX + identity.public_key
         self._payload_bytes = payload_bytes
         # Start at the current time. Peers remember sequence numbers, so a restarted node must not reuse them.
-        self._numbers = itertools.count(time.time_ns())
+        self._sequence_numbers = itertools.count(time.time_ns())
 
     def make(self, topic: str, payload: bytes) -> bytes:
         """Return the encoded and signed envelope for a new message from this node."""
-        number = next(self._numbers).to_bytes(8, "big")
-        said = _encode({_AUTHOR: self._own, _PAYLOAD: payload, _NUMBER: number, _TOPIC: topic.encode()})
-        return said + _encode({_SIGNATURE: self._identity.sign(_SIGNED + said), _KEY: self._own[2:]})
+        number = next(self._sequence_numbers).to_bytes(8, "big")
+        unsigned = _encode({_AUTHOR: self._own_author, _PAYLOAD: payload, _NUMBER: number, _TOPIC: topic.encode()})
+        return unsigned + _encode(
+            {_SIGNATURE: self._identity.sign(_SIGNATURE_PREFIX + unsigned), _KEY: self._own_author[2:]}
+        )
 
-    def open(self, data: bytes, *, giver: str = "") -> Envelope | None:
+    def open(self, data: bytes, *, sender: str = "") -> Envelope | None:
         """Decode and verify an envelope. Return None if it is a duplicate or this node's own message.
 
         Raise FrameError if it is too large, malformed or not signed by its author. ``sender`` is the authenticated id
         of the peer that delivered it. If that peer is the author, the signature is not checked.
         """
         # If we relayed an oversized envelope, every peer that received it would disconnect us.
-        if len(data) > self._payload_bytes + ENVELOPE_BYTES:
+        if len(data) > self._payload_bytes + ENVELOPE_OVERHEAD_BYTES:
             raise FrameError(f"a message of {len(data)} bytes")
         fields = _decode(data)
         author, number, signature = fields.get(_AUTHOR, b""), fields.get(_NUMBER, b""), fields.pop(_SIGNATURE, b"")
         key = author[len(PEER_PREFIX) :]
-        is_named = author.startswith(PEER_PREFIX) and len(key) == 32 and fields.pop(_KEY, author[2:]) == author[2:]
-        if not is_named or _TOPIC not in fields or len(number) > 16:
+        has_valid_author = (
+            author.startswith(PEER_PREFIX) and len(key) == 32 and fields.pop(_KEY, author[2:]) == author[2:]
+        )
+        if not has_valid_author or _TOPIC not in fields or len(number) > 16:
             raise FrameError("a message without author, number or topic")
         # Drop our own messages too. One that was published before a restart can still come back to us.
-        if self.seen.has(author + number) or author == self._own:
+        if self.seen.has(author + number) or author == self._own_author:
             return None
-        if _peer_id_of(key) != giver and not verify_bytes(key, signature, _SIGNED + _encode(fields)):
+        if _peer_id_of(key) != sender and not verify_bytes(key, signature, _SIGNATURE_PREFIX + _encode(fields)):
             raise FrameError("a message that its author has not signed")
         try:
             topic = fields[_TOPIC].decode()
@@ -110,7 +114,7 @@ class Envelopes:
 
 def _encode(fields: dict[int, bytes]) -> bytes:
     """Encode length-delimited protobuf fields, in the order of their field numbers."""
-    return b"".join(bytes([number << 3 | 2]) + with_length(fields[number]) for number in sorted(fields))
+    return b"".join(bytes([number << 3 | 2]) + add_length_prefix(fields[number]) for number in sorted(fields))
 
 
 def _decode(data: bytes) -> dict[int, bytes]:
@@ -121,36 +125,36 @@ def _decode(data: bytes) -> dict[int, bytes]:
     fields: dict[int, bytes] = {}
     end = 0
     while end < len(data):
-        number, kind = divmod(data[end], 8)
-        span = span_at(data, end + 1, most=len(data))
-        if span is None or kind != 2 or number not in _FIELDS or number in fields:
+        number, wire_type = divmod(data[end], 8)
+        span = find_prefixed_span(data, end + 1, max_length=len(data))
+        if span is None or wire_type != 2 or number not in _FIELDS or number in fields:
             raise FrameError("a message that does not parse")
         start, end = span
         fields[number] = data[start:end]
     return fields
 
 
-def with_length(data: bytes) -> bytes:
+def add_length_prefix(data: bytes) -> bytes:
     """Return the data prefixed with its length as a varint."""
-    length, out = len(data), bytearray()
+    length, prefix = len(data), bytearray()
     while length >= 0x80:
-        out.append(length & 0x7F | 0x80)
+        prefix.append(length & 0x7F | 0x80)
         length >>= 7
-    return bytes([*out, length]) + data
+    return bytes([*prefix, length]) + data
 
 
-def span_at(data: bytes | bytearray, position: int, *, most: int) -> tuple[int, int] | None:
+def find_prefixed_span(data: bytes | bytearray, position: int, *, max_length: int) -> tuple[int, int] | None:
     """Return the start and end offsets of the item whose varint length prefix is at ``position``.
 
     Return None if the item is incomplete. Raise FrameError if the length exceeds ``max_length`` or its prefix is longer
     than four bytes.
     """
     length = 0
-    for count, byte in enumerate(data[position : position + 4]):
-        length |= (byte & 0x7F) << 7 * count
-        if length > most or (count == 3 and byte >= 0x80):
-            raise FrameError(f"a length of more than {most} bytes")
+    for index, byte in enumerate(data[position : position + 4]):
+        length |= (byte & 0x7F) << 7 * index
+        if length > max_length or (index == 3 and byte >= 0x80):
+            raise FrameError(f"a length of more than {max_length} bytes")
         if byte < 0x80:
-            start = position + count + 1
+            start = position + index + 1
             return (start, start + length) if start + length <= len(data) else None
     return None

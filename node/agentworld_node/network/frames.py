@@ -22,10 +22,10 @@ _HEADER = struct.Struct("!IBQ")
 _MORE = 0x80
 # A fragment plus our header and yamux's fits in one Noise message (65,519 bytes). A larger fragment would need two
 # yamux frames and two Noise messages.
-PIECE = 65_000
+MAX_FRAGMENT_BYTES = 65_000
 # Messages up to this size are exempt from the byte limit of the send queue.
-_SHORT = 4 * 1024
-_MOST_QUEUED = 4096
+_SMALL_MESSAGE_BYTES = 4 * 1024
+_MAX_QUEUED_MESSAGES = 4096
 
 
 class FrameError(Exception):
@@ -44,10 +44,10 @@ class Kind(enum.IntEnum):
     GOSSIP = 7
     TOPICS = 8
     SIGNED = 9
-    NEIGHBOURS = 10
+    NEIGHBORS = 10
 
 
-_WITH_BODY = (Kind.REQUEST, Kind.VALUE, Kind.ERROR, Kind.GOSSIP, Kind.TOPICS, Kind.SIGNED, Kind.NEIGHBOURS)
+_KINDS_WITH_BODY = (Kind.REQUEST, Kind.VALUE, Kind.ERROR, Kind.GOSSIP, Kind.TOPICS, Kind.SIGNED, Kind.NEIGHBORS)
 
 
 @dataclass(frozen=True)
@@ -69,34 +69,34 @@ class FrameReader:
     def __init__(self, *, message_bytes: int, open_messages: int):
         self._message_bytes = message_bytes
         self._open_messages = open_messages
-        self._rest = b""  # the start of a frame that has not fully arrived
-        self._pieces: dict[tuple[Kind, int], bytearray] = {}
-        self._held = 0
+        self._partial_frame = b""  # the start of a frame that has not fully arrived
+        self._fragments: dict[tuple[Kind, int], bytearray] = {}
+        self._buffered_bytes = 0
 
     def feed(self, data: bytes) -> Iterator[Message]:
         """Consume received bytes and yield the messages that they complete.
 
         Raise FrameError on invalid input, after which the reader must not be used again.
         """
-        data = self._rest + data
+        data = self._partial_frame + data
         position = 0
         try:
             while len(data) - position >= _HEADER.size:
                 length, kind, number = _HEADER.unpack_from(data, position)
-                if length > PIECE:
+                if length > MAX_FRAGMENT_BYTES:
                     raise FrameError(f"a frame of {length} bytes")
                 end = position + _HEADER.size + length
                 if len(data) < end:
                     break
                 body = data[position + _HEADER.size : end]
                 position = end
-                message = self._take(kind, number, body)
+                message = self._add_frame(kind, number, body)
                 if message is not None:
                     yield message
         finally:
-            self._rest = data[position:]
+            self._partial_frame = data[position:]
 
-    def _take(self, kind_byte: int, number: int, body: bytes) -> Message | None:
+    def _add_frame(self, kind_byte: int, number: int, body: bytes) -> Message | None:
         """Process one frame. Return the message that it completes, or None if more fragments follow."""
         try:
             kind = Kind(kind_byte & ~_MORE)
@@ -104,30 +104,30 @@ class FrameReader:
             raise FrameError(f"a frame of kind {kind_byte}") from None
         more = bool(kind_byte & _MORE)
         key = (kind, number)
-        if kind not in _WITH_BODY:
+        if kind not in _KINDS_WITH_BODY:
             if more or body:
                 raise FrameError(f"a {kind.name} with a body")
             return Message(kind, number)
         if more and not body:
             raise FrameError("an empty piece")
-        if not more and key not in self._pieces:
-            self._check(len(body))
+        if not more and key not in self._fragments:
+            self._check_size(len(body))
             return Message(kind, number, body)
-        if key not in self._pieces and len(self._pieces) >= self._open_messages:
+        if key not in self._fragments and len(self._fragments) >= self._open_messages:
             raise FrameError(f"more than {self._open_messages} messages in pieces")
-        pieces = self._pieces.setdefault(key, bytearray())
-        pieces += body
-        self._held += len(body)
-        self._check(len(pieces))
-        if self._held > 4 * self._message_bytes:
-            raise FrameError(f"{self._held} bytes in pieces")
+        buffer = self._fragments.setdefault(key, bytearray())
+        buffer += body
+        self._buffered_bytes += len(body)
+        self._check_size(len(buffer))
+        if self._buffered_bytes > 4 * self._message_bytes:
+            raise FrameError(f"{self._buffered_bytes} bytes in pieces")
         if more:
             return None
-        del self._pieces[key]
-        self._held -= len(pieces)
-        return Message(kind, number, bytes(pieces))
+        del self._fragments[key]
+        self._buffered_bytes -= len(buffer)
+        return Message(kind, number, bytes(buffer))
 
-    def _check(self, size: int) -> None:
+    def _check_size(self, size: int) -> None:
         if size > self._message_bytes:
             raise FrameError(f"a message of more than {self._message_bytes} bytes")
 
@@ -145,28 +145,30 @@ class FrameWriter:
         # A heap of (bytes left to send, arrival order, message, lane). It holds at most one message per named lane.
         self._queue: list[tuple[int, int, Message, str]] = []
         # The messages that wait for their lane's message in the heap to be sent.
-        self._behind: dict[str, deque[tuple[int, Message]]] = {}
+        self._lane_backlogs: dict[str, deque[tuple[int, Message]]] = {}
         self._arrivals = itertools.count()
-        self._waiting = 0
-        self._held = 0
-        self._turns = itertools.cycle((False, False, False, True))
+        self._message_count = 0
+        self._buffered_bytes = 0
+        self._oldest_first_turns = itertools.cycle((False, False, False, True))
 
     def put(self, message: Message, lane: str = "") -> bool:
         """Queue a message, and return False if the queue is full.
 
         The byte limit applies neither to small messages nor to the first message in an empty queue.
         """
-        crowded = self._held + len(message.body) > self._queue_bytes and len(message.body) > _SHORT
-        if (crowded and self._waiting) or self._waiting >= _MOST_QUEUED:
+        exceeds_byte_limit = (
+            self._buffered_bytes + len(message.body) > self._queue_bytes and len(message.body) > _SMALL_MESSAGE_BYTES
+        )
+        if (exceeds_byte_limit and self._message_count) or self._message_count >= _MAX_QUEUED_MESSAGES:
             return False
-        self._waiting += 1
-        self._held += len(message.body)
+        self._message_count += 1
+        self._buffered_bytes += len(message.body)
         arrival = next(self._arrivals)
-        if lane in self._behind:
-            self._behind[lane].append((arrival, message))
+        if lane in self._lane_backlogs:
+            self._lane_backlogs[lane].append((arrival, message))
             return True
         if lane:
-            self._behind[lane] = deque()
+            self._lane_backlogs[lane] = deque()
         heapq.heappush(self._queue, (len(message.body), arrival, message, lane))
         return True
 
@@ -175,41 +177,41 @@ class FrameWriter:
 
         Small messages are batched, up to about the size of one full frame.
         """
-        out = bytearray()
-        if next(self._turns) and self._queue:
+        frames = bytearray()
+        if next(self._oldest_first_turns) and self._queue:
             oldest = min(self._queue, key=lambda entry: entry[1])
             self._queue.remove(oldest)
             heapq.heapify(self._queue)
-            out += self._piece_of(*oldest)
-        while self._queue and len(out) < PIECE:
-            if out and len(out) + min(self._queue[0][0], PIECE) > PIECE:
+            frames += self._next_frame(*oldest)
+        while self._queue and len(frames) < MAX_FRAGMENT_BYTES:
+            if frames and len(frames) + min(self._queue[0][0], MAX_FRAGMENT_BYTES) > MAX_FRAGMENT_BYTES:
                 break
-            out += self._piece_of(*heapq.heappop(self._queue))
-        return bytes(out)
+            frames += self._next_frame(*heapq.heappop(self._queue))
+        return bytes(frames)
 
-    def _piece_of(self, left: int, arrival: int, message: Message, lane: str) -> bytes:
+    def _next_frame(self, remaining: int, arrival: int, message: Message, lane: str) -> bytes:
         """Return the next frame of a message that was popped from the heap, and requeue the rest of the message."""
-        start = len(message.body) - left
-        piece = message.body[start : start + PIECE]
-        left -= len(piece)
-        self._held -= len(piece)
-        if left:
-            heapq.heappush(self._queue, (left, arrival, message, lane))
+        start = len(message.body) - remaining
+        fragment = message.body[start : start + MAX_FRAGMENT_BYTES]
+        remaining -= len(fragment)
+        self._buffered_bytes -= len(fragment)
+        if remaining:
+            heapq.heappush(self._queue, (remaining, arrival, message, lane))
         else:
-            self._waiting -= 1
-            self._next_of(lane)
-        return _HEADER.pack(len(piece), message.kind | (_MORE if left else 0), message.number) + piece
+            self._message_count -= 1
+            self._advance_lane(lane)
+        return _HEADER.pack(len(fragment), message.kind | (_MORE if remaining else 0), message.number) + fragment
 
-    def _next_of(self, lane: str) -> None:
+    def _advance_lane(self, lane: str) -> None:
         """Move the next message of a lane into the heap, after the previous one has been sent completely."""
-        if self._behind.get(lane):
-            arrival, message = self._behind[lane].popleft()
+        if self._lane_backlogs.get(lane):
+            arrival, message = self._lane_backlogs[lane].popleft()
             heapq.heappush(self._queue, (len(message.body), arrival, message, lane))
         else:
-            self._behind.pop(lane, None)
+            self._lane_backlogs.pop(lane, None)
 
 
-def request_body(protocol: str, payload: bytes) -> bytes:
+def encode_request(protocol: str, payload: bytes) -> bytes:
     """Return the body of a request: the length-prefixed protocol id, followed by the payload."""
     name = protocol.encode()
     return len(name).to_bytes(2, "big") + name + payload

@@ -18,7 +18,7 @@ from agentworld_node.network.interface import GossipHandler, Limits, ProtocolUna
 logger = logging.getLogger(__name__)
 
 # The maximum length in bytes of the wire code, the error code and the message in an error reply.
-_TEXT_LIMITS = (32, 64, 1024)
+_ERROR_FIELD_BYTES = (32, 64, 1024)
 
 
 @dataclass(frozen=True)
@@ -32,34 +32,34 @@ class Reply:
         """Return the result, or raise the peer's error as RequestFailed or its subclass ProtocolUnavailable."""
         if self.ok:
             return self.body
-        texts = _decode_texts(self.body)
+        texts = _decode_error(self.body)
         if texts is None or texts[0] not in WIRE_CODES:
             raise RequestFailed(
                 "the peer's error does not parse", remote_code="malformed", remote_wire="ERR_BAD_REQUEST"
             )
         wire, code, message = texts
-        kind = ProtocolUnavailable if code == ProtocolUnavailable.code else RequestFailed
-        raise kind(message, remote_code=code, remote_wire=wire)
+        error_class = ProtocolUnavailable if code == ProtocolUnavailable.code else RequestFailed
+        raise error_class(message, remote_code=code, remote_wire=wire)
 
 
-def reply_of(error: AgentWorldError) -> Reply:
+def error_reply(error: AgentWorldError) -> Reply:
     """Encode an error as a reply to the requester, truncating a long message."""
     # If the error came from another peer, forward that peer's codes so that the original cause is not lost.
     wire, code = (
         (error.remote_wire, error.remote_code) if isinstance(error, RequestFailed) else (error.wire, error.code)
     )
     body = b""
-    for text, limit in zip((wire, code, str(error)), _TEXT_LIMITS, strict=True):
+    for text, limit in zip((wire, code, str(error)), _ERROR_FIELD_BYTES, strict=True):
         data = text.encode("utf-8", "replace")[:limit].decode("utf-8", "ignore").encode()
         body += len(data).to_bytes(2, "big") + data
     return Reply(ok=False, body=body)
 
 
-def _decode_texts(body: bytes) -> tuple[str, str, str] | None:
+def _decode_error(body: bytes) -> tuple[str, str, str] | None:
     """Decode the wire code, error code and message of an error reply. Return None if the body is malformed."""
     texts = []
     position = 0
-    for limit in _TEXT_LIMITS:
+    for limit in _ERROR_FIELD_BYTES:
         length = int.from_bytes(body[position : position + 2], "big")
         data = body[position + 2 : position + 2 + length]
         if len(data) != length or length > limit or position + 2 > len(body):
@@ -80,8 +80,8 @@ class Server:
         self._counters = counters
         self._handlers: dict[str, RequestHandler] = {}
         self._tasks: set[asyncio.Task[Reply]] = set()
-        self._per_peer: Counter[str] = Counter()
-        self._open = True
+        self._running_per_peer: Counter[str] = Counter()
+        self._is_open = True
 
     def serve(self, protocol: str, handler: RequestHandler) -> None:
         """Register the handler for a protocol, replacing any previous one."""
@@ -89,11 +89,11 @@ class Server:
 
     def open(self) -> None:
         """Start accepting requests, or resume after ``close``."""
-        self._open = True
+        self._is_open = True
 
     async def close(self) -> None:
         """Reject all further requests, cancel the running handlers and wait for them to finish."""
-        self._open = False
+        self._is_open = False
         tasks = list(self._tasks)
         for task in tasks:
             task.cancel()
@@ -107,32 +107,32 @@ class Server:
         ``reply`` is called exactly once with the result or error. If the request is rejected, this happens before
         ``dispatch`` returns.
         """
-        refusal = self._refusal(peer_id, protocol)
-        if refusal is not None:
-            reply(reply_of(refusal))
+        rejection = self._rejection(peer_id, protocol)
+        if rejection is not None:
+            reply(error_reply(rejection))
             return lambda: None
-        self._per_peer[peer_id] += 1
-        task = asyncio.get_running_loop().create_task(self._outcome(peer_id, protocol, payload))
+        self._running_per_peer[peer_id] += 1
+        task = asyncio.get_running_loop().create_task(self._run_handler(peer_id, protocol, payload))
         self._tasks.add(task)
 
         # Clean up in a callback, because a task that is canceled before it starts never runs any of its code.
-        def finished(done: asyncio.Task[Reply]) -> None:
+        def on_done(done: asyncio.Task[Reply]) -> None:
             self._tasks.discard(done)
-            self._per_peer -= Counter((peer_id,))
+            self._running_per_peer -= Counter((peer_id,))
             if done.cancelled():
-                reply(reply_of(NotAvailable("the request was given up")))
+                reply(error_reply(NotAvailable("the request was given up")))
             else:
                 self._counters.add("requests_served")
                 reply(done.result())
 
-        task.add_done_callback(finished)
+        task.add_done_callback(on_done)
 
-        def give_up() -> None:
+        def cancel() -> None:
             task.cancel()
 
-        return give_up
+        return cancel
 
-    def _refusal(self, peer_id: str, protocol: str) -> AgentWorldError | None:
+    def _rejection(self, peer_id: str, protocol: str) -> AgentWorldError | None:
         """Return the error with which to reject a request, or None if it can be served."""
         if protocol not in self._handlers:
             return ProtocolUnavailable(
@@ -140,33 +140,36 @@ class Server:
                 remote_code=ProtocolUnavailable.code,
                 remote_wire="ERR_UNSUPPORTED",
             )
-        if not self._open:
+        if not self._is_open:
             return NotAvailable("this node is stopping")
-        if len(self._tasks) >= self._limits.serve_at_once or self._per_peer[peer_id] >= self._limits.serve_per_peer:
+        if (
+            len(self._tasks) >= self._limits.serve_total
+            or self._running_per_peer[peer_id] >= self._limits.serve_per_peer
+        ):
             self._counters.add("requests_refused")
             return Busy("as many requests as allowed are being served")
         return None
 
-    async def _outcome(self, peer_id: str, protocol: str, payload: bytes) -> Reply:
+    async def _run_handler(self, peer_id: str, protocol: str, payload: bytes) -> Reply:
         """Run a request's handler with a timeout, and convert its result or exception into a reply."""
         deadline = asyncio.timeout(self._limits.serve_seconds)
         try:
             async with deadline:
                 value = await self._handlers[protocol](peer_id, payload)
         except AgentWorldError as error:
-            return reply_of(error)
+            return error_reply(error)
         except Exception as error:
             if isinstance(error, TimeoutError) and deadline.expired():
-                return reply_of(TimedOut(f"{protocol} did not answer within {self._limits.serve_seconds:g} s"))
+                return error_reply(TimedOut(f"{protocol} did not answer within {self._limits.serve_seconds:g} s"))
             self._counters.add("handler_errors")
             logger.exception("the handler of %s failed", protocol)
-            return reply_of(
+            return error_reply(
                 RequestFailed(
                     f"the handler of {protocol} failed", remote_code="internal", remote_wire=NotAvailable.wire
                 )
             )
         if len(value) > self._limits.request_bytes:
-            return reply_of(TooLarge(f"the answer has {len(value)} bytes, more than {self._limits.request_bytes}"))
+            return error_reply(TooLarge(f"the answer has {len(value)} bytes, more than {self._limits.request_bytes}"))
         return Reply(ok=True, body=value)
 
 
@@ -174,11 +177,11 @@ class Server:
 
 CallSoon = Callable[[Callable[[], None]], object]
 
-_BATCH = 64  # messages per event loop iteration, so that timers and requests are not starved
+_BATCH_SIZE = 64  # messages per event loop iteration, so that timers and requests are not starved
 
 
 @dataclass(eq=False, slots=True)
-class _Message:
+class _QueuedMessage:
     """A queued gossip message, which is relayed once all subscribers have accepted it.
 
     It is never relayed if a subscriber rejects it, or if it is dropped from a subscriber's queue.
@@ -187,11 +190,11 @@ class _Message:
     author: str
     payload: bytes
     relay: Callable[[], object]
-    subscribers: int
+    pending_subscribers: int
 
-    def taken(self) -> None:
-        self.subscribers -= 1
-        if self.subscribers == 0:
+    def mark_accepted(self) -> None:
+        self.pending_subscribers -= 1
+        if self.pending_subscribers == 0:
             self.relay()
 
 
@@ -200,7 +203,7 @@ class _Subscription:
 
     def __init__(self, handler: GossipHandler):
         self.handler = handler
-        self.queue: deque[_Message] = deque()
+        self.queue: deque[_QueuedMessage] = deque()
         self.size = 0
 
 
@@ -227,7 +230,7 @@ class Inbox:
     def detach(self) -> None:
         """Stop delivering and discard all queued messages. The subscriptions are kept."""
         self._call_soon = None
-        for subscription in self._all():
+        for subscription in self._all_subscriptions():
             subscription.queue.clear()
             subscription.size = 0
 
@@ -248,7 +251,7 @@ class Inbox:
         if not subscriptions or self._call_soon is None:
             return
         self._counters.add("received")
-        message = _Message(author, payload, relay, len(subscriptions))
+        message = _QueuedMessage(author, payload, relay, len(subscriptions))
         for subscription in subscriptions:
             subscription.queue.append(message)
             subscription.size += len(payload)
@@ -265,16 +268,16 @@ class Inbox:
             return
         self._counters.add("received")
         for subscription in self._subscriptions[topic]:
-            self._hand(subscription, author, payload)
+            self._call_handler(subscription, author, payload)
 
-    def _all(self) -> list[_Subscription]:
+    def _all_subscriptions(self) -> list[_Subscription]:
         return [s for subscriptions in self._subscriptions.values() for s in subscriptions]
 
-    def _take(self) -> list[tuple[_Subscription, _Message]]:
+    def _next_batch(self) -> list[tuple[_Subscription, _QueuedMessage]]:
         """Dequeue the next batch of messages, taking one from each queue in round-robin order."""
-        batch: list[tuple[_Subscription, _Message]] = []
-        waiting = [s for s in self._all() if s.queue]
-        while waiting and len(batch) < _BATCH:
+        batch: list[tuple[_Subscription, _QueuedMessage]] = []
+        waiting = [s for s in self._all_subscriptions() if s.queue]
+        while waiting and len(batch) < _BATCH_SIZE:
             for subscription in waiting:
                 message = subscription.queue.popleft()
                 subscription.size -= len(message.payload)
@@ -284,25 +287,25 @@ class Inbox:
         return batch
 
     def _drain(self) -> None:
-        for subscription, message in self._take():
-            if self._hand(subscription, message.author, message.payload):
-                message.taken()
+        for subscription, message in self._next_batch():
+            if self._call_handler(subscription, message.author, message.payload):
+                message.mark_accepted()
         if self._scheduled and self._call_soon is not None:
             self._call_soon(self._drain)
 
-    def _hand(self, subscription: _Subscription, author: str, payload: bytes) -> bool:
+    def _call_handler(self, subscription: _Subscription, author: str, payload: bytes) -> bool:
         """Call a subscriber's handler and return whether it accepted the message.
 
         An exception counts as a rejection.
         """
         try:
-            refused = subscription.handler(author, payload) is False
+            rejected = subscription.handler(author, payload) is False
         except Exception:
             self._counters.add("handler_errors")
             logger.exception("a subscriber failed on a message of %s", author)
             return False
         self._counters.add("delivered")
-        return not refused
+        return not rejected
 
 
 # Network counters

@@ -30,11 +30,11 @@ from agentworld_core.ids import peer_id_of
 from agentworld_core.signing import Ed25519Signer, verify_bytes
 
 ALPN = "agentworld/1"
-FIRST_BYTE = b"\x16"
+TLS_FIRST_BYTE = b"\x16"
 """The first byte of every TLS connection. A libp2p connection starts with a different one."""
-_ANSWERS = b"agentworld-tls-answers:"
-_DIALS = b"agentworld-tls-dials:"
-_NONCE, _KEY, _SIGNATURE = 32, 32, 64
+_LISTENER_DOMAIN = b"agentworld-tls-answers:"
+_DIALER_DOMAIN = b"agentworld-tls-dials:"
+_NONCE_BYTES, _KEY_BYTES, _SIGNATURE_BYTES = 32, 32, 64
 
 
 class HandshakeError(Exception):
@@ -48,87 +48,87 @@ class Handshake:
     dialed, or to an empty string to accept any peer. The listener sets it to None.
     """
 
-    def __init__(self, identity: Ed25519Signer, *, certificate: bytes, expects: str | None):
+    def __init__(self, identity: Ed25519Signer, *, certificate: bytes, expected_peer_id: str | None):
         self.peer_id = ""
         """The id of the other side, or empty until it is authenticated."""
-        self.rest = b""
+        self.unconsumed = b""
         """Received bytes that have not been consumed. After the handshake, these are the start of the first frames."""
         self._identity = identity
-        self._expects = expects
-        self._nonce = secrets.token_bytes(_NONCE)
+        self._expected_peer_id = expected_peer_id
+        self._nonce = secrets.token_bytes(_NONCE_BYTES)
         self._transcript = hashlib.sha256(certificate).digest()
         self._has_answered = False
 
     def begin(self) -> bytes:
         """Return the first bytes to send: the nonce for the dialer, and nothing for the listener."""
-        return b"" if self._expects is None else self._nonce
+        return b"" if self._expected_peer_id is None else self._nonce
 
     def feed(self, data: bytes) -> bytes:
         """Consume received bytes and return the bytes to send in response, which may be empty.
 
         Call this until ``peer_id`` is set. Raise HandshakeError if authentication fails.
         """
-        self.rest += data
-        if self._expects is not None:
-            if not (answer := self._take(_NONCE + _KEY + _SIGNATURE)):
+        self.unconsumed += data
+        if self._expected_peer_id is not None:
+            if not (answer := self._consume(_NONCE_BYTES + _KEY_BYTES + _SIGNATURE_BYTES)):
                 return b""
-            self._transcript += self._nonce + answer[:_NONCE]
-            self._check(_ANSWERS, answer[_NONCE:])
+            self._transcript += self._nonce + answer[:_NONCE_BYTES]
+            self._verify(_LISTENER_DOMAIN, answer[_NONCE_BYTES:])
             # Reveal our identity only now, so that an impostor at the dialed address does not learn it.
-            return self._prove(_DIALS)
-        said = b""
-        if not self._has_answered and (nonce := self._take(_NONCE)):
+            return self._prove(_DIALER_DOMAIN)
+        response = b""
+        if not self._has_answered and (nonce := self._consume(_NONCE_BYTES)):
             self._has_answered = True
             self._transcript += nonce + self._nonce
-            said = self._nonce + self._prove(_ANSWERS)
-        if self._has_answered and (proof := self._take(_KEY + _SIGNATURE)):
-            self._check(_DIALS, proof)
-        return said
+            response = self._nonce + self._prove(_LISTENER_DOMAIN)
+        if self._has_answered and (proof := self._consume(_KEY_BYTES + _SIGNATURE_BYTES)):
+            self._verify(_DIALER_DOMAIN, proof)
+        return response
 
-    def _take(self, count: int) -> bytes:
+    def _consume(self, count: int) -> bytes:
         """Consume and return exactly ``count`` buffered bytes, or nothing if fewer have arrived."""
-        if len(self.rest) < count:
+        if len(self.unconsumed) < count:
             return b""
-        taken, self.rest = self.rest[:count], self.rest[count:]
-        return taken
+        consumed, self.unconsumed = self.unconsumed[:count], self.unconsumed[count:]
+        return consumed
 
-    def _prove(self, role: bytes) -> bytes:
+    def _prove(self, domain: bytes) -> bytes:
         """Add our public key to the transcript, and return that key followed by our signature over the transcript."""
         self._transcript += self._identity.public_key
-        return self._identity.public_key + self._identity.sign(role + self._transcript)
+        return self._identity.public_key + self._identity.sign(domain + self._transcript)
 
-    def _check(self, role: bytes, proof: bytes) -> None:
+    def _verify(self, domain: bytes, proof: bytes) -> None:
         """Verify the peer's key and its signature over the transcript, and set ``peer_id``, or raise HandshakeError."""
-        key, signature = proof[:_KEY], proof[_KEY:]
+        key, signature = proof[:_KEY_BYTES], proof[_KEY_BYTES:]
         self._transcript += key
-        if not verify_bytes(key, signature, role + self._transcript):
+        if not verify_bytes(key, signature, domain + self._transcript):
             raise HandshakeError("its signature is not of this connection")
         if key == self._identity.public_key:
             raise HandshakeError("it is this node itself")
-        if self._expects and peer_id_of(key) != self._expects:
-            raise HandshakeError(f"it is {peer_id_of(key)}, not {self._expects}")
+        if self._expected_peer_id and peer_id_of(key) != self._expected_peer_id:
+            raise HandshakeError(f"it is {peer_id_of(key)}, not {self._expected_peer_id}")
         self.peer_id = peer_id_of(key)
 
 
 @functools.cache
-def dialling_context() -> ssl.SSLContext:
+def client_context() -> ssl.SSLContext:
     """Return the TLS context for outbound connections.
 
     It does not verify certificates, because they are self-signed. The Handshake authenticates the peer instead.
     """
-    context = _context(ssl.PROTOCOL_TLS_CLIENT)
+    context = _base_context(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     return context
 
 
-def answering_context() -> tuple[ssl.SSLContext, bytes]:
+def create_server_context() -> tuple[ssl.SSLContext, bytes]:
     """Create the TLS context for inbound connections with a new key, and return it with its certificate in DER."""
     key = Ed25519PrivateKey.generate()
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "agentworld")])
     # certificate dates are always in UTC
-    always = (datetime.datetime(2020, 1, 1), datetime.datetime(9999, 1, 1))  # noqa: DTZ001
-    certificate = x509.CertificateBuilder(name, name, key.public_key(), 1, *always).sign(key, None)
-    context = _context(ssl.PROTOCOL_TLS_SERVER)
+    validity = (datetime.datetime(2020, 1, 1), datetime.datetime(9999, 1, 1))  # noqa: DTZ001
+    certificate = x509.CertificateBuilder(name, name, key.public_key(), 1, *validity).sign(key, None)
+    context = _base_context(ssl.PROTOCOL_TLS_SERVER)
     context.num_tickets = 0  # a resumed session would not present the certificate that the handshake signs
     with _secret_file() as (file, path):
         file.write(certificate.public_bytes(Encoding.PEM))
@@ -138,7 +138,7 @@ def answering_context() -> tuple[ssl.SSLContext, bytes]:
     return context, certificate.public_bytes(Encoding.DER)
 
 
-def _context(side: int) -> ssl.SSLContext:
+def _base_context(side: int) -> ssl.SSLContext:
     context = ssl.SSLContext(side)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.set_alpn_protocols([ALPN])

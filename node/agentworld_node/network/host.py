@@ -7,7 +7,7 @@ from typing import Protocol
 
 from agentworld_core.signing import Ed25519Signer
 from agentworld_node.network.dialer import Dial, Dialer
-from agentworld_node.network.envelopes import Envelopes
+from agentworld_node.network.envelopes import EnvelopeCodec
 from agentworld_node.network.handlers import Counters, Inbox, Server
 from agentworld_node.network.interface import Limits, Network
 
@@ -20,8 +20,8 @@ class Host(Network, Protocol):
     counts: Counters
     inbox: Inbox
     server: Server
-    envelopes: Envelopes
-    known: frozenset[str]
+    envelopes: EnvelopeCodec
+    known_peers: frozenset[str]
 
     @property
     def streams(self) -> Mapping[str, object]:
@@ -30,26 +30,26 @@ class Host(Network, Protocol):
     def addresses(self) -> tuple[str, ...]:
         """Return the ``host:port`` addresses at which peers can dial this node, or none if they are not known."""
 
-    def has_far_peers(self) -> bool:
+    def has_remote_peers(self) -> bool:
         """Return whether any connected peer has an unknown address, or one that is not loopback or link-local.
 
         If there is no such peer, a local address means the same to all peers, so it is safe to dial.
         """
 
-    def refuses(self, peer_id: str, *, is_ours: bool) -> bool:
+    def rejects_peer(self, peer_id: str, *, is_outbound: bool) -> bool:
         """Return whether a new connection with a peer must be closed.
 
         This is the case if the peer is banned, if the network is stopped, or if an inbound connection would exceed the
         limit on unknown peers.
         """
 
-    def dialer_for(self, dial: Dial, connected: Container[str]) -> Dialer:
+    def create_dialer(self, dial: Dial, connected: Container[str]) -> Dialer:
         """Create a dialer for one transport (TLS or libp2p), whose connected peer ids are in ``connected``."""
 
     def changed(self, peer_id: str, dialer: Dialer) -> None:
         """Update the set of connected peers after a connection opened or closed on the transport of ``dialer``."""
 
-    def take_signed(self, data: bytes, *, giver: str, is_proven: bool) -> None:
+    def receive_signed(self, data: bytes, *, sender: str, trust_sender: bool) -> None:
         """Verify a signed gossip envelope, queue it for the subscribers, and relay it once they have all accepted it.
 
         ``sender`` is the peer that delivered it. With ``trust_sender``, the signature is not checked if that peer is

@@ -98,11 +98,11 @@ class Limits:
     request_bytes: int = 8 * MIB
     queue_messages: int = 1024
     queue_bytes: int = 16 * MIB
-    serve_at_once: int = 256
+    serve_total: int = 256
     serve_per_peer: int = 64
     serve_seconds: float = 60.0
     requests_per_peer: int = 256
-    strangers: int = 200
+    unknown_peers: int = 200
 
 
 class Network(Protocol):
@@ -171,7 +171,7 @@ class Network(Protocol):
         """Return the cumulative event counts by name. ``handlers.COUNTERS`` lists the names."""
 
 
-NumberOf = Callable[[bytes], int]
+ValueValidator = Callable[[bytes], int]
 """Verifies a discovery value and returns its version, such as a block height. Raises AgentWorldError if invalid."""
 
 
@@ -188,7 +188,7 @@ class Discovery(Protocol):
     A value that all nodes reject leaves the number unchanged.
     """
 
-    def keep(self, key: str, number_of: NumberOf) -> None:
+    def register_key(self, key: str, validator: ValueValidator) -> None:
         """Start storing values of this key for other nodes. Only the valid value with the highest version is kept."""
 
     async def provide(self, key: str) -> None:
@@ -204,7 +204,7 @@ class Discovery(Protocol):
         """Return the distinct values that nodes store for a key. The caller must verify them."""
 
 
-def peer_at(address: str) -> Peer:
+def parse_peer(address: str) -> Peer:
     """Parse ``host:port`` or a TCP multiaddress into a Peer. Raise InvalidField for any other format."""
     parts = address.split("/")
     peer_id = ""
@@ -218,19 +218,19 @@ def peer_at(address: str) -> Peer:
     return Peer(peer_id, (address,))
 
 
-_ALL = ("0.0.0.0", "::")  # noqa: S104 - the node's configuration chooses the listen address
+_WILDCARD_HOSTS = ("0.0.0.0", "::")  # noqa: S104 - the node's configuration chooses the listen address
 
 
 def listens_on_all(host: str) -> bool:
     """Return whether a listen host is a wildcard address, which stands for all addresses of the machine."""
-    return host in _ALL
+    return host in _WILDCARD_HOSTS
 
 
 def hosts_to_listen_on(host: str) -> tuple[str, ...]:
     """Return the hosts to bind a socket to. A wildcard expands to one host per supported address family."""
     if not listens_on_all(host):
         return (host,)
-    return _ALL if socket.has_dualstack_ipv6() else _ALL[:1]
+    return _WILDCARD_HOSTS if socket.has_dualstack_ipv6() else _WILDCARD_HOSTS[:1]
 
 
 def split_address(address: str) -> tuple[str, int]:

@@ -19,32 +19,32 @@ from typing import Any, Protocol, TypeVar
 
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.ids import check_peer_id, protocol
-from agentworld_node.network.envelopes import span_at, with_length
-from agentworld_node.network.frames import FrameError, parse_request, request_body
+from agentworld_node.network.envelopes import add_length_prefix, find_prefixed_span
+from agentworld_node.network.frames import FrameError, encode_request, parse_request
 from agentworld_node.network.host import Host
-from agentworld_node.network.interface import NumberOf, Peer
+from agentworld_node.network.interface import Peer, ValueValidator
 
 logger = logging.getLogger(__name__)
 
 GET_PROVIDERS = protocol("get_providers")
 GET_VALUES = protocol("get_values")
 PUT_VALUE = protocol("put_value")
-PROVIDERS = 64
+MAX_PROVIDERS = 64
 """The maximum number of providers that a lookup returns, from all sources together."""
-ADDRESSES = 2
+MAX_PROVIDER_ADDRESSES = 2
 """The maximum number of addresses of one provider that are accepted from one peer."""
-_ASKED = 20  # the maximum number of peers that receive a query or a value
-_ASK_SECONDS = 5.0
-_ANSWER_BYTES = 2 * 1024 * 1024
+_FANOUT = 20  # the maximum number of peers that receive a query or a value
+_QUERY_TIMEOUT_SECONDS = 5.0
+_MAX_RESPONSE_BYTES = 2 * 1024 * 1024
 # Limit on each response to a query that we forward for a peer. It fits the largest head (latest block) message.
-_PASSED_BYTES = 132 * 1024
+_MAX_FORWARDED_RESPONSE_BYTES = 132 * 1024
 # Limits on concurrently forwarded queries, which would otherwise use up the request slots that this node needs itself.
 # The first applies to each peer. Beyond the second, which is a total, we forward queries only for known peers.
-_ON_BEHALF = 2
-_FOR_STRANGERS = 16
-_PROVIDED_SECONDS = 48 * 3600.0
+_MAX_FORWARDS_PER_PEER = 2
+_MAX_FORWARDS_FOR_UNKNOWN_PEERS = 16
+_PROVIDER_TTL_SECONDS = 48 * 3600.0
 # Follows the key in a query to ask the receiver to forward the query to its own peers.
-_FURTHER = b"\1"
+_FORWARD_FLAG = b"\1"
 T = TypeVar("T")
 
 
@@ -65,130 +65,144 @@ class Lookup:
 
     def __init__(self, network: Host, dht: Callable[[], Dht | None]):
         self.heard_by: int | None = None
-        self.kept: dict[str, NumberOf] = {}
+        self.validators: dict[str, ValueValidator] = {}
         self._network = network
         self._dht = dht
         self._provided: dict[str, float] = {}  # the time at which each key was last announced, oldest first
         self._values: dict[str, tuple[int, bytes]] = {}
-        self._on_behalf: list[str] = []
+        self._forwarding_for: list[str] = []
         network.serve(PUT_VALUE, self._serve_put)
         for name in (GET_PROVIDERS, GET_VALUES):
             network.serve(name, functools.partial(self._serve_get, name))
 
-    def keep(self, key: str, number_of: NumberOf) -> None:
-        self.kept[key] = number_of
+    def register_key(self, key: str, validator: ValueValidator) -> None:
+        self.validators[key] = validator
 
     async def provide(self, key: str) -> None:
         now = time.monotonic()
         self._provided.pop(key, None)
         self._provided[key] = now
-        while now - self._provided[oldest := next(iter(self._provided))] > _PROVIDED_SECONDS:
+        while now - self._provided[oldest := next(iter(self._provided))] > _PROVIDER_TTL_SECONDS:
             del self._provided[oldest]
         dht = self._dht()
-        told = 0 if dht is None else await dht.provide(key)
-        self.heard_by = max(told, len(self._network.streams) if self._network.addresses() else 0)
+        dht_count = 0 if dht is None else await dht.provide(key)
+        self.heard_by = max(dht_count, len(self._network.streams) if self._network.addresses() else 0)
 
     async def providers(self, key: str) -> Sequence[Peer]:
         dht = self._dht()
         # Check both before and after the lookup, because a remote peer may respond and then disconnect.
-        from_afar = self._network.has_far_peers()
-        named, in_dht = await asyncio.gather(
-            self._ask_around(GET_PROVIDERS, key), dht.providers(key) if dht else _none()
+        remote_only = self._network.has_remote_peers()
+        records, dht_providers = await asyncio.gather(
+            self._query_peers(GET_PROVIDERS, key), dht.providers(key) if dht else _no_results()
         )
-        from_afar = from_afar or self._network.has_far_peers()
-        found: dict[str, tuple[str, ...]] = {}
-        for peer in itertools.islice(in_turn([filter(None, map(provider_of, named)), in_dht]), PROVIDERS):
+        remote_only = remote_only or self._network.has_remote_peers()
+        addresses_by_peer: dict[str, tuple[str, ...]] = {}
+        for peer in itertools.islice(
+            interleave([filter(None, map(parse_provider, records)), dht_providers]), MAX_PROVIDERS
+        ):
             if peer.peer_id != self._network.peer_id:
                 # Merge the addresses: one source may report a wrong address and another the right one.
-                found[peer.peer_id] = tuple(dict.fromkeys(found.get(peer.peer_id, ()) + peer.addresses))
-        return [Peer(peer_id, addresses, from_afar=from_afar) for peer_id, addresses in found.items()]
+                addresses_by_peer[peer.peer_id] = tuple(
+                    dict.fromkeys(addresses_by_peer.get(peer.peer_id, ()) + peer.addresses)
+                )
+        return [Peer(peer_id, addresses, from_afar=remote_only) for peer_id, addresses in addresses_by_peer.items()]
 
     async def put(self, key: str, value: bytes) -> None:
         # also store it locally, if the key is registered and the value is valid
         with contextlib.suppress(AgentWorldError):
-            self._keep(key, value)
+            self._store(key, value)
         dht = self._dht()
-        taken = len(await self._ask_all(PUT_VALUE, request_body(key, value)))
+        accepted_count = len(await self._request_all(PUT_VALUE, encode_request(key, value)))
         # If no peer accepts the value, it may just be outdated. That says nothing about our connectivity.
-        self.heard_by = max(taken, 0 if dht is None else await dht.put(key, value)) or self.heard_by
+        self.heard_by = max(accepted_count, 0 if dht is None else await dht.put(key, value)) or self.heard_by
 
     async def get(self, key: str) -> Sequence[bytes]:
         dht = self._dht()
-        asked, in_dht = await asyncio.gather(self._ask_around(GET_VALUES, key), dht.get(key) if dht else _none())
-        return list(dict.fromkeys([*self._own(GET_VALUES, key), *asked, *in_dht]))
+        peer_values, dht_values = await asyncio.gather(
+            self._query_peers(GET_VALUES, key), dht.get(key) if dht else _no_results()
+        )
+        return list(dict.fromkeys([*self._local_results(GET_VALUES, key), *peer_values, *dht_values]))
 
-    def _keep(self, key: str, value: bytes) -> None:
+    def _store(self, key: str, value: bytes) -> None:
         """Validate a value and store it, unless the stored one has a higher version.
 
         Raise an AgentWorldError if the key is not registered or the value is invalid.
         """
-        if key not in self.kept:
+        if key not in self.validators:
             raise InvalidField("is not kept here", field="key", value=key)
-        number = self.kept[key](value)
-        if key not in self._values or number >= self._values[key][0]:
-            self._values[key] = number, value
+        version = self.validators[key](value)
+        if key not in self._values or version >= self._values[key][0]:
+            self._values[key] = version, value
 
-    def _own(self, name: str, key: str) -> list[bytes]:
+    def _local_results(self, protocol_id: str, key: str) -> list[bytes]:
         """Return this node's own result for a query: its stored value, or its id and addresses if it is a provider."""
-        if name == GET_VALUES:
+        if protocol_id == GET_VALUES:
             return [self._values[key][1]] if key in self._values else []
-        addresses = self._network.addresses()[:ADDRESSES]
+        addresses = self._network.addresses()[:MAX_PROVIDER_ADDRESSES]
         return [" ".join((self._network.peer_id, *addresses)).encode()] if addresses and key in self._provided else []
 
     async def _serve_put(self, _peer_id: str, payload: bytes) -> bytes:
-        self._keep(*_parse(payload))
+        self._store(*_parse_query(payload))
         return b""
 
-    async def _serve_get(self, name: str, peer_id: str, payload: bytes) -> bytes:
+    async def _serve_get(self, protocol_id: str, peer_id: str, payload: bytes) -> bytes:
         """Answer a peer's query with the local result and, if it asks and the limits allow, the results of our
         peers.
         """
-        key, further = _parse(payload)
-        found = self._own(name, key)
-        has_place = self._on_behalf.count(peer_id) < _ON_BEHALF
-        has_place &= peer_id in self._network.known or len(self._on_behalf) < _FOR_STRANGERS
+        key, flag = _parse_query(payload)
+        results = self._local_results(protocol_id, key)
+        has_capacity = self._forwarding_for.count(peer_id) < _MAX_FORWARDS_PER_PEER
+        has_capacity &= (
+            peer_id in self._network.known_peers or len(self._forwarding_for) < _MAX_FORWARDS_FOR_UNKNOWN_PEERS
+        )
         # If we store a value for the key, it is as recent as the values of our peers, so forwarding gains nothing.
-        if further == _FURTHER and has_place and not (found and name == GET_VALUES):
-            self._on_behalf.append(peer_id)
+        if flag == _FORWARD_FLAG and has_capacity and not (results and protocol_id == GET_VALUES):
+            self._forwarding_for.append(peer_id)
             try:
-                found += await self._ask_around(name, key, asker=peer_id)
+                results += await self._query_peers(protocol_id, key, requester=peer_id)
             finally:
-                self._on_behalf.remove(peer_id)
-        return b"".join(map(with_length, found[:PROVIDERS]))[:_ANSWER_BYTES]
+                self._forwarding_for.remove(peer_id)
+        return b"".join(map(add_length_prefix, results[:MAX_PROVIDERS]))[:_MAX_RESPONSE_BYTES]
 
-    async def _ask_around(self, name: str, key: str, *, asker: str = "") -> list[bytes]:
+    async def _query_peers(self, protocol_id: str, key: str, *, requester: str = "") -> list[bytes]:
         """Send a query to the peers and return the distinct items of their responses, interleaved.
 
         ``requester`` is the peer for which we forward the query. If it is empty, the peers are asked to forward it.
         """
-        answers = await self._ask_all(name, request_body(key, b"" if asker else _FURTHER), asker=asker)
-        return list(dict.fromkeys(in_turn(map(items_of, answers))))
+        responses = await self._request_all(
+            protocol_id, encode_request(key, b"" if requester else _FORWARD_FLAG), requester=requester
+        )
+        return list(dict.fromkeys(interleave(map(parse_items, responses))))
 
-    async def _ask_all(self, name: str, payload: bytes, *, asker: str = "") -> list[bytes]:
+    async def _request_all(self, protocol_id: str, payload: bytes, *, requester: str = "") -> list[bytes]:
         """Send a request concurrently to up to ``_FANOUT`` peers, known ones first, and return the successful
         responses.
 
         A request that is forwarded for ``requester`` skips that peer, and has half the timeout and a lower size limit.
         """
-        seconds, room = (_ASK_SECONDS / 2, _PASSED_BYTES) if asker else (_ASK_SECONDS, _ANSWER_BYTES)
+        timeout, max_bytes = (
+            (_QUERY_TIMEOUT_SECONDS / 2, _MAX_FORWARDED_RESPONSE_BYTES)
+            if requester
+            else (_QUERY_TIMEOUT_SECONDS, _MAX_RESPONSE_BYTES)
+        )
 
-        async def ask(peer_id: str) -> bytes | None:
+        async def request(peer_id: str) -> bytes | None:
             try:
-                return (await self._network.request(peer_id, name, payload, timeout=seconds))[:room]
+                return (await self._network.request(peer_id, protocol_id, payload, timeout=timeout))[:max_bytes]
             except AgentWorldError as error:
-                logger.debug("asking %s for %s: %s", peer_id, name, error)
+                logger.debug("asking %s for %s: %s", peer_id, protocol_id, error)
                 return None
 
-        peers = [peer_id for peer_id in self._network.streams if peer_id != asker]
-        peers.sort(key=lambda peer_id: (peer_id not in self._network.known, random.random()))  # noqa: S311
-        return [answer for answer in await asyncio.gather(*map(ask, peers[:_ASKED])) if answer is not None]
+        peers = [peer_id for peer_id in self._network.streams if peer_id != requester]
+        peers.sort(key=lambda peer_id: (peer_id not in self._network.known_peers, random.random()))  # noqa: S311
+        return [response for response in await asyncio.gather(*map(request, peers[:_FANOUT])) if response is not None]
 
 
-async def _none() -> list[Any]:
+async def _no_results() -> list[Any]:
     return []
 
 
-def in_turn(sources: Iterable[Iterable[T]]) -> Iterator[T]:
+def interleave(sources: Iterable[Iterable[T]]) -> Iterator[T]:
     """Yield the items of the sources in round-robin order, so that one source cannot fill a limited result list.
 
     Empty items are skipped.
@@ -196,7 +210,7 @@ def in_turn(sources: Iterable[Iterable[T]]) -> Iterator[T]:
     return filter(None, itertools.chain.from_iterable(itertools.zip_longest(*sources)))
 
 
-def _parse(payload: bytes) -> tuple[str, bytes]:
+def _parse_query(payload: bytes) -> tuple[str, bytes]:
     """Split a lookup request into its key and the remaining bytes. Raise InvalidField if it is malformed."""
     try:
         return parse_request(payload)
@@ -204,7 +218,7 @@ def _parse(payload: bytes) -> tuple[str, bytes]:
         raise InvalidField("is missing, or not text", field="key") from None
 
 
-def items_of(answer: bytes) -> list[bytes]:
+def parse_items(response: bytes) -> list[bytes]:
     """Return the length-prefixed items of a lookup response, up to the first one that does not parse.
 
     This never raises, because a response is an untrusted hint and may have been truncated.
@@ -212,17 +226,20 @@ def items_of(answer: bytes) -> list[bytes]:
     items: list[bytes] = []
     end = 0
     with contextlib.suppress(FrameError):
-        while len(items) < PROVIDERS and (span := span_at(answer, end, most=_ANSWER_BYTES)) is not None:
+        while (
+            len(items) < MAX_PROVIDERS
+            and (span := find_prefixed_span(response, end, max_length=_MAX_RESPONSE_BYTES)) is not None
+        ):
             start, end = span
-            items.append(answer[start:end])
+            items.append(response[start:end])
     return items
 
 
-def provider_of(item: bytes) -> Peer | None:
+def parse_provider(item: bytes) -> Peer | None:
     """Parse a provider record: a peer id and its addresses, separated by spaces. Return None if it is invalid."""
     peer_id, *addresses = item[:1024].decode("ascii", "replace").split(" ")
     try:
-        return Peer(check_peer_id(peer_id), tuple(addresses[:ADDRESSES])) if addresses else None
+        return Peer(check_peer_id(peer_id), tuple(addresses[:MAX_PROVIDER_ADDRESSES])) if addresses else None
     except InvalidField as error:
         logger.debug("a provider: %s", error)
         return None

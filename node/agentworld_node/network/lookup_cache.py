@@ -8,12 +8,12 @@ from typing import TypeVar
 
 from agentworld_node.network.interface import Discovery, Peer
 
-PROVIDER_SECONDS = 600.0
-VALUE_SECONDS = 300.0
+PROVIDER_TTL_SECONDS = 600.0
+VALUE_TTL_SECONDS = 300.0
 
 T = TypeVar("T")
 # The time and the result of the last successful lookup, by key.
-_Found = dict[str, tuple[float, Sequence[T]]]
+_Cache = dict[str, tuple[float, Sequence[T]]]
 
 
 class CachedLookups:
@@ -21,30 +21,30 @@ class CachedLookups:
 
     def __init__(self, discovery: Discovery):
         self._discovery = discovery
-        self._providers: _Found[Peer] = {}
-        self._values: _Found[bytes] = {}
+        self._providers: _Cache[Peer] = {}
+        self._values: _Cache[bytes] = {}
 
     async def providers(self, key: str, *, useless: Collection[str] = ()) -> Sequence[Peer]:
         """Return the providers of a key, bypassing the cache if the ids of all cached providers are in ``useless``."""
         if all(peer.peer_id in useless for peer in self._providers.get(key, (0, ()))[1]):
             self._providers.pop(key, None)
-        return await _cached(self._providers, key, PROVIDER_SECONDS, self._discovery.providers)
+        return await _cached(self._providers, key, PROVIDER_TTL_SECONDS, self._discovery.providers)
 
     async def get(self, key: str) -> Sequence[bytes]:
         """Return the values of a key, from the cache if possible. The caller must verify them."""
-        return await _cached(self._values, key, VALUE_SECONDS, self._discovery.get)
+        return await _cached(self._values, key, VALUE_TTL_SECONDS, self._discovery.get)
 
 
 async def _cached(
-    known: _Found[T], key: str, seconds: float, look_up: Callable[[str], Awaitable[Sequence[T]]]
+    cache: _Cache[T], key: str, ttl_seconds: float, look_up: Callable[[str], Awaitable[Sequence[T]]]
 ) -> Sequence[T]:
     """Evict the expired entries, then return the cached result for a key, or look it up and cache it if not empty."""
     now = asyncio.get_running_loop().time()
-    for old in [one for one, (since, _) in known.items() if now - since > seconds]:
-        del known[old]
-    if key not in known:
-        found = await look_up(key)
-        if not found:
+    for expired in [cached_key for cached_key, (cached_at, _) in cache.items() if now - cached_at > ttl_seconds]:
+        del cache[expired]
+    if key not in cache:
+        result = await look_up(key)
+        if not result:
             return ()
-        known[key] = (now, found)
-    return known[key][1]
+        cache[key] = (now, result)
+    return cache[key][1]

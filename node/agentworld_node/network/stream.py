@@ -14,33 +14,33 @@ from collections.abc import Callable, Collection
 from typing import cast
 
 from agentworld_core.errors import Busy
-from agentworld_node.network.envelopes import ENVELOPE_BYTES
+from agentworld_node.network.envelopes import ENVELOPE_OVERHEAD_BYTES
 from agentworld_node.network.frames import (
     FrameError,
     FrameReader,
     FrameWriter,
     Kind,
     Message,
+    encode_request,
     parse_request,
-    request_body,
 )
-from agentworld_node.network.handlers import Counters, Reply, Server, reply_of
+from agentworld_node.network.handlers import Counters, Reply, Server, error_reply
 from agentworld_node.network.interface import Limits, PeerUnavailable
 
 logger = logging.getLogger(__name__)
 
 # The kinds of frames that the requesting and the responding side send. libp2p uses one stream for each direction.
-ASKED = frozenset((Kind.REQUEST, Kind.CANCEL, Kind.PING))
-ANSWERED = frozenset((Kind.VALUE, Kind.ERROR, Kind.PONG))
-CHECK_SECONDS = 2.0
-QUIET_SECONDS = 4.0
+REQUEST_KINDS = frozenset((Kind.REQUEST, Kind.CANCEL, Kind.PING))
+RESPONSE_KINDS = frozenset((Kind.VALUE, Kind.ERROR, Kind.PONG))
+CHECK_INTERVAL_SECONDS = 2.0
+PING_AFTER_SECONDS = 4.0
 """A peer is pinged after it has sent nothing for this long."""
-SILENT_SECONDS = 8.0
+PING_TIMEOUT_SECONDS = 8.0
 """The stream is closed if the peer still sends nothing for this long after a ping."""
 # Allowance for the protocol id in the size of a request.
-_PROTOCOL_BYTES = 512
+_MAX_PROTOCOL_ID_BYTES = 512
 # Allowance for partially received gossip messages, of which there is at most one per lane (topic).
-_LANES = 64
+_MAX_LANES = 64
 
 
 class Stream(asyncio.Protocol):
@@ -50,72 +50,76 @@ class Stream(asyncio.Protocol):
     connected stay queued until then.
     """
 
-    def __init__(self, peer_id: str, *, takes: Collection[Kind], server: Server, limits: Limits, counters: Counters):
+    def __init__(
+        self, peer_id: str, *, accepted_kinds: Collection[Kind], server: Server, limits: Limits, counters: Counters
+    ):
         self.peer_id = peer_id
-        self.takes = takes
+        self.accepted_kinds = accepted_kinds
         self.is_closed = False
-        self.calls: dict[int, asyncio.Future[Reply]] = {}
+        self.pending_requests: dict[int, asyncio.Future[Reply]] = {}
         self._server = server
         self._limits = limits
         self._counters = counters
         self._transport: asyncio.Transport | None = None
         self._reader = FrameReader(
-            message_bytes=max(limits.request_bytes + _PROTOCOL_BYTES, limits.publish_bytes + ENVELOPE_BYTES),
-            open_messages=2 * limits.requests_per_peer + _LANES,  # requests, responses and gossip
+            message_bytes=max(
+                limits.request_bytes + _MAX_PROTOCOL_ID_BYTES, limits.publish_bytes + ENVELOPE_OVERHEAD_BYTES
+            ),
+            open_messages=2 * limits.requests_per_peer + _MAX_LANES,  # requests, responses and gossip
         )
-        self._gossip = FrameWriter(queue_bytes=limits.queue_bytes)
-        self._requests = FrameWriter(queue_bytes=4 * limits.request_bytes)
+        self._gossip_queue = FrameWriter(queue_bytes=limits.queue_bytes)
+        self._request_queue = FrameWriter(queue_bytes=4 * limits.request_bytes)
         # The payload size and the cancel function of each incoming request in progress, by request number.
         self._serving: dict[int, tuple[int, Callable[[], None]]] = {}
         self._numbers = itertools.count(1)
-        self._will_flush = self._paused = False
-        self._quiet = 0.0
+        self._flush_scheduled = self._paused = False
+        self._idle_seconds = 0.0
         # The value of ``_idle_seconds`` when the unanswered ping was sent, or None if there is no such ping.
-        self._pinged: float | None = None
+        self._pinged_at: float | None = None
 
     # Methods called by the network
 
-    async def ask(self, protocol: str, payload: bytes) -> Reply:
+    async def request(self, protocol: str, payload: bytes) -> Reply:
         """Send a request and return the peer's reply. If the caller is canceled, tell the peer to cancel the request.
 
         Raise Busy if too many requests are pending or queued, and PeerUnavailable if the stream closes.
         """
         if self.is_closed:
             raise PeerUnavailable(f"the connection to {self.peer_id} broke, or it serves no requests")
-        if len(self.calls) >= self._limits.requests_per_peer:
+        if len(self.pending_requests) >= self._limits.requests_per_peer:
             raise Busy(f"{self._limits.requests_per_peer} requests to {self.peer_id} are under way")
         number = next(self._numbers)
-        if not self._send(Message(Kind.REQUEST, number, request_body(protocol, payload))):
+        if not self._send(Message(Kind.REQUEST, number, encode_request(protocol, payload))):
             raise Busy(f"{self.peer_id} takes requests too slowly")
-        self.calls[number] = asyncio.get_running_loop().create_future()
+        self.pending_requests[number] = asyncio.get_running_loop().create_future()
         try:
-            return await self.calls[number]
+            return await self.pending_requests[number]
         finally:
-            if self.calls.pop(number, None) is not None:
+            if self.pending_requests.pop(number, None) is not None:
                 self._send(Message(Kind.CANCEL, number))
 
-    def give(self, kind: Kind, body: bytes, *, lane: str) -> bool:
+    def send_gossip(self, kind: Kind, body: bytes, *, lane: str) -> bool:
         """Queue a gossip message behind the earlier messages of its lane. Return False if the send queue is full."""
         self._flush_soon()
-        return self._gossip.put(Message(kind, next(self._numbers), body), lane)
+        return self._gossip_queue.put(Message(kind, next(self._numbers), body), lane)
 
-    def check(self, *, quiet_seconds: float = QUIET_SECONDS) -> None:
+    def check(self, *, ping_after_seconds: float = PING_AFTER_SECONDS) -> None:
         """Ping the peer if it has been idle for ``ping_after_seconds``, and abort the stream if a ping has timed out.
 
         This must be called every ``CHECK_INTERVAL_SECONDS``. It measures time by counting calls instead of reading a
         clock. If this node stalls, it has not read its peers' messages either, and must not consider them unresponsive.
         """
-        if self._pinged is not None and self._quiet >= self._pinged + SILENT_SECONDS:
-            self.abort(f"it was silent for {self._quiet:.0f} s")
-        elif self._pinged is None and self._quiet >= quiet_seconds:
-            self._pinged = self._quiet
+        if self._pinged_at is not None and self._idle_seconds >= self._pinged_at + PING_TIMEOUT_SECONDS:
+            self.abort(f"it was silent for {self._idle_seconds:.0f} s")
+        elif self._pinged_at is None and self._idle_seconds >= ping_after_seconds:
+            self._pinged_at = self._idle_seconds
             self._send(Message(Kind.PING, next(self._numbers)))
-        self._quiet += CHECK_SECONDS
+        self._idle_seconds += CHECK_INTERVAL_SECONDS
 
-    def abort(self, why: str) -> None:
+    def abort(self, reason: str) -> None:
         """Close the stream because of the peer's behavior, log the reason and count the abort."""
         if not self.is_closed:
-            logger.debug("the stream with %s ends: %s", self.peer_id, why)
+            logger.debug("the stream with %s ends: %s", self.peer_id, reason)
             self._counters.add("connections_aborted")
             self.close()
 
@@ -128,12 +132,14 @@ class Stream(asyncio.Protocol):
         transport, self._transport = self._transport, None
         if transport is not None:
             transport.abort()
-        calls, serving, self.calls, self._serving = self.calls, self._serving, {}, {}
-        for call in calls.values():
-            if not call.done():
-                call.set_exception(PeerUnavailable(f"the connection to {self.peer_id} broke, or it serves no requests"))
-        for _, give_up in serving.values():
-            give_up()
+        pending, serving, self.pending_requests, self._serving = self.pending_requests, self._serving, {}, {}
+        for future in pending.values():
+            if not future.done():
+                future.set_exception(
+                    PeerUnavailable(f"the connection to {self.peer_id} broke, or it serves no requests")
+                )
+        for _, cancel in serving.values():
+            cancel()
 
     # Methods called by the transport
 
@@ -155,12 +161,12 @@ class Stream(asyncio.Protocol):
         self._flush_soon()
 
     def data_received(self, data: bytes) -> None:
-        self._quiet, self._pinged = 0.0, None
+        self._idle_seconds, self._pinged_at = 0.0, None
         try:
             for message in self._reader.feed(data):
                 if self.is_closed:
                     return
-                if message.kind not in self.takes:
+                if message.kind not in self.accepted_kinds:
                     raise FrameError(f"an unexpected {message.kind.name}")
                 self.take(message)
         except FrameError as error:
@@ -177,46 +183,46 @@ class Stream(asyncio.Protocol):
         elif kind is Kind.PING and not self._send(Message(Kind.PONG, number)):
             raise FrameError("pings and does not read")
         elif kind in (Kind.VALUE, Kind.ERROR):
-            call = self.calls.pop(number, None)
-            if call is not None and not call.done():
-                call.set_result(Reply(ok=kind is Kind.VALUE, body=message.body))
+            future = self.pending_requests.pop(number, None)
+            if future is not None and not future.done():
+                future.set_result(Reply(ok=kind is Kind.VALUE, body=message.body))
 
     def _serve(self, number: int, protocol: str, payload: bytes) -> None:
         """Dispatch an incoming request to the server, and send the reply when it is ready."""
-        if number in self._serving or len(payload) > self._limits.request_bytes + _PROTOCOL_BYTES:
+        if number in self._serving or len(payload) > self._limits.request_bytes + _MAX_PROTOCOL_ID_BYTES:
             raise FrameError(f"a request of {len(payload)} bytes, or with the number of another")
 
-        def answer(reply: Reply) -> None:
+        def respond(reply: Reply) -> None:
             if self._serving.pop(number, None) is None:
                 return
             if not self._send(Message(Kind.VALUE if reply.ok else Kind.ERROR, number, reply.body)):
-                refusal = reply_of(Busy("answers are taken too slowly"))
-                if not self._send(Message(Kind.ERROR, number, refusal.body)):
+                busy_reply = error_reply(Busy("answers are taken too slowly"))
+                if not self._send(Message(Kind.ERROR, number, busy_reply.body)):
                     self.abort("it asks and does not read")
 
         self._serving[number] = len(payload), lambda: None
         if sum(size for size, _ in self._serving.values()) > 4 * self._limits.request_bytes:
             self._counters.add("requests_refused")
-            answer(reply_of(Busy("as many requests as allowed are being served")))
+            respond(error_reply(Busy("as many requests as allowed are being served")))
             return
-        give_up = self._server.dispatch(self.peer_id, protocol, payload, reply=answer)
+        cancel = self._server.dispatch(self.peer_id, protocol, payload, reply=respond)
         if number in self._serving:  # otherwise it was rejected synchronously
-            self._serving[number] = len(payload), give_up
+            self._serving[number] = len(payload), cancel
 
     def _send(self, message: Message) -> bool:
         self._flush_soon()
-        return self._requests.put(message)
+        return self._request_queue.put(message)
 
     def _flush_soon(self) -> None:
-        if not self._will_flush:
-            self._will_flush = True
+        if not self._flush_scheduled:
+            self._flush_scheduled = True
             # Batch all messages that are queued during one iteration of the event loop.
             asyncio.get_running_loop().call_soon(self.flush)
 
     def flush(self) -> None:
         """Write queued frames until the queues are empty or the transport pauses writing."""
-        self._will_flush = False
+        self._flush_scheduled = False
         while self._transport is not None and not self._paused:
-            if not (data := self._gossip.take() + self._requests.take()):
+            if not (data := self._gossip_queue.take() + self._request_queue.take()):
                 return
             self._transport.write(data)

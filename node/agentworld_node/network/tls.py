@@ -31,17 +31,17 @@ from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, 
 from agentworld_core.ids import check_peer_id, peer_id_of
 from agentworld_core.planning.node_config import host_port
 from agentworld_core.signing import Ed25519Signer
-from agentworld_node.network.dialer import Dial, Dialer, first_stays, in_background, is_local
-from agentworld_node.network.envelopes import Envelopes
-from agentworld_node.network.frames import FrameError, Kind, Message, parse_request, request_body
+from agentworld_node.network.dialer import Dial, Dialer, is_local, keeps_first_connection, start_background_task
+from agentworld_node.network.envelopes import EnvelopeCodec
+from agentworld_node.network.frames import FrameError, Kind, Message, encode_request, parse_request
 from agentworld_node.network.handlers import Counters, Inbox, Server
 from agentworld_node.network.handshake import (
     ALPN,
-    FIRST_BYTE,
+    TLS_FIRST_BYTE,
     Handshake,
     HandshakeError,
-    answering_context,
-    dialling_context,
+    client_context,
+    create_server_context,
 )
 from agentworld_node.network.interface import (
     GossipHandler,
@@ -53,7 +53,7 @@ from agentworld_node.network.interface import (
     listens_on_all,
 )
 from agentworld_node.network.lookup import Lookup
-from agentworld_node.network.stream import CHECK_SECONDS, SILENT_SECONDS, Stream
+from agentworld_node.network.stream import CHECK_INTERVAL_SECONDS, PING_TIMEOUT_SECONDS, Stream
 from agentworld_node.util.aio import sleep_aligned
 
 if TYPE_CHECKING:
@@ -61,14 +61,14 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-_OPEN_SECONDS = 5.0
+_HANDSHAKE_TIMEOUT_SECONDS = 5.0
 # Limit on inbound connections that are still in their handshake. A further connection evicts the oldest one.
-_OPENING = 256
-_OPENING_PER_HOST = 32  # keeps one host that opens idle connections from locking out all others
-_LINES_BYTES = 16 * 1024
-_MOST_NEIGHBOURS = 250
+_MAX_HANDSHAKES = 256
+_MAX_HANDSHAKES_PER_HOST = 32  # keeps one host that opens idle connections from locking out all others
+_MAX_NAME_LIST_BYTES = 16 * 1024
+_MAX_NEIGHBORS = 250
 # Limit on the unsent data in a socket. With a larger buffer, a long response would delay the votes queued behind it.
-_UNSENT_BYTES = 128 * 1024
+_MAX_UNSENT_BYTES = 128 * 1024
 
 
 @dataclass(frozen=True)
@@ -92,37 +92,42 @@ class TlsStream(Stream):
     stream it is None.
     """
 
-    def __init__(self, network: TlsNetwork, *, expects: str | None = None):
+    def __init__(self, network: TlsNetwork, *, expected_peer_id: str | None = None):
         super().__init__(
-            "", takes=(Kind.TOPICS,), server=network.server, limits=network.limits, counters=network.counts
+            "", accepted_kinds=(Kind.TOPICS,), server=network.server, limits=network.limits, counters=network.counts
         )
-        self.is_ours = expects is not None
+        self.is_outbound = expected_peer_id is not None
         self.host = ""
-        self.since = 0.0
+        self.opened_at = 0.0
         self.topics: frozenset[str] = frozenset()
-        self.neighbours: frozenset[str] = frozenset()
-        self.settled = asyncio.Event()
+        self.neighbors: frozenset[str] = frozenset()
+        self.setup_done = asyncio.Event()
         """Set once the stream has either become usable or been closed."""
         self._network = network
-        self._expects = expects
-        self._unsettled = 0
+        self._expected_peer_id = expected_peer_id
+        self._setup_bytes = 0
         self._handshake: Handshake
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        tls, own = transport.get_extra_info("ssl_object"), transport.get_extra_info("socket")
+        ssl_object, tcp_socket = transport.get_extra_info("ssl_object"), transport.get_extra_info("socket")
         address = transport.get_extra_info("peername")
-        if self._transport is None or address is None or tls.selected_alpn_protocol() != ALPN:
+        if self._transport is None or address is None or ssl_object.selected_alpn_protocol() != ALPN:
             self.close()
             return
         self.host = address[0]
-        self._transport.set_write_buffer_limits(_UNSENT_BYTES)
-        for name, value in (("TCP_USER_TIMEOUT", int(SILENT_SECONDS * 1000)), ("TCP_NOTSENT_LOWAT", _UNSENT_BYTES)):
+        self._transport.set_write_buffer_limits(_MAX_UNSENT_BYTES)
+        for name, value in (
+            ("TCP_USER_TIMEOUT", int(PING_TIMEOUT_SECONDS * 1000)),
+            ("TCP_NOTSENT_LOWAT", _MAX_UNSENT_BYTES),
+        ):
             # these optimizations are not available on every platform
             with contextlib.suppress(AttributeError, OSError):
-                own.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
-        certificate = tls.getpeercert(binary_form=True) if self.is_ours else self._network.certificate
-        self._handshake = Handshake(self._network.identity, certificate=certificate, expects=self._expects)
+                tcp_socket.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+        certificate = ssl_object.getpeercert(binary_form=True) if self.is_outbound else self._network.certificate
+        self._handshake = Handshake(
+            self._network.identity, certificate=certificate, expected_peer_id=self._expected_peer_id
+        )
         self._transport.write(self._handshake.begin())
 
     def data_received(self, data: bytes) -> None:
@@ -136,30 +141,30 @@ class TlsStream(Stream):
                 self.close()
             if not self._handshake.peer_id:
                 return
-            self.peer_id, data = self._handshake.peer_id, self._handshake.rest
-            if self._network.refuses(self.peer_id, is_ours=self.is_ours):
+            self.peer_id, data = self._handshake.peer_id, self._handshake.unconsumed
+            if self._network.rejects_peer(self.peer_id, is_outbound=self.is_outbound):
                 self.close()
                 return
-            if self.is_ours:  # the accepting side sends its topics only after it has admitted the stream
-                self.tell(Kind.TOPICS, self._network.inbox.topics())
+            if self.is_outbound:  # the accepting side sends its topics only after it has admitted the stream
+                self.send_names(Kind.TOPICS, self._network.inbox.topics())
         super().data_received(data)
         # Until setup is done, the peer does not count against the limit on unknown peers, so bound its input here.
-        if not self.settled.is_set():
-            self._unsettled += len(data)
-            if self._unsettled > 2 * _LINES_BYTES:
+        if not self.setup_done.is_set():
+            self._setup_bytes += len(data)
+            if self._setup_bytes > 2 * _MAX_NAME_LIST_BYTES:
                 self.abort("it sends more than its topics")
 
     def take(self, message: Message) -> None:
         if message.kind is Kind.TOPICS:
-            self.topics = lines_of(message.body)
-            if not self.settled.is_set():
-                self.settled.set()
-                self.takes = frozenset(Kind)
-                self._network.opened(self)
-        elif message.kind is Kind.NEIGHBOURS:
-            self.neighbours = lines_of(message.body)
+            self.topics = parse_name_list(message.body)
+            if not self.setup_done.is_set():
+                self.setup_done.set()
+                self.accepted_kinds = frozenset(Kind)
+                self._network.stream_opened(self)
+        elif message.kind is Kind.NEIGHBORS:
+            self.neighbors = parse_name_list(message.body)
         elif message.kind is Kind.SIGNED:
-            self._network.take_signed(message.body, giver=self.peer_id, is_proven=True)
+            self._network.receive_signed(message.body, sender=self.peer_id, trust_sender=True)
         elif message.kind is Kind.GOSSIP:
             topic, payload = parse_request(message.body)
             if len(payload) > self._limits.publish_bytes:
@@ -168,22 +173,22 @@ class TlsStream(Stream):
         else:
             super().take(message)
 
-    def tell(self, kind: Kind, names: Collection[str]) -> None:
+    def send_names(self, kind: Kind, names: Collection[str]) -> None:
         """Send the peer this node's current list of topics (Kind.TOPICS) or neighbors (Kind.NEIGHBORS)."""
         # Each list replaces the previous one. The lane keeps the lists in order, and if one cannot be queued we close
         # the stream, because the peer would otherwise keep a stale list.
-        if not self.give(kind, "\n".join(sorted(names)).encode(), lane=kind.name):
+        if not self.send_gossip(kind, "\n".join(sorted(names)).encode(), lane=kind.name):
             self.abort("it does not read")
 
     def close(self) -> None:
         super().close()
-        self.settled.set()
+        self.setup_done.set()
         self._network.closed(self)
 
 
-def lines_of(body: bytes) -> frozenset[str]:
+def parse_name_list(body: bytes) -> frozenset[str]:
     """Parse a newline-separated list of topics or peer ids. Raise FrameError if it is too long."""
-    if len(body) > _LINES_BYTES:
+    if len(body) > _MAX_NAME_LIST_BYTES:
         raise FrameError(f"{len(body)} bytes of names")
     return frozenset(body.decode("utf-8", "replace").split("\n")) - {""}
 
@@ -205,21 +210,21 @@ class TlsNetwork:
         self.counts = Counters()
         self.inbox = Inbox(limits=self.limits, counters=self.counts)
         self.server = Server(limits=self.limits, counters=self.counts)
-        self.envelopes = Envelopes(self.identity, payload_bytes=self.limits.publish_bytes)
+        self.envelopes = EnvelopeCodec(self.identity, payload_bytes=self.limits.publish_bytes)
         self.streams: dict[str, TlsStream] = {}
-        self.guest: Guest | None = None
-        self.known: frozenset[str] = frozenset()
-        self.discovery = Lookup(self, lambda: self.guest)
-        self._context, self.certificate = answering_context()
-        self._wants_guest, self._lacks_libp2p = libp2p, False
+        self.libp2p: Guest | None = None
+        self.known_peers: frozenset[str] = frozenset()
+        self.discovery = Lookup(self, lambda: self.libp2p)
+        self._context, self.certificate = create_server_context()
+        self._libp2p_enabled, self._libp2p_missing = libp2p, False
         self._peers: tuple[Peer, ...] = ()
         self._banned: frozenset[str] = frozenset()
         self._connected: tuple[str, ...] = ()
-        self._neighbours: list[str] = []
-        self._dialer = self.dialer_for(self._dial, self.streams)
+        self._neighbors: list[str] = []
+        self._dialer = self.create_dialer(self._dial, self.streams)
         self._listeners: list[socket.socket] = []
         self._tasks: list[asyncio.Task[None]] = []
-        self._opening: dict[asyncio.Task[None], str] = {}  # the remote host of each handshake task, oldest first
+        self._handshakes: dict[asyncio.Task[None], str] = {}  # the remote host of each handshake task, oldest first
 
     # Network interface
 
@@ -232,17 +237,19 @@ class TlsNetwork:
                 self.port = self._listeners[0].getsockname()[1]
             self.server.open()
             self.inbox.attach(asyncio.get_running_loop().call_soon)
-            await self._follow_wish()
+            await self._sync_libp2p()
         except BaseException:
             await self.stop()
             raise
-        self._tasks = [in_background(self._accept_forever(one), name="accept") for one in self._listeners]
-        self._tasks.append(in_background(self._check_forever(), name="check-streams"))
-        self._tasks.append(in_background(self._follow_forever(), name="follow-libp2p"))
-        self._dial_peers()
+        self._tasks = [
+            start_background_task(self._accept_forever(listener), name="accept") for listener in self._listeners
+        ]
+        self._tasks.append(start_background_task(self._check_liveness_forever(), name="check-streams"))
+        self._tasks.append(start_background_task(self._sync_libp2p_forever(), name="follow-libp2p"))
+        self._update_dialers()
 
     async def stop(self) -> None:
-        listeners, tasks = self._listeners, [*self._tasks, *self._opening]
+        listeners, tasks = self._listeners, [*self._tasks, *self._handshakes]
         self._listeners, self._tasks = [], []
         for task in tasks:
             task.cancel()
@@ -252,7 +259,7 @@ class TlsNetwork:
         for stream in [*self.streams.values()]:
             stream.close()
         self.inbox.detach()
-        await self._send_guest_away()
+        await self._stop_libp2p()
         await self.server.close()
         await asyncio.sleep(0)  # let the event loop close the sockets
 
@@ -262,25 +269,25 @@ class TlsNetwork:
         if not self._listeners:
             self.counts.add("dropped_outbound")
             return
-        is_direct = len(self.streams) == len(self._connected)
-        if is_direct and self.known and self.streams.keys() >= self.known:
+        all_peers_use_tls = len(self.streams) == len(self._connected)
+        if all_peers_use_tls and self.known_peers and self.streams.keys() >= self.known_peers:
             # All peers get the message directly from this node, so it is not relayed and needs no signature.
-            self._give(Kind.GOSSIP, topic, request_body(topic, payload), self.streams.values())
+            self._broadcast(Kind.GOSSIP, topic, encode_request(topic, payload), self.streams.values())
         else:
             message = self.envelopes.make(topic, payload)
-            self._give(Kind.SIGNED, topic, message, self.streams.values())
-            if self.guest is not None and not self.guest.pass_on(message, giver=self.peer_id):
+            self._broadcast(Kind.SIGNED, topic, message, self.streams.values())
+            if self.libp2p is not None and not self.libp2p.pass_on(message, giver=self.peer_id):
                 self.counts.add("dropped_outbound")
                 return
         self.counts.add("published")
-        self.counts.add("published_directly", is_direct and bool(self.streams))
+        self.counts.add("published_directly", all_peers_use_tls and bool(self.streams))
 
     def subscribe(self, topic: str, handler: GossipHandler) -> None:
         self.inbox.subscribe(topic, handler)
         for stream in [*self.streams.values()]:
-            stream.tell(Kind.TOPICS, self.inbox.topics())
-        if self.guest is not None:
-            self.guest.subscribe(self.inbox.topics())
+            stream.send_names(Kind.TOPICS, self.inbox.topics())
+        if self.libp2p is not None:
+            self.libp2p.subscribe(self.inbox.topics())
 
     def serve(self, protocol: str, handler: RequestHandler) -> None:
         self.server.serve(protocol, handler)
@@ -288,13 +295,13 @@ class TlsNetwork:
     async def request(self, peer_id: str, protocol: str, payload: bytes, *, timeout: float) -> bytes:  # noqa: ASYNC109
         if len(payload) > self.limits.request_bytes:
             raise TooLarge(f"a request has {len(payload)} bytes, more than {self.limits.request_bytes}")
-        stream = self.streams.get(peer_id) or (self.guest.streams.get(peer_id) if self.guest else None)
+        stream = self.streams.get(peer_id) or (self.libp2p.streams.get(peer_id) if self.libp2p else None)
         self.counts.add("requests_sent")
         try:
             if stream is None:
                 raise PeerUnavailable(f"{check_peer_id(peer_id)} is not connected")
             async with asyncio.timeout(timeout):
-                return (await stream.ask(protocol, payload)).value()
+                return (await stream.request(protocol, payload)).value()
         except TimeoutError:
             self.counts.add("requests_timed_out")
             raise TimedOut(f"{peer_id} gave no answer in {timeout:g} s") from None
@@ -307,18 +314,18 @@ class TlsNetwork:
             if peer.peer_id or not peer.addresses:
                 check_peer_id(peer.peer_id)
         self._peers = tuple(peer for peer in peers if peer.peer_id != self.peer_id)
-        self._dial_peers()
+        self._update_dialers()
 
     def admit(self, known: Collection[str], *, banned: Collection[str]) -> None:
-        before = self.known, self._banned
-        self.known, self._banned = frozenset(known) - {self.peer_id}, frozenset(banned)
-        if (self.known, self._banned) != before:
+        previous = self.known_peers, self._banned
+        self.known_peers, self._banned = frozenset(known) - {self.peer_id}, frozenset(banned)
+        if (self.known_peers, self._banned) != previous:
             for peer_id in self._banned.intersection(self._connected):
                 if peer_id in self.streams:
                     self.streams[peer_id].close()
-                if self.guest is not None:
-                    self.guest.closed(peer_id)
-            self._dial_peers()
+                if self.libp2p is not None:
+                    self.libp2p.closed(peer_id)
+            self._update_dialers()
 
     def connected(self) -> tuple[str, ...]:
         return self._connected
@@ -331,9 +338,9 @@ class TlsNetwork:
 
     # Gossip
 
-    def take_signed(self, data: bytes, *, giver: str, is_proven: bool) -> None:
+    def receive_signed(self, data: bytes, *, sender: str, trust_sender: bool) -> None:
         try:
-            envelope = self.envelopes.open(data, giver=giver if is_proven else "")
+            envelope = self.envelopes.open(data, sender=sender if trust_sender else "")
         except FrameError:
             self.counts.add("malformed")  # keep the connection: the author may be at fault, not the sender
             return
@@ -341,23 +348,27 @@ class TlsNetwork:
             self.counts.add("duplicates")
             return
 
-        def pass_on() -> None:
+        def relay() -> None:
             # Skip the peers that already have the message. A known author has sent it to its own neighbors. For an
             # unknown author, we assume instead that the sender has relayed it to the sender's neighbors. The sender
             # could suppress a message by lying about them, so we never rely on this for a known author.
-            source = envelope.author if envelope.author in self.known else giver
-            told = {envelope.author, giver, *(self.streams[source].neighbours if source in self.streams else ())}
-            others = [one for one in self.streams.values() if one.peer_id not in told and source not in one.neighbours]
-            self._give(Kind.SIGNED, envelope.topic, data, others)
-            if self.guest is not None and not self.guest.pass_on(data, giver=giver):
+            source = envelope.author if envelope.author in self.known_peers else sender
+            reached = {envelope.author, sender, *(self.streams[source].neighbors if source in self.streams else ())}
+            targets = [
+                stream
+                for stream in self.streams.values()
+                if stream.peer_id not in reached and source not in stream.neighbors
+            ]
+            self._broadcast(Kind.SIGNED, envelope.topic, data, targets)
+            if self.libp2p is not None and not self.libp2p.pass_on(data, giver=sender):
                 self.counts.add("dropped_gossip")
 
-        self.inbox.offer(envelope.topic, envelope.author, envelope.payload, pass_on)
+        self.inbox.offer(envelope.topic, envelope.author, envelope.payload, relay)
 
-    def _give(self, kind: Kind, topic: str, body: bytes, streams: Collection[TlsStream]) -> None:
+    def _broadcast(self, kind: Kind, topic: str, body: bytes, streams: Collection[TlsStream]) -> None:
         """Queue a gossip message on each of the streams whose peer subscribes to the topic."""
         for stream in streams:
-            if topic in stream.topics and not stream.give(kind, body, lane=topic):
+            if topic in stream.topics and not stream.send_gossip(kind, body, lane=topic):
                 self.counts.add("dropped_gossip")
 
     # Connection management for both transports
@@ -366,110 +377,112 @@ class TlsNetwork:
         host = self.config.listen_host
         return self.config.announce or (() if listens_on_all(host) else (host_port(host, self.port),))
 
-    def has_far_peers(self) -> bool:
-        hosts = [stream.host for stream in self.streams.values()] + (self.guest.hosts() if self.guest else [])
+    def has_remote_peers(self) -> bool:
+        hosts = [stream.host for stream in self.streams.values()] + (self.libp2p.hosts() if self.libp2p else [])
         return not all(host and is_local(host) for host in hosts)
 
-    def refuses(self, peer_id: str, *, is_ours: bool) -> bool:
-        strangers = {*self._connected} - self.known - {peer_id}
-        is_too_many = not is_ours and peer_id not in self.known and len(strangers) >= self.limits.strangers
-        return peer_id in self._banned or is_too_many or not self._listeners
+    def rejects_peer(self, peer_id: str, *, is_outbound: bool) -> bool:
+        unknown_peers = {*self._connected} - self.known_peers - {peer_id}
+        is_over_limit = (
+            not is_outbound and peer_id not in self.known_peers and len(unknown_peers) >= self.limits.unknown_peers
+        )
+        return peer_id in self._banned or is_over_limit or not self._listeners
 
-    def dialer_for(self, dial: Dial, connected: Container[str]) -> Dialer:
-        return Dialer(self.peer_id, dial, connected=connected, reached=self.connected, counters=self.counts)
+    def create_dialer(self, dial: Dial, connected: Container[str]) -> Dialer:
+        return Dialer(self.peer_id, dial, connected=connected, reachable=self.connected, counters=self.counts)
 
     def changed(self, peer_id: str, dialer: Dialer) -> None:
-        self._connected = tuple(sorted({*self.streams, *(self.guest.streams if self.guest else ())}))
+        self._connected = tuple(sorted({*self.streams, *(self.libp2p.streams if self.libp2p else ())}))
         dialer.changed(peer_id)
-        self._tell_neighbours()
+        self._announce_neighbors()
 
-    def _dial_peers(self) -> None:
+    def _update_dialers(self) -> None:
         """Pass the listed peers that are not banned to the dialers, if the network is running."""
-        for dialer in [self._dialer, *([self.guest.dialer] if self.guest else [])] if self._listeners else []:
+        for dialer in [self._dialer, *([self.libp2p.dialer] if self.libp2p else [])] if self._listeners else []:
             dialer.set_peers([peer for peer in self._peers if peer.peer_id not in self._banned])
-        self._tell_neighbours()
+        self._announce_neighbors()
 
-    def _tell_neighbours(self) -> None:
+    def _announce_neighbors(self) -> None:
         """Send the list of connected known or listed peers on all TLS streams, if it has changed."""
         # Omit unknown peers. Otherwise each one that connects or disconnects would cause an update to all peers.
-        named = self.known.union(peer.peer_id for peer in self._peers)
-        neighbours = [peer_id for peer_id in self._connected if peer_id in named][:_MOST_NEIGHBOURS]
-        if neighbours != self._neighbours:
-            self._neighbours = neighbours
+        known_or_listed = self.known_peers.union(peer.peer_id for peer in self._peers)
+        neighbors = [peer_id for peer_id in self._connected if peer_id in known_or_listed][:_MAX_NEIGHBORS]
+        if neighbors != self._neighbors:
+            self._neighbors = neighbors
             for stream in [*self.streams.values()]:
-                stream.tell(Kind.NEIGHBOURS, self._neighbours)
+                stream.send_names(Kind.NEIGHBORS, self._neighbors)
 
-    async def _check_forever(self) -> None:
+    async def _check_liveness_forever(self) -> None:
         while True:
-            await sleep_aligned(CHECK_SECONDS)
+            await sleep_aligned(CHECK_INTERVAL_SECONDS)
             for stream in [*self.streams.values()]:
                 stream.check()
-            if self.guest is not None:
-                self.guest.check()
+            if self.libp2p is not None:
+                self.libp2p.check()
 
-    async def _follow_forever(self) -> None:
+    async def _sync_libp2p_forever(self) -> None:
         while True:
-            await sleep_aligned(CHECK_SECONDS)
+            await sleep_aligned(CHECK_INTERVAL_SECONDS)
             try:
-                await self._follow_wish()
+                await self._sync_libp2p()
             except AgentWorldError as error:
                 logger.warning("%s; it is tried again", error)
 
-    async def _follow_wish(self) -> None:
+    async def _sync_libp2p(self) -> None:
         """Start or stop the libp2p adapter to match the current setting.
 
         Raise NotAvailable if it fails to start. If libp2p cannot be imported, log one warning and continue without it.
         """
-        if not self._wants_guest():
-            await self._send_guest_away()
-        elif self.guest is None and not self._lacks_libp2p:
+        if not self._libp2p_enabled():
+            await self._stop_libp2p()
+        elif self.libp2p is None and not self._libp2p_missing:
             try:
                 from agentworld_node.network.libp2p import Guest
             except ImportError as error:
-                self._lacks_libp2p = True
-                why = libp2p_notice() or f"libp2p cannot be imported: {error}"
-                logger.warning("nodes of earlier releases and programs on libp2p cannot reach this node: %s", why)
+                self._libp2p_missing = True
+                reason = libp2p_notice() or f"libp2p cannot be imported: {error}"
+                logger.warning("nodes of earlier releases and programs on libp2p cannot reach this node: %s", reason)
                 return
-            self.guest = Guest(self, self.discovery.kept)
+            self.libp2p = Guest(self, self.discovery.validators)
             try:
-                await self.guest.start()
+                await self.libp2p.start()
             except AgentWorldError:
-                await self._send_guest_away()
+                await self._stop_libp2p()
                 raise
-            self._dial_peers()
+            self._update_dialers()
 
-    async def _send_guest_away(self) -> None:
-        guest, self.guest = self.guest, None
-        if guest is not None:
-            await guest.stop()
+    async def _stop_libp2p(self) -> None:
+        adapter, self.libp2p = self.libp2p, None
+        if adapter is not None:
+            await adapter.stop()
 
     # TLS streams
 
-    def opened(self, stream: TlsStream) -> None:
+    def stream_opened(self, stream: TlsStream) -> None:
         """Register a stream that has completed its setup, or close it if the peer is rejected.
 
         If the peer already has a stream, only one of the two is kept.
         """
-        peer_id, first = stream.peer_id, self.streams.get(stream.peer_id)
-        stream.since = time.monotonic()
-        is_second = first is not None and first_stays(
+        peer_id, existing = stream.peer_id, self.streams.get(stream.peer_id)
+        stream.opened_at = time.monotonic()
+        is_redundant = existing is not None and keeps_first_connection(
             self.peer_id,
             peer_id,
-            age=stream.since - first.since,
-            first_is_ours=first.is_ours,
-            second_is_ours=stream.is_ours,
+            age=stream.opened_at - existing.opened_at,
+            first_is_outbound=existing.is_outbound,
+            second_is_outbound=stream.is_outbound,
         )
-        if is_second or self.refuses(peer_id, is_ours=stream.is_ours):
+        if is_redundant or self.rejects_peer(peer_id, is_outbound=stream.is_outbound):
             stream.close()
             return
         self.streams[peer_id] = stream
         self.counts.add("connections_opened")
-        stream.tell(Kind.TOPICS, self.inbox.topics())
+        stream.send_names(Kind.TOPICS, self.inbox.topics())
         stream.flush()  # the topics must arrive first, and a shorter message would overtake them in the queue
-        stream.tell(Kind.NEIGHBOURS, self._neighbours)
-        if first is not None:
+        stream.send_names(Kind.NEIGHBORS, self._neighbors)
+        if existing is not None:
             self.counts.add("connections_closed")
-            first.abort("the peer has a newer one")
+            existing.abort("the peer has a newer one")
         self.changed(peer_id, self._dialer)
 
     def closed(self, stream: TlsStream) -> None:
@@ -481,16 +494,16 @@ class TlsNetwork:
 
     async def _dial(self, ip: str, port: int, peer_id: str, host_name: str = "") -> str:
         """Open a TLS stream to an address and return the authenticated peer id."""
-        stream, loop = TlsStream(self, expects=peer_id), asyncio.get_running_loop()
+        stream, loop = TlsStream(self, expected_peer_id=peer_id), asyncio.get_running_loop()
         # The host name is sent as SNI, so that one proxy with TLS passthrough can route to several nodes.
-        await _open(
-            stream, loop.create_connection(lambda: stream, ip, port, ssl=dialling_context(), server_hostname=host_name)
+        await _await_setup(
+            stream, loop.create_connection(lambda: stream, ip, port, ssl=client_context(), server_hostname=host_name)
         )
         return stream.peer_id
 
     async def _accept_forever(self, listener: socket.socket) -> None:
         while True:
-            await _readable(listener)  # loop.sock_accept can lose a connection when it is canceled
+            await _wait_readable(listener)  # loop.sock_accept can lose a connection when it is canceled
             try:
                 connection, (host, *_) = listener.accept()
                 connection.setblocking(False)
@@ -500,36 +513,38 @@ class TlsNetwork:
                 logger.warning("a connection of a peer cannot be taken: %s", reason_of(error))
                 await asyncio.sleep(1)
                 continue
-            if sum(other == host for other in self._opening.values()) >= _OPENING_PER_HOST:
+            if sum(other == host for other in self._handshakes.values()) >= _MAX_HANDSHAKES_PER_HOST:
                 connection.close()
             else:
-                if len(self._opening) >= _OPENING:
-                    next(iter(self._opening)).cancel()
-                task = in_background(self._accept(connection), name="accept-stream")
-                task.add_done_callback(lambda _, left=connection: left.close())  # type: ignore[misc]
-                self._opening[task] = host
-                task.add_done_callback(self._opening.pop)
+                if len(self._handshakes) >= _MAX_HANDSHAKES:
+                    next(iter(self._handshakes)).cancel()
+                task = start_background_task(self._accept(connection), name="accept-stream")
+                task.add_done_callback(lambda _, accepted=connection: accepted.close())  # type: ignore[misc]
+                self._handshakes[task] = host
+                task.add_done_callback(self._handshakes.pop)
 
     async def _accept(self, connection: socket.socket) -> None:
         """Hand an inbound connection to TLS or libp2p, depending on its first byte."""
         loop, stream = asyncio.get_running_loop(), TlsStream(self)
         try:
-            async with asyncio.timeout(_OPEN_SECONDS):
-                await _readable(connection)
-                if connection.recv(1, socket.MSG_PEEK) == FIRST_BYTE:
-                    own = socket.socket(fileno=connection.detach())
-                    await _open(stream, loop.connect_accepted_socket(lambda: stream, own, ssl=self._context))
-                elif self.guest is not None:
-                    self.guest.accept(socket.socket(fileno=connection.detach()))
+            async with asyncio.timeout(_HANDSHAKE_TIMEOUT_SECONDS):
+                await _wait_readable(connection)
+                if connection.recv(1, socket.MSG_PEEK) == TLS_FIRST_BYTE:
+                    detached = socket.socket(fileno=connection.detach())
+                    await _await_setup(
+                        stream, loop.connect_accepted_socket(lambda: stream, detached, ssl=self._context)
+                    )
+                elif self.libp2p is not None:
+                    self.libp2p.accept(socket.socket(fileno=connection.detach()))
         except (AgentWorldError, OSError) as error:
             logger.debug("a connection did not become a stream: %r", error)
 
 
-async def _open(stream: TlsStream, securing: Awaitable[object]) -> None:
+async def _await_setup(stream: TlsStream, tls_connection: Awaitable[object]) -> None:
     """Wait for the TLS connection and the stream's setup. Raise OSError or PeerUnavailable if either fails."""
     try:
-        await securing
-        await stream.settled.wait()
+        await tls_connection
+        await stream.setup_done.wait()
     except BaseException:
         stream.close()
         raise
@@ -537,7 +552,7 @@ async def _open(stream: TlsStream, securing: Awaitable[object]) -> None:
         raise PeerUnavailable("the other end is not who was dialled, speaks no TLS streams, or refuses this node")
 
 
-async def _readable(connection: socket.socket) -> None:
+async def _wait_readable(connection: socket.socket) -> None:
     loop, readable = asyncio.get_running_loop(), asyncio.Event()
     loop.add_reader(connection.fileno(), readable.set)
     try:
@@ -551,7 +566,7 @@ def _listen(host: str, port: int) -> socket.socket:
     try:
         listener = socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
     except OSError as error:
-        says = f"the network cannot listen: {reason_of(error)}"
-        raise NotAvailable(says, field="p2p_port", value=host_port(host, port), remedy=remedy_of(error)) from error
+        message = f"the network cannot listen: {reason_of(error)}"
+        raise NotAvailable(message, field="p2p_port", value=host_port(host, port), remedy=remedy_of(error)) from error
     listener.setblocking(False)
     return listener

@@ -81,8 +81,8 @@ class PeerFinder:
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
         """Keeps the newest head and the list of directories for others, provides and finds until the group ends."""
-        self.network.discovery.keep(head_key(self._world_id), self._height_of)
-        self.network.discovery.keep(membership_key(self._world_id), self._epoch_of)
+        self.network.discovery.register_key(head_key(self._world_id), self._height_of)
+        self.network.discovery.register_key(membership_key(self._world_id), self._epoch_of)
         self.genesis_check.start()
         if self.findable:
             tasks.create_task(self._provide_forever(), name="provide")

@@ -14,5 +14,5 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """Waits for the answers of lookups: a node goes on without those of slow peers, and then finds less."""
     for name in ("_ASK_SECONDS", "_DIAL_SECONDS", "_ECHO_SECONDS"):
         monkeypatch.setattr(kademlia, name, PATIENCE)
-    monkeypatch.setattr(lookup, "_ASK_SECONDS", PATIENCE)
-    monkeypatch.setattr(tls, "_OPEN_SECONDS", PATIENCE)
+    monkeypatch.setattr(lookup, "_QUERY_TIMEOUT_SECONDS", PATIENCE)
+    monkeypatch.setattr(tls, "_HANDSHAKE_TIMEOUT_SECONDS", PATIENCE)

@@ -33,7 +33,7 @@ async def obey(network: TlsNetwork, command: dict[str, Any]) -> dict[str, Any]:
             return {"connected": list(network.connected())}
         case "needless":
             lean = sys.modules.get("agentworld_node.network.libp2p.lazy_import")
-            return {"imported": sorted(sys.modules.keys() & (lean.LATER if network.guest else {"libp2p", "trio"}))}
+            return {"imported": sorted(sys.modules.keys() & (lean.LATER if network.libp2p else {"libp2p", "trio"}))}
     return {}
 
 

@@ -17,4 +17,4 @@ class OlderNetwork(TlsNetwork):
         raise PeerUnavailable("it has no TLS streams")
 
     async def _accept(self, connection: socket.socket) -> None:
-        self.guest.accept(socket.socket(fileno=connection.detach()))
+        self.libp2p.accept(socket.socket(fileno=connection.detach()))

@@ -120,7 +120,7 @@ class Group:
         self.introduce(*networks)
         await eventually(lambda: all(len(network.connected()) == count - 1 for network in networks))
         if self.kind == "both":
-            await eventually(lambda: all(len(one.streams) == len(one.guest.streams) == count - 1 for one in networks))
+            await eventually(lambda: all(len(one.streams) == len(one.libp2p.streams) == count - 1 for one in networks))
         return networks
 
     async def close(self) -> None:
@@ -163,7 +163,7 @@ def open_sockets() -> set[str]:
 async def in_network(network: AnyNetwork, work: Callable[[Session], Awaitable[Any]]) -> Any:
     """Runs something in the trio loop of a network; how tests make a peer misbehave."""
     assert isinstance(network, TlsNetwork)
-    run = functools.partial(trio.from_thread.run, work, network.guest._session, trio_token=network.guest.loops.token)
+    run = functools.partial(trio.from_thread.run, work, network.libp2p._session, trio_token=network.libp2p.loops.token)
     done: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
     loop = asyncio.get_running_loop()
 

@@ -30,7 +30,7 @@ FAIL = "/aw/rr/1.0.0/fail"
 @pytest.fixture(params=["memory", "tls", "libp2p", "both"])
 async def nets(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Group]:
     # A busy machine is no dead peer.
-    monkeypatch.setattr(stream, "SILENT_SECONDS", PATIENCE)
+    monkeypatch.setattr(stream, "PING_TIMEOUT_SECONDS", PATIENCE)
     async with group(request.param) as networks:
         yield networks
 
@@ -385,7 +385,7 @@ async def test_values_prove_themselves_and_the_greatest_number_stays(nets: Group
     key = "/aw/world/w/head"
     assert list(await three.discovery.get(key)) == []
     for network in (one, two):
-        network.discovery.keep(key, number_of)
+        network.discovery.register_key(key, number_of)
     for value in (b"7", b"lie", b"5"):
         await three.discovery.put(key, value)
     assert three.discovery.heard_by == 2

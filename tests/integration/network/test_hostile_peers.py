@@ -24,7 +24,7 @@ from libp2p.stream_muxer.yamux.yamux import Yamux
 from agentworld_core.errors import InvalidField, NotAvailable
 from agentworld_node.network import dialer, lookup, stream
 from agentworld_node.network.dialer import is_local, resolve
-from agentworld_node.network.frames import PIECE, Kind
+from agentworld_node.network.frames import MAX_FRAGMENT_BYTES, Kind
 from agentworld_node.network.interface import Limits, Peer
 from agentworld_node.network.libp2p import channels, gossip, kademlia
 from agentworld_node.network.libp2p.adapter import Session
@@ -116,11 +116,11 @@ RNG = random.Random(7)
     "data",
     [
         RNG.randbytes(10_000),
-        frame(Kind.REQUEST, 1, b"", length=PIECE + 1),
+        frame(Kind.REQUEST, 1, b"", length=MAX_FRAGMENT_BYTES + 1),
         frame(Kind.REQUEST, 1, b"\xff\xff"),
         frame(Kind.REQUEST, 1, b"\0\2\xff\xff"),
         frame(Kind.VALUE, 1, b"an answer to nothing"),
-        frame(Kind.REQUEST | 0x80, 1, b"x" * PIECE) * 200,
+        frame(Kind.REQUEST | 0x80, 1, b"x" * MAX_FRAGMENT_BYTES) * 200,
     ],
     ids=["noise", "oversized", "truncated-body", "not-text", "wrong-way", "endless-pieces"],
 )
@@ -214,7 +214,7 @@ async def test_garbage_on_the_streams_of_libp2p_itself_harms_nobody(nets: Group,
 
 
 async def test_thousand_open_streams_cost_the_peer_its_connection(nets: Group, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(stream, "SILENT_SECONDS", 1000.0)  # a flooded connection would end for its silence, too
+    monkeypatch.setattr(stream, "PING_TIMEOUT_SECONDS", 1000.0)  # a flooded connection would end for its silence, too
     victim, friend, evil = await mesh(nets, 3)
 
     async def open_streams(session: Session) -> None:
@@ -323,7 +323,7 @@ async def test_providers_that_others_name_are_bounded_where_nothing_is_provided(
 
 @on_both
 async def test_only_a_few_strangers_get_a_connection_and_known_peers_always(nets: Group) -> None:
-    gate = nets.make(limits=Limits(strangers=1))
+    gate = nets.make(limits=Limits(unknown_peers=1))
     first, second, known = (nets.make() for _ in range(3))
     gate.admit((known.peer_id,), banned=())
     await gate.start()
@@ -360,7 +360,7 @@ async def test_value_of_a_long_key_is_found_over_a_common_peer(nets: Group) -> N
         network.set_peers([nets.peer(common)])
     await eventually(lambda: len(common.connected()) == 2 and bool(keeper.connected() and seeker.connected()))
     key = "/aw/world/0b8a3c52-6f0e-4d27-9a55-7c1f3ee0d9b4/membership"
-    keeper.discovery.keep(key, len)
+    keeper.discovery.register_key(key, len)
     await keeper.discovery.put(key, b"value")
     assert list(await seeker.discovery.get(key)) == [b"value"]
 
@@ -402,7 +402,7 @@ async def test_nobody_fills_the_list_of_providers_alone(nets: Group) -> None:
     await honest.discovery.provide(key)
     found = await seeker.discovery.providers(key)
     assert honest.peer_id in [peer.peer_id for peer in found[:3]]
-    assert len(found) <= lookup.PROVIDERS
+    assert len(found) <= lookup.MAX_PROVIDERS
 
 
 @on_both
@@ -410,15 +410,15 @@ async def test_local_addresses_from_afar_are_not_dialled(nets: Group, monkeypatc
     seeker, provider = await mesh(nets, 2)
     await provider.discovery.provide("key")
     (near,) = await seeker.discovery.providers("key")
-    monkeypatch.setattr(TlsNetwork, "has_far_peers", lambda _self: True)
+    monkeypatch.setattr(TlsNetwork, "has_remote_peers", lambda _self: True)
     (far,) = await seeker.discovery.providers("key")
     assert (near.from_afar, far.from_afar) == (False, True)
-    assert [resolve("127.0.0.1", from_afar=peer.from_afar).result() for peer in (near, far)] == [["127.0.0.1"], []]
+    assert [resolve("127.0.0.1", remote_only=peer.from_afar).result() for peer in (near, far)] == [["127.0.0.1"], []]
 
 
 def test_names_from_afar_do_not_lead_to_this_machine() -> None:
     assert resolve("localhost").result()
-    assert resolve("localhost", from_afar=True).result() == []
+    assert resolve("localhost", remote_only=True).result() == []
 
 
 def test_local_addresses_are_told_from_others() -> None:

@@ -100,7 +100,9 @@ async def _say_until(process: NodeProcess, payload: bytes, condition: Heard) -> 
 async def test_frozen_peer_times_out_and_holds_up_nobody_until_it_thaws(
     kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(stream, "SILENT_SECONDS", 1000.0)  # however long all of this takes, it keeps its connection
+    monkeypatch.setattr(
+        stream, "PING_TIMEOUT_SECONDS", 1000.0
+    )  # however long all of this takes, it keeps its connection
     async with node_and_processes(kind, 2) as (_networks, here, (frozen, well)):
         assert await ask_until(here, frozen.peer_id, b"awake") == b"awake"
         assert await ask_until(here, well.peer_id, b"awake") == b"awake"

@@ -20,7 +20,7 @@ from tests.integration.network.support import PATIENCE, TOPIC, Group, ask_until,
 @pytest.fixture(params=["tls", "both"])
 async def nets(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Group]:
     # A busy machine is no dead peer.
-    monkeypatch.setattr(stream, "SILENT_SECONDS", PATIENCE)
+    monkeypatch.setattr(stream, "PING_TIMEOUT_SECONDS", PATIENCE)
     async with group(request.param) as networks:
         yield networks
 
@@ -80,7 +80,7 @@ async def test_an_older_node_gets_everything_by_gossip_the_others_directly_and_n
     acquaint(*networks)
     await eventually(lambda: all(len(network.streams) == 2 for network in new))
     gossiped: set[frozenset[str]] = set()
-    session = new[0].guest._session
+    session = new[0].libp2p._session
     send_on = session.send_on
     monkeypatch.setattr(session, "send_on", lambda *one: gossiped.add(one[2]) or send_on(*one))
     for network in networks:
@@ -141,7 +141,7 @@ async def test_a_message_that_its_author_has_not_signed_is_not_taken_from_others
     got = listen(two)
     forged = one.envelopes.make(TOPIC, b"forged").replace(b"forged", b"change")
     for message in (forged, b"no message", one.envelopes.make(TOPIC, b"true")):
-        three.streams[two.peer_id].give(Kind.SIGNED, message, lane=TOPIC)
+        three.streams[two.peer_id].send_gossip(Kind.SIGNED, message, lane=TOPIC)
     await eventually(lambda: bool(got))
     assert got == [(one.peer_id, b"true")]
     assert two.counters()["malformed"] == 2
@@ -155,7 +155,7 @@ async def test_while_a_member_is_away_the_others_get_no_message_twice(nets: Grou
         network.admit([nets.make().peer_id, *(one.peer_id for one in networks[guests:])], banned=())
         network.set_peers([nets.peer(one) for one in networks[guests:]])
     await publish_until(author, b"warm", lambda: all(got[1:]))
-    await eventually(lambda: all(len(one.neighbours) >= 3 - guests for one in networks[1].streams.values()))
+    await eventually(lambda: all(len(one.neighbors) >= 3 - guests for one in networks[1].streams.values()))
     for number in range(50):
         await author.publish(TOPIC, b"%d" % number)
     for network in networks:  # what it passes on would come before this
@@ -169,13 +169,13 @@ async def test_libp2p_comes_and_goes_while_the_streams_stay(nets: Group) -> None
     one, two, older = nets.make(), nets.make(), nets.make(kind="libp2p")
     for network in (one, two, older):
         await network.start()
-    one._wants_guest = lambda: False
-    await eventually(lambda: one.guest is None)
+    one._libp2p_enabled = lambda: False
+    await eventually(lambda: one.libp2p is None)
     one.set_peers([nets.peer(two), nets.peer(older)])
     await eventually(lambda: two.peer_id in one.streams)
     before = one.streams[two.peer_id]
     for is_wanted in (True, False, True):
-        one._wants_guest = lambda is_wanted=is_wanted: is_wanted
+        one._libp2p_enabled = lambda is_wanted=is_wanted: is_wanted
         await eventually(lambda is_wanted=is_wanted: (older.peer_id in one.connected()) == is_wanted)
         await eventually(lambda is_wanted=is_wanted: bool(older.connected()) == is_wanted)
     assert await ask_until(older, one.peer_id, b"again") == b"again"
@@ -190,7 +190,7 @@ async def test_a_node_without_the_package_says_so_once_and_goes_on(
     one, two = nets.make(kind="both"), nets.make(kind="tls")
     for network in (one, two):
         await network.start()
-    await one._follow_wish()
+    await one._sync_libp2p()
     nets.introduce(one, two)
     assert await ask_until(one, two.peer_id, b"all the same") == b"all the same"
     assert caplog.text.count("libp2p is not installed; install it") == 1

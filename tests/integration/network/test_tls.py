@@ -11,15 +11,15 @@ from collections.abc import AsyncIterator
 import pytest
 
 from agentworld_node.network import handshake, lookup, stream, tls
-from agentworld_node.network.envelopes import with_length
-from agentworld_node.network.frames import PIECE, Kind, request_body
+from agentworld_node.network.envelopes import add_length_prefix
+from agentworld_node.network.frames import MAX_FRAGMENT_BYTES, Kind, encode_request
 from agentworld_node.network.interface import Limits, Peer, PeerUnavailable, RequestFailed
 from tests.integration.network.support import ECHO, PATIENCE, TOPIC, Group, ask_until, eventually, group
 
 
 @pytest.fixture
 async def nets(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Group]:
-    monkeypatch.setattr(stream, "SILENT_SECONDS", PATIENCE)  # a busy machine is no dead peer
+    monkeypatch.setattr(stream, "PING_TIMEOUT_SECONDS", PATIENCE)  # a busy machine is no dead peer
     async with group("tls") as networks:
         yield networks
 
@@ -40,12 +40,12 @@ def frame(kind: int, body: bytes) -> bytes:
 @pytest.mark.parametrize(
     "garbage",
     [
-        frame(Kind.GOSSIP, bytes(PIECE + 1)),
+        frame(Kind.GOSSIP, bytes(MAX_FRAGMENT_BYTES + 1)),
         frame(0x63, b""),
         frame(Kind.GOSSIP, b"\0"),
         frame(Kind.REQUEST, b"\0\2\xff\xff"),
         frame(Kind.TOPICS, bytes(20_000)),
-        frame(Kind.SIGNED | 0x80, bytes(PIECE)) * 200,
+        frame(Kind.SIGNED | 0x80, bytes(MAX_FRAGMENT_BYTES)) * 200,
     ],
     ids=["a long frame", "an unknown kind", "no topic", "not text", "too many topics", "endless pieces"],
 )
@@ -61,7 +61,9 @@ async def test_garbage_ends_the_stream_and_the_peer_may_come_again(nets: Group, 
 async def test_one_byte_over_the_limit_ends_the_stream(nets: Group) -> None:
     one, two, got = await pair(nets)
     before = one.streams[two.peer_id]
-    two.streams[one.peer_id].give(Kind.GOSSIP, request_body(TOPIC, bytes(Limits().publish_bytes + 1)), lane=TOPIC)
+    two.streams[one.peer_id].send_gossip(
+        Kind.GOSSIP, encode_request(TOPIC, bytes(Limits().publish_bytes + 1)), lane=TOPIC
+    )
     await eventually(lambda: before.is_closed)
     assert got == []
 
@@ -96,8 +98,8 @@ async def test_gossip_passes_long_answers(nets: Group) -> None:
 
 
 async def test_hosts_that_say_nothing_keep_nobody_else_out(nets: Group, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tls, "_OPENING", 8)
-    monkeypatch.setattr(tls, "_OPENING_PER_HOST", 4)
+    monkeypatch.setattr(tls, "_MAX_HANDSHAKES", 8)
+    monkeypatch.setattr(tls, "_MAX_HANDSHAKES_PER_HOST", 4)
     gate, member = nets.make(), nets.make()
     await gate.start()
     await member.start()
@@ -107,14 +109,14 @@ async def test_hosts_that_say_nothing_keep_nobody_else_out(nets: Group, monkeypa
             *_, last = [silent.enter_context(socket.create_connection(**address)) for _ in range(5)]
             last.setblocking(False)
             assert await asyncio.get_running_loop().sock_recv(last, 1) == b""  # one too many of this host
-        await eventually(lambda: sorted(gate._opening.values()) == ["127.0.0.3"] * 4 + ["127.0.0.4"] * 4)
+        await eventually(lambda: sorted(gate._handshakes.values()) == ["127.0.0.3"] * 4 + ["127.0.0.4"] * 4)
         member.set_peers([nets.peer(gate)])
         assert await ask_until(member, gate.peer_id, b"in") == b"in"
 
 
 async def test_who_speaks_tls_and_proves_nothing_gets_nothing(nets: Group, monkeypatch: pytest.MonkeyPatch) -> None:
     (one,) = await nets.mesh(1)
-    request = frame(Kind.TOPICS, b"") + frame(Kind.REQUEST, request_body(ECHO, bytes(200)))
+    request = frame(Kind.TOPICS, b"") + frame(Kind.REQUEST, encode_request(ECHO, bytes(200)))
     plain, older = (ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT) for _ in range(2))
     for context in (plain, older):
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
@@ -123,11 +125,11 @@ async def test_who_speaks_tls_and_proves_nothing_gets_nothing(nets: Group, monke
         await asyncio.open_connection("127.0.0.1", one.port, ssl=older)
     for context, said in (
         (plain, request),
-        (handshake.dialling_context(), request),
-        (handshake.dialling_context(), b""),
+        (handshake.client_context(), request),
+        (handshake.client_context(), b""),
     ):
         if not said:
-            monkeypatch.setattr(tls, "_OPEN_SECONDS", 1.0)
+            monkeypatch.setattr(tls, "_HANDSHAKE_TIMEOUT_SECONDS", 1.0)
         with contextlib.suppress(ConnectionResetError):
             reader, writer = await asyncio.open_connection("127.0.0.1", one.port, ssl=context)
             with contextlib.closing(writer):
@@ -150,12 +152,12 @@ async def test_who_sits_in_between_with_a_certificate_of_its_own_connects_nobody
         writer.transport.abort()
 
     async def between(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        far = await asyncio.open_connection("127.0.0.1", two.port, ssl=handshake.dialling_context())
+        far = await asyncio.open_connection("127.0.0.1", two.port, ssl=handshake.client_context())
         await asyncio.gather(pipe(reader, far[1]), pipe(far[0], writer))
         ended.set()
 
     ended = asyncio.Event()
-    async with await asyncio.start_server(between, "127.0.0.1", 0, ssl=handshake.answering_context()[0]) as server:
+    async with await asyncio.start_server(between, "127.0.0.1", 0, ssl=handshake.create_server_context()[0]) as server:
         one.set_peers([Peer(two.peer_id, (f"127.0.0.1:{server.sockets[0].getsockname()[1]}",))])
         await eventually(lambda: one.counters()["dial_failures"] > 0)
         one.set_peers([])
@@ -173,7 +175,7 @@ async def test_of_two_dials_at_once_both_ends_keep_the_same_stream(nets: Group) 
         dials = one._dial("127.0.0.1", two.port, two.peer_id), two._dial("127.0.0.1", one.port, one.peer_id)
         await asyncio.gather(*dials, return_exceptions=True)
         assert await ask_until(two, one.peer_id, b"here") == b"here"
-        assert one.streams[two.peer_id].is_ours != two.streams[one.peer_id].is_ours
+        assert one.streams[two.peer_id].is_outbound != two.streams[one.peer_id].is_outbound
 
 
 async def test_a_node_that_is_given_its_own_address_does_not_connect_with_itself(nets: Group) -> None:
@@ -187,12 +189,12 @@ async def test_nobody_fills_the_list_of_providers_alone_and_nonsense_is_passed_o
     seeker, honest, liar, fool = await nets.mesh(4)
     lies = [b"no id 127.0.0.1:1", f"{honest.peer_id} nowhere".encode()]
     lies += [f"{nets.make().peer_id} 127.0.0.1:1".encode() for _ in range(100)]
-    liar.serve(lookup.GET_PROVIDERS, lambda *_: asyncio.sleep(0, b"".join(map(with_length, lies))))
+    liar.serve(lookup.GET_PROVIDERS, lambda *_: asyncio.sleep(0, b"".join(map(add_length_prefix, lies))))
     fool.serve(lookup.GET_PROVIDERS, lambda *_: asyncio.sleep(0, bytes(8_000_000)))
     await honest.discovery.provide("key")
     found = await seeker.discovery.providers("key")
     assert nets.peer(honest) in found[:3]
-    assert 32 < len(found) <= lookup.PROVIDERS
+    assert 32 < len(found) <= lookup.MAX_PROVIDERS
     with pytest.raises(RequestFailed, match="key"):
         await liar.request(honest.peer_id, lookup.PUT_VALUE, b"\xff", timeout=PATIENCE)
 
@@ -212,7 +214,7 @@ async def test_strangers_who_ask_around_do_not_use_up_the_requests_between_membe
     await ask_until(stranger, gate.peer_id, b"")
     asking = [asyncio.create_task(stranger.discovery.providers("key")) for _ in range(50)]
     await eventually(lambda: sum(task.done() for task in asking) + len(waiting) == 50)
-    assert len(waiting) == lookup._ON_BEHALF
+    assert len(waiting) == lookup._MAX_FORWARDS_PER_PEER
     for event in waiting:
         event.set()
     assert await asyncio.gather(*asking) == [[]] * 50
@@ -222,8 +224,8 @@ async def test_who_sends_long_frames_before_its_topics_is_not_listened_to(nets: 
     one, two = nets.make(), nets.make()
     await one.start()
     await two.start()
-    pieces = frame(Kind.TOPICS | 0x80, bytes(PIECE))
-    monkeypatch.setattr(tls.TlsStream, "tell", lambda stream, *_: stream._transport.write(pieces))
+    pieces = frame(Kind.TOPICS | 0x80, bytes(MAX_FRAGMENT_BYTES))
+    monkeypatch.setattr(tls.TlsStream, "send_names", lambda stream, *_: stream._transport.write(pieces))
     with pytest.raises(PeerUnavailable):
         await two._dial("127.0.0.1", one.port, one.peer_id)
     assert one.counters()["connections_aborted"] == 1
@@ -239,9 +241,9 @@ async def test_a_giver_that_lies_about_its_neighbours_keeps_a_members_word_from_
         await network.start()
         network.set_peers([nets.peer(between)])
     await eventually(lambda: len(between.streams) == 2 and bool(liar.streams))
-    liar.streams[between.peer_id].tell(Kind.NEIGHBOURS, [far.peer_id])
-    await eventually(lambda: between.streams[liar.peer_id].neighbours == {far.peer_id})
-    liar.streams[between.peer_id].give(Kind.SIGNED, author.envelopes.make(TOPIC, b"vote"), lane=TOPIC)
+    liar.streams[between.peer_id].send_names(Kind.NEIGHBORS, [far.peer_id])
+    await eventually(lambda: between.streams[liar.peer_id].neighbors == {far.peer_id})
+    liar.streams[between.peer_id].send_gossip(Kind.SIGNED, author.envelopes.make(TOPIC, b"vote"), lane=TOPIC)
     await eventually(lambda: got == [(author.peer_id, b"vote")])
 
 

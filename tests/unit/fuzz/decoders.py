@@ -29,7 +29,7 @@ from agentworld_core.world.actions import make_action, parse_payload
 from agentworld_core.world.kernel import replay_events
 from agentworld_core.world.tree import StateProof, parse_node, verify_proof
 from agentworld_node.api.server import _decode_actions
-from agentworld_node.network.handlers import Reply, reply_of
+from agentworld_node.network.handlers import Reply, error_reply
 from agentworld_node.storage import format_v1
 from agentworld_node.util.yaml_documents import read_documents
 from tests.unit.fuzz.judges import judges
@@ -302,7 +302,7 @@ def _streams(world: SmallWorld) -> list[Decoder]:
         reply = Reply(ok=False, body=body)
         assert reply.value() is not None
 
-    refusal = reply_of(AgentWorldError("a sentence", field="x", value="ключ")).body
+    refusal = error_reply(AgentWorldError("a sentence", field="x", value="ключ")).body
     frames = (
         Decoder(name, seeds, take, mutate=lambda rng, seeds: mutated_bytes(rng, rng.choice(seeds), seeds), typed=typed)
         for name, seeds, take, typed in frame_decoders(encode(world.head))

@@ -8,20 +8,20 @@ from google.protobuf.message import DecodeError
 
 from agentworld_core.ids import peer_id_of
 from agentworld_core.signing import Ed25519Signer
-from agentworld_node.network.envelopes import Envelope, Envelopes, span_at, with_length
+from agentworld_node.network.envelopes import Envelope, EnvelopeCodec, add_length_prefix, find_prefixed_span
 from agentworld_node.network.frames import (
     FrameError,
     FrameReader,
     FrameWriter,
     Kind,
     Message,
+    encode_request,
     parse_request,
-    request_body,
 )
 from agentworld_node.network.handshake import Handshake, HandshakeError
 from agentworld_node.network.libp2p import gossip
-from agentworld_node.network.lookup import items_of, provider_of
-from agentworld_node.network.tls import lines_of
+from agentworld_node.network.lookup import parse_items, parse_provider
+from agentworld_node.network.tls import parse_name_list
 
 rpc_pb2 = gossip.rpc_pb2  # as the adapter has imported it: libp2p cannot be imported whole with our packages
 Taken = tuple[str, tuple[bytes, ...], Callable[[bytes], bytes | None], tuple[type[Exception], ...]]
@@ -29,21 +29,21 @@ Taken = tuple[str, tuple[bytes, ...], Callable[[bytes], bytes | None], tuple[typ
 
 def frame_decoders(payload: bytes) -> Iterator[Taken]:
     """Yields (name, seeds, what to do with bytes, errors that are meant) for each."""
-    body = request_body("/aw/rr/1.0.0/get_blocks", payload)
+    body = encode_request("/aw/rr/1.0.0/get_blocks", payload)
     yield "frames of a request stream", _frames(body), _take_frames, (FrameError,)
-    yield "body of a request", (body, request_body("/ключ", b"")), _take_request, (FrameError,)
+    yield "body of a request", (body, encode_request("/ключ", b"")), _take_request, (FrameError,)
     author, reader = Ed25519Signer(bytes(32)), Ed25519Signer(b"1" * 32)
-    message = Envelopes(author, payload_bytes=10**6).make("aw.aurora.head", payload)
+    message = EnvelopeCodec(author, payload_bytes=10**6).make("aw.aurora.head", payload)
     original = Envelope(peer_id_of(author.public_key), "aw.aurora.head", payload)
 
     def take_envelope(data: bytes) -> None:
         """Believes only signatures that were made."""
-        assert Envelopes(reader, payload_bytes=10**6).open(data) == original
+        assert EnvelopeCodec(reader, payload_bytes=10**6).open(data) == original
 
     def take_rpc(data: bytes) -> None:
         """Cuts a stream of gossipsub into RPCs, and these into envelopes."""
         position = 0
-        while (frame := span_at(data, position, most=gossip.RPC_BYTES)) is not None:
+        while (frame := find_prefixed_span(data, position, max_length=gossip.RPC_BYTES)) is not None:
             start, position = frame
             for found in rpc_pb2.RPC.FromString(data[start:position]).publish:
                 take_envelope(found.SerializeToString())
@@ -54,7 +54,7 @@ def frame_decoders(payload: bytes) -> Iterator[Taken]:
     yield "gossip", (rpc, rpc + rpc), take_rpc, (FrameError, DecodeError)
     yield from _handshakes(author, reader)
     yield "topics of a peer", (b"aw.aurora.head\naw.aurora.action",), _take_lines, (FrameError,)
-    providers = with_length(f"{original.author} 10.0.0.1:4001 [::1]:1".encode()) + with_length(b"x")
+    providers = add_length_prefix(f"{original.author} 10.0.0.1:4001 [::1]:1".encode()) + add_length_prefix(b"x")
     yield "answer of a lookup", (providers,), _take_providers, ()
 
 
@@ -62,7 +62,7 @@ def _handshakes(dials: Ed25519Signer, answers: Ed25519Signer) -> Iterator[Taken]
     """Each end believes the other's proof as it was made, and no other bytes."""
 
     def end(key: Ed25519Signer, expects: str | None) -> Handshake:
-        made = Handshake(key, certificate=b"certificate", expects=expects)
+        made = Handshake(key, certificate=b"certificate", expected_peer_id=expects)
         made._nonce = key.public_key
         return made
 
@@ -111,14 +111,14 @@ def _take_frames(data: bytes) -> None:
 
 
 def _take_request(body: bytes) -> bytes:
-    return request_body(*parse_request(body))
+    return encode_request(*parse_request(body))
 
 
 def _take_lines(body: bytes) -> None:
-    assert "" not in lines_of(body)
+    assert "" not in parse_name_list(body)
 
 
 def _take_providers(answer: bytes) -> None:
-    for peer in filter(None, map(provider_of, items_of(answer))):
+    for peer in filter(None, map(parse_provider, parse_items(answer))):
         assert peer.peer_id.startswith("12D3Koo")
         assert 1 <= len(peer.addresses) <= 2

@@ -23,14 +23,14 @@ from libp2p.tools.anyio_service.api import ManagerAPI
 from agentworld_core.errors import NotAvailable
 from agentworld_node.network.frames import Kind
 from agentworld_node.network.host import Host
-from agentworld_node.network.interface import NumberOf, Peer, PeerUnavailable, split_address
+from agentworld_node.network.interface import Peer, PeerUnavailable, ValueValidator, split_address
 from agentworld_node.network.libp2p import patches
 from agentworld_node.network.libp2p.channels import PROTOCOL, Channels, Pipe
 from agentworld_node.network.libp2p.gossip import GuardedPubsub, LeanGossip
 from agentworld_node.network.libp2p.kademlia import Kademlia
 from agentworld_node.network.libp2p.swarm import ANYBODY, make_swarm, tcp
 from agentworld_node.network.libp2p.trio_bridge import Loops
-from agentworld_node.network.stream import ANSWERED, ASKED, QUIET_SECONDS, Stream
+from agentworld_node.network.stream import PING_AFTER_SECONDS, REQUEST_KINDS, RESPONSE_KINDS, Stream
 
 logger = logging.getLogger(__name__)
 
@@ -49,14 +49,14 @@ T = TypeVar("T")
 class Guest:
     """libp2p on a network's port. Its methods are called on the node's loop, which alone decides about peers."""
 
-    def __init__(self, network: Host, kept: Mapping[str, NumberOf]):
+    def __init__(self, network: Host, kept: Mapping[str, ValueValidator]):
         self.network = network
         self.kept = kept
         self.loops = Loops(network.counts)
         self.topics = network.inbox.topics()
         self.streams: dict[str, Stream] = {}
         """Of each connected peer, the one on which this node asks."""
-        self.dialer = network.dialer_for(self._dial, self.streams)
+        self.dialer = network.create_dialer(self._dial, self.streams)
         self._connections: dict[str, IMuxedConn] = {}
         self._hosts: dict[str, str] = {}
         self._waiting = self._waiting_bytes = 0  # messages on their way to gossipsub
@@ -124,8 +124,8 @@ class Guest:
     def check(self) -> None:
         """Asks for signs of life, seldom where a TLS stream gives them."""
         for peer_id, stream in [*self.streams.items()]:
-            is_calm = peer_id in self.network.streams and not stream.calls
-            stream.check(quiet_seconds=_CALM_SECONDS if is_calm else QUIET_SECONDS)
+            is_calm = peer_id in self.network.streams and not stream.pending_requests
+            stream.check(ping_after_seconds=_CALM_SECONDS if is_calm else PING_AFTER_SECONDS)
 
     def hosts(self) -> list[str]:
         """Returns the IP addresses of the peers, empty where one is not known."""
@@ -156,7 +156,7 @@ class Guest:
     def opened(self, muxed_conn: IMuxedConn, host: str, is_ours: bool) -> None:
         """A connection has come; its request stream follows."""
         peer_id = str(muxed_conn.peer_id)
-        if self._stopping.is_set() or self.network.refuses(peer_id, is_ours=is_ours):
+        if self._stopping.is_set() or self.network.rejects_peer(peer_id, is_outbound=is_ours):
             self._post(lambda session: session.abort(muxed_conn))
         else:
             self._connections[peer_id], self._hosts[peer_id] = muxed_conn, host
@@ -167,7 +167,7 @@ class Guest:
         stream.connection_made(pipe)
         if self._connections.get(stream.peer_id) is not muxed_conn:
             stream.close()
-        elif Kind.VALUE in stream.takes:
+        elif Kind.VALUE in stream.accepted_kinds:
             self.streams[stream.peer_id] = stream
             self.network.changed(stream.peer_id, self.dialer)
 
@@ -183,7 +183,7 @@ class Guest:
     def take(self, message: bytes, giver: str) -> None:
         """Takes an envelope that gossipsub has brought."""
         if giver in self._connections:
-            self.network.take_signed(message, giver=giver, is_proven=False)
+            self.network.receive_signed(message, sender=giver, trust_sender=False)
 
     def _lose_all(self) -> None:
         for peer_id in [*self._connections]:
@@ -318,8 +318,10 @@ class Session:
 
     def _stream(self, peer_id: str, asks: bool) -> Stream:
         network = self._guest.network
-        takes = ANSWERED if asks else ASKED
-        return Stream(peer_id, takes=takes, server=network.server, limits=network.limits, counters=network.counts)
+        takes = RESPONSE_KINDS if asks else REQUEST_KINDS
+        return Stream(
+            peer_id, accepted_kinds=takes, server=network.server, limits=network.limits, counters=network.counts
+        )
 
     def stop(self) -> None:
         """Lets ``run`` end."""

@@ -26,7 +26,7 @@ from libp2p.pubsub.pb import rpc_pb2
 from libp2p.pubsub.pubsub import Pubsub
 from libp2p.pubsub.rpc_queue import RpcQueue
 
-from agentworld_node.network.envelopes import RecentIds, span_at, with_length
+from agentworld_node.network.envelopes import RecentIds, add_length_prefix, find_prefixed_span
 from agentworld_node.network.frames import FrameError
 from agentworld_node.network.handlers import Counters
 from agentworld_node.network.libp2p.swarm import bare_stream
@@ -239,7 +239,7 @@ class GuardedPubsub(Pubsub):
         while data := await bare.read(_READ_BYTES):
             buffer += data
             position = 0
-            while (frame := span_at(buffer, position, most=RPC_BYTES)) is not None:
+            while (frame := find_prefixed_span(buffer, position, max_length=RPC_BYTES)) is not None:
                 start, position = frame
                 await self._take(forwarder, bytes(memoryview(buffer)[start:position]))
             del buffer[:position]
@@ -288,7 +288,7 @@ class GuardedPubsub(Pubsub):
 
 
 def _framed(rpc: rpc_pb2.RPC) -> bytes:
-    return with_length(rpc.SerializeToString())
+    return add_length_prefix(rpc.SerializeToString())
 
 
 @functools.lru_cache(maxsize=1024)

@@ -32,9 +32,9 @@ from libp2p.utils.varint import encode_varint_prefixed
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.ids import check_peer_id
 from agentworld_node.network.dialer import resolve
-from agentworld_node.network.interface import NumberOf, Peer, peer_at, split_address
+from agentworld_node.network.interface import Peer, ValueValidator, parse_peer, split_address
 from agentworld_node.network.libp2p.swarm import SingleConnectionSwarm, tcp
-from agentworld_node.network.lookup import ADDRESSES, PROVIDERS, in_turn
+from agentworld_node.network.lookup import MAX_PROVIDER_ADDRESSES, MAX_PROVIDERS, interleave
 
 logger = logging.getLogger(__name__)
 
@@ -50,7 +50,7 @@ T = TypeVar("T")
 class Kademlia:
     """The place of one libp2p host in the DHT; lives in the trio thread."""
 
-    def __init__(self, host: BasicHost, swarm: SingleConnectionSwarm, kept: Mapping[str, NumberOf]):
+    def __init__(self, host: BasicHost, swarm: SingleConnectionSwarm, kept: Mapping[str, ValueValidator]):
         self._number_of = _Numbers(kept)
         validator = NamespacedValidator({"aw": self._number_of}, strict_validation=True)
         self._dht = KadDHT(
@@ -99,9 +99,11 @@ class Kademlia:
         store, name = self._dht.provider_store, provider_key(key)
         answers = await self._with_closest(name, lambda peer: store._get_providers_from_peer_with_closers(peer, name))
         found = []
-        for info in itertools.islice(in_turn([store.get_providers(name), *(infos for infos, _ in answers)]), PROVIDERS):
+        for info in itertools.islice(
+            interleave([store.get_providers(name), *(infos for infos, _ in answers)]), MAX_PROVIDERS
+        ):
             try:
-                if addresses := _addresses(info.addrs)[:ADDRESSES]:
+                if addresses := _addresses(info.addrs)[:MAX_PROVIDER_ADDRESSES]:
                     found.append(Peer(check_peer_id(str(info.peer_id)), addresses))
             except InvalidField as error:
                 logger.debug("a provider from the DHT: %s", error)
@@ -148,7 +150,7 @@ class Kademlia:
 class _Numbers(Validator):
     """Judge of values for libp2p: takes those that prove themselves, and prefers the greatest number."""
 
-    def __init__(self, kept: Mapping[str, NumberOf]):
+    def __init__(self, kept: Mapping[str, ValueValidator]):
         self._kept = kept
 
     def takes(self, key: str, value: bytes, *, known: bytes | None) -> bool:
@@ -199,7 +201,7 @@ class _DialingHost:
             for address in _addresses(self._host.get_peerstore().addrs(peer_id))[:1]:
                 self._swarm.unblock_peer(peer_id)
                 host, port = split_address(address)
-                found = resolve(host, from_afar=self._swarm.has_far_peers())
+                found = resolve(host, remote_only=self._swarm.has_remote_peers())
                 while not found.done():  # noqa: ASYNC110 - a thread that waited for it would outlive the host
                     await trio.sleep(0.01)
                 for ip in found.result()[:1]:
@@ -219,5 +221,5 @@ def _addresses(found: Iterable[Any]) -> tuple[str, ...]:
     addresses: list[str] = []
     for address in found:
         with suppress(InvalidField):
-            addresses += peer_at(str(address)).addresses
+            addresses += parse_peer(str(address)).addresses
     return tuple(dict.fromkeys(addresses))

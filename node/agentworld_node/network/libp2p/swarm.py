@@ -40,7 +40,7 @@ from libp2p.transport.upgrader import TransportUpgrader
 from multiaddr import Multiaddr  # type: ignore[import-untyped]
 
 from agentworld_core.ids import PEER_PREFIX
-from agentworld_node.network.dialer import first_stays, is_local
+from agentworld_node.network.dialer import is_local, keeps_first_connection
 from agentworld_node.network.handlers import Counters
 
 logger = logging.getLogger(__name__)
@@ -139,12 +139,12 @@ class SingleConnectionSwarm(Swarm):
                 self._gates.pop(peer_id, None)
 
     def _stays(self, existing: INetConn, peer_id: ID, *, newcomer: str) -> bool:
-        return not existing.is_closed and first_stays(
+        return not existing.is_closed and keeps_first_connection(
             str(self.self_id),
             str(peer_id),
             age=trio.current_time() - self._opened_at.get(peer_id, 0.0),
-            first_is_ours=getattr(existing, "direction", None) == Direction.OUTBOUND,
-            second_is_ours=newcomer == "outbound",
+            first_is_outbound=getattr(existing, "direction", None) == Direction.OUTBOUND,
+            second_is_outbound=newcomer == "outbound",
         )
 
     def abort(self, connection: INetConn) -> trio.Event:
@@ -167,7 +167,7 @@ class SingleConnectionSwarm(Swarm):
                 self._counters.add("connections_aborted")
                 self.abort(connection)
 
-    def has_far_peers(self) -> bool:
+    def has_remote_peers(self) -> bool:
         """True unless all peers are on this machine or link, so that such addresses mean the same to all of them."""
         found = [cast("Yamux", one.muxed_conn).get_remote_address() for one in self.get_connections()]
         return any(address is None or not is_local(address[0]) for address in found)

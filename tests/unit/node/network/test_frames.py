@@ -7,14 +7,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from agentworld_node.network.frames import (
-    PIECE,
+    MAX_FRAGMENT_BYTES,
     FrameError,
     FrameReader,
     FrameWriter,
     Kind,
     Message,
+    encode_request,
     parse_request,
-    request_body,
 )
 
 BODY_KINDS = [Kind.REQUEST, Kind.VALUE, Kind.ERROR]
@@ -32,7 +32,7 @@ def drain(writer: FrameWriter) -> list[bytes]:
 
 
 @given(
-    st.lists(st.tuples(st.sampled_from(BODY_KINDS), st.integers(0, 3 * PIECE)), max_size=6),
+    st.lists(st.tuples(st.sampled_from(BODY_KINDS), st.integers(0, 3 * MAX_FRAGMENT_BYTES)), max_size=6),
     st.integers(min_value=1, max_value=1_000),
     st.integers(0, 2**32),
 )
@@ -54,9 +54,9 @@ def test_messages_come_out_whole_however_the_bytes_are_cut(
 def test_what_is_soon_done_passes_between_the_pieces_of_larger_messages() -> None:
     writer = FrameWriter(queue_bytes=10**9)
     for number in range(4):
-        writer.put(Message(Kind.VALUE, number, bytes(10 * PIECE)))
+        writer.put(Message(Kind.VALUE, number, bytes(10 * MAX_FRAGMENT_BYTES)))
     first = writer.take()
-    writer.put(Message(Kind.VALUE, 4, bytes(5 * PIECE)))
+    writer.put(Message(Kind.VALUE, 4, bytes(5 * MAX_FRAGMENT_BYTES)))
     writer.put(Message(Kind.VALUE, 5, b"small"))
     frames = reader()
     done = [(message.number, at) for at, data in enumerate((first, *drain(writer))) for message in frames.feed(data)]
@@ -65,14 +65,17 @@ def test_what_is_soon_done_passes_between_the_pieces_of_larger_messages() -> Non
 
 def test_a_long_message_ends_though_there_are_always_shorter_ones() -> None:
     writer, frames, done = FrameWriter(queue_bytes=10**9), reader(), []
-    writer.put(Message(Kind.VALUE, 0, bytes(10 * PIECE)))
+    writer.put(Message(Kind.VALUE, 0, bytes(10 * MAX_FRAGMENT_BYTES)))
     for number in range(1, 50):
-        writer.put(Message(Kind.VALUE, number, bytes(PIECE)))
+        writer.put(Message(Kind.VALUE, number, bytes(MAX_FRAGMENT_BYTES)))
         done += [message.number for message in frames.feed(writer.take())]
     assert 0 in done
 
 
-@given(st.lists(st.tuples(st.sampled_from(["", "action", "vote"]), st.integers(0, 3 * PIECE)), max_size=12), st.data())
+@given(
+    st.lists(st.tuples(st.sampled_from(["", "action", "vote"]), st.integers(0, 3 * MAX_FRAGMENT_BYTES)), max_size=12),
+    st.data(),
+)
 def test_messages_of_one_lane_never_pass_each_other(shapes: list[tuple[str, int]], data: st.DataObject) -> None:
     writer, frames, done = FrameWriter(queue_bytes=10**9), reader(), []
     for number, (lane, size) in enumerate(shapes):
@@ -88,7 +91,7 @@ def test_messages_of_one_lane_never_pass_each_other(shapes: list[tuple[str, int]
 
 def test_a_short_message_of_another_lane_passes_a_long_one() -> None:
     writer, frames = FrameWriter(queue_bytes=10**9), reader()
-    writer.put(Message(Kind.GOSSIP, 1, bytes(5 * PIECE)), "proposal")
+    writer.put(Message(Kind.GOSSIP, 1, bytes(5 * MAX_FRAGMENT_BYTES)), "proposal")
     writer.put(Message(Kind.GOSSIP, 2, b"vote"), "vote")
     assert [message.number for sent in drain(writer) for message in frames.feed(sent)] == [2, 1]
 
@@ -131,7 +134,7 @@ MORE = 0x80
         frame(0),
         frame(max(Kind) + 1),
         frame(MORE),
-        frame(1, length=PIECE + 1),
+        frame(1, length=MAX_FRAGMENT_BYTES + 1),
         frame(1, length=0xFFFFFFFF),
         frame(Kind.PING, body=b"x"),
         frame(Kind.CANCEL | MORE),
@@ -159,7 +162,7 @@ def test_garbage_is_refused_or_waits_for_more_but_nothing_else(data: bytes) -> N
 
 @given(st.text(max_size=100), st.binary(max_size=1000))
 def test_request_round_trip(protocol: str, payload: bytes) -> None:
-    assert parse_request(request_body(protocol, payload)) == (protocol, payload)
+    assert parse_request(encode_request(protocol, payload)) == (protocol, payload)
 
 
 @pytest.mark.parametrize("body", [b"", b"\0", b"\0\2a", b"\0\2\xff\xff"])

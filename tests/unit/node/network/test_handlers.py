@@ -92,7 +92,7 @@ async def test_handler_that_hangs_is_ended() -> None:
 
 
 async def test_one_peer_cannot_take_all_places() -> None:
-    calls = Calls(Limits(serve_per_peer=2, serve_at_once=3))
+    calls = Calls(Limits(serve_per_peer=2, serve_total=3))
     gate = asyncio.Event()
 
     async def handler(_peer_id: str, _payload: bytes) -> bytes:

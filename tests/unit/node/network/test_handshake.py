@@ -18,11 +18,11 @@ def name(key):
 
 
 def dials(key=ADA, expects=BOB, certificate=b"of bob"):
-    return Handshake(key, certificate=certificate, expects=name(expects) if expects else "")
+    return Handshake(key, certificate=certificate, expected_peer_id=name(expects) if expects else "")
 
 
 def answers(key=BOB, certificate=b"of bob"):
-    return Handshake(key, certificate=certificate, expects=None)
+    return Handshake(key, certificate=certificate, expected_peer_id=None)
 
 
 @given(st.integers(1, 130), st.sampled_from([BOB, None]))
@@ -35,7 +35,7 @@ def test_both_ends_learn_who_the_other_is_however_the_bytes_are_cut(size, expect
     proof = feed(ada, feed(bob, ada.begin()))
     assert (feed(bob, proof[:-1]), bob.peer_id) == (b"", "")
     assert bob.feed(proof[-1:] + b"frames") == b""
-    assert (ada.peer_id, bob.peer_id, bob.rest) == (name(BOB), name(ADA), b"frames")
+    assert (ada.peer_id, bob.peer_id, bob.unconsumed) == (name(BOB), name(ADA), b"frames")
 
 
 @given(st.integers(0, 8 * (32 + 128 + 96) - 1))

@@ -3,8 +3,8 @@
 import pytest
 
 from agentworld_core.errors import InvalidField, NotFound
-from agentworld_node.network.handlers import Reply, reply_of
-from agentworld_node.network.interface import Peer, ProtocolUnavailable, RequestFailed, peer_at, split_address
+from agentworld_node.network.handlers import Reply, error_reply
+from agentworld_node.network.interface import Peer, ProtocolUnavailable, RequestFailed, parse_peer, split_address
 
 
 @pytest.mark.parametrize(
@@ -37,18 +37,18 @@ def test_bad_address_is_refused_with_a_remedy(address: str) -> None:
     ],
 )
 def test_peer_is_named_by_an_address_or_a_multiaddress(address: str, peer: Peer) -> None:
-    assert peer_at(address) == peer
+    assert parse_peer(address) == peer
 
 
 @pytest.mark.parametrize("address", ["", "/", "/ip4/192.0.2.7/udp/4001/quic-v1", "/ip4/192.0.2.7", "/p2p/12D3KooX"])
 def test_what_names_no_tcp_port_is_no_peer(address: str) -> None:
     with pytest.raises(InvalidField, match="host:port"):
-        peer_at(address)
+        parse_peer(address)
 
 
 def test_error_of_a_handler_keeps_its_codes_and_words() -> None:
     with pytest.raises(RequestFailed, match="no such block") as caught:
-        reply_of(NotFound("no such block")).value()
+        error_reply(NotFound("no such block")).value()
     assert (caught.value.remote_code, caught.value.remote_wire) == ("not_found", "ERR_NOT_FOUND")
     assert not caught.value.retryable
 
@@ -56,13 +56,13 @@ def test_error_of_a_handler_keeps_its_codes_and_words() -> None:
 def test_error_of_a_peer_is_passed_on_unchanged() -> None:
     first = RequestFailed("busy over there", remote_code="busy", remote_wire="ERR_BUSY")
     with pytest.raises(RequestFailed) as caught:
-        reply_of(first).value()
+        error_reply(first).value()
     assert (caught.value.remote_code, caught.value.retryable) == ("busy", True)
 
 
 def test_long_error_message_is_cut_between_characters() -> None:
     with pytest.raises(RequestFailed) as caught:
-        reply_of(NotFound("ü" * 2000)).value()
+        error_reply(NotFound("ü" * 2000)).value()
     assert caught.value.message == "ü" * 512
 
 
@@ -73,10 +73,10 @@ def test_long_error_message_is_cut_between_characters() -> None:
         b"\0",
         b"\0\0\0\0\0\0",
         b"\xff\xff",
-        reply_of(NotFound("x")).body + b"x",
-        reply_of(NotFound("x")).body[:-1],
+        error_reply(NotFound("x")).body + b"x",
+        error_reply(NotFound("x")).body[:-1],
         b"\0\x02\xff\xff\0\0\0\0",
-        reply_of(NotFound("x")).body.replace(b"ERR_NOT_FOUND", b"ERR_NOT_KNOWN"),
+        error_reply(NotFound("x")).body.replace(b"ERR_NOT_FOUND", b"ERR_NOT_KNOWN"),
     ],
 )
 def test_error_that_does_not_parse_is_an_error_too(body: bytes) -> None:

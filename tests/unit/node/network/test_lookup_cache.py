@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Sequence
 
 from agentworld_node.network.interface import Peer
-from agentworld_node.network.lookup_cache import PROVIDER_SECONDS, VALUE_SECONDS, CachedLookups
+from agentworld_node.network.lookup_cache import PROVIDER_TTL_SECONDS, VALUE_TTL_SECONDS, CachedLookups
 from tests.memory_network import MemoryDiscovery, MemoryHub
 
 
@@ -30,7 +30,7 @@ async def test_providers_hold_for_ten_minutes_unless_all_are_useless() -> None:
     lookups = CachedLookups(answers)
     assert await lookups.providers("key") == [Peer("a")]
     answers.peers = tuple("bcdefghijkl")
-    await asyncio.sleep(PROVIDER_SECONDS - 1)
+    await asyncio.sleep(PROVIDER_TTL_SECONDS - 1)
     assert await lookups.providers("key") == [Peer("a")]
     await asyncio.sleep(2)
     assert await lookups.providers("key") == [Peer(peer) for peer in "bcdefghijkl"]
@@ -46,7 +46,7 @@ async def test_values_hold_for_five_minutes_and_nothing_is_not_remembered() -> N
     answers.value = b"1"
     assert await lookups.get("key") == [b"1"]
     answers.value = b"2"
-    await asyncio.sleep(VALUE_SECONDS - 1)
+    await asyncio.sleep(VALUE_TTL_SECONDS - 1)
     assert await lookups.get("key") == [b"1"]
     await asyncio.sleep(2)
     assert await lookups.get("key") == [b"2"]

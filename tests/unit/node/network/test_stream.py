@@ -9,7 +9,7 @@ import pytest
 from agentworld_node.network.frames import FrameReader, FrameWriter, Kind, Message
 from agentworld_node.network.handlers import Counters, Server
 from agentworld_node.network.interface import Limits, PeerUnavailable
-from agentworld_node.network.stream import ANSWERED, CHECK_SECONDS, Stream
+from agentworld_node.network.stream import CHECK_INTERVAL_SECONDS, RESPONSE_KINDS, Stream
 
 
 class Wire(asyncio.Transport):
@@ -18,7 +18,7 @@ class Wire(asyncio.Transport):
         self.kinds = []
         counters = Counters()
         server = Server(limits=Limits(), counters=counters)
-        self.stream = Stream("peer", takes=ANSWERED, server=server, limits=Limits(), counters=counters)
+        self.stream = Stream("peer", accepted_kinds=RESPONSE_KINDS, server=server, limits=Limits(), counters=counters)
         self.stream.connection_made(self)
 
     def write(self, data):
@@ -34,7 +34,7 @@ class Wire(asyncio.Transport):
             self.stream.check(**options)
             await asyncio.sleep(0)
             if kind in self.kinds:
-                return count * CHECK_SECONDS
+                return count * CHECK_INTERVAL_SECONDS
         return None
 
 
@@ -52,7 +52,7 @@ async def test_a_quiet_peer_is_pinged_and_stays_while_it_answers():
 async def test_a_peer_that_is_heard_elsewhere_is_pinged_seldom_and_must_answer_all_the_same():
     wire = Wire()
     assert await wire.seconds_until(Kind.PING, quiet_seconds=60) == 62
-    asking = asyncio.create_task(wire.stream.ask("question", b""))
+    asking = asyncio.create_task(wire.stream.request("question", b""))
     assert await wire.seconds_until("end", quiet_seconds=60) == 8
     with pytest.raises(PeerUnavailable):
         await asking

@@ -72,7 +72,7 @@ async def test_node_that_lacks_blocks_learns_the_height_and_connects_with_who_ha
         far = it.hub.network("far")
         far.set_peers([Peer("peer-a")])
         await far.start()
-        far.discovery.keep(HEAD, len)
+        far.discovery.register_key(HEAD, len)
         await far.discovery.put(HEAD, encode(make_head(chain.bundles[0])))
         await far.discovery.provide(key_of_block("aurora", 1))
         finder = make_finder(it)
@@ -237,7 +237,7 @@ async def test_node_with_all_peers_finds_others_that_have_the_blocks_before_its_
 async def test_what_is_no_proven_head_is_ignored(tmp_path: Path) -> None:
     async with rig(tmp_path, Chain()) as it:
         liar = await it.peer("peer-a")
-        liar.discovery.keep(HEAD, len)
+        liar.discovery.register_key(HEAD, len)
         await liar.discovery.put(HEAD, b"the height is a million")
         finder = make_finder(it)
         await finder.find()
@@ -249,7 +249,7 @@ async def test_node_says_which_head_and_blocks_it_has(tmp_path: Path) -> None:
     chain.commit(register("ada"))
     async with rig(tmp_path, Chain()) as it:
         other = await it.peer("peer-a")
-        other.discovery.keep(HEAD, len)
+        other.discovery.register_key(HEAD, len)
         await make_finder(it).provide()
         assert list(await other.discovery.get(HEAD)) == []
         await it.apply(*chain.bundles)
@@ -288,7 +288,7 @@ class Epochs:
     async def say(self, peer: MemoryNetwork, head: WorldHeadAnnounce) -> None:
         Content(world_id="aurora", asker=PeerAsker(peer), read=self._read).start()
         for key, value in ((HEAD, encode(head)), (MEMBERSHIP, self.value)):
-            peer.discovery.keep(key, len)
+            peer.discovery.register_key(key, len)
             await peer.discovery.put(key, value)
 
     def _read(self, names: Sequence[str]) -> Iterator[bytes | None]:
