@@ -11,8 +11,8 @@ import os
 from functools import partial
 from pathlib import Path
 
-from agentworld_node.ledger.migration import has_gap, salvage
 from agentworld_node.ledger.resume_point import ResumePoint
+from agentworld_node.ledger.salvage import has_gap, salvage
 from agentworld_node.storage.errors import WorldFileDamaged, typed_errors
 from agentworld_node.storage.filesystem import FileSystem, unused_path
 from agentworld_node.storage.startup_progress import StartupProgress

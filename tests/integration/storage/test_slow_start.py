@@ -20,9 +20,9 @@ pytestmark = pytest.mark.integration
 SLOW_NODE = """
 import itertools, threading
 from agentworld_node.cli import main
-from agentworld_node.ledger import migration
+from agentworld_node.ledger import copy_job
 
-split_content, count = migration.split_content, itertools.count()
+split_content, count = copy_job.split_content, itertools.count()
 
 def hang_eventually(*row):
     if next(count) == 300:
@@ -30,7 +30,7 @@ def hang_eventually(*row):
         threading.Event().wait()
     return split_content(*row)
 
-migration.BATCH_ROWS, migration.split_content = 100, hang_eventually
+copy_job.BATCH_ROWS, copy_job.split_content = 100, hang_eventually
 main()
 """
 

@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_node.ledger import migration, recovery
+from agentworld_node.ledger import copy_job, migration, recovery
 from agentworld_node.ledger.data_dir import DataDir, read_world
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage import format_v1
@@ -32,7 +32,7 @@ BATCH_ROWS = 8
 
 @pytest.fixture(autouse=True)
 def small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(migration, "BATCH_ROWS", BATCH_ROWS, raising=False)
+    monkeypatch.setattr(copy_job, "BATCH_ROWS", BATCH_ROWS)
 
 
 @pytest.fixture

@@ -19,8 +19,8 @@ from agentworld_core.messages import PRECOMMIT, PREVOTE, BlockBundle, Genesis
 from agentworld_node.ledger.blocks import BEGUN_AT, FIRST, GENESIS
 from agentworld_node.ledger.data_dir import DataDir, read_votes, read_world
 from agentworld_node.ledger.ledger import Ledger
-from agentworld_node.ledger.migration import salvage
 from agentworld_node.ledger.records import EVIDENCE, REVOCATION, votes_above
+from agentworld_node.ledger.salvage import salvage
 from agentworld_node.storage import format_v1
 from agentworld_node.storage.errors import StorageFull, VotesMissing
 from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
