@@ -122,14 +122,16 @@ def select_usable_range(world: WorldFile, *, lowest: int, begun_at: Sequence[int
                 world.delete_snapshot_row(height)
             elif not has_snapshot(block, world):
                 world.put_snapshot(height, complete=False)
-        spans, snapshots = world.spans() or [(1, 0)], world.snapshots()
+        spans = world.spans() or [(1, 0)]  # without any blocks, the range is empty
+        snapshots = world.snapshots()
         usable_spans = (
-            span for span in spans if span[0] == 1 or any(span[0] <= height <= span[1] for height in snapshots)
+            (low, high) for low, high in spans if low == 1 or any(low <= height <= high for height in snapshots)
         )
         first, last = next(usable_spans, spans[0])
         world.truncate_above(last)
         start_height = max((height for height in begun_at if height <= last), default=1)
-        world.set_facts(**{FIRST: lowest if first <= lowest <= last else first, BEGUN_AT: start_height})
+        first_height = lowest if first <= lowest <= last else first
+        world.set_facts(**{FIRST: first_height, BEGUN_AT: start_height})
         if first == 1 and (row := world.block_at(1)) is not None:
             world.set_facts(**{GENESIS: read_block(world, row).prev_block_hash})
 

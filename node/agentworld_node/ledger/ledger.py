@@ -211,7 +211,8 @@ class Ledger:
             chain = recovery.start_chain() if executes else recovery.chain_without_state()
             snapshot_height, tip = chain.height, world.tip()
             block_count = 0 if tip is None else tip.height - snapshot_height
-            for bundle, execution in recovery.replay(chain) if executes else ():
+            replayed = recovery.replay(chain) if executes else ()
+            for bundle, execution in replayed:
                 progress.report(
                     "replaying the blocks after the snapshot", bundle.block.height - snapshot_height, block_count
                 )
@@ -355,7 +356,9 @@ class Ledger:
         size = 0
         rows = list(self._world.blocks(start, min(start + limit, self.chain.height + 1)))
         blobs = self._world.get_each(blob_hash for row in rows for blob_hash in row[1:4])
+        # Each row takes three blobs from the same iterator: its block, batch and certificate.
         for row, *parts in zip(rows, blobs, blobs, blobs, strict=True):
+            # If a part is unreadable, read the parts again, to report the damage and raise the right error.
             bundle = b"".join(filter(None, parts) if all(parts) else self._required_blobs(row[1:4]))
             size += len(bundle)
             if bundles and size > max_bytes:

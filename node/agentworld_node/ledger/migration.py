@@ -103,20 +103,28 @@ def copy_v1_votes(data_dir: Path, votes: VotesFile) -> None:
     """
     segments = format_v1.segments(data_dir, format_v1.VOTES)
     if not segments:
-        has_log = format_v1.segments(data_dir, format_v1.LOG) or not format_v1.blob_locations(data_dir)
-        if not has_log or any(
-            record.kind == format_v1.VOTE_LOG for record in format_v1.log_records(data_dir, format_v1.LOG)
-        ):
+        if _is_vote_log_lost(data_dir):
             raise VotesMissing(data_dir / format_v1.VOTES)
         return
-    stored, signed, last_sequence = set(votes.above(0)), [], int(segments[0].stem) - 1
+    stored = set(votes.above(0))
+    signed: list[SignedMessage] = []
+    last_sequence = int(segments[0].stem) - 1
     for record in format_v1.log_records(data_dir, format_v1.VOTES):
         if record.synced > last_sequence:  # a synced record is missing; an unsynced one was never sent
             raise VotesMissing(data_dir / format_v1.VOTES, f"record {last_sequence + 1} is damaged")
-        last_sequence, height = record.sequence, int.from_bytes(record.data[:8], "big")
-        signed.append(SignedMessage(height, PROPOSAL if record.kind == format_v1.PROPOSAL else VOTE, record.data[8:]))
+        last_sequence = record.sequence
+        height = int.from_bytes(record.data[:8], "big")
+        kind = PROPOSAL if record.kind == format_v1.PROPOSAL else VOTE
+        signed.append(SignedMessage(height, kind, record.data[8:]))
     if new_messages := [message for message in signed if message not in stored]:
         votes.put(*new_messages)
+
+
+def _is_vote_log_lost(data_dir: Path) -> bool:
+    """Return whether a format 1 directory without a vote log may once have had one."""
+    if not format_v1.segments(data_dir, format_v1.LOG) and format_v1.blob_locations(data_dir):
+        return True  # the node has stored blobs, and the block log that would tell is lost too
+    return any(record.kind == format_v1.VOTE_LOG for record in format_v1.log_records(data_dir, format_v1.LOG))
 
 
 def _legacy_identity(data_dir: Path) -> str:
@@ -249,7 +257,8 @@ def _import_record(
             if scan.may_begin and height != scan.last + 1:
                 scan.begun_at.append(height)
                 world.put_snapshot(height)
-            scan.last, scan.may_begin = height, False
+            scan.last = height
+            scan.may_begin = False
     elif kind == format_v1.LOG_START:
         scan.may_begin = scan.has_start = True
         start = decode(LogStart, data, limit=RECORD_LIMIT)

@@ -57,7 +57,7 @@ class DataDirSource:
         text, row = str(block), None
         if is_hash(text):
             row = find_block_row(self._world, text)
-        elif text.isdecimal() and len(text) < 19:
+        elif text.isdecimal() and len(text) < 19:  # a longer number may overflow SQLite's integers
             row = self._row(int(text))
         if row is None:
             raise NotFound("the folder has no such block", field="block", value=block)

@@ -57,6 +57,7 @@ class Persistence:
         if self.full:
             remedy = "free space or enlarge the volume"
             return WriteProblem(state=STORAGE_FULL, cause="the data folder is full", remedy=remedy)
+        # Report the first locked file, if any. The dict is copied because this may run outside the event loop.
         for name in tuple(self._locked_files.values()):
             remedy = "close the program that is writing to it (`fuser` names it)"
             return WriteProblem(state=STORAGE_LOCKED, cause=f"another process has locked {name}", remedy=remedy)
@@ -87,16 +88,15 @@ class Persistence:
         """
         this_write = object()
         try:
-            # there is no event to wait for
+            # Poll, because no event signals that disk space or a lock has become available.
             while not await self._try_write(work, this_write, is_small=is_small):  # noqa: ASYNC110
                 await asyncio.sleep(self.retry_seconds)
         finally:
             if name := self._locked_files.pop(this_write, None):
                 log.info("no longer waiting for the lock on %s", name)
         self.update_full_flag()
-        if self._data_dir.world.uncheckpointed_bytes > CHECKPOINT_BYTES and (
-            self._checkpoint_task is None or self._checkpoint_task.done()
-        ):
+        is_checkpointing = self._checkpoint_task is not None and not self._checkpoint_task.done()
+        if self._data_dir.world.uncheckpointed_bytes > CHECKPOINT_BYTES and not is_checkpointing:
             self._checkpoint_task = asyncio.ensure_future(self._run_checkpoint())
 
     async def _try_write(self, work: Callable[[], object], this_write: object, *, is_small: bool) -> bool:

@@ -69,10 +69,13 @@ class Recovery:
     def chain_without_state(self) -> ChainState:
         """Return the chain at the last readable block without a world state, for a node that only stores blocks."""
         genesis_chain = chain_from_genesis(self._genesis, sandbox=self._sandbox)
-        while (tip := self._world.tip()) is not None and (head := self._read_or_drop(tip)) is None:
-            pass
-        if tip is None or head is None:
-            return without_state(genesis_chain)
+        while True:
+            tip = self._world.tip()
+            if tip is None:
+                return without_state(genesis_chain)
+            head = self._read_or_drop(tip)
+            if head is not None:
+                break
         scheduled = [
             ScheduledDirectory(directory, directory_hash(directory), row.effective_height)
             for directory, row in zip(self._directories(), self._world.directories(), strict=True)

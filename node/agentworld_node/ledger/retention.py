@@ -145,9 +145,8 @@ class Retention:
             return
         # A node that catches up quickly stores some snapshots without recording them. Their blobs would never be
         # deleted, so mark these snapshots for deletion too.
-        for height in range(
-            max(complete_heights[0], self.first + -self.first % self._interval), retained[0], self._interval
-        ):
+        first_snapshot_height = self.first + -self.first % self._interval  # rounded up to a multiple of the interval
+        for height in range(max(complete_heights[0], first_snapshot_height), retained[0], self._interval):
             if height not in complete_heights and self._has_manifest(height):
                 world.put_snapshot(height, complete=False)
         for height in complete_heights[: -self.snapshots]:

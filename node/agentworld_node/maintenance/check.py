@@ -91,11 +91,14 @@ def check(path: Path, *, files: FileSystem = LOCAL_FILES) -> CheckReport:
     except WorldFileDamaged as error:
         report, has_voted = CheckReport(log_problem=str(error)), False
     try:
-        with read_votes(path, exclusive=True) if has_voted else VotesFile.temporary() as votes:
-            # A validator that has signed for a height had committed the previous one, so the ledger must reach that
-            # far.
+        votes = read_votes(path, exclusive=True) if has_voted else VotesFile.temporary()
+        with votes:
+            # A validator signs for a height only after committing the previous one, so the ledger must reach that far.
             if (signed_height := votes.highest) > report.height + 1:
-                problem = f"the blocks after {report.height} are gone, up to {signed_height - 1}: this node has signed for {signed_height}"
+                problem = (
+                    f"the blocks after {report.height} are gone, up to {signed_height - 1}:"
+                    f" this node has signed for {signed_height}"
+                )
                 report = dataclasses.replace(report, log_problem=problem)
     except StorageFailed as error:
         report = dataclasses.replace(report, votes_problem=str(error))

@@ -60,11 +60,13 @@ def collect(
     the errors of opening the data directory.
     """
     check_data_dir(path)
-    with read_stopped_world(path, files=files) if dry_run else _open_for_writing(path, files=files) as world:
+    open_world = read_stopped_world if dry_run else _open_for_writing
+    with open_world(path, files=files) as world:
         inventory = Inventory(world)
         if inventory.unreadable_snapshots:
+            height = inventory.unreadable_snapshots[0]
             raise StateMismatch(
-                f"what may go cannot be found out: the snapshot of height {inventory.unreadable_snapshots[0]} cannot be read",
+                f"what may go cannot be found out: the snapshot of height {height} cannot be read",
                 field="--node-data",
                 value=path,
                 remedy=f"mend it first: agentworld store repair --node-data {shlex.quote(str(path))}",
@@ -79,11 +81,13 @@ def collect(
 
 def _delete_selected(world: WorldFile, inventory: Inventory) -> None:
     """Delete the blobs that the inventory has selected, and return all free pages to the file system."""
-    batch_size, blob_hashes = MAX_BATCH_SIZE, [""]
-    while blob_hashes or world.free_fraction > 0:
+    batch_size = MAX_BATCH_SIZE
+    may_have_more = True
+    while may_have_more or world.free_fraction > 0:
         try:
             with world.transaction(durable=False):
                 blob_hashes = inventory.pop_garbage(batch_size)
+                may_have_more = bool(blob_hashes)
                 world.delete(blob_hashes)
                 world.shrink(pages=batch_size)
         except StorageFull:

@@ -81,8 +81,10 @@ class Inventory:
         self.world = world
         self.first = int(world.fact(FIRST) or 1)
         self.height = self.first - 1
-        # A node that does not have the blocks from height 1 needs at least the snapshot from which it started.
-        self.snapshots = world.snapshots() or ([world.fact(BEGUN_AT) or self.first] if self.first > 1 else [])
+        self.snapshots = world.snapshots()
+        if not self.snapshots and self.first > 1:
+            # A node that does not have the blocks from height 1 needs at least the snapshot from which it started.
+            self.snapshots = [world.fact(BEGUN_AT) or self.first]
         self.unreadable_snapshots: list[int] = []
         self.problems: list[str] = []
         self.corrected_rows: list[BlockRow] = []
@@ -129,10 +131,8 @@ class Inventory:
         A problem is recorded if the stored row differs, or if the block's receipts or membership directory are not
         indexed.
         """
-        expected, is_indexed = (
-            row._replace(batch_hash=block.action_root, term=block.term, time_ms=block.timestamp_ms),
-            True,
-        )
+        expected = row._replace(batch_hash=block.action_root, term=block.term, time_ms=block.timestamp_ms)
+        is_indexed = True
         with contextlib.suppress(BlobNotFound, BlobCorrupt):
             receipts = read_receipts(self.world, block)
             expected = expected._replace(actions=len(receipts), refusals=sum(not item.ok for item in receipts))
@@ -163,7 +163,8 @@ class Inventory:
             manifest = load_manifest(reference, self.world.get)
             refs += [BlobRef(chunk.content_hash, "chunk", height) for chunk in manifest.chunks]
         except AgentWorldError:
-            self.unreadable_snapshots += [] if is_newer else [height]
+            if not is_newer:
+                self.unreadable_snapshots.append(height)
         yield from (ref for ref in refs if not is_newer or self.world.has(ref.blob_hash))
 
     def verify_blobs(self) -> None:
@@ -186,12 +187,11 @@ class Inventory:
     def restore_blobs(self, blobs: Mapping[str, bytes]) -> int:
         """Store the given blobs if they were found to be damaged or missing, and return how many were stored."""
         query = "DELETE FROM temp.wrong WHERE hash = ?"
+        restored = []
         with self.world.raw_connection() as connection:
-            restored = [
-                data
-                for blob_hash, data in blobs.items()
-                if connection.execute(query, (bytes.fromhex(blob_hash),)).rowcount
-            ]
+            for blob_hash, data in blobs.items():
+                if connection.execute(query, (bytes.fromhex(blob_hash),)).rowcount:
+                    restored.append(data)
         self.world.put(restored)
         return len(restored)
 

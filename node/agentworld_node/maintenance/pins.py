@@ -53,8 +53,8 @@ def add_pin(path: Path, target: str, *, note: str = "") -> PinInfo:
     with _open_for_writing(path) as world:
         refs, without_snapshot = _blobs_to_pin(world, target)
         blob_hashes = [ref.blob_hash for ref in refs]
-        for damaged in world.missing_or_corrupt(blob_hashes)[:1]:
-            world.get(damaged)
+        if unreadable := world.missing_or_corrupt(blob_hashes):
+            world.get(unreadable[0])  # raises BlobNotFound or BlobCorrupt
         root = refs[0]
         pin = Pin(root.blob_hash, root.kind, root.height, note, unix_ms())
         with world.transaction():
@@ -103,25 +103,25 @@ def _blobs_to_pin(world: WorldFile, target: str) -> tuple[list[BlobRef], bool]:
     """
     if is_hash(target):
         row = find_block_row(world, target)
-    elif target.isdecimal() and len(target) < 19:
+    elif target.isdecimal() and len(target) < 19:  # a longer number may overflow SQLite's integers
         row = world.block_at(int(target)) if int(target) >= (world.fact(FIRST) or 1) else None
         if row is None:
             raise NotFound("this node has no such block", field="height", value=target)
     else:
         raise InvalidField("is neither a height nor a content id", field="pin", value=target)
-    if row is not None:
-        block = read_block(world, row)
-        refs = block_refs(row, block)
-        if block.snapshot_ref is None:
-            return refs, False
-        try:
-            snapshot = _blob_with_chunks(world, block.snapshot_ref)
-        except BlobNotFound:
-            return refs, True
-        # Retention may have started to delete the snapshot.
-        is_complete = world.has(*(ref.blob_hash for ref in snapshot))
-        return [*refs, *(snapshot if is_complete else ())], not is_complete
-    return _blob_with_chunks(world, target), False
+    if row is None:
+        return _blob_with_chunks(world, target), False
+    block = read_block(world, row)
+    refs = block_refs(row, block)
+    if block.snapshot_ref is None:
+        return refs, False
+    try:
+        snapshot = _blob_with_chunks(world, block.snapshot_ref)
+    except BlobNotFound:
+        return refs, True
+    if not world.has(*(ref.blob_hash for ref in snapshot)):
+        return refs, True  # retention has started to delete the snapshot
+    return [*refs, *snapshot], False
 
 
 def _blob_with_chunks(world: WorldFile, blob_hash: str) -> list[BlobRef]:

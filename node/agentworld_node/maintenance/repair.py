@@ -241,7 +241,8 @@ class _Repairer:
                     with self._note_errors(f"{name} does not give the newest blocks"):
                         while ledger.height < last_height and (bundles := await source.blocks(ledger.height + 1)):
                             for bundle in bundles:
-                                self.mended[BLOCKS] += await ledger.apply(bundle)
+                                is_new = await ledger.apply(bundle)
+                                self.mended[BLOCKS] += 1 if is_new else 0
                 await ledger.wait_until_idle()
 
     def is_sole_member(self, path: Path, *, files: FileSystem) -> bool:

@@ -61,7 +61,7 @@ _V1_FILE_PATTERNS = (
 )
 _V1_DIRECTORIES = (_PACKS, BLOBS, VOTES)
 
-_CRC_BYTES, _MARKER_BYTES = 4, 8  # sizes in bytes
+_CRC_BYTES, _MAGIC_BYTES, _MARKER_BYTES = 4, 8, 8
 # File headers: CRC, magic and marker. A log's header also identifies the last record of the previous segment.
 _LOG_HEADER, _PACK_HEADER = Struct("<I8s8sQ32s"), Struct("<I8s8s")
 # Log record: CRC of header and payload, marker, length, sequence number, last synced sequence number, kind, and hash of
@@ -127,8 +127,8 @@ def migration_notice(data_dir: Path) -> str:
     if any(location.stat().st_dev != device for location in blob_locations(data_dir) if location.exists()):
         free_mib = shutil.disk_usage(data_dir).free // 2**20
         notice += (
-            f". Its blobs are on another disk ({(data_dir / BLOBS).resolve()}) and will move into {WORLD_DB} on this one,"
-            f" which has {free_mib} MiB free"
+            f". Its blobs are on another disk ({(data_dir / BLOBS).resolve()}) and will move into {WORLD_DB}"
+            f" on this one, which has {free_mib} MiB free"
         )
     return notice
 
@@ -285,7 +285,8 @@ def _scan(file: BinaryIO, size: int, header: Struct, record: Struct) -> Iterator
     """Yield the intact records of an open file of ``size`` bytes, reading it through a sliding window."""
     window, window_start = _read(file, 0, _WINDOW_BYTES), 0
     is_header_intact = int.from_bytes(window[:_CRC_BYTES], "little") == crc32(window[_CRC_BYTES : header.size])
-    marker_offset = _CRC_BYTES + (_MARKER_BYTES if is_header_intact else header.size)
+    # If the file header is damaged, take the marker from the first record instead.
+    marker_offset = _CRC_BYTES + (_MAGIC_BYTES if is_header_intact else header.size)
     marker = window[marker_offset : marker_offset + _MARKER_BYTES]
     offset = header.size
     while offset + record.size <= size:
@@ -293,21 +294,28 @@ def _scan(file: BinaryIO, size: int, header: Struct, record: Struct) -> Iterator
             window, window_start = _read(file, offset, _WINDOW_BYTES), offset
         fields = record.unpack_from(window, offset - window_start)
         if fields[1] == marker:
-            # A deletion marker in a pack has the size of the deleted blob, but no payload.
-            length = fields[2] if record is _LOG_RECORD else fields[3] if fields[2] == _STORED else 0
+            if record is _LOG_RECORD:
+                length = fields[2]
+            elif fields[2] == _STORED:
+                length = fields[3]
+            else:
+                length = 0  # a deletion marker in a pack has the size of the deleted blob, but no payload
             if window_start + len(window) < offset + record.size + length <= size:
                 window, window_start = _read(file, offset, max(_WINDOW_BYTES, record.size + length)), offset
             payload_start = offset - window_start + record.size
             data = window[payload_start : payload_start + length]
             crc = crc32(window[offset - window_start + _CRC_BYTES : payload_start])
-            if len(data) == length and fields[0] == (crc32(data, crc) if record is _LOG_RECORD else crc):
+            if record is _LOG_RECORD:  # the payload of a pack record is checked against its content id instead
+                crc = crc32(data, crc)
+            if len(data) == length and fields[0] == crc:
                 yield fields, data
                 offset += record.size + length
                 continue
         # The record is damaged, so its length cannot be trusted. Search for the marker of the next record.
-        while (next_marker := window.find(marker, offset - window_start + _CRC_BYTES + 1)) < 0 and window_start + len(
-            window
-        ) < size:
+        while True:
+            next_marker = window.find(marker, offset - window_start + _CRC_BYTES + 1)
+            if next_marker >= 0 or window_start + len(window) >= size:
+                break
             offset = window_start + len(window) - _CRC_BYTES - _MARKER_BYTES
             window, window_start = _read(file, offset, _WINDOW_BYTES), offset
         if next_marker < 0:

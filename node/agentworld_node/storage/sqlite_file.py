@@ -100,9 +100,13 @@ class SqliteFile(ABC):
         # SQLite coordinates readers and writers through a -shm file next to the database. If we cannot create files in
         # that directory, we assume that there is no writer either.
         if exclusive or not os.access(path.parent, os.W_OK):
-            uri_options, setting = "mode=ro&vfs=unix-none" if has_wal else "immutable=1", "locking_mode=EXCLUSIVE"
-        else:  # the node may start meanwhile; with mode=rw, SQLite deletes the -wal and -shm files that it creates
-            uri_options, setting = "mode=ro" if has_wal else "mode=rw", "query_only=ON"
+            uri_options = "mode=ro&vfs=unix-none" if has_wal else "immutable=1"
+            setting = "locking_mode=EXCLUSIVE"
+        else:
+            # The node may start meanwhile, so we need the -shm file. If there is no WAL yet, we open the database with
+            # write access, because only then does SQLite delete the -wal and -shm files again on close.
+            uri_options = "mode=ro" if has_wal else "mode=rw"
+            setting = "query_only=ON"
         return cls(path, uri=f"{path.absolute().as_uri()}?{uri_options}", settings=(setting,))
 
     @classmethod
@@ -171,9 +175,8 @@ class SqliteFile(ABC):
         """Yield the connection while holding its lock, and translate SQLite's errors."""
         with self._lock, self._translate_errors():
             if self._waits_for_locks != self._has_busy_timeout:
-                self._connection.execute(
-                    f"PRAGMA busy_timeout={1000 * self.busy_timeout_seconds * self._waits_for_locks:.0f}"
-                )
+                timeout_seconds = self.busy_timeout_seconds if self._waits_for_locks else 0
+                self._connection.execute(f"PRAGMA busy_timeout={1000 * timeout_seconds:.0f}")
                 self._has_busy_timeout = self._waits_for_locks
             yield self._connection
 

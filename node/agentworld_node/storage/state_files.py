@@ -57,12 +57,10 @@ class StateFiles:
         raised.
         """
         sizes = self._cached_sizes()
+        if tree.weight > MAX_STATE_BYTES or height in sizes:
+            return
         is_full = sum(sizes.values()) + max(sizes.values(), default=0) > MAX_CACHE_BYTES
-        if (
-            tree.weight > MAX_STATE_BYTES
-            or height in sizes
-            or (is_full and _height_to_evict([*sizes, height]) == height)
-        ):
+        if is_full and _height_to_evict([*sizes, height]) == height:
             return
         keys, values = zip(*tree.items(), strict=True)
         data = zlib.compress(encode(TreeLeaf(keys=keys, values=values)), 1)

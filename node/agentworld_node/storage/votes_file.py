@@ -115,22 +115,24 @@ def check_wal(path: Path) -> None:
     """
     wal = path.with_name(path.name + "-wal")
     data = wal.read_bytes() if wal.exists() else b""
-    page_size, salt, previous_checksum = int.from_bytes(data[8:12], "big"), data[16:24], data[24:_WAL_HEADER_BYTES]
+    page_size = int.from_bytes(data[8:12], "big")
+    salt = data[16:24]
+    previous_checksum = data[24:_WAL_HEADER_BYTES]
     words = Struct("<II" if data[3:4] == bytes([_LITTLE_ENDIAN]) else ">II")
-    is_damaged, dropped_commits, frame_bytes = False, 0, _FRAME_HEADER_BYTES + page_size
-    for offset in range(
-        _WAL_HEADER_BYTES, len(data) - frame_bytes + 1, frame_bytes
-    ):  # a partial frame at the end is a torn write
-        header, page = (
-            data[offset : offset + _FRAME_HEADER_BYTES],
-            data[offset + _FRAME_HEADER_BYTES : offset + frame_bytes],
-        )
+    frame_bytes = _FRAME_HEADER_BYTES + page_size
+    is_damaged = False
+    dropped_commits = 0
+    # A partial frame at the end is a torn write, and is ignored.
+    for offset in range(_WAL_HEADER_BYTES, len(data) - frame_bytes + 1, frame_bytes):
+        header = data[offset : offset + _FRAME_HEADER_BYTES]
+        page = data[offset + _FRAME_HEADER_BYTES : offset + frame_bytes]
         is_current = header[8:16] == salt  # otherwise the frame is left over from before the WAL was reset
-        is_damaged = (
-            is_damaged or not is_current or _frame_checksum(header[:8] + page, previous_checksum, words) != header[16:]
-        )
+        if not is_damaged:
+            is_damaged = not is_current or _frame_checksum(header[:8] + page, previous_checksum, words) != header[16:]
         previous_checksum = header[16:]
-        dropped_commits += is_damaged and is_current and any(header[4:8])  # nonzero in the last frame of a transaction
+        is_commit = any(header[4:8])  # this field is nonzero only in the last frame of a transaction
+        if is_damaged and is_current and is_commit:
+            dropped_commits += 1
     if dropped_commits > 1:
         raise VotesMissing(path, f"{wal.name} is damaged")
 

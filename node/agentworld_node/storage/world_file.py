@@ -252,7 +252,8 @@ class WorldFile(SqliteFile):
                 raise self._damage_error(f"its tables do not agree on the blobs at place {row[0]}")
 
     def _damage_error(self, reason: str) -> WorldFileDamaged:
-        self.is_damaged, error = True, WorldFileDamaged(reason, file=self._path)
+        error = WorldFileDamaged(reason, file=self._path)
+        self.is_damaged = True
         self.on_damaged(error)
         return error
 
@@ -280,7 +281,8 @@ class WorldFile(SqliteFile):
         with self._lock:
             self._set_synchronous(self._files.synchronous if durable else "NORMAL")
             with self._transaction() as connection:
-                self._writer_thread, changes_before = threading.get_ident(), connection.total_changes
+                changes_before = connection.total_changes
+                self._writer_thread = threading.get_ident()
                 try:
                     yield connection
                 finally:
@@ -331,7 +333,8 @@ class WorldFile(SqliteFile):
                 return
             with contextlib.closing(self._connect(timeout_seconds=_READER_WAIT_MS / 1000)) as connection:
                 if has_new_pages:
-                    self._checkpointed_version, self._is_checkpoint_complete = self._data_version(), False
+                    self._checkpointed_version = self._data_version()
+                    self._is_checkpoint_complete = False
                     connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
                 # SQLite reuses the WAL's space only once all of it is checkpointed and no connection is using it. That
                 # reuse lets us delete blobs even on a full disk. This second pass is short, and it blocks our writers,
@@ -629,7 +632,8 @@ class WorldFile(SqliteFile):
         """
         query, fingerprints = "SELECT height FROM blocks", list[bytes]()
         for table, names in zip(("kinds", "agents"), keys, strict=True):
-            query += f" LEFT JOIN {table} USING (height)" if names else ""
+            if names:
+                query += f" LEFT JOIN {table} USING (height)"
         query += " WHERE height >= ? AND height < ?"
         for table, names in zip(("kinds", "agents"), keys, strict=True):
             if names:
@@ -740,8 +744,10 @@ def _key(blob_hash: str) -> bytes:
 def split_content(sizes: str, data: bytes) -> list[bytes]:
     """Split a row of the ``content`` table into its blobs. Return an empty list if it cannot be decompressed."""
     plain = _decompress(sizes, data)
-    ends = list(itertools.accumulate(map(int, sizes.split()))) if plain is not None else []
-    return [(plain or b"")[begin:end] for begin, end in itertools.pairwise([0, *ends])]
+    if plain is None:
+        return []
+    ends = itertools.accumulate(map(int, sizes.split()))
+    return [plain[begin:end] for begin, end in itertools.pairwise([0, *ends])]
 
 
 def _decompress(sizes: str, data: bytes) -> bytes | None:
