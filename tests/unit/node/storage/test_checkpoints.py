@@ -71,7 +71,7 @@ def test_a_checkpoint_that_a_reader_has_held_up_is_repeated_without_writers(
     world: WorldFile, spy: Spy, tmp_path: Path
 ) -> None:
     with contextlib.closing(WorldFile.open_read_only(tmp_path / "world.sqlite")) as reader:
-        reader.hold()
+        reader.begin_read()
         world.checkpoint()
     salt, _ = written_log(tmp_path / "world.sqlite-wal")
     world.checkpoint()
