@@ -2,13 +2,13 @@
 
 A change reaches this module as follows:
 
-1. ``app`` starts the controller and the watches. In ``watches``, kopf passes each event to ``Controller.on_event``.
-2. ``controller`` maps the event to the World that it concerns, and adds that World to the work queue. It also adds a
-   World when a periodic poll of its nodes shows a change (``needs_reconcile``).
-3. ``queue`` merges duplicates and gives each World to one worker at a time. The worker calls ``reconcile_world``
-   through the controller, which checks that this operator holds the Lease of the namespace.
-4. ``reconcile_world`` runs the numbered steps below. Step 5 creates the pods. The returned ``Outcome`` tells the queue
-   when to run again.
+- ``app`` starts the controller and the watches. In ``watches``, kopf passes each event to ``Controller.on_event``.
+- ``controller`` maps the event to the World that it concerns, and adds that World to the work queue. It also adds a
+  World when a periodic poll of its nodes shows a change (``needs_reconcile``).
+- ``queue`` merges duplicates and gives each World to one worker at a time. The worker calls ``reconcile_world``
+  through the controller, which checks that this operator holds the Lease of the namespace.
+- ``reconcile_world`` runs the eight numbered steps below. Step 5 creates the pods. The returned ``Outcome`` tells the
+  queue when to run again.
 
 The reconcile is level-triggered: it ignores the event and starts from the API server and the nodes. It never waits for
 a change to take effect, but does what is possible now and leaves the rest to a later reconcile. Every step is
@@ -19,7 +19,8 @@ on the World:
 
 - Deleted: the remaining Validators and MembershipKeys get the reason WorldMissing.
 - Invalid manifest: only owner references and statuses are written. The nodes keep running and are not polled.
-- Paused, blocked by adoption or restore, or with contradictory manifests: steps 3 to 8 only read and write the status.
+- Paused, blocked by adoption or restore, or with contradictory manifests: the nodes are polled and the status is
+  written, but steps 3 to 7 change nothing.
 - No genesis yet: steps 5 and 7 are skipped, so no node starts.
 - A step raises: the reconcile ends there, and the queue retries it with backoff. If the failure lasts, the controller
   reports it in the status.
