@@ -112,7 +112,7 @@ def breaks(old: dict[str, Any], new: dict[str, Any], place: str) -> Iterator[str
     """Yields what a manifest for the old schema, or an operator that knows no other, could notice in the new one."""
     for name in sorted(new.get("properties", {}).keys() - old.get("properties", {}).keys()):
         if "default" in new["properties"][name]:
-            yield f"{place}.{name}: an API server fills it in, and the operator of the release refuses it (Unfilled)"
+            yield f"{place}.{name}: an API server fills it in, and the released operator rejects it (NoServerDefault)"
     if isinstance(new.get("default"), dict):  # fields that are new in it mean nothing to an old manifest
         known = {name: value for name, value in new["default"].items() if name in old.get("properties", {})}
         new = {**new, "default": known}
