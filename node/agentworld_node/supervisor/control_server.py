@@ -1,7 +1,7 @@
 """The supervisor's HTTP control endpoint, which commands such as ``agentworld apply`` and ``agentworld down`` use.
 
 It listens on a free loopback port. Every request needs a bearer token, which the supervisor writes with the URL to
-``supervisor.json``, so only a user who can read the world directory can control the world. The one exception is
+``supervisor.json``, so only a user with read access to the world directory can control the world. The one exception is
 ``/v1/time``, which the world's web page may call without the token.
 """
 
@@ -52,9 +52,7 @@ class Controllable(Protocol):
 
 
 class ControlServer:
-    """The HTTP server through which commands read a supervisor's status, apply manifests, control time, share and
-    stop.
-    """
+    """The HTTP server through which other commands query, reconfigure and stop a running supervisor."""
 
     def __init__(self, supervisor: Controllable):
         self.token = secrets.token_urlsafe(32)
@@ -88,9 +86,7 @@ class ControlServer:
 
     @web.middleware
     async def _authenticate(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Raise Unauthorized unless the request has the bearer token or is a time control request from the world's
-        page.
-        """
+        """Raise Unauthorized unless the request has the token or comes from the world page's time control."""
         token = request.headers.get("Authorization", "").removeprefix("Bearer ")
         has_token = hmac.compare_digest(token.encode(errors="surrogateescape"), self.token.encode())
         if not has_token and not self._is_page_request(request):

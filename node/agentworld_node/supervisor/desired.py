@@ -203,9 +203,7 @@ def _check_worlds(items: list[LoadedManifest]) -> list[Complaint]:
 
 
 def _check_plan(declared: DesiredState, signing_keys: Mapping[str, str]) -> list[Complaint]:
-    """Return complaints about invalid names and topologies, and about validators that switch to another
-    MembershipKey.
-    """
+    """Return complaints about invalid names, an invalid topology, or a validator's changed MembershipKey."""
     world = next(item for item in declared.items if isinstance(item.resource, World))
     complaints = []
     for item in declared.items:

@@ -6,9 +6,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 POLLS_UNTIL_DELETED = 20
-"""The number of consecutive polls after which a missing file counts as deleted, and not as being replaced by an
-editor.
-"""
+"""After this many consecutive polls, a missing file counts as deleted and not as in mid-save."""
 
 # The modification time, size and inode of each watched file, or None for a file that is missing or empty.
 _Fingerprints = list[tuple[int, int, int] | None]

@@ -1,6 +1,4 @@
-"""Manage the node processes of a local world: write their configurations, assign their ports, and start and stop
-them.
-"""
+"""Manage the node processes of a local world: their configurations, ports, starts and stops."""
 
 from __future__ import annotations
 
@@ -186,8 +184,9 @@ class Fleet:
         return self._configs[node_id].http_port == self._entry_port
 
     def _assign_ports(self, config: NodeConfig) -> NodeConfig:
-        """Return the configuration with ports assigned. A running node keeps its ports, and any other node gets free
-        ones.
+        """Return a node's configuration with ports assigned.
+
+        A running node keeps its ports. Any other node keeps them only if they are free, and otherwise gets new ones.
         """
         process = self._processes.get(config.node_id)
         if process is not None and process.pid is not None:

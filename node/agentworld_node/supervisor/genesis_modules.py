@@ -73,9 +73,7 @@ def find_modules(
 
 
 def _read_source_dir(folder: Path, key: str = "") -> ArtifactSource:
-    """Read the modules, module manifests and state files in a directory, and the file named ``key`` whatever its
-    suffix.
-    """
+    """Read the modules, module manifests and state files in a directory, plus the file named ``key``."""
     files: dict[str, bytes] = {}
     try:
         entries = sorted(folder.iterdir(), key=lambda path: (path.name != key, path.name))

@@ -65,9 +65,7 @@ class RefusedManifests(AgentWorldError):
 
 @dataclass(frozen=True)
 class LoadedManifest:
-    """An agent-world manifest in its original form and as a parsed resource, with the name of the file that it came
-    from.
-    """
+    """One manifest in its original form and as a parsed resource, with the file that it came from."""
 
     manifest: dict[str, Any]
     resource: Resource
@@ -301,9 +299,7 @@ def is_genesis_config_map(document: Mapping[str, Any], specs: Iterable[GenesisSp
 
 
 def read_config_map(document: Mapping[str, Any]) -> ConfigMap:
-    """Parse the manifest of a ConfigMap that ``is_genesis_config_map`` has accepted. Raise InvalidField for a bad
-    entry.
-    """
+    """Parse the manifest of a ConfigMap with genesis modules. Raise InvalidField for a malformed entry."""
     files = _entries(document, text_field="data", base64_field="binaryData")
     name = str(document["metadata"]["name"])
     return ConfigMap(name, _has_label(document["metadata"]), ArtifactSource(f"ConfigMap {name}", files))

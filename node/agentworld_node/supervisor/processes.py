@@ -57,9 +57,7 @@ class NodeProcess:
         self.starts = 0
         self.last_error = ""
         self.is_stuck = False
-        """Whether restarts will not help: the node's data is unusable, or it has failed quickly with the same error
-        again.
-        """
+        """Whether restarts will not help: the data is unusable, or the node keeps failing with the same error."""
 
     @property
     def pid(self) -> int | None:
@@ -98,9 +96,7 @@ class NodeProcess:
             self._pid_file.unlink(missing_ok=True)
 
     async def _keep_running(self) -> None:
-        """Run the node and restart it with backoff until it is stopped. Errors are stored in ``last_error``, not
-        raised.
-        """
+        """Run the node and restart it with backoff until it is stopped. Store errors in ``last_error``."""
         backoff = Backoff(initial=FIRST_BACKOFF_SECONDS, maximum=MAX_BACKOFF_SECONDS)
         loop = asyncio.get_running_loop()
         while not self._stopping.is_set():
@@ -187,8 +183,9 @@ def rotate_log(path: Path) -> None:
 
 
 async def terminate_leftover(folder: Path) -> bool:
-    """Terminate the process that an earlier supervisor left running in a node directory, and return whether there was
-    one.
+    """Terminate the node that an earlier supervisor left running in a node directory.
+
+    Return whether there was such a process.
     """
     pid_record = _read_pid_file(folder / "pid")
     if pid_record is None or start_time(pid_record[0]) != pid_record[1] or not _runs_in(folder, pid_record[0]):

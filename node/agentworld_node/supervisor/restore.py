@@ -53,9 +53,7 @@ It survives a failed restore; everything else is quick to recreate.
 
 @dataclass(frozen=True, kw_only=True)
 class RestorePlan:
-    """The input of a restore: the verified restore point in the bucket, and the manifests that the world resumes
-    with.
-    """
+    """The input of a restore: the verified restore point in the bucket, and the manifests to resume with."""
 
     restore_point: RestorePoint
     manifest_set: ManifestSet
@@ -125,8 +123,7 @@ def _without_restore_spec(manifest: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _adapt_for_resume(manifest_set: ManifestSet, restore_point: RestorePoint) -> ManifestSet:
-    """Adapt the manifests so that the world resumes from the restore point without overwriting later blocks in the
-    bucket.
+    """Adapt the manifests so that the restored world does not overwrite later blocks in the bucket.
 
     Any old ``spec.restore`` is removed. If the bucket has later blocks, the world gets a new prefix to write to, and a
     ``spec.restore`` that names the old location.
@@ -207,9 +204,7 @@ async def restore_world(
 
 
 def _read_key_dir(keys: Path, topology: Topology) -> KeyBackup:
-    """Read the user's copy of a key directory as a key backup. It works on a temporary copy, so the original is
-    unchanged.
-    """
+    """Read the user's own copy of a key directory as a key backup, without modifying that directory."""
     with typed_errors("reading the keys", keys), tempfile.TemporaryDirectory() as folder:
         shutil.copytree(keys, Path(folder) / "keys")
         return WorldDir(Path(folder)).kept((), topology)

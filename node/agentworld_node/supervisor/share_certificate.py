@@ -50,9 +50,7 @@ def public_pem(folder: Path, host: str) -> str:
 
 
 def _file_for(folder: Path, host: str) -> Path:
-    """Return the certificate file for an address: ``share.pem`` for the first one, and ``share.HOST.pem`` for
-    others.
-    """
+    """Return an address's certificate file: ``share.pem`` for the first address, else ``share.HOST.pem``."""
     default_file, host_file = folder / "share.pem", folder / f"share.{host}.pem"
     if host_file.exists():
         return host_file

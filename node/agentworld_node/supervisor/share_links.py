@@ -43,18 +43,14 @@ class ShareRequest:
 
 
 class ShareLinks:
-    """Starts and stops a world's share proxy, and stores the settings that keep its share links stable across
-    restarts.
-    """
+    """Starts and stops a world's share proxy, and stores the secrets and address of its share links."""
 
     def __init__(self, folder: Path, gateway: Callable[[], str]):
         self._folder, self._file, self._gateway = folder, folder / "share.json", gateway
         self._proxy: ShareProxy | None = None
         self._active_settings: dict[str, str] = {}
         self.links: dict[str, str] = {}
-        """The URLs ``look`` and ``play``, and either the certificate's ``fingerprint`` or a reverse proxy's target,
-        ``to``.
-        """
+        """The URLs ``look`` and ``play``, and the certificate's ``fingerprint`` or a reverse proxy's target ``to``."""
 
     async def apply(self, request: ShareRequest) -> None:
         """Start, restart or stop the share proxy as requested, and store its settings.

@@ -36,10 +36,10 @@ from agentworld_node.api.limits import (
 from agentworld_node.api.requests import errors_as_json
 
 GUEST_SOURCE_ADDRESS = "127.0.0.2"
-"""The source address of forwarded requests, so that guests cannot use up the gateway's per-address limits of local
-programs.
+"""The source address of the requests that are forwarded to the gateway.
 
-Only Linux has this address by default.
+The gateway's limits are per address, so guests cannot use up the share of local programs. Only Linux has this address
+by default.
 """
 YEAR_SECONDS = 365 * 24 * 3600
 # While a guest does not read, the connection to the gateway buffers up to one read from its socket.
@@ -99,9 +99,7 @@ class ShareProxy:
         await self._session.close()
 
     async def _handle(self, request: web.Request) -> web.StreamResponse:
-        """Authenticate a guest by the secret in the link or cookie, and forward the request if that secret permits
-        it.
-        """
+        """Check the secret in a guest's link or cookie, and forward the request if that secret permits it."""
         link = _LINK.fullmatch(request.rel_url.raw_path)
         secret = link["secret"] if link else request.cookies.get(self._cookie_name, "")
         path = (link["path"] or "/") if link else request.rel_url.raw_path

@@ -88,8 +88,7 @@ class GenesisExchange:
         return merged if self._world_dir.unsigned().get(name) == merged.encode() else draft
 
     def _signed_by_founder(self, draft: Draft) -> Draft:
-        """Add the collecting party's signatures: to the membership directory at once, but to the genesis itself only
-        last.
+        """Sign the draft's membership directory immediately, but the genesis itself only as its last signer.
 
         The draft that others see is then missing at least two signatures. So a party that signs a copy of the file
         cannot complete a second genesis while the others complete one here.
@@ -150,7 +149,9 @@ class GenesisExchange:
         """Measure the clock offsets to the connected members, and return a warning for each clock that is wrong."""
         members = [member for member in directory.members if member.peer_id in self._network.connected()]
         measured = await asyncio.gather(*(measure_offset(self._network, member.peer_id) for member in members))
-        offsets = {one.member_id: offset for one, offset in zip(members, measured, strict=True) if offset is not None}
+        offsets = {
+            member.member_id: offset for member, offset in zip(members, measured, strict=True) if offset is not None
+        }
         own_name = "this machine"
         skews = find_skews(own_name, offsets)
         return [skew.describe("this machine's clock" if skew.node_id == own_name else "") for skew in skews]
@@ -201,8 +202,7 @@ async def open_genesis_exchange(
 
 
 async def fetch_pinned_genesis(world_dir: WorldDir, topology: Topology) -> Genesis:
-    """Fetch the genesis that ``spec.join.genesisHash`` pins from ``spec.join.peers``. The caller must still validate
-    it.
+    """Fetch the genesis that ``spec.join.genesisHash`` pins from ``spec.join.peers``, without validating it.
 
     Raise InvalidField if either field is not set.
     """

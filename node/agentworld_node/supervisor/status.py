@@ -80,9 +80,7 @@ class MembershipKeyState:
 
 @dataclass(frozen=True)
 class RevocationState:
-    """The status of one revoked key: the number of nodes that have applied the revocation, and the nodes that have
-    not.
-    """
+    """The status of one revoked key: how many nodes have applied the revocation, and which have not."""
 
     key_id: str
     reason: str
@@ -133,7 +131,7 @@ class WorldState:
 
     @property
     def is_up(self) -> bool:
-        """Whether startup is complete: the world has a quorum and serves clients, or the user has hibernated it.
+        """Whether startup is complete: the world serves clients and has a quorum or is paused, or is hibernated.
 
         A party of a shared world only needs its own nodes to be running, because it cannot control when the other
         parties start.
@@ -145,9 +143,7 @@ class WorldState:
 
     @property
     def blocker(self) -> str:
-        """A description of the fault that keeps the world from running however long one waits, or "" if there is
-        none.
-        """
+        """The fault that keeps the world from running until the user acts, or an empty string if there is none."""
         if self.phase == UNSIGNED_PHASE:
             return "; ".join(self.problems)
         block_loss_messages = [str(row["message"]) for row in self.conditions if row["reason"] == reasons.BLOCKS_LOST]
@@ -220,9 +216,7 @@ def describe_changes(before: WorldState, after: WorldState) -> list[str]:
 
 
 def _has_advanced(before: NodeState, after: NodeState) -> bool:
-    """Return whether a node that is loading its data has made enough progress to change its rounded progress
-    message.
-    """
+    """Return whether a node that is loading its data has advanced enough to change its rounded progress."""
     return after.is_loading and round_progress(before.message) != round_progress(after.message)
 
 

@@ -35,9 +35,7 @@ _REASONS_WITHOUT_NOTE = (
     reasons.NODES_PENDING,
     reasons.ROTATION,
 )
-"""Reasons that get no note. They change constantly during a start or a key rotation, and the node and key rows show
-them.
-"""
+"""These reasons change constantly during a start or a key rotation, and the node and key rows show them."""
 
 # These reasons of the Degraded condition become notes and not problems, because commands that wait for the world to
 # settle fail on a problem. Unreachable or slow validators may recover by themselves. A world with a wrong clock, a
@@ -115,8 +113,7 @@ def build_status(
 
 
 def with_findings(base: WorldState, observed: ObservedLocalWorld, *, faults: Sequence[Fault] = ()) -> WorldState:
-    """Run the health checks, and return a copy of ``base`` with the resulting conditions, deadlines, problems and
-    notes.
+    """Run the health checks, and return ``base`` with new conditions, deadlines, problems and notes.
 
     ``faults`` are additional reasons for the Degraded condition.
     """

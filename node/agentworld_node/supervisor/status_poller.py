@@ -43,9 +43,7 @@ class StatusPoller:
         )
 
     def record(self, responses: Mapping[str, NodeStatus | None]) -> None:
-        """Record the results of a poll by node ID. None means no response, and leaves the node's previous status in
-        place.
-        """
+        """Record the results of a poll by node ID. A node with None did not respond, and keeps its last status."""
         self.answered = frozenset(node_id for node_id, response in responses.items() if response is not None)
         self.reports = {
             node_id: response or self.reports.get(node_id) or NodeStatus(node_id=node_id)
@@ -70,9 +68,7 @@ class StatusPoller:
             await self._session.close()
 
     async def _fetch_status(self, node_id: str) -> NodeStatus | Startup | None:
-        """Return a node's status, its startup progress if it is still loading its data, or None if it does not
-        respond.
-        """
+        """Return a node's status, its progress if it is still loading its data, or None if it is unreachable."""
         try:
             status = NodeStatus.from_json(await self.client(node_id).status())
         except AgentWorldError as error:

@@ -46,9 +46,7 @@ class WorldFailed(AgentWorldError):
 
 
 class _LoadingProgress:
-    """Tracks the nodes' progress in loading or restoring their data, so that a timeout can restart while it
-    advances.
-    """
+    """Tracks the nodes' progress in loading or restoring their data, which extends the caller's timeout."""
 
     def __init__(self, on_progress: Callable[[str], None] = lambda _line: None):
         self._on_progress = on_progress

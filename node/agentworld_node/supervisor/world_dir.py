@@ -112,8 +112,7 @@ class WorldDir:
             )
 
     def clear(self) -> list[str]:
-        """Delete the world except for its manifests, and return the names of the unrelated files, which are left in
-        place.
+        """Delete the world except for its manifests, and return the names of the unrelated files that remain.
 
         The keys are deleted too. In a new world of the same name, the votes that they signed for the old one would
         count as equivocation.
@@ -181,8 +180,9 @@ class WorldDir:
             ) from error
 
     def save_genesis(self, genesis: Genesis) -> None:
-        """Store the genesis. Raise InvalidField if the world already has one, or if its nodes have blocks of a lost
-        one.
+        """Store the world's genesis, which can be done only once.
+
+        Raise InvalidField if there already is one, or if the nodes still have blocks of a lost genesis.
         """
         if self.genesis_file.exists():
             raise InvalidField("has a genesis already", field=str(self.folder))
@@ -196,9 +196,7 @@ class WorldDir:
         self._write(self.genesis_file, encode(genesis))
 
     def signed(self) -> SignedDocuments:
-        """Return the stored revocations, whether signed here or received from nodes, and any pending membership
-        directory.
-        """
+        """Return the stored revocations, signed here or received from nodes, and any pending membership directory."""
         paths = sorted((self.folder / "revocations").glob("*.cbor"))
         revocations = [self._read(path, lambda data: decode(Revocation, data)) for path in paths]
         return SignedDocuments(
@@ -356,8 +354,7 @@ class WorldDir:
         )
 
     def recover_keys(self, key: str, node_id: str, trusted: Collection[str]) -> bool:
-        """Copy a MembershipKey's missing private keys back from a node's key directory, and return whether any was
-        copied.
+        """Recover a MembershipKey's missing private keys from a node's key directory; return whether any was found.
 
         Only the keys whose IDs are in ``trusted`` are copied.
         """
@@ -371,9 +368,7 @@ class WorldDir:
         return recovered
 
     def kept(self, manifests: Sequence[Mapping[str, Any]], topology: Topology) -> KeyBackup:
-        """Return the manifests, keys and network identities that are needed, besides the blocks, to restore the
-        world.
-        """
+        """Build a key backup: the manifests, keys and network identities needed to restore the world."""
         return KeyBackup(
             manifests=manifests,
             keys={key.name: BackedUpKey(self.ring(key.name), self.signers(key.name)) for key in topology.keys},
@@ -407,8 +402,7 @@ class WorldDir:
         return folder / f"g{generation}.pem" if newest.exists() else newest
 
     def ring(self, key: str) -> KeyRing:
-        """Return the key ring of a MembershipKey: its public keys by generation, its active key and its rotation
-        progress.
+        """Return a MembershipKey's key ring: its public keys by generation, active key and rotation progress.
 
         If the metadata in ``ring.json`` is lost, the newest key becomes the active one, and the waits of a rotation
         start again.
@@ -470,9 +464,7 @@ class WorldDir:
         return self._read(self.node_folder(node_id) / "config.json", read)
 
     def save_node_configs(self, configs: Iterable[NodeConfig], remote_peers: Iterable[Mapping[str, Any]] = ()) -> None:
-        """Write each node's ``config.json``, and ``peers.json`` with the addresses of these nodes and of
-        ``remote_peers``.
-        """
+        """Write each node's ``config.json``, and list these nodes and ``remote_peers`` in ``peers.json``."""
         peers = []
         for config in configs:
             self._write_json(self.node_folder(config.node_id) / "config.json", config.to_dict())
@@ -576,9 +568,7 @@ class WorldDir:
         return identity
 
     def write_key_folder(self, node_id: str, generations: Mapping[int, Ed25519Signer], active: str) -> None:
-        """Write exactly these private keys to a node's key directory, and mark the key with the ID ``active`` for
-        signing.
-        """
+        """Write exactly these private keys to a node's key directory, and mark the key ID ``active`` for signing."""
         folder = self.node_folder(node_id) / "keys"
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         wanted = {f"g{number}.pem": signer.pem() for number, signer in generations.items()}
@@ -590,9 +580,7 @@ class WorldDir:
                 path.unlink()
 
     def signing_key_name(self, node_id: str) -> str | None:
-        """Return the name of the MembershipKey that a node's active signing key belongs to, or None if that is
-        unknown.
-        """
+        """Return the name of the MembershipKey that a node signs with, or None if its key directory does not tell."""
         try:
             active = (self.node_folder(node_id) / "keys" / "active").read_text().strip()
         except OSError:

@@ -128,9 +128,8 @@ def _fork_answer(name: str, world_dir: Path, chain: ChainState, new_manifests: l
         pairs.append(("data", shlex.quote(str(world_dir))))
         print_pairs("Another future", pairs)
         print_line(f"start it: agentworld up {world_arguments(world_dir)}{port}")
-        print_line(
-            f"change it while it runs: edit {shlex.quote(str(world_dir / EDITABLE_MANIFESTS))}, and `agentworld apply -f` it"
-        )
+        manifests_path = shlex.quote(str(world_dir / EDITABLE_MANIFESTS))
+        print_line(f"change it while it runs: edit {manifests_path}, and `agentworld apply -f` it")
 
     document = {
         "world": name,
