@@ -52,4 +52,7 @@ def create_dir_atomically(folder: Path, *, keep: str = "") -> Iterator[Path]:
 def _clear(temporary: Path, keep: str) -> None:
     """Delete everything in the temporary directory except its lock file and the entry named ``keep``."""
     for path in [path for path in temporary.iterdir() if path.name not in ("lock", keep)]:
-        shutil.rmtree(path) if path.is_dir() else path.unlink()
+        if path.is_dir():
+            shutil.rmtree(path)
+        else:
+            path.unlink()

@@ -116,7 +116,12 @@ def merge_manifests(
             )
             complaints += [Complaint(item.source, str(item), violation) for violation in violations]
         complaints += _check_times(item)
-        change = CREATED if previous is None else UNCHANGED if previous == item else CONFIGURED
+        if previous is None:
+            change = CREATED
+        elif previous == item:
+            change = UNCHANGED
+        else:
+            change = CONFIGURED
         outcomes.append(Outcome(*item.identity, change))
         merged[item.identity] = item
     complaints += _check_revoked(current, merged.values())
@@ -209,7 +214,8 @@ def _check_plan(declared: DesiredState, signing_keys: Mapping[str, str]) -> list
     for item in declared.items:
         if isinstance(item.resource, Validator) and item.resource.name not in signing_keys:
             problem = reserved_name_error(declared.world, item.resource)
-            complaints += [] if problem is None else [Complaint(item.source, str(item), problem)]
+            if problem is not None:
+                complaints.append(Complaint(item.source, str(item), problem))
     topology = declared.topology()
     complaints = complaints or [Complaint(world.source, str(world), problem) for problem in topology.problems]
     if complaints:

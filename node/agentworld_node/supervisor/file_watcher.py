@@ -37,7 +37,8 @@ class FileWatcher:
         if current != self._previous:
             self._paths = [self._file, *self._dependencies(self._file)]
             current = [_fingerprint(path) for path in self._paths]
-        is_stable, self._previous = current == self._previous, current
+        is_stable = current == self._previous
+        self._previous = current
         exists = current[0] is not None
         self._missing_polls = 0 if exists else self._missing_polls + 1
         if not exists or not is_stable or current == self._reported:

@@ -201,7 +201,8 @@ def _extract_secrets(
             complaints.append(Complaint(source, _name_of(document), error))
             continue
         contents.update({item.file_name: entries[item.key] for item in referenced if item.key in entries})
-        others += [] if referenced else [(source, document)]
+        if not referenced:
+            others.append((source, document))
     return contents, others
 
 

@@ -91,7 +91,10 @@ class NodeProcess:
             # The task ends by itself, unless it is sleeping before a restart.
             self._restart_task.cancel()
             await asyncio.gather(self._restart_task, return_exceptions=True)
-        if process is not None and (_read_pid_file(self._pid_file) or (0, ""))[0] == process.pid:
+        if process is None:
+            return
+        pid_record = _read_pid_file(self._pid_file)
+        if pid_record is not None and pid_record[0] == process.pid:
             # Delete only our own pid file. If the world directory was deleted, another world may now be using the path.
             self._pid_file.unlink(missing_ok=True)
 
@@ -115,9 +118,8 @@ class NodeProcess:
             ran_steadily = loop.time() - started > STEADY_SECONDS
             if ran_steadily:
                 backoff.reset()
-            self.is_stuck = not ran_steadily and (
-                failure == self.last_error or _PERMANENT_ERRORS.search(failure) is not None
-            )
+            is_persistent = failure == self.last_error or _PERMANENT_ERRORS.search(failure) is not None
+            self.is_stuck = is_persistent and not ran_steadily
             self.last_error = failure
             log.warning("node %s %s; it is started again in %.1f s", self.node_id, self.last_error, backoff.delay)
             await asyncio.sleep(backoff.delay)

@@ -118,9 +118,10 @@ class WorldReconciler:
         topology = self.declared.topology(self._fleet.validators)
         self._ensure_keys_and_identities(topology)
         genesis, backend = self._world_dir.genesis(), LocalBackend(self._world_dir, self._poller, topology)
-        self._fleet.configure(
-            topology, topology.nodes, self._world_dir.last_directory() or (genesis.directory if genesis else None)
-        )
+        directory = self._world_dir.last_directory()
+        if directory is None and genesis is not None:
+            directory = genesis.directory
+        self._fleet.configure(topology, topology.nodes, directory)
         if genesis is None:
             genesis = create_genesis(backend, topology, self._peer_ids(topology), now_ms=unix_ms(), modules=modules)
             if genesis is None:
@@ -225,10 +226,9 @@ class WorldReconciler:
         self._reached_height = height_to_have(known_height, statuses, world.metadata.annotations)
         # Storing every height would write to the disk on every reconcile. So the height is stored only if it has
         # dropped or doubled, or if the save interval has passed.
-        if (
-            not stored_height <= self._reached_height < 2 * stored_height
-            or monotonic_ms() - self._height_saved_at_ms > HEIGHT_SAVE_INTERVAL_MS
-        ):
+        has_dropped = self._reached_height < stored_height
+        has_doubled = self._reached_height >= 2 * stored_height
+        if has_dropped or has_doubled or monotonic_ms() - self._height_saved_at_ms > HEIGHT_SAVE_INTERVAL_MS:
             self.save_reached_height()
         return self._reached_height
 

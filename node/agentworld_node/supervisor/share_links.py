@@ -79,7 +79,10 @@ class ShareLinks:
 
     async def close(self) -> None:
         """Stop the share proxy and disconnect all guests. The stored secrets stay valid for the next start."""
-        proxy, self._proxy, self._active_settings, self.links = self._proxy, None, {}, {}
+        proxy = self._proxy
+        self._proxy = None
+        self._active_settings = {}
+        self.links = {}
         if proxy is not None:
             await proxy.close()
 
@@ -93,7 +96,10 @@ class ShareLinks:
         settings = {"at": "auto", "public": "", "port": str(DEFAULT_PORT), **new_secrets}
         try:
             stored = json.loads(self._file.read_text()) if self._file.exists() else settings
-            settings = {name: "" + stored[name] for name in settings} | (new_secrets if request.renew else {})
+            # The concatenation raises TypeError for a value that is not a string.
+            settings = {name: "" + stored[name] for name in settings}
+            if request.renew:
+                settings |= new_secrets
         except (OSError, ValueError, LookupError, TypeError) as error:
             if not request.renew:
                 remedy = "make new links while the world runs: agentworld share --renew"
@@ -139,5 +145,8 @@ class ShareLinks:
         # The link ends with the certificate's fingerprint, so that client programs can pin the certificate.
         suffix = f".{urlsafe_b64encode(digest).decode().rstrip('=')}" if digest else ""
         self.links = {name: f"{base_url}/invite/{secret}{suffix}" for name, secret in link_secrets.items()}
-        self.links |= {"fingerprint": digest.hex(":").upper()} if digest else {"to": f"http://{address}"}
+        if digest:
+            self.links["fingerprint"] = digest.hex(":").upper()
+        else:
+            self.links["to"] = f"http://{address}"
         return None

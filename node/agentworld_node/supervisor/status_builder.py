@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Iterator, Sequence
+from pathlib import Path
 
 from agentworld_client.startup import Startup
 from agentworld_client.status import SYNCING, NodeStatus, StorageSummary, progress_of
@@ -22,6 +23,7 @@ from agentworld_core.membership.rotation import Done, Rotation, Wait, is_idle
 from agentworld_core.planning.topology import NodePlan
 from agentworld_node.supervisor.fleet import Fleet
 from agentworld_node.supervisor.ports import LOOPBACK
+from agentworld_node.supervisor.processes import NodeProcess
 from agentworld_node.supervisor.reconciler import Fault, ObservedLocalWorld, ReconcileResult, has_left
 from agentworld_node.supervisor.status import MembershipKeyState, MemberState, NodeState, RevocationState, WorldState
 from agentworld_node.supervisor.status_poller import StatusPoller
@@ -66,26 +68,18 @@ def build_status(
     newest = max(observed.statuses.values(), key=lambda status: status.head.height, default=NodeStatus())
     revocations = tuple(_revocation_states(observed))
     storage = observed.storage
-    outdated = [
-        (node.name, observed.restart_blocker(node))
-        for node in observed.topology.nodes
-        if fleet.is_outdated(node.node_id)
-    ]
-    restart_notes = [
-        f"{reasons.ROLLOUT_PENDING}: {name} starts anew later: {blocker}" for name, blocker in outdated if blocker
-    ]
-    plan, progress = (
-        observed.membership.plan,
-        None if spec.hibernated else progress_of(observed.statuses.values(), directory),
-    )
-    has_quorum = any(row["type"] == reasons.QUORUM_AVAILABLE and row["status"] == TRUE for row in state.conditions)
-    phase = "Starting" if directory is None else "Running" if has_quorum else "NoQuorum"
-    if spec.paused or spec.hibernated:
-        phase = "Hibernated" if spec.hibernated else "Paused"
+    restart_notes = tuple(_restart_notes(observed, fleet))
+    progress = None if spec.hibernated else progress_of(observed.statuses.values(), directory)
+    plan = observed.membership.plan
+    if plan:
+        keys = tuple(_key_state(name, rotation, observed) for name, rotation in plan.rotations.items())
+    else:
+        # While no node is in sync there is no plan. No key changes then either, so the previous rows still apply.
+        keys = base.keys
     return dataclasses.replace(
         state,
         gateway=fleet.gateway_url,
-        phase=phase,
+        phase=_world_phase(observed, state),
         height=newest.head.height,
         block_hash=newest.head.block_hash,
         state_root=newest.head.state_root,
@@ -99,10 +93,7 @@ def build_status(
         party=observed.topology.party,
         others=tuple(_remote_members(observed)),
         nodes=nodes,
-        # While no node is in sync there is no plan. No key changes then either, so the previous rows still apply.
-        keys=tuple(_key_state(name, rotation, observed) for name, rotation in plan.rotations.items())
-        if plan
-        else base.keys,
+        keys=keys,
         revocations=revocations,
         notes=(*state.notes, *_wait_notes(observed), *restart_notes, *_backup_notes(storage)),
         settled=_is_settled(result, nodes, revocations) and not state.problems and not restart_notes,
@@ -136,6 +127,19 @@ def with_findings(base: WorldState, observed: ObservedLocalWorld, *, faults: Seq
     )
 
 
+def _world_phase(observed: ObservedLocalWorld, state: WorldState) -> str:
+    """Return the phase of the world. ``state`` must already have the conditions of this reconcile."""
+    spec = observed.topology.world.spec
+    if spec.hibernated:
+        return "Hibernated"
+    if spec.paused:
+        return "Paused"
+    if observed.directory is None:
+        return "Starting"
+    has_quorum = any(row["type"] == reasons.QUORUM_AVAILABLE and row["status"] == TRUE for row in state.conditions)
+    return "Running" if has_quorum else "NoQuorum"
+
+
 def _node_state(node: NodePlan, observed: ObservedLocalWorld, fleet: Fleet, poller: StatusPoller) -> NodeState:
     status = poller.reports.get(node.node_id) or NodeStatus(node_id=node.node_id)
     process = fleet.process(node.node_id)
@@ -163,10 +167,12 @@ def _node_state(node: NodePlan, observed: ObservedLocalWorld, fleet: Fleet, poll
 
 def _remote_members(observed: ObservedLocalWorld) -> Iterator[MemberState]:
     """Yield the status of each member that another party runs, as the local nodes see it."""
+    if observed.directory is None:
+        return
     phases = dict.fromkeys(observed.available, "Waiting") | dict.fromkeys(observed.present, "Voting")
-    for member in observed.directory.members if observed.directory else ():
+    for member in observed.directory.members:
         views = [
-            one for status in observed.statuses.values() for one in status.members if one.node_id == member.member_id
+            view for status in observed.statuses.values() for view in status.members if view.node_id == member.member_id
         ]
         absent_phase = "Lagging" if any(view.connected for view in views) else "Away"
         if member.member_id in observed.membership.elsewhere:
@@ -194,13 +200,20 @@ def _node_phase(
             return "Failed", f"{startup.description}; see {fleet.log_file(node.node_id)}"
         return "Starting", startup.description
     if node.name not in observed.statuses:
-        cause = process.last_error or ("" if process.started_recently else "does not answer")
-        return ("Failed", f"{cause}; see {fleet.log_file(node.node_id)}") if cause else ("Starting", "")
+        return _unresponsive_phase(process, fleet.log_file(node.node_id))
     if node.leaving:
         return "Draining", ""
     if node.votes:
         return _validator_phase(node, observed, status)
     return ("Serving", "") if status.in_sync else ("Syncing", status.sync_reason)
+
+
+def _unresponsive_phase(process: NodeProcess, log_file: Path) -> tuple[str, str]:
+    """Return the phase and message of a node that should be running but has not responded to the latest poll."""
+    if process.started_recently and not process.last_error:
+        return "Starting", ""
+    cause = process.last_error or "does not answer"
+    return "Failed", f"{cause}; see {log_file}"
 
 
 def _validator_phase(node: NodePlan, observed: ObservedLocalWorld, status: NodeStatus) -> tuple[str, str]:
@@ -245,12 +258,21 @@ def _wait_notes(observed: ObservedLocalWorld) -> Iterator[str]:
 
     The notes contain no counts, which would make them change on every reconcile.
     """
-    for name, rotation in observed.membership.plan.rotations.items() if observed.membership.plan else ():
+    plan = observed.membership.plan
+    rotations = plan.rotations if plan else {}
+    for name, rotation in rotations.items():
         if isinstance(rotation.step, Wait) and rotation.step.reason not in ("NotAMember", "AnotherChangePending"):
             yield f"rotation of {name}: {_wait_text(rotation.step)}"
     for name, status in observed.statuses.items():
         if status.storage_missing:
             yield f"{name} fetches blocks or blobs that its disk lacks"
+
+
+def _restart_notes(observed: ObservedLocalWorld, fleet: Fleet) -> Iterator[str]:
+    """Yield a note for each node with a changed configuration whose restart is waiting for other parties."""
+    for node in observed.topology.nodes:
+        if fleet.is_outdated(node.node_id) and (blocker := observed.restart_blocker(node)):
+            yield f"{reasons.ROLLOUT_PENDING}: {node.name} starts anew later: {blocker}"
 
 
 def _backup_notes(storage: StorageSummary) -> Iterator[str]:

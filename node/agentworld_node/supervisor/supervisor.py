@@ -338,7 +338,8 @@ class Supervisor:
             unknown = plan_revocations(
                 keys, self._directory, self._world_dir.signed().revocations, own_key_ids=created_key_ids
             ).unknown
-            notices += [f"{reasons.UNKNOWN_KEY}: {describe_unknown_keys(unknown)}"] if unknown else []
+            if unknown:
+                notices.append(f"{reasons.UNKNOWN_KEY}: {describe_unknown_keys(unknown)}")
         return tuple(notices)
 
     def _warn_of_addresses(self, topology: Topology) -> list[str]:
@@ -391,9 +392,8 @@ class Supervisor:
 
         If only single files are missing, recreate the lock file and the stored manifests.
         """
-        if not self._lock.is_held() or not self._world_dir.has_required_files(
-            config.node_id for config in fleet.configs
-        ):
+        node_ids = [config.node_id for config in fleet.configs]
+        if not self._lock.is_held() or not self._world_dir.has_required_files(node_ids):
             # A recursive deletion may still be in progress. Wait for it, so that we do not recreate files in a
             # directory that is being deleted.
             await asyncio.sleep(RECONCILE_INTERVAL_SECONDS)
@@ -442,10 +442,13 @@ class Supervisor:
         now = time.monotonic()
         if now >= self._next_copy_check_at:
             self._next_copy_check_at = now + COPY_CHECK_INTERVAL_SECONDS
-            # Copies are recognized by an identical file. The other parties of a shared world have the same genesis too,
-            # so a party compares a network identity instead.
-            topology, marker = self._declared.topology(), self._world_dir.genesis_file.name
-            marker = f"keys/identities/{topology.members[0].node_id}.copy" if topology.party else marker
+            # Copies are recognized by an identical file.
+            topology = self._declared.topology()
+            if topology.party:
+                # The other parties of a shared world have the same genesis, but different network identities.
+                marker = f"keys/identities/{topology.members[0].node_id}.copy"
+            else:
+                marker = self._world_dir.genesis_file.name
             copies = await asyncio.to_thread(running_copies, self._world_dir.folder, marker)
             self._copy_warnings = [
                 f"a copy of this world runs in {folder} (process {pid}): both sign with the same keys and go different "

@@ -69,7 +69,9 @@ class TimeController:
             if name in request and (request[name] not in allowed or type(request[name]) is not type(allowed[0])):
                 raise InvalidField(f"must be one of {', '.join(map(str, allowed))}", field=name, value=request[name])
         async with self._lock, GatewayClient(gateway) as client:
-            paused = request["do"] != "run" if "do" in request else self._state.paused
+            paused = self._state.paused
+            if "do" in request:
+                paused = request["do"] in ("pause", "step")
             self._update(paused=paused, speed=request.get("speed", self._state.speed))
             if request.get("do") == "step":
                 await self._step(client)

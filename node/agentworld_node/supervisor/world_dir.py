@@ -330,7 +330,9 @@ class WorldDir:
 
         From then on, the membership reconcile decides which keys to create, based on the keys that the nodes trust.
         """
-        for key in () if self.genesis() is not None else keys_in_use(topology):
+        if self.genesis() is not None:
+            return
+        for key in keys_in_use(topology):
             number = key.spec.generation
             if key.spec.public_key:
                 if not self.ring(key.name).generations:
@@ -506,7 +508,8 @@ class WorldDir:
         keys.
         """
         settings = self._settings()
-        return max(settings.reached, settings.renewal.height + 1 if settings.renewal.directory else 0)
+        rekey_height = settings.renewal.height + 1 if settings.renewal.directory else 0
+        return max(settings.reached, rekey_height)
 
     def save_reached(self, height: int) -> None:
         """Store a block height that the world is known to have reached."""
@@ -656,11 +659,14 @@ def _damaged_file_error(path: Path, error: Exception, remedy: str) -> InvalidFie
 
 def last_port(folder: Path, world: str) -> int | None:
     """Return the port at which clients reach the world in ``folder``, or did in its last run; None if it never ran."""
+    candidates = [(folder / _GATEWAY_FILE, "port")]
+    # Earlier releases did not write gateway.json. They gave this port to the first gateway, or else to the first node.
     configs = sorted(
         (folder / "nodes").glob("*/config.json"), key=lambda path: path.parent.name != f"{world}-gateway-0"
     )
-    # Earlier releases did not write gateway.json. They gave this port to the first gateway, or else to the first node.
-    for path, field in ((folder / _GATEWAY_FILE, "port"), *((path, "http_port") for path in configs[:1])):
+    if configs:
+        candidates.append((configs[0], "http_port"))
+    for path, field in candidates:
         with contextlib.suppress(OSError, ValueError, LookupError, TypeError):
             return int(json.loads(path.read_text())[field])
     return None
