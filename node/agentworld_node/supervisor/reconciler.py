@@ -131,7 +131,7 @@ class WorldReconciler:
                 self._world_dir.save_unsigned({draft.file_name: draft.encode()}, before=backend.unsigned())
                 return draft
             self._world_dir.save_genesis(genesis)
-        rekey_draft = self._world_dir.renewal()
+        rekey_draft = self._world_dir.rekey_draft()
         if rekey_draft is not None:
             rekey_draft = merge_stored_signatures(backend, topology, rekey_draft)
             if rekey_draft.lacks():
@@ -270,7 +270,9 @@ class WorldReconciler:
         The backup is rewritten only if it has changed. If encryption is unavailable, log a warning once and continue.
         """
         previous, world_dir = self._world_dir.sealed_keys(), self._world_dir
-        backup = world_dir.kept([strip_to_manifest(manifest) for manifest in self.declared.manifests()], topology)
+        backup = world_dir.build_key_backup(
+            [strip_to_manifest(manifest) for manifest in self.declared.manifests()], topology
+        )
         try:
             sealed = seal(
                 backup,

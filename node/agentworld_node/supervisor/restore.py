@@ -184,7 +184,7 @@ async def restore_world(
         if missing_voters(restore_plan.restore_point.directory, held_key_ids):
             latest_directory = await last_directory(source, restore_plan.restore_point)
             backup, rekey_draft = rekey_validators(
-                world_dir.kept((), topology), topology, latest_directory, now_ms=unix_ms()
+                world_dir.build_key_backup((), topology), topology, latest_directory, now_ms=unix_ms()
             )
             world_dir.import_key_backup(backup)
             world_dir.save_rekey_draft(rekey_draft)
@@ -207,7 +207,7 @@ def _read_key_dir(keys: Path, topology: Topology) -> KeyBackup:
     """Read the user's own copy of a key directory as a key backup, without modifying that directory."""
     with typed_errors("reading the keys", keys), tempfile.TemporaryDirectory() as folder:
         shutil.copytree(keys, Path(folder) / "keys")
-        return WorldDir(Path(folder)).kept((), topology)
+        return WorldDir(Path(folder)).build_key_backup((), topology)
 
 
 async def build_restore_manifests(

@@ -236,7 +236,7 @@ class WorldDir:
         if stored is None or stored.epoch < directory.epoch:
             self._write(self.folder / "directory.cbor", encode(directory))
 
-    def renewal(self) -> Draft | None:
+    def rekey_draft(self) -> Draft | None:
         """Return the draft that gives a restored world new validator keys, or None if no such draft needs signatures.
 
         The world cannot start until this membership directory is fully signed.
@@ -369,7 +369,7 @@ class WorldDir:
                     recovered = True
         return recovered
 
-    def kept(self, manifests: Sequence[Mapping[str, Any]], topology: Topology) -> KeyBackup:
+    def build_key_backup(self, manifests: Sequence[Mapping[str, Any]], topology: Topology) -> KeyBackup:
         """Build a key backup: the manifests, keys and network identities needed to restore the world."""
         return KeyBackup(
             manifests=manifests,
