@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, overload
 
 from agentworld_client import keys
+from agentworld_client._moved import keep_old_names
 from agentworld_client.agent_keys import kept
 from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreachable, OutcomeUnknown
 from agentworld_client.events import Event, EventFilter
@@ -273,3 +274,6 @@ async def commit(client: GatewayClient, action: ActionEnvelope) -> dict[str, Any
         if now() > deadline:
             raise OutcomeUnknown("is not committed yet" if refused is None else refused["message"], action=action)
         await asyncio.sleep(MIN_BACKOFF_SECONDS)
+
+
+keep_old_names(__name__)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from agentworld_client._moved import keep_old_names
 from agentworld_client.keys import generate, load, save
 from agentworld_client.util.files import user_data_dir
 from agentworld_core.errors import InvalidField
@@ -37,3 +38,6 @@ def _find_inherited_key(agent: str, genesis: Genesis) -> Ed25519Signer | None:
         return None
     signers = map(load, sorted((user_data_dir() / ".agents").glob(f"*/{agent}.pem")))
     return next((signer for signer in signers if signer.public_key == record.public_key), None)
+
+
+keep_old_names(__name__)

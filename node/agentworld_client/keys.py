@@ -7,6 +7,7 @@ import shlex
 from collections.abc import Callable
 from pathlib import Path
 
+from agentworld_client._moved import keep_old_names
 from agentworld_client.util.files import write_atomically
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_core.signing import Ed25519Signer
@@ -47,3 +48,6 @@ def save(signer: Ed25519Signer, path: Path | str, *, overwrite: bool = False) ->
         raise InvalidField("exists already", field=str(path), remedy="choose another name") from error
     except OSError as error:
         raise InvalidField(f"cannot be written: {error.strerror}", field=str(path)) from error
+
+
+keep_old_names(__name__)

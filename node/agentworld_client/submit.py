@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
+from agentworld_client._moved import keep_old_names
 from agentworld_client.errors import GatewayError, GatewayUnreachable
 from agentworld_client.exactly_once import Turns, allow_signing_again, error_results
 from agentworld_client.gateway import GatewayClient
@@ -124,3 +125,6 @@ def _chunks(actions: Sequence[ActionEnvelope]) -> Iterator[list[ActionEnvelope]]
         size += length
     if chunk:
         yield chunk
+
+
+keep_old_names(__name__)

@@ -20,8 +20,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey,
 
 from agentworld_core import native
 from agentworld_core.codec import encode_with
-from agentworld_core.errors import InvalidField as InvalidField  # noqa: PLC0414 - programs catch it from here
-from agentworld_core.errors import InvalidSignature
+from agentworld_core.errors import InvalidField, InvalidSignature
 from agentworld_core.hashing import content_id, digest
 from agentworld_core.messages import KeySignature
 from agentworld_core.text_input import decode_text
@@ -30,6 +29,7 @@ __all__ = [
     "COFACTORED",
     "Accepts",
     "Ed25519Signer",
+    "InvalidField",
     "Signer",
     "add_signature",
     "key_id_of",

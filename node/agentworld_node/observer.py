@@ -49,6 +49,8 @@ from agentworld_node.sync.blobs import Content
 from agentworld_node.sync.peer_requests import PeerAsker
 from agentworld_sandbox import WasmSandbox
 
+__all__ = ["Observer", "Origin", "SyncReport", "observe"]
+
 log = logging.getLogger(__name__)
 
 GENESIS_TIMEOUT_SECONDS = 20.0

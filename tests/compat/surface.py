@@ -130,7 +130,7 @@ def _named(given: ast.arguments) -> list[tuple[str | None, str | None]]:
 
 def public_modules() -> Iterator[ModuleType]:
     """Yield the modules that declare a public API with ``__all__``."""
-    paths = [*PACKAGES, *(f"agentworld_core.{name}" for name in CORE)]
+    paths = [*PACKAGES, "agentworld_node.observer", *(f"agentworld_core.{name}" for name in CORE)]
     for package in PACKAGES:
         paths += [
             module.name for module in pkgutil.walk_packages(importlib.import_module(package).__path__, f"{package}.")
@@ -153,7 +153,7 @@ def _describe(module_path: str, name: str) -> Forms:
 def _members(name: str, value: type) -> Forms:
     """Yields what a class and its instances have, but for what Python's own classes give them."""
     if issubclass(value, BaseException):
-        yield f"{name}.__mro__", " ".join(each.__name__ for each in value.__mro__[:-2])
+        yield f"{name}.__mro__", " ".join([name.rpartition(".")[2], *(base.__name__ for base in value.__mro__[1:-2])])
     ours = [each for each in value.__mro__ if each.__module__.startswith("agentworld")]
     found = {member: inspect.getattr_static(each, member) for each in reversed(ours) for member in vars(each)}
     if dataclasses.is_dataclass(value):

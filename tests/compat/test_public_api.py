@@ -37,7 +37,7 @@ def test_each_alias_is_for_a_released_path_or_name() -> None:
 
 def test_a_name_that_never_existed_is_still_an_import_error() -> None:
     with pytest.raises(ImportError, match="cannot import name 'GatewayKlient'"):
-        from agentworld_client.gateway import GatewayKlient  # noqa: F401
+        exec("from agentworld_client.gateway import GatewayKlient")
     with pytest.raises(ModuleNotFoundError):
         importlib.import_module("agentworld_client.judges")
 
@@ -55,7 +55,7 @@ def test_a_star_import_provides_every_name_that_a_released_module_defined() -> N
 
 @pytest.mark.slow
 def test_old_names_work_as_the_first_import_of_a_program() -> None:
-    program = "from agentworld_client.judge import Situation, judge; import agentworld_client.verifier as v; v.verify"
+    program = "from agentworld_client.judge import Situation, judge; import agentworld_client.verifier as v; v.Verifier"
     subprocess.run([sys.executable, "-W", "error", "-c", program], check=True, timeout=120)
 
 

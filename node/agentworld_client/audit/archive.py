@@ -38,11 +38,13 @@ from agentworld_core.ledger.journal import SEGMENT_LIMIT, event_root_of, read_ev
 from agentworld_core.ledger.snapshot import CHUNK_LIMIT, MANIFEST_LIMIT, load_manifest
 from agentworld_core.messages import GENESIS_LIMIT, BlockBundle, Directory, Genesis
 
+__all__ = ["BATCH_BYTES", "BLOCK_LIMIT", "DOCUMENT_LIMIT", "RECEIPTS_LIMIT", "ArchiveSource"]
+
 DOCUMENT_LIMIT = 4 * 1024 * 1024
 BLOCK_LIMIT = 16 * 1024 * 1024
 RECEIPTS_LIMIT = 64 * 1024 * 1024
 # One call of `blocks` returns no further blocks once their journals and receipts exceed this size.
-MAX_PAGE_BLOB_BYTES = 16 * 1024 * 1024
+BATCH_BYTES = 16 * 1024 * 1024
 
 
 class ArchiveSource:
@@ -219,7 +221,7 @@ class ArchiveSource:
             bundles.append(bundle)
             recent_blobs.update(blobs)
             size += sum(map(len, blobs.values()))
-            if size > MAX_PAGE_BLOB_BYTES:
+            if size > BATCH_BYTES:
                 break
         self._recent_blobs = recent_blobs
         return tuple(bundles)

@@ -29,6 +29,8 @@ from agentworld_core.membership.directory import check_next_directory
 from agentworld_core.messages import BlockBundle, Directory, EventSegment, Genesis, ReceiptList, SnapshotManifest
 from agentworld_core.world.tree import MAX_KEY_BYTES, StateProof, Tree, verify_proof
 
+__all__ = ["RECEIPTS_LIMIT", "Inspector", "check_trusted"]
+
 RECEIPTS_LIMIT = 64 * 1024 * 1024
 
 

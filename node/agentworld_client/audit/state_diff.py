@@ -17,6 +17,8 @@ from agentworld_core.world.events import apply_event
 from agentworld_core.world.state import StateDraft
 from agentworld_core.world.tree import Tree
 
+__all__ = ["Cause", "Changes", "KeyChange", "changes_between"]
+
 
 @dataclass(frozen=True, kw_only=True)
 class Cause:
