@@ -1,7 +1,8 @@
-"""libp2p as a guest of the network: TCP, noise, yamux, gossipsub 1.1, Kademlia, and framed streams for requests.
+"""The optional libp2p transport: TCP, Noise, yamux, gossipsub 1.1, Kademlia, and framed streams for requests.
 
-It is for nodes that speak nothing else, and for programs on other implementations of libp2p. Its host lives with a trio
-loop in a thread of its own. Nothing that a peer sends ends the process: a host that breaks down is started again.
+It serves nodes that do not support TLS streams, and programs that use other libp2p implementations. The libp2p host
+runs on a trio event loop in a separate thread. No input from a peer can terminate the process: if the host crashes, it
+is restarted.
 """
 
 from agentworld_node.network.libp2p.lazy_import import lean_imports

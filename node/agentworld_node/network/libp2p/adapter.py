@@ -1,4 +1,9 @@
-"""What the network sees of libp2p, on the node's loop, and the life of its host in trio."""
+"""Run a libp2p host in a trio thread, and connect it to the node's network.
+
+``Libp2pAdapter`` lives on the node's asyncio loop. It owns the thread, and restarts the host if it crashes. ``Session``
+is one run of the host, and lives in the trio thread. libp2p only transports bytes: admission of peers, request handling
+and the decision to relay a message all stay on the asyncio loop, shared with the TLS transport.
+"""
 
 from __future__ import annotations
 
@@ -41,13 +46,16 @@ _HOST_STOP_SECONDS = 5.0
 _RECONCILE_SECONDS = 2.0
 _DIAL_SECONDS = 8.0
 _DISCOVERY_SECONDS = 30.0
-_CALM_SECONDS = 60.0  # between pings while the peer has a TLS stream, and no request waits here
+_CALM_SECONDS = 60.0  # the idle time before a ping if the peer also has a TLS stream and no libp2p request is pending
 
 T = TypeVar("T")
 
 
 class Guest:
-    """libp2p on a network's port. Its methods are called on the node's loop, which alone decides about peers."""
+    """The asyncio side of the libp2p transport, which shares the TCP port of the TLS network.
+
+    Its public methods must be called on the node's event loop, which makes all decisions about admitting peers.
+    """
 
     def __init__(self, network: Host, kept: Mapping[str, ValueValidator]):
         self.network = network
@@ -55,11 +63,11 @@ class Guest:
         self.loops = Loops(network.counts)
         self.topics = network.inbox.topics()
         self.streams: dict[str, Stream] = {}
-        """Of each connected peer, the one on which this node asks."""
+        """The stream for outgoing requests to each connected peer, by peer id."""
         self.dialer = network.create_dialer(self._dial, self.streams)
         self._connections: dict[str, IMuxedConn] = {}
         self._hosts: dict[str, str] = {}
-        self._waiting = self._waiting_bytes = 0  # messages on their way to gossipsub
+        self._waiting = self._waiting_bytes = 0  # messages that the trio thread has not picked up yet
         self._session: Session | None = None
         self._thread = threading.Thread(target=self._run_thread, name="libp2p", daemon=True)
         self._ready: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -67,7 +75,7 @@ class Guest:
         self._stopping = threading.Event()
 
     async def start(self) -> None:
-        """Returns when peers can connect; raises NotAvailable."""
+        """Start the trio thread, and return once peers can connect. Raise NotAvailable if the host does not start."""
         self._thread.start()
         try:
             async with asyncio.timeout(_START_SECONDS):
@@ -76,7 +84,10 @@ class Guest:
             raise NotAvailable(f"libp2p did not start: {error!r}") from error
 
     async def stop(self) -> None:
-        """Ends within seconds, leaving no thread or socket."""
+        """Stop the host within seconds, releasing its thread and sockets.
+
+        If the thread does not exit in time, log an error and abandon it.
+        """
         self._stopping.set()
         self._post(Session.stop)
         await self.dialer.stop()
@@ -91,17 +102,21 @@ class Guest:
             self._thread.join()
 
     def accept(self, connection: socket.socket) -> None:
-        """Takes a connection to the port that does not begin as TLS."""
+        """Hand an accepted non-TLS connection to libp2p, or close it if the host is not running."""
         if not self._post(lambda session: session.accept(connection)):
             connection.close()
 
     def subscribe(self, topics: frozenset[str]) -> None:
-        """Takes over the topics that have a subscriber."""
+        """Set the topics that have a local subscriber, and subscribe to the new ones in gossipsub."""
         self.topics = topics
         self._post(Session.sync_topics)
 
     def pass_on(self, message: bytes, *, giver: str) -> bool:
-        """Gossips an envelope to the peers that have no TLS stream; False when too many wait for that."""
+        """Forward a gossip envelope through gossipsub to the peers that have no TLS stream.
+
+        ``sender`` is the peer that delivered it, or this node. Return False if the message was dropped because the
+        queue to the trio thread is full or the host is not running.
+        """
         reached, limits = frozenset(self.network.streams), self.network.limits
         if reached.issuperset(self.streams):
             return True
@@ -122,16 +137,16 @@ class Guest:
         return True
 
     def check(self) -> None:
-        """Asks for signs of life, seldom where a TLS stream gives them."""
+        """Ping idle peers and disconnect unresponsive ones. A peer that also has a TLS stream is pinged less often."""
         for peer_id, stream in [*self.streams.items()]:
             is_calm = peer_id in self.network.streams and not stream.pending_requests
             stream.check(ping_after_seconds=_CALM_SECONDS if is_calm else PING_AFTER_SECONDS)
 
     def hosts(self) -> list[str]:
-        """Returns the IP addresses of the peers, empty where one is not known."""
+        """Return the IP address of each connected peer, with an empty string for an unknown address."""
         return [*self._hosts.values()]
 
-    # The DHT.
+    # DHT operations
 
     async def provide(self, key: str) -> int:
         return await self._run(lambda session: session.kademlia.provide(key), 0, _DISCOVERY_SECONDS)
@@ -151,10 +166,10 @@ class Guest:
             raise PeerUnavailable("it does not answer, or not as libp2p")
         return answered
 
-    # What the session tells.
+    # Callbacks from the session
 
     def opened(self, muxed_conn: IMuxedConn, host: str, is_ours: bool) -> None:
-        """A connection has come; its request stream follows."""
+        """Register a new connection, or abort it if the peer is rejected. Its request stream is attached later."""
         peer_id = str(muxed_conn.peer_id)
         if self._stopping.is_set() or self.network.rejects_peer(peer_id, is_outbound=is_ours):
             self._post(lambda session: session.abort(muxed_conn))
@@ -162,7 +177,10 @@ class Guest:
             self._connections[peer_id], self._hosts[peer_id] = muxed_conn, host
 
     def begin(self, pipe: Pipe, muxed_conn: IMuxedConn) -> None:
-        """Takes a request stream, unless its connection was refused."""
+        """Connect a request stream to its pipe, and close it if its connection was rejected or has been replaced.
+
+        The peer counts as connected once its stream for outgoing requests is attached.
+        """
         stream = pipe.stream
         stream.connection_made(pipe)
         if self._connections.get(stream.peer_id) is not muxed_conn:
@@ -172,7 +190,7 @@ class Guest:
             self.network.changed(stream.peer_id, self.dialer)
 
     def closed(self, peer_id: str) -> None:
-        """Forgets the connection with a peer, and ends it if it is still there."""
+        """Unregister the libp2p connection with a peer, and abort it if it is still open."""
         self._hosts.pop(peer_id, None)
         if (muxed_conn := self._connections.pop(peer_id, None)) is not None:
             self._post(lambda session: session.abort(muxed_conn))
@@ -181,7 +199,9 @@ class Guest:
             self.network.changed(peer_id, self.dialer)
 
     def take(self, message: bytes, giver: str) -> None:
-        """Takes an envelope that gossipsub has brought."""
+        """Pass an envelope from gossipsub to the network for verification, unless its sender is not an admitted
+        peer.
+        """
         if giver in self._connections:
             self.network.receive_signed(message, sender=giver, trust_sender=False)
 
@@ -189,14 +209,18 @@ class Guest:
         for peer_id in [*self._connections]:
             self.closed(peer_id)
 
-    # The thread.
+    # The trio thread
 
     def _post(self, function: Callable[[Session], object]) -> bool:
+        """Schedule ``function(session)`` in the trio thread. Return False if no session is running."""
         session = self._session
         return session is not None and self.loops.to_trio(function, session)
 
     async def _run(self, work: Callable[[Session], Awaitable[T]], otherwise: T, seconds: float) -> T:
-        """Returns what the session makes of some work in time, or else ``otherwise``."""
+        """Run ``operation(session)`` in the trio thread and return its result.
+
+        Return ``default`` if it fails, if it takes longer than ``seconds``, or if no session is running.
+        """
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
 
         async def run(session: Session) -> None:
@@ -204,17 +228,19 @@ class Guest:
             try:
                 with trio.move_on_after(seconds):
                     outcome = await work(session)
-            except Exception as error:  # Whatever it is, it must not end the session.
+            except Exception as error:  # A failed operation must not crash the session.
                 logger.debug("libp2p failed: %r", error, exc_info=True)
             finally:
                 self.loops.to_node(_settle, future, outcome)
 
         if not self._post(lambda session: session.start_soon(run, session)):
             return otherwise
-        await asyncio.wait([future], timeout=seconds + _HOST_STOP_SECONDS)  # the session may end before it begins
+        # Use a timeout here too, because the session may stop before it starts the operation.
+        await asyncio.wait([future], timeout=seconds + _HOST_STOP_SECONDS)
         return future.result() if future.done() else otherwise
 
     def _run_thread(self) -> None:
+        """Run sessions until the adapter stops, restarting after a crash. A failure to start is passed to ``start``."""
         try:
             while not self._stopping.is_set():
                 try:
@@ -246,6 +272,7 @@ class Guest:
 
 
 def _settle(future: asyncio.Future[Any], outcome: object) -> None:
+    """Complete a future with a result or an exception, unless it is already done."""
     if future.done():
         return
     if isinstance(outcome, Exception):
@@ -255,7 +282,10 @@ def _settle(future: asyncio.Future[Any], outcome: object) -> None:
 
 
 class Session:
-    """One life of the libp2p host, in trio. Of the network it reads only what never changes in place."""
+    """One run of the libp2p host in the trio thread, from its start until it stops or crashes.
+
+    For thread safety, it reads only attributes of the network that are never mutated in place.
+    """
 
     def __init__(self, guest: Guest):
         network, loops = guest.network, guest.loops
@@ -283,7 +313,7 @@ class Session:
         )
 
     async def run(self, started: Callable[[], None]) -> None:
-        """Serves until ``stop``; calls ``started`` once peers can connect."""
+        """Run the host until ``stop`` is called. Call ``on_started`` once peers can connect."""
         try:
             await self._serve(started)
         finally:
@@ -291,7 +321,7 @@ class Session:
 
     async def _serve(self, started: Callable[[], None]) -> None:
         async with AsyncExitStack() as stack:
-            # Whatever hangs while the host is taken down is cancelled.
+            # This scope gets a deadline at shutdown, which cancels any service that hangs while it stops.
             last = stack.enter_context(trio.CancelScope())
             services = [
                 await stack.enter_async_context(background_trio_service(service))
@@ -324,37 +354,37 @@ class Session:
         )
 
     def stop(self) -> None:
-        """Lets ``run`` end."""
+        """Ask ``run`` to shut the host down and return."""
         self._stop.set()
 
     def start_soon(self, work: Callable[..., Awaitable[object]], *arguments: Any) -> None:
-        """Begins some work, unless the session ends."""
+        """Start a trio task, unless the session is stopping."""
         if not self._stop.is_set():
             self._nursery.start_soon(work, *arguments)
 
     def accept(self, connection: socket.socket) -> None:
-        """Serves a connection that the network has accepted."""
+        """Serve an inbound connection that the TLS network has accepted, or close it if the session is stopping."""
         if self._stop.is_set():
             connection.close()
         else:
             self._nursery.start_soon(self._swarm.accept, connection)
 
     async def dial(self, ip: str, port: int, peer_id: str) -> str:
-        """Connects with a peer, or with anybody; returns who has answered."""
+        """Connect to an address and return the authenticated peer id. An empty ``peer_id`` accepts any peer."""
         listed = ID.from_base58(peer_id) if peer_id else ANYBODY
-        self._swarm.unblock_peer(listed)  # the swarm refuses for a minute to dial a peer that it could not reach once
+        self._swarm.unblock_peer(listed)  # after one failed dial, the swarm blocks the peer for a minute
         return str((await self._swarm.dial_addr(tcp(ip, port), listed)).muxed_conn.peer_id)
 
     def abort(self, muxed_conn: IMuxedConn) -> None:
-        """Ends a connection."""
+        """Close a connection without waiting for the peer."""
         self._swarm.abort_muxed(muxed_conn)
 
     def sync_topics(self) -> None:
-        """Takes over the subscribed topics."""
+        """Wake the task that subscribes to the adapter's new topics."""
         self._topics_changed.set()
 
     def send_on(self, giver: str, message: bytes, reached: Collection[str]) -> None:
-        """Gossips a message to those who are not reached."""
+        """Send an encoded envelope through gossipsub, skipping the peer ids in ``reached``."""
         self._router.send_on(ID.from_base58(giver), rpc_pb2.Message.FromString(message), reached=reached)
 
     async def _follow_topics(self) -> None:
@@ -384,7 +414,11 @@ class Session:
             guest.loops.to_node(guest.closed, str(peer_id))
 
     async def _reconcile(self) -> None:
-        """Finds connections that went without a notification, which libp2p loses when the task that closes is cut."""
+        """Periodically clean up closed connections, stale gossip streams and oversized DHT tables.
+
+        libp2p loses the notification of a closed connection if the task that closes it is canceled, so we also compare
+        our connections with the swarm's.
+        """
         while True:
             await trio.sleep(_RECONCILE_SECONDS)
             live = self._swarm.get_connections()
@@ -395,6 +429,6 @@ class Session:
 
 
 async def _watch(manager: ManagerAPI) -> None:
-    """Makes a breakdown of a service that ends without a word."""
+    """Raise when a libp2p service exits, so that a silent exit crashes the session and causes a restart."""
     await manager.wait_finished()
     raise RuntimeError("a libp2p service has ended")

@@ -1,7 +1,8 @@
-"""Requests over libp2p: for each peer and direction one stream of libp2p carries the bytes of a Stream of the node.
+"""Requests over libp2p: for each peer and direction, one libp2p stream carries the frames of a node's Stream.
 
-Opening a stream costs several round trips and a negotiation that a frozen peer drags out to ten seconds, so every
-connection gets its request stream once. Its end ends the connection.
+Opening a libp2p stream costs several round trips, and a frozen peer can stall its protocol negotiation for ten seconds.
+Each connection therefore opens one long-lived request stream instead of one per request. When that stream ends, the
+connection is closed.
 """
 
 from __future__ import annotations
@@ -31,7 +32,10 @@ _REOPEN_SECONDS = 2.0
 
 
 class Pipe(asyncio.Transport):
-    """Transport of a Stream, whose methods are called on the node's loop; one write is under way at a time."""
+    """An asyncio transport that connects a Stream on the node's loop to a libp2p stream in the trio thread.
+
+    Each write pauses the Stream until trio has sent the data, so at most one write is in progress.
+    """
 
     def __init__(self, loops: Loops, stream: Stream, *, abort: Callable[[], object]):
         super().__init__()
@@ -48,7 +52,7 @@ class Pipe(asyncio.Transport):
         self._loops.to_trio(self._abort)
 
     async def carry(self, carrier: INetStream) -> None:
-        """Carries bytes both ways, in trio, until the stream of libp2p breaks."""
+        """Copy bytes in both directions until the libp2p stream ends or breaks. This runs in trio."""
         bare = bare_stream(carrier)
 
         async def write() -> None:
@@ -62,16 +66,18 @@ class Pipe(asyncio.Transport):
                 while data := await bare.read(_READ_BYTES):
                     await self._loops.in_node(self.stream.data_received, data)
                 nursery.cancel_scope.cancel()
-        except* Exception as errors:  # noqa: BLE001 - libp2p has no common base for broken streams
-            # With a star: it may come together with a cancellation, which has to go on, and alone.
+        except* Exception as errors:  # noqa: BLE001 - libp2p's stream errors have no common base class
+            # The error can arrive in a group together with a cancellation. ``except*`` removes the error and lets only
+            # the cancellation propagate.
             logger.debug("the request stream with %s ended: %r", self.stream.peer_id, errors)
 
 
 @dataclass(eq=False)
 class Channels:
-    """The request streams of a host, to and from all connected peers; lives in trio.
+    """Manages the inbound and outbound request streams of all peers of a libp2p host. This runs in trio.
 
-    ``make`` returns a Stream with a peer, on which this node asks or is asked; the node's loop gets it by ``begin``.
+    ``create_stream(peer_id, is_outbound)`` creates the Stream for one direction. ``attach_stream`` is then called with
+    its Pipe on the node's asyncio loop. ``abort`` closes a connection.
     """
 
     host: IHost
@@ -84,13 +90,13 @@ class Channels:
     _asked: dict[ID, trio.CancelScope] = field(default_factory=dict)
 
     def opened(self, muxed_conn: IMuxedConn) -> None:
-        """A connection has come: opens the request stream on it. What the node asks meanwhile waits."""
+        """Start opening the outbound request stream on a new connection. Requests are queued until it is open."""
         self.closed(muxed_conn.peer_id)
         scope = self._asking[muxed_conn.peer_id] = trio.CancelScope()
         self.nursery.start_soon(self._keep, self._pipe(muxed_conn, asks=True), muxed_conn, scope)
 
     def closed(self, peer_id: ID) -> None:
-        """The connection is gone: every request under way on it fails."""
+        """Cancel the outbound request stream of a closed connection, which fails all its pending requests."""
         if (scope := self._asking.pop(peer_id, None)) is not None:
             scope.cancel()
 
@@ -100,6 +106,7 @@ class Channels:
         return pipe
 
     async def _keep(self, pipe: Pipe, muxed_conn: IMuxedConn, scope: trio.CancelScope) -> None:
+        """Run a connection's outbound request stream until ``scope`` is canceled, retrying if the peer refuses it."""
         with scope:
             while True:
                 try:
@@ -109,31 +116,35 @@ class Channels:
                         self.abort(muxed_conn)
                 finally:
                     self.loops.to_node(pipe.stream.connection_lost, None)
-                await trio.sleep(_REOPEN_SECONDS)  # a peer that serves no requests may still gossip
+                await trio.sleep(_REOPEN_SECONDS)  # stay connected: a peer that serves no requests may still gossip
                 pipe = self._pipe(muxed_conn, asks=True)
 
     async def _open(self, muxed_conn: IMuxedConn) -> INetStream | None:
+        """Open a request stream, or return None on failure. If opening takes too long, abort the connection."""
+
         async def watch() -> None:
             await trio.sleep(_OPEN_SECONDS)
             self.abort(muxed_conn)
 
-        # Not by cancelling: libp2p then resets the stream, shielded, and waits for a peer that does not read.
+        # Do not time out by cancellation. libp2p would reset the stream in a shielded scope, which blocks if the peer
+        # does not read.
         async with trio.open_nursery() as nursery:
             nursery.start_soon(watch)
             carrier = None
             try:
                 carrier = await self.host.new_stream(muxed_conn.peer_id, [PROTOCOL])
-            except Exception as error:  # noqa: BLE001 - as above
+            except Exception as error:  # noqa: BLE001 - libp2p's stream errors have no common base class
                 logger.debug("no request stream to %s: %r", muxed_conn.peer_id, error)
             nursery.cancel_scope.cancel()
         return carrier
 
     async def accept(self, carrier: INetStream) -> None:
-        """Serves the requests of a peer until its stream breaks; a second stream of the peer ends the first."""
+        """Serve a peer's requests until its stream ends. A new stream from the same peer replaces the previous one."""
         peer_id = carrier.muxed_conn.peer_id
-        # libp2p takes streams before it tells of their connection, and the node refuses those of one that it lacks.
+        # libp2p can deliver a stream before it reports the connection. Wait for that report, because the node rejects
+        # streams on connections that it does not know.
         with trio.move_on_after(_OPEN_SECONDS):
-            while peer_id not in self._asking:  # noqa: ASYNC110 - seldom, and for a moment
+            while peer_id not in self._asking:  # noqa: ASYNC110 - the wait is rare and short
                 await trio.sleep(0.01)
         if peer_id in self._asked:
             self._asked[peer_id].cancel()

@@ -1,9 +1,13 @@
-"""Gossipsub with bounds on everything that peers send.
+"""Gossipsub, hardened with limits on all input from peers.
 
-What stock 0.8.1 does otherwise: an RPC that does not parse ends the swarm; each message starts a task, found again by
-walking all tasks; a broken stream forgets the peer's subscriptions, which the peer never repeats; messages for peers
-that do not subscribe are kept; delivery times are kept for ever; a PRUNE may name strangers to dial; one IWANT may ask
-for a message ten thousand times.
+The subclasses in this module work around these problems of unmodified libp2p 0.8.1:
+
+- A malformed RPC terminates the swarm.
+- Each message starts a task, which is later looked up by scanning all tasks.
+- A broken stream discards the peer's subscriptions, which the peer never resends.
+- Messages are retained for peers that do not subscribe to them, and delivery times are retained forever.
+- A PRUNE can make the node dial arbitrary peers.
+- One IWANT can request the same message ten thousand times.
 """
 
 from __future__ import annotations
@@ -37,19 +41,23 @@ logger = logging.getLogger(__name__)
 PROTOCOL = TProtocol("/meshsub/1.1.0")
 RPC_BYTES = 1024 * 1024
 _READ_BYTES = 256 * 1024
-_TOGETHER = 32 * 1024  # short RPCs that wait share a write
+_TOGETHER = 32 * 1024  # queued RPCs are combined into one write until it reaches this size
 _CACHE_BYTES = 32 * 1024 * 1024
-_CONTROL_ENTRIES = 512  # in one RPC, and message ids in one IHAVE
-_WANTED = 64  # messages that one IWANT gets
-_TELL_SECONDS = (0.25, 0.5)  # a peer gets a message from its author sooner than it hears of it from others
+_CONTROL_ENTRIES = 512  # per RPC; also the maximum number of message ids in one IHAVE
+_WANTED = 64  # the maximum number of messages that we send for the IWANTs of one RPC
+# The range of the random delay before an IHAVE. It lets the author's own copy reach the peer first.
+_TELL_SECONDS = (0.25, 0.5)
 
 Deliver = Callable[[bytes, str], None]
-"""Takes, on the node's loop, a message that is not checked, and the peer that has given it."""
+"""A callback on the node's asyncio loop, which receives an unverified envelope and the id of its sender."""
 Abort = Callable[[IMuxedConn], object]
 
 
 class BoundedCache(MessageCache):
-    """Keeps the messages of the last seconds for peers that missed them, up to a number of bytes."""
+    """Gossipsub's cache of recent messages for peers that missed them, limited in bytes.
+
+    When full, it skips new ones.
+    """
 
     _held = 0
 
@@ -64,7 +72,9 @@ class BoundedCache(MessageCache):
 
 
 class LeanGossip(GossipSub):
-    """The gossipsub router without scores, peer exchange and adaptive modes, and with bounds on what is asked of it."""
+    """A gossipsub router without peer scoring, peer exchange or adaptive gossip, and with limits on control
+    messages.
+    """
 
     def __init__(self, *, counters: Counters):
         super().__init__(
@@ -80,10 +90,11 @@ class LeanGossip(GossipSub):
             prune_back_off=10,
             unsubscribe_back_off=5,
         )
-        self.scorer = None  # Anybody may connect. The node judges what peers say, and who loses the connection.
+        self.scorer = None  # Any peer may connect. The node itself scores peers and decides on bans.
         self.mcache = BoundedCache(self.mcache.window_size, self.mcache.history_size)
         self._counters = counters
-        self.max_iwant_requests_per_second = 100.0  # one for each topic that a peer tells of, four times a second
+        # A peer can announce messages up to four times a second, and each announced topic needs one IWANT.
+        self.max_iwant_requests_per_second = 100.0
         self._relay = LazyRelay()
         self._to_tell = trio.Event()
 
@@ -91,7 +102,10 @@ class LeanGossip(GossipSub):
         self.send_on(msg_forwarder, pubsub_msg)
 
     def send_on(self, msg_forwarder: ID, pubsub_msg: rpc_pb2.Message, *, reached: Collection[str] = ()) -> None:
-        """Gives a message to the peers that are to have it from this node, but for those ``reached`` already."""
+        """Send a message to the peers that should get it from this node, except for the peer ids in ``reached``.
+
+        If the message came directly from its author, most peers get only a delayed announcement (see ``LazyRelay``).
+        """
         if self.pubsub is None:
             return
         self.mcache.put(pubsub_msg)
@@ -100,7 +114,8 @@ class LeanGossip(GossipSub):
         targets = self._get_peers_to_send(pubsub_msg.topicIDs, msg_forwarder=msg_forwarder, origin=author)
         message_id = self.pubsub.get_message_id(pubsub_msg)
         if author == self.pubsub.my_id:
-            # To all who subscribe, not to the mesh alone, since others do not push on what comes from its author.
+            # Send our own messages to all subscribers, not just the mesh, because peers do not eagerly relay a message
+            # that they got directly from its author.
             targets = {*targets, *self.pubsub.peer_topics.get(pubsub_msg.topicIDs[0], ())}
         targets = [peer_id for peer_id in targets if peer_id_text(peer_id.to_bytes()) not in reached]
         if msg_forwarder == author != self.pubsub.my_id and self.mcache.get(message_id) is not None:
@@ -111,7 +126,8 @@ class LeanGossip(GossipSub):
         for topic in pubsub_msg.topicIDs:
             self.time_since_last_publish[topic] = int(time.time())
 
-    # Stock compares times of day: a peer that left while the clock was ahead would be kept out until it had caught up.
+    # The next two overrides use the monotonic clock. libp2p uses the wall clock, so a peer that left while the clock
+    # was ahead would stay in backoff until the corrected clock caught up.
 
     def _add_back_off(self, peer: ID, topic: str, is_unsubscribe: bool, backoff_duration: int = 0) -> None:
         seconds = backoff_duration or (self.unsubscribe_back_off if is_unsubscribe else self.prune_back_off)
@@ -126,15 +142,15 @@ class LeanGossip(GossipSub):
         return False
 
     async def tell_forever(self) -> None:
-        """Tells peers, a little later, what came straight from its author and was not pushed to them."""
+        """Send delayed IHAVE announcements for the messages that were not pushed to peers in full."""
         while True:
             await self._to_tell.wait()
-            # Of two peers one is first, and the other need not tell it any more.
-            await trio.sleep(random.uniform(*_TELL_SECONDS))  # noqa: S311 - guards nothing
+            # With a random delay, one of two peers announces a message first, and the other can then skip it.
+            await trio.sleep(random.uniform(*_TELL_SECONDS))  # noqa: S311 - jitter, not security
             self._to_tell = trio.Event()
             for peer_id, topics in self._relay.take().items():
                 for topic, ids in topics.items():
-                    for start in range(0, len(ids), _WANTED):  # a peer asks at once for all ids of one message
+                    for start in range(0, len(ids), _WANTED):  # a peer requests all ids of an IHAVE in one IWANT
                         ihave = rpc_pb2.ControlIHave(topicID=topic, messageIDs=ids[start : start + _WANTED])
                         self.send_rpc(peer_id, rpc_pb2.RPC(control=rpc_pb2.ControlMessage(ihave=[ihave])))
 
@@ -163,7 +179,7 @@ class LeanGossip(GossipSub):
                 await self.handle_prune(prune, sender_peer_id)
 
     async def emit_control_message(self, control_msg: rpc_pb2.ControlMessage, to_peer: ID) -> None:
-        # Without the signed record of this node's addresses, which stock adds to each and nobody reads.
+        # Omit this node's signed address record, which libp2p adds to every control message and no peer reads.
         self.send_rpc(to_peer, rpc_pb2.RPC(control=control_msg), priority=True)
 
     def _handle_dropped_rpc(self, peer_id: ID, rpc: rpc_pb2.RPC, reason: str) -> None:
@@ -173,10 +189,10 @@ class LeanGossip(GossipSub):
 
 
 class GuardedPubsub(Pubsub):
-    """Pubsub whose streams end with their connection, and whose messages go straight to ``deliver``.
+    """Pubsub that ties each gossip stream to its connection, and passes messages to ``deliver`` without validation.
 
-    A gossip stream that breaks or carries garbage takes its connection with it: both ends then begin afresh, and none
-    believes in subscriptions that the other has forgotten.
+    If a gossip stream breaks or carries malformed data, the whole connection is aborted. Both sides then start over, so
+    neither relies on subscriptions that the other has discarded.
     """
 
     router: LeanGossip
@@ -192,7 +208,7 @@ class GuardedPubsub(Pubsub):
         abort: Abort,
     ):
         super().__init__(host, router, strict_signing=True)
-        # The stock cache sweeps in a thread of its own and has no bound.
+        # libp2p's own cache is unbounded, and expires its entries in an extra thread.
         self.seen_messages.stop()
         self.seen_messages = seen  # type: ignore[assignment]
         self._seen = seen
@@ -201,10 +217,10 @@ class GuardedPubsub(Pubsub):
         self._abort = abort
 
     def forget_stale(self) -> None:
-        """Begins afresh with peers whose gossip stream belongs to a connection that is gone.
+        """Reset the peers whose gossip stream belongs to a closed connection, so that they reconnect.
 
-        It happens when a connection is replaced before everybody has heard of its end: libp2p then keeps the dead
-        stream and opens none on the new connection.
+        This happens if a connection is replaced before all components have been notified that it closed. libp2p then
+        keeps the dead stream and opens none on the new connection.
         """
         for peer_id, stream in list(self.peers.items()):
             live = [connection.muxed_conn for connection in self.host.get_network().get_connections(peer_id)]
@@ -216,7 +232,7 @@ class GuardedPubsub(Pubsub):
     async def _handle_new_peer(self, peer_id: ID) -> None:
         before = set(self.topic_ids)
         await super()._handle_new_peer(peer_id)
-        # Between its first message and its place among the peers it hears of no change.
+        # The peer misses any subscription change between our first message and its registration, so send those now.
         now = set(self.topic_ids)
         queue = self.peer_queues.get(peer_id)
         if queue is not None and before != now:
@@ -226,13 +242,14 @@ class GuardedPubsub(Pubsub):
     async def stream_handler(self, stream: INetStream) -> None:
         try:
             await self._read(stream)
-        except Exception as error:  # noqa: BLE001 - libp2p has no common base for the ways in which a stream breaks
+        except Exception as error:  # noqa: BLE001 - libp2p's stream errors have no common base class
             if isinstance(error, FrameError):
                 self._loops.add("malformed")
             logger.debug("gossip from %s ended: %r", stream.muxed_conn.peer_id, error)
         self._abort(stream.muxed_conn)
 
     async def _read(self, stream: INetStream) -> None:
+        """Read and handle length-prefixed RPCs from a gossip stream until it ends."""
         forwarder = stream.muxed_conn.peer_id
         buffer = bytearray()
         bare = bare_stream(stream)
@@ -244,7 +261,8 @@ class GuardedPubsub(Pubsub):
                 await self._take(forwarder, bytes(memoryview(buffer)[start:position]))
             del buffer[:position]
             if position:
-                await self._loops.in_node(bool)  # a peer is read no faster than the node takes its messages
+                # Apply backpressure: wait, with a no-op call, until the node's loop has received these messages.
+                await self._loops.in_node(bool)
 
     async def _take(self, forwarder: ID, data: bytes) -> None:
         rpc = rpc_pb2.RPC()
@@ -268,7 +286,7 @@ class GuardedPubsub(Pubsub):
             self._loops.to_node(self._deliver, msg.SerializeToString(), peer_id_text(msg_forwarder.to_bytes()))
 
     async def write_msg(self, stream: INetStream, rpc_msg: rpc_pb2.RPC) -> bool:
-        # Into the queue like everything else: two writers would mix the pieces of large messages.
+        # Use the send queue here too. Two concurrent writers would interleave the fragments of large messages.
         queue = self.peer_queues.get(stream.muxed_conn.peer_id)
         return queue is not None and queue.push(rpc_msg)
 
@@ -281,7 +299,7 @@ class GuardedPubsub(Pubsub):
                     rpc = await queue.pop()
                     data += _framed(rpc) if rpc is not None else b""
                 await bare.write(data)
-        except Exception as error:  # noqa: BLE001 - as above
+        except Exception as error:  # noqa: BLE001 - libp2p's stream errors have no common base class
             logger.debug("gossip to %s ended: %r", peer_id, error)
             self._abort(stream.muxed_conn)
             self.forget_stale()
@@ -293,28 +311,32 @@ def _framed(rpc: rpc_pb2.RPC) -> bytes:
 
 @functools.lru_cache(maxsize=1024)
 def peer_id_text(peer_id: bytes) -> str:
-    """Returns the text of a peer id, which takes long to compute."""
+    """Return the base58 form of a binary peer id. The result is cached because the conversion is slow."""
     return ID(peer_id).to_base58()
 
 
-# Relay policy: full message to some peers, an announcement to the others.
-#
-# Where everybody is connected with everybody, as validators are, each message arrives from its author at once and then
-# again from each other peer. So what comes straight from its author is not pushed on: peers get its id a little
-# later, and get it when they ask, which is the lazy push of gossipsub (IHAVE, IWANT). A peer that has to ask again and
-# again for what one author says is not connected with that author, and has it pushed from then on.
+# Relay policy
 
+# A peer depends on us for an author after this many IWANTs in the current and the previous window together.
 ASKED_OFTEN = 3
 KEPT_SECONDS = 60.0
 _PAIRS = 4096
-_WAITING = 1024  # for one peer
+_WAITING = 1024  # beyond this, messages are pushed in full
 
 Announcements = dict[ID, dict[str, list[bytes]]]
-"""Message ids by topic that are due for each peer."""
+"""The message ids to announce, by peer and topic."""
 
 
 class LazyRelay:
-    """Memory of what is due to peers and which peers depend on a relay; all times are seconds of one clock."""
+    """Decides which peers get a relayed message in full, and which get only an announcement of its id.
+
+    In a full mesh, such as the validators form, eager relaying would deliver each message once from its author and
+    again from every other peer. A message that came directly from its author is therefore not pushed. Peers get its id
+    a little later and request it if they need it, which is gossipsub's lazy push (IHAVE and IWANT). A peer that
+    repeatedly requests one author's messages is evidently not connected to that author, so we push them to it.
+
+    All ``now`` arguments are seconds on the same clock.
+    """
 
     def __init__(self) -> None:
         self._asked: dict[tuple[bytes, ID], int] = {}
@@ -323,19 +345,21 @@ class LazyRelay:
         self._due: dict[ID, dict[bytes, str]] = defaultdict(dict)
 
     def depends(self, author: bytes, peer: ID) -> bool:
-        """True when the peer has often asked for what the author said."""
+        """Return whether the peer has recently requested this author's messages often enough to get them pushed."""
         pair = (author, peer)
         return self._asked.get(pair, 0) + self._asked_before.get(pair, 0) >= ASKED_OFTEN
 
     def asked(self, author: bytes, peer: ID, *, now: float) -> None:
-        """Notes that a peer had to ask for a message of this author."""
+        """Record that a peer had to request a message of this author with IWANT."""
         if now - self._turned > KEPT_SECONDS or len(self._asked) >= _PAIRS:
             self._asked, self._asked_before, self._turned = {}, self._asked, now
         pair = (author, peer)
         self._asked[pair] = self._asked.get(pair, 0) + 1
 
     def note(self, topic: str, message_id: bytes, author: bytes, peers: Iterable[ID]) -> list[ID]:
-        """Notes what to tell the peers; returns those to whom the message is to be pushed instead."""
+        """Queue an announcement of a message for the peers, and return the ones that must get the full message
+        instead.
+        """
         pushed = []
         for peer in peers:
             if len(self._due[peer]) >= _WAITING or self.depends(author, peer):
@@ -345,12 +369,12 @@ class LazyRelay:
         return pushed
 
     def has(self, peer: ID, message_ids: Iterable[bytes]) -> None:
-        """Notes that the peer has told of these messages itself, and need not be told."""
+        """Cancel the pending announcements of these messages to a peer, because it has announced them to us."""
         for message_id in message_ids:
             self._due[peer].pop(message_id, None)
 
     def take(self) -> Announcements:
-        """Returns what to tell each peer now, and begins afresh."""
+        """Return all pending announcements and clear them."""
         told: Announcements = defaultdict(lambda: defaultdict(list))
         for peer, due in self._due.items():
             for message_id, topic in due.items():

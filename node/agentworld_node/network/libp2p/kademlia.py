@@ -1,7 +1,8 @@
-"""Discovery on libp2p's Kademlia, over the connections that there are and a few more.
+"""Discovery through libp2p's Kademlia DHT, using the existing connections and a few additional ones.
 
-Stock 0.8.1 answers from its own store before it asks anybody, so it never sees a newer value nor a second provider. It
-repeats and refreshes by clocks of its own, and keeps whatever it is given. Here only its messages and stores are used.
+We use only the library's messages, routing and stores, and drive the queries ourselves. Unmodified libp2p 0.8.1 answers
+a query from its local store without asking any peer, so it never sees a newer value or a second provider. It also
+republishes and refreshes on its own timers, and stores every record that it receives.
 """
 
 # ruff: noqa: SLF001 - the library has no public way to send a single message
@@ -38,17 +39,18 @@ from agentworld_node.network.lookup import MAX_PROVIDER_ADDRESSES, MAX_PROVIDERS
 
 logger = logging.getLogger(__name__)
 
-_REPLICAS = 20  # nodes that are told and asked, silent ones included
+_REPLICAS = 20  # the number of closest nodes that get a record or a query, including unresponsive ones
 _ASK_SECONDS = 5.0
 _DIAL_SECONDS = 2.0
+# How long to wait for a peer to confirm or reject a provider record.
 _ECHO_SECONDS = 2.0
-_GUESTS = 8  # connections that Kademlia may add to those with listed peers
+_GUESTS = 8  # the connections that Kademlia may open in addition to the listed peers
 _KEYS = 10_000
 T = TypeVar("T")
 
 
 class Kademlia:
-    """The place of one libp2p host in the DHT; lives in the trio thread."""
+    """The DHT operations of one libp2p host. This runs in the trio thread."""
 
     def __init__(self, host: BasicHost, swarm: SingleConnectionSwarm, kept: Mapping[str, ValueValidator]):
         self._number_of = _Numbers(kept)
@@ -63,22 +65,25 @@ class Kademlia:
         self._own = host.get_id()
 
     def make_room(self) -> None:
-        """Bounds what others can make this node remember; called often, also where it provides nothing itself."""
+        """Clear the provider store and its rate limit table if they have too many keys.
+
+        Other nodes can fill both, so this must be called periodically even if this node provides nothing.
+        """
         for memory in (self._dht.provider_store.providers, self._dht._provider_rate_limits):
             if len(memory) > _KEYS:
-                memory.clear()  # whoever still provides something says it again
+                memory.clear()  # active providers will announce themselves again
 
     async def provide(self, key: str) -> int:
-        """Tells the nodes closest to the key that this one provides it; returns how many have taken it."""
+        """Announce this node as a provider to the nodes closest to the key, and return how many accepted it."""
         store, name = self._dht.provider_store, provider_key(key)
         store.cleanup_expired()
         store.add_provider(name, PeerInfo(self._own, self._dht.host.get_addrs()))
         return sum(await self._with_closest(name, lambda peer: self._tell(peer, name)))
 
     async def _tell(self, peer: ID, name: bytes) -> bool:
-        """Tells a peer that this node provides a key; raises when it refuses.
+        """Send our provider record to a peer. Return True if it accepts, and raise if it rejects the record.
 
-        Stock closes the stream at once, and does not hear of a refusal.
+        libp2p's own implementation closes the stream immediately, so it never notices a rejection.
         """
         record, _ = env_to_send_in_RPC(self._dht.host)
         message = Message(type=Message.ADD_PROVIDER, key=name, senderRecord=record)
@@ -87,7 +92,8 @@ class Kademlia:
         stream = await self._dht.host.new_stream(peer, [PROTOCOL_ID])
         try:
             await stream.write(encode_varint_prefixed(message.SerializeToString()))
-            # Who refuses ends the stream. Other implementations say nothing when they take it.
+            # A peer rejects the record by ending the stream. Other implementations accept it without a response, so a
+            # timeout also counts as success.
             with trio.move_on_after(_ECHO_SECONDS):
                 await stream.read(1)
             return True
@@ -95,7 +101,7 @@ class Kademlia:
             await stream.close()
 
     async def providers(self, key: str) -> list[Peer]:
-        """Returns the providers that this node and those closest to the key know."""
+        """Return the providers of a key from the local store and from the nodes closest to the key."""
         store, name = self._dht.provider_store, provider_key(key)
         answers = await self._with_closest(name, lambda peer: store._get_providers_from_peer_with_closers(peer, name))
         found = []
@@ -110,9 +116,9 @@ class Kademlia:
         return found
 
     async def put(self, key: str, value: bytes) -> int:
-        """Gives a value to the nodes closest to the key, and returns how many have taken it.
+        """Send a value to the nodes closest to the key, and return how many accepted it.
 
-        It is kept here too, if this is a key that the node keeps.
+        The value is also stored locally if the key is registered, and the value is valid and not outdated.
         """
         store, name = self._dht.value_store, key.encode()
         known = store.get(name)
@@ -121,7 +127,7 @@ class Kademlia:
         return sum(await self._with_closest(provider_key(key), lambda peer: store._store_at_peer(peer, name, value)))
 
     async def get(self, key: str) -> list[bytes]:
-        """Returns the different values that this node and those closest to the key have."""
+        """Return the distinct values of a key from the local store and from the nodes closest to the key."""
         store, name = self._dht.value_store, key.encode()
         known = store.get(name)
         answers = await self._with_closest(provider_key(key), lambda peer: store._get_from_peer(peer, name))
@@ -129,14 +135,16 @@ class Kademlia:
         return list(dict.fromkeys([*found, *(answer for answer in answers if isinstance(answer, bytes))]))
 
     async def _with_closest(self, key: bytes, ask: Callable[[ID], Awaitable[T]]) -> list[T]:
-        """Asks the nodes closest to a multihash, all at once, and returns what came in time."""
+        """Run ``query`` concurrently for the nodes closest to a multihash, and return the results that arrive in
+        time.
+        """
         answers: list[T] = []
 
         async def one(peer: ID) -> None:
             try:
                 with trio.move_on_after(_ASK_SECONDS):
                     answers.append(await ask(peer))
-            except Exception as error:  # noqa: BLE001 - libp2p has no common base for what may go wrong with a peer
+            except Exception as error:  # noqa: BLE001 - libp2p's errors have no common base class
                 logger.debug("asking %s about a key of the DHT: %r", peer, error)
 
         closest = await self._dht.peer_routing.find_closest_peers_network(key, _REPLICAS)
@@ -148,13 +156,13 @@ class Kademlia:
 
 
 class _Numbers(Validator):
-    """Judge of values for libp2p: takes those that prove themselves, and prefers the greatest number."""
+    """A libp2p record validator that accepts only valid values of registered keys, and prefers the highest version."""
 
     def __init__(self, kept: Mapping[str, ValueValidator]):
         self._kept = kept
 
     def takes(self, key: str, value: bytes, *, known: bytes | None) -> bool:
-        """True when a value is to be kept in place of the known one."""
+        """Return whether a value is valid and at least as new as the ``stored`` one, if there is any."""
         try:
             self.validate(key, value)
         except AgentWorldError:
@@ -165,7 +173,7 @@ class _Numbers(Validator):
         self._number(key, value)
 
     def select(self, key: str, values: list[bytes]) -> int:
-        # Of equal ones the later: it will be kept for longer.
+        # On equal versions, prefer the later value, because its record expires later.
         return max(range(len(values)), key=lambda index: (self._number(key, values[index]), index))
 
     def _number(self, key: str, value: bytes) -> int:
@@ -175,7 +183,9 @@ class _Numbers(Validator):
 
 
 class _DialingHost:
-    """A libp2p host that also opens streams to peers that are not connected, for Kademlia alone."""
+    """Wraps the libp2p host so that Kademlia, unlike other protocols, can open streams to peers that are not
+    connected.
+    """
 
     def __init__(self, host: BasicHost, swarm: SingleConnectionSwarm):
         self._host = host
@@ -186,7 +196,7 @@ class _DialingHost:
         return getattr(self._host, name)
 
     async def new_stream(self, peer_id: ID, protocols: Sequence[TProtocol]) -> INetStream:
-        """Opens a stream, and before it a connection if there is none."""
+        """Open a stream to a peer, dialing it first if there is no connection."""
         if not self._swarm.get_connections(peer_id):
             await self._dial(peer_id)
         return await self._host.new_stream(peer_id, protocols)
@@ -196,28 +206,29 @@ class _DialingHost:
         if len(self._guests) >= _GUESTS:
             raise SwarmException("Kademlia has as many connections as it may")
         self._guests.add(peer_id)
-        # Only of an error libp2p concludes that a peer is gone, not of its own time limit, which is longer.
+        # libp2p considers a peer gone only after an error, not when its own, longer timeout expires. So raise one.
         with trio.fail_after(_DIAL_SECONDS):
             for address in _addresses(self._host.get_peerstore().addrs(peer_id))[:1]:
                 self._swarm.unblock_peer(peer_id)
                 host, port = split_address(address)
                 found = resolve(host, remote_only=self._swarm.has_remote_peers())
-                while not found.done():  # noqa: ASYNC110 - a thread that waited for it would outlive the host
+                while not found.done():  # noqa: ASYNC110 - a thread that waited for the result could outlive the host
                     await trio.sleep(0.01)
                 for ip in found.result()[:1]:
                     await self._swarm.dial_addr(tcp(ip, port), peer_id)
 
 
 def provider_key(key: str) -> bytes:
-    """The place of a key in the DHT, by which providers are kept: a multihash, as all implementations take it.
+    """Return the DHT key for a text key: its SHA-256 multihash, a format that all libp2p implementations accept.
 
-    Nobody tells the peers that are closest to a text of more than 50 bytes.
+    Provider records are stored under this key. It also locates the closest peers, because peers do not answer that
+    query for a plain text key of more than 50 bytes.
     """
     return b"\x12\x20" + hashlib.sha256(key.encode()).digest()
 
 
 def _addresses(found: Iterable[Any]) -> tuple[str, ...]:
-    """The ``host:port`` of those multiaddresses that name a TCP port."""
+    """Convert the TCP multiaddresses to distinct ``host:port`` strings, and skip all others."""
     addresses: list[str] = []
     for address in found:
         with suppress(InvalidField):

@@ -1,12 +1,13 @@
-"""Import of libp2p without what a node never uses, which is half of its memory and of its start.
+"""Import libp2p lazily, skipping the parts that a node never uses. This halves its memory use and import time.
 
-Any import of libp2p brings in all of it: QUIC, WebSocket, mDNS, certificates, a parser for C. Within ``lean_imports``
+Importing any part of libp2p normally loads all of it, including QUIC, WebSocket, mDNS, certificates and a C parser.
+Inside ``lazy_imports``, an import hook changes two things:
 
-- a package of libp2p runs its ``__init__`` only when it is asked for a name that is defined there;
-- a name from one of the modules in ``LATER`` stands for what it names, and brings the module in when it is used.
+- A libp2p package runs its ``__init__`` only when code accesses a name that is defined there.
+- A name imported from one of the ``DEFERRED_MODULES`` is a proxy, which imports the real module on first use.
 
-Both hold for what was imported then, so that who uses QUIC in the same process gets all of it, where the packages that
-libp2p wants for it are installed. Ours do without them.
+The lazy packages and proxies keep working after the block. Other code in the same process can therefore still use QUIC,
+for example, if the packages that libp2p needs for it are installed. Our own distributions omit those packages.
 """
 
 from __future__ import annotations
@@ -43,14 +44,20 @@ LATER = frozenset(
         "psutil",
     }
 )
-"""Modules that libp2p imports and a node does not use. Their names are classes and functions, not values."""
+"""Modules that libp2p imports but a node does not use.
+
+Only classes and functions may be imported from them, because a proxy cannot stand in for a plain value.
+"""
 
 _running = threading.RLock()
 
 
 @contextmanager
 def lean_imports() -> Iterator[None]:
-    """Imports libp2p in parts, as the module says, until the end of the block."""
+    """Install the import hook that loads libp2p lazily, for the duration of the block.
+
+    On exit, the placeholder modules are removed from ``sys.modules``, so that a later import loads the real ones.
+    """
     finder = _Finder()
     sys.meta_path.insert(0, finder)
     try:
@@ -66,7 +73,7 @@ def lean_imports() -> Iterator[None]:
 
 
 class _Finder:
-    """Finds the modules of libp2p, and those that come later."""
+    """An import hook that makes libp2p's packages lazy, and replaces the deferred modules with placeholders."""
 
     def find_spec(
         self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
@@ -82,6 +89,8 @@ class _Finder:
 
 
 class _PackageLoader(Loader):
+    """Creates a lazy package without running its ``__init__``, and restores the real loader for later use."""
+
     def __init__(self, loader: Loader):
         self._loader = loader
 
@@ -94,15 +103,15 @@ class _PackageLoader(Loader):
 
 
 class _Package(ModuleType):
-    """A package whose ``__init__`` runs when it is first asked for something that it does not have yet."""
+    """A package that runs its ``__init__`` on the first access to a missing attribute."""
 
     def __getattr__(self, name: str) -> Any:
         is_lean = any(isinstance(finder, _Finder) for finder in sys.meta_path)
         if name.startswith("__") or (is_lean and importlib.util.find_spec(f"{self.__name__}.{name}")):
-            raise AttributeError(name)  # of a module in it, which is imported then
+            raise AttributeError(name)  # for a submodule, this makes the import system import it
         with _running:
             if type(self) is _Package:
-                self.__class__ = ModuleType  # type: ignore[assignment]  # from here on it is like any other
+                self.__class__ = ModuleType  # type: ignore[assignment]  # from now on it is an ordinary module
                 assert self.__spec__ is not None
                 assert self.__spec__.loader is not None
                 self.__spec__.loader.exec_module(self)
@@ -114,11 +123,11 @@ class _LaterLoader(Loader):
         return _LaterModule(spec.name)
 
     def exec_module(self, module: ModuleType) -> None:
-        """Does nothing."""
+        """Do nothing, because a placeholder module has no code."""
 
 
 class _LaterModule(ModuleType):
-    """Stands for a module, and has all names."""
+    """A placeholder for a deferred module, which returns a proxy for every attribute."""
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("__"):
@@ -127,13 +136,17 @@ class _LaterModule(ModuleType):
 
 
 class _Later:
-    """Stands for a class or a function of a module that is not imported yet, or for an attribute of it."""
+    """A proxy for a class or function of a deferred module, or for one of its attributes.
+
+    Calling or subclassing the proxy imports the real module.
+    """
 
     def __init__(self, module: str, *names: str):
         self._module = module
         self._names = names
 
     def _found(self) -> Any:
+        """Import the real module and return the object that this proxy represents."""
         found: Any = importlib.import_module(self._module)
         for name in self._names:
             found = getattr(found, name)
@@ -153,10 +166,10 @@ class _Later:
         return (self._found(),)
 
     def __instancecheck__(self, value: object) -> bool:
-        module = sys.modules.get(self._module)  # of what is not imported there is no instance
+        module = sys.modules.get(self._module)  # a class that was never imported has no instances
         return module is not None and not isinstance(module, _LaterModule) and isinstance(value, self._found())
 
-    def __or__(self, other: object) -> Any:  # in annotations
+    def __or__(self, other: object) -> Any:  # supports ``X | None`` in annotations
         return Any
 
     __ror__ = __or__

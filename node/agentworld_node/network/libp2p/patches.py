@@ -1,10 +1,10 @@
-"""Patches of libp2p at run time, applied only to the exact version that they were written for.
+"""Performance monkeypatches for libp2p, applied only to the exact version for which they were written.
 
-With any other version libp2p stays as it is: slower, and with queues of 32 messages per peer, but correct.
+Any other version is left unpatched. It is then slower and queues only 32 messages per peer, but works correctly.
 
-What costs in stock is turns of the trio scheduler: every uncontended lock is one, every frame takes half a dozen locks
-that guard nothing (no other task can run between two awaits), every read sends a window update, and every encrypted
-message is read from the socket in two pieces.
+Unpatched libp2p spends its time in the trio scheduler. Every lock acquisition yields to the scheduler, even if
+uncontended, and each frame takes about six locks that protect nothing, since no other task can run between two awaits.
+In addition, every read sends a window update, and every encrypted message takes two socket reads.
 """
 
 from __future__ import annotations
@@ -32,14 +32,14 @@ _QUEUE_MESSAGES = 1024
 _QUEUE_BYTES = 16 * 1024 * 1024
 _READ_BYTES = 64 * 1024
 _WINDOW = 1024 * 1024
-_FRAME_BYTES = 65_500  # with its header it fits one noise message
+_FRAME_BYTES = 65_500  # a yamux frame of this size, plus its header, fits in one Noise message
 _WINDOW_SECONDS = 5.0
 
 _stock_read = YamuxStream.read
 
 
 class RoomyQueue(RpcQueue):
-    """What waits to be sent to one peer; stock holds 32 RPCs, however short, and any number of bytes."""
+    """A per-peer send queue that is limited in both messages and bytes. libp2p's own holds 32 RPCs of any size."""
 
     def __init__(self) -> None:
         super().__init__(max_size=_QUEUE_MESSAGES)
@@ -60,7 +60,7 @@ class RoomyQueue(RpcQueue):
 
 
 class BufferedTcpStream(TrioTCPStream):
-    """Reads as much as there is and hands it out in the pieces that are asked for."""
+    """A TCP stream that reads from the socket in large chunks, and serves small reads from its buffer."""
 
     def __init__(self, stream: trio.SocketStream):
         super().__init__(stream)
@@ -68,7 +68,7 @@ class BufferedTcpStream(TrioTCPStream):
         self._position = 0
 
     def get_remote_address(self) -> tuple[str, int] | None:
-        # Stock knows no IPv6 address: the system gives four fields for it.
+        # libp2p's implementation fails for IPv6, where the socket address has four fields.
         try:
             host, port, *_ = self.stream.socket.getpeername()
         except OSError:
@@ -87,11 +87,13 @@ class BufferedTcpStream(TrioTCPStream):
 
 
 async def _write_frame(self: Yamux, data: bytes) -> None:
+    """Write one yamux frame, taking only the connection's write lock."""
     async with self._write_lock:
         await self.secured_conn.write(data)
 
 
 async def _write(self: YamuxStream, data: bytes) -> None:
+    """Write data as yamux frames within the send window, without taking the stream's locks."""
     position = 0
     while position < len(data):
         await _wait_for_window(self)
@@ -103,6 +105,7 @@ async def _write(self: YamuxStream, data: bytes) -> None:
 
 
 async def _wait_for_window(stream: YamuxStream) -> None:
+    """Wait until the peer allows more data. Raise MuxedStreamError on a timeout or if the stream is closed."""
     deadline = trio.current_time() + _WINDOW_SECONDS
     while not (stream.send_closed or stream.closed):
         if stream.send_window > 0:
@@ -114,6 +117,7 @@ async def _wait_for_window(stream: YamuxStream) -> None:
 
 
 async def _read(self: YamuxStream, n: int | None = -1) -> bytes:
+    """Return buffered data without taking locks, and fall back to libp2p's read in all other cases."""
     buffer = self.conn.stream_buffers.get(self.stream_id)
     if not buffer or n is None or n <= 0 or self.closed or self.recv_closed:
         return await _stock_read(self, n)
@@ -124,7 +128,10 @@ async def _read(self: YamuxStream, n: int | None = -1) -> bytes:
 
 
 async def _give_credit(self: YamuxStream, *, bytes_read: int = 0) -> None:
-    """Tells the sender what has been read, half a window at a time, and widens the window the first time."""
+    """Account for consumed bytes, and send a yamux window update once they add up to half the receive window.
+
+    The first update also enlarges the window to ``_RECEIVE_WINDOW_BYTES``.
+    """
     self._pending_recv_release += bytes_read
     credit = self._pending_recv_release
     if credit < self.target_recv_window // 2:
@@ -138,12 +145,13 @@ async def _give_credit(self: YamuxStream, *, bytes_read: int = 0) -> None:
 
 @functools.cache
 def apply() -> bool:
-    """Makes the changes, once per process; False when the version is another."""
+    """Apply the patches once per process. Return False, without patching, if the libp2p version does not match."""
     if importlib.metadata.version("libp2p") != _VERSION:
         logger.warning("libp2p is not %s and is used as it is: slower, with shorter queues", _VERSION)
         return False
     for owner, name, replacement in (
-        (swarm, "DNSResolver", lambda: None),  # made when it is used; a node looks names up itself
+        # creating one would trigger a deferred import; the node resolves names itself
+        (swarm, "DNSResolver", lambda: None),
         (pubsub, "RpcQueue", RoomyQueue),
         (tcp, "TrioTCPStream", BufferedTcpStream),
         (Yamux, "_write_frame", _write_frame),

@@ -1,8 +1,11 @@
-"""libp2p swarm with one connection for each peer.
+"""A libp2p swarm that keeps at most one connection per peer.
 
-What stock 0.8.1 does otherwise: an inbound connection keeps its slot until the whole swarm stops, so a node takes no
-more after 250; a stream handler that raises ends the swarm; a second connection with a peer leaves gossip on the
-first, dead or alive; closing a connection whose peer is frozen blocks on the last write.
+It works around these problems of unmodified libp2p 0.8.1:
+
+- An inbound connection holds its slot until the swarm stops, so a node accepts only 250 connections in its lifetime.
+- An exception in a stream handler terminates the swarm.
+- When a peer opens a second connection, gossip stays on the first one, even if that is dead.
+- Closing the connection to a frozen peer blocks on the last write.
 """
 
 from __future__ import annotations
@@ -45,24 +48,24 @@ from agentworld_node.network.handlers import Counters
 
 logger = logging.getLogger(__name__)
 
-# libp2p reports what peers do wrong as errors of ours; what matters of it is in the counters.
+# libp2p logs the misbehavior of peers as errors of this node. Our counters record the relevant cases instead.
 logging.getLogger("libp2p").setLevel(logging.CRITICAL)
 
 _CLOSE_SECONDS = 4.0
-# Yamux takes any number of streams, and each may hold a window of bytes that nobody reads. Nodes need some ten.
+# Yamux accepts any number of streams, and each can buffer a whole window of unread data. A node needs about ten.
 _MOST_STREAMS = 256
 
 ANYBODY = ID(PEER_PREFIX + bytes(32))
-"""The id to dial for whoever answers; no node's key has it."""
+"""A placeholder id for dialing an address without knowing which peer is there. No node's key has this id."""
 
 Changed = Callable[[INetConn, bool], None]
-"""Is called for each connection that opens (True) or closes (False)."""
+"""A callback for each connection that opens (True) or closes (False)."""
 
 
 class _OpenUpgrader(TransportUpgrader):
-    """Secures a connection with ANYBODY too; who answers proves its own id in any case.
+    """A connection upgrader that can also dial ``ANY_PEER``. The remote peer must still prove its own id.
 
-    Stock refuses to dial without an id, though the handshake of noise needs none.
+    libp2p refuses to dial without a peer id, although the Noise handshake does not need one.
     """
 
     async def upgrade_security(
@@ -77,16 +80,20 @@ class _OpenUpgrader(TransportUpgrader):
 
 
 class _NoAutoConnector(AutoConnector):
-    """Dials no peer; stock dials every peer it has heard of until it has 150 connections, whatever its lower marks."""
+    """Disables automatic dialing.
+
+    libp2p would otherwise dial every peer it learns of until it has 150 connections, regardless of the low watermarks.
+    """
 
     async def maybe_connect(self) -> None:
-        """Does nothing."""
+        """Do nothing."""
 
 
 class _Peerstore(PeerStore):
-    """Keeps the signed record of each peer: its addresses, numbered by the time of day.
+    """A peer store that discards a peer's signed address record if it is dated in the future.
 
-    Stock refuses all that a peer with an older record says. Whose clock was ahead would not be heard for as long.
+    Records are numbered by the wall clock, and libp2p rejects all messages that carry an older record than the stored
+    one. After a peer's fast clock was corrected, the peer would be ignored until its clock caught up.
     """
 
     def consume_peer_record(self, envelope: Envelope, ttl: int) -> bool:
@@ -98,7 +105,7 @@ class _Peerstore(PeerStore):
 
 
 class SingleConnectionSwarm(Swarm):
-    """Holds at most one connection per peer."""
+    """A swarm that keeps at most one connection per peer, and never dials on its own."""
 
     def __init__(
         self,
@@ -139,6 +146,7 @@ class SingleConnectionSwarm(Swarm):
                 self._gates.pop(peer_id, None)
 
     def _stays(self, existing: INetConn, peer_id: ID, *, newcomer: str) -> bool:
+        """Return whether to keep a peer's existing connection instead of a new one with the given direction."""
         return not existing.is_closed and keeps_first_connection(
             str(self.self_id),
             str(peer_id),
@@ -148,10 +156,10 @@ class SingleConnectionSwarm(Swarm):
         )
 
     def abort(self, connection: INetConn) -> trio.Event:
-        """Closes a connection, socket first, so that nothing waits for a peer that does not read.
+        """Start closing a connection, and return an event that is set once all listeners have been notified.
 
-        Works in a task of the swarm, because closing a connection ends the tasks that use it. The event comes when
-        everybody has been told that the connection is gone.
+        The socket is closed first, so that nothing blocks on a peer that does not read. The work runs in a background
+        task of the swarm, because closing a connection cancels the tasks that use it, which may include the caller.
         """
         gone = self._gone.get(connection)
         if gone is None:
@@ -161,42 +169,45 @@ class SingleConnectionSwarm(Swarm):
         return gone
 
     def abort_muxed(self, muxed_conn: IMuxedConn) -> None:
-        """Aborts the connection that a stream belongs to."""
+        """Abort the swarm connection that wraps a muxed connection, unless it is already closing."""
         for connection in self.get_connections(muxed_conn.peer_id):
             if connection.muxed_conn is muxed_conn and not connection.is_closed and connection not in self._gone:
                 self._counters.add("connections_aborted")
                 self.abort(connection)
 
     def has_remote_peers(self) -> bool:
-        """True unless all peers are on this machine or link, so that such addresses mean the same to all of them."""
+        """Return whether any connected peer has an unknown address, or one that is not loopback or link-local."""
         found = [cast("Yamux", one.muxed_conn).get_remote_address() for one in self.get_connections()]
         return any(address is None or not is_local(address[0]) for address in found)
 
     async def abort_all(self) -> None:
-        """Aborts all connections and waits until they are gone."""
+        """Abort all connections, and wait a few seconds at most for them to close."""
         with trio.move_on_after(_CLOSE_SECONDS):
             for gone in [self.abort(connection) for connection in self.get_connections()]:
                 await gone.wait()
 
     async def cut_all(self) -> None:
-        """Closes the sockets of all connections there ever were; for when the swarm has broken down."""
+        """Close the socket of every connection that was ever added. This works even after the swarm has crashed."""
         with trio.CancelScope(shield=True):
             for muxed_conn in list(self._made):
                 await _cut(muxed_conn)
 
     async def _close(self, connection: INetConn) -> None:
-        # Without a deadline: cancelled half-way, it would not report that the connection is gone.
+        # No timeout here: if the close were canceled midway, it would never report the disconnection.
         try:
             await _cut(connection.muxed_conn)
             await connection.close()
-        except Exception as error:  # noqa: BLE001 - the connection is of no use any more, whatever it says to that
+        except Exception as error:  # noqa: BLE001 - the connection is being discarded anyway
             logger.debug("closing a connection: %r", error)
-        with trio.move_on_after(_CLOSE_SECONDS):  # it may have been closing already
+        with trio.move_on_after(_CLOSE_SECONDS):  # another task may have started closing it first
             await self._gone[connection].wait()
         self._gone.pop(connection).set()
 
     async def dial_peer(self, peer_id: ID) -> list[INetConn]:
-        """Dials no peer: a stream to a peer that is gone is an error, and the dialer alone dials."""
+        """Return the open connections with a peer, or raise SwarmException if there is none.
+
+        Unlike libp2p's method, this never dials: opening a stream to a disconnected peer must fail, not reconnect it.
+        """
         connections = [connection for connection in self.get_connections(peer_id) if not connection.is_closed]
         if not connections:
             raise SwarmException(f"peer {peer_id} is not connected")
@@ -215,29 +226,29 @@ class SingleConnectionSwarm(Swarm):
             self._gone[conn].set()
 
     async def accept(self, connection: socket.socket) -> None:
-        """Serves a connection that somebody else has accepted, until it ends."""
-        with connection, contextlib.suppress(OSError):  # which says that the peer has gone already
+        """Serve a connection that was accepted outside of libp2p, until it closes."""
+        with connection, contextlib.suppress(OSError):  # an OSError means that the peer has already disconnected
             stream = TrioTCPStream(trio.SocketStream(trio.socket.from_stdlib_socket(connection)))
             await self._handle_inbound_connection(stream, tcp(*connection.getsockname()[:2]))
 
     async def upgrade_inbound_raw_conn(self, raw_conn: IRawConnection, maddr: Any) -> IMuxedConn:
         muxed_conn = await super().upgrade_inbound_raw_conn(raw_conn, maddr)
         if isinstance(muxed_conn, Yamux):
-            # The caller would hold the inbound slot until the swarm stops. By raising when the connection has ended
-            # it is given back.
+            # If we returned, the caller would hold the inbound slot until the swarm stops. Raising once the connection
+            # has closed releases the slot.
             await muxed_conn.event_closed.wait()
             raise SwarmException("the connection has ended")
         return muxed_conn
 
     def set_stream_handler(self, stream_handler: StreamHandlerFn) -> None:
         async def guarded(stream: INetStream) -> None:
-            # Yamux remembers closed ones for a minute or more when bytes are left in them.
+            # Count only open streams. Yamux retains a closed one for a minute or more if it has unread data.
             if sum(not one.closed for one in cast("Yamux", stream.muxed_conn).streams.values()) > _MOST_STREAMS:
                 self.abort_muxed(stream.muxed_conn)
                 return
             try:
                 await stream_handler(stream)
-            except Exception as error:  # Whatever a handler lets through would end the swarm.
+            except Exception as error:  # An unhandled exception would terminate the swarm.
                 self._counters.add("malformed")
                 logger.debug("a stream of %s ended: %r", stream.muxed_conn.peer_id, error, exc_info=True)
                 await stream.reset()
@@ -246,7 +257,7 @@ class SingleConnectionSwarm(Swarm):
 
 
 def make_swarm(seed: bytes, *, counters: Counters, changed: Changed) -> SingleConnectionSwarm:
-    """Builds a swarm that speaks TCP, noise and yamux and nothing else, and dials no peer by itself."""
+    """Create a swarm that supports only TCP, Noise and yamux, with the Ed25519 identity derived from ``seed``."""
     key_pair = create_new_key_pair(seed)
     peer_id = ID.from_pubkey(key_pair.public_key)
     peerstore = _Peerstore()
@@ -260,7 +271,7 @@ def make_swarm(seed: bytes, *, counters: Counters, changed: Changed) -> SingleCo
 
 
 def tcp(host: str, port: int) -> Multiaddr:
-    """The multiaddress of a TCP port; the host is an IP address or, for announcements, a DNS name."""
+    """Return the multiaddress of a TCP port. The host is an IP address or, in announced addresses, a DNS name."""
     try:
         family = f"ip{ipaddress.ip_address(host).version}"
     except ValueError:
@@ -269,11 +280,12 @@ def tcp(host: str, port: int) -> Multiaddr:
 
 
 def bare_stream(stream: INetStream) -> INetStream | IMuxedStream:
-    """The stream below libp2p's bookkeeping, which takes a lock for every read and write."""
+    """Return the underlying muxed stream, bypassing libp2p's wrapper, which takes a lock for every read and write."""
     return getattr(stream, "muxed_stream", stream)
 
 
 async def _cut(muxed_conn: IMuxedConn) -> None:
+    """Close a muxed connection's encrypted socket directly, without a graceful yamux shutdown."""
     secured = getattr(muxed_conn, "secured_conn", None)
     if secured is not None:
         await secured.close()

@@ -1,4 +1,4 @@
-"""The ways between the node's event loop and that of trio, on which libp2p runs."""
+"""Thread-safe calls between the node's asyncio loop and the trio loop on which libp2p runs."""
 
 from __future__ import annotations
 
@@ -16,7 +16,11 @@ logger = logging.getLogger(__name__)
 
 
 class Loops(Counters):
-    """Calls from one loop into the other, which keep their order; what trio counts here goes to the node's counters."""
+    """Schedules calls from asyncio to trio and back, preserving their order in each direction.
+
+    It must be created on the asyncio loop. It also serves as the Counters of the trio thread, and forwards each
+    increment to the node's counters.
+    """
 
     def __init__(self, counters: Counters):
         super().__init__()
@@ -28,26 +32,29 @@ class Loops(Counters):
         self.to_node(self._counters.add, name, amount)
 
     def to_node(self, function: Callable[..., object], *arguments: Any) -> None:
-        """Has the node's loop call something; nothing happens when the loop is gone."""
+        """Schedule a call on the node's asyncio loop without waiting for it. Do nothing if the loop is closed."""
         try:
             self._loop.call_soon_threadsafe(function, *arguments)
         except RuntimeError:
             logger.debug("the event loop has ended")
 
     async def in_node(self, function: Callable[..., object], *arguments: Any) -> None:
-        """Returns, in trio, when the node's loop has called something: a peer is read no faster than it is served."""
+        """Schedule a call on the asyncio loop, and wait in trio until it has run.
+
+        Waiting applies backpressure: we read from a peer no faster than the node processes its data.
+        """
         done = trio.Event()
         self.to_node(function, *arguments)
         self.to_node(self.to_trio, done.set)
         await done.wait()
 
     def to_trio(self, function: Callable[..., object], *arguments: Any) -> bool:
-        """Has trio call something; False when it does not run."""
+        """Schedule a call on the trio loop without waiting for it. Return False if that loop is not running."""
 
         def run() -> None:
             try:
                 function(*arguments)
-            except Exception:  # Whatever is raised here would end the trio loop.
+            except Exception:  # An unhandled exception here would terminate the trio loop.
                 self.add("host_failures")
                 logger.exception("a call into the thread of libp2p failed")
 
