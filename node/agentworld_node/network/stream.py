@@ -103,7 +103,7 @@ class Stream(asyncio.Protocol):
         self._flush_soon()
         return self._gossip_queue.put(Message(kind, next(self._numbers), body), lane)
 
-    def check(self, *, ping_after_seconds: float = PING_AFTER_SECONDS) -> None:
+    def check_liveness(self, *, ping_after_seconds: float = PING_AFTER_SECONDS) -> None:
         """Ping the peer if it has been idle for ``ping_after_seconds``, and abort the stream if a ping has timed out.
 
         This must be called every ``CHECK_INTERVAL_SECONDS``. It measures time by counting calls instead of reading a

@@ -57,7 +57,7 @@ from agentworld_node.network.stream import CHECK_INTERVAL_SECONDS, PING_TIMEOUT_
 from agentworld_node.util.aio import sleep_aligned
 
 if TYPE_CHECKING:
-    from agentworld_node.network.libp2p import Guest
+    from agentworld_node.network.libp2p import Libp2pAdapter
 
 logger = logging.getLogger(__name__)
 
@@ -212,7 +212,7 @@ class TlsNetwork:
         self.server = Server(limits=self.limits, counters=self.counts)
         self.envelopes = EnvelopeCodec(self.identity, payload_bytes=self.limits.publish_bytes)
         self.streams: dict[str, TlsStream] = {}
-        self.libp2p: Guest | None = None
+        self.libp2p: Libp2pAdapter | None = None
         self.known_peers: frozenset[str] = frozenset()
         self.discovery = Lookup(self, lambda: self.libp2p)
         self._context, self.certificate = create_server_context()
@@ -276,7 +276,7 @@ class TlsNetwork:
         else:
             message = self.envelopes.make(topic, payload)
             self._broadcast(Kind.SIGNED, topic, message, self.streams.values())
-            if self.libp2p is not None and not self.libp2p.pass_on(message, giver=self.peer_id):
+            if self.libp2p is not None and not self.libp2p.forward(message, sender=self.peer_id):
                 self.counts.add("dropped_outbound")
                 return
         self.counts.add("published")
@@ -360,7 +360,7 @@ class TlsNetwork:
                 if stream.peer_id not in reached and source not in stream.neighbors
             ]
             self._broadcast(Kind.SIGNED, envelope.topic, data, targets)
-            if self.libp2p is not None and not self.libp2p.pass_on(data, giver=sender):
+            if self.libp2p is not None and not self.libp2p.forward(data, sender=sender):
                 self.counts.add("dropped_gossip")
 
         self.inbox.offer(envelope.topic, envelope.author, envelope.payload, relay)
@@ -416,9 +416,9 @@ class TlsNetwork:
         while True:
             await sleep_aligned(CHECK_INTERVAL_SECONDS)
             for stream in [*self.streams.values()]:
-                stream.check()
+                stream.check_liveness()
             if self.libp2p is not None:
-                self.libp2p.check()
+                self.libp2p.check_liveness()
 
     async def _sync_libp2p_forever(self) -> None:
         while True:
@@ -437,13 +437,13 @@ class TlsNetwork:
             await self._stop_libp2p()
         elif self.libp2p is None and not self._libp2p_missing:
             try:
-                from agentworld_node.network.libp2p import Guest
+                from agentworld_node.network.libp2p import Libp2pAdapter
             except ImportError as error:
                 self._libp2p_missing = True
                 reason = libp2p_notice() or f"libp2p cannot be imported: {error}"
                 logger.warning("nodes of earlier releases and programs on libp2p cannot reach this node: %s", reason)
                 return
-            self.libp2p = Guest(self, self.discovery.validators)
+            self.libp2p = Libp2pAdapter(self, self.discovery.validators)
             try:
                 await self.libp2p.start()
             except AgentWorldError:

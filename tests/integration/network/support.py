@@ -163,7 +163,7 @@ def open_sockets() -> set[str]:
 async def in_network(network: AnyNetwork, work: Callable[[Session], Awaitable[Any]]) -> Any:
     """Runs something in the trio loop of a network; how tests make a peer misbehave."""
     assert isinstance(network, TlsNetwork)
-    run = functools.partial(trio.from_thread.run, work, network.libp2p._session, trio_token=network.libp2p.loops.token)
+    run = functools.partial(trio.from_thread.run, work, network.libp2p._session, trio_token=network.libp2p.bridge.token)
     done: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
     loop = asyncio.get_running_loop()
 

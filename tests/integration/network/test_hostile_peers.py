@@ -28,7 +28,7 @@ from agentworld_node.network.frames import MAX_FRAGMENT_BYTES, Kind
 from agentworld_node.network.interface import Limits, Peer
 from agentworld_node.network.libp2p import channels, gossip, kademlia
 from agentworld_node.network.libp2p.adapter import Session
-from agentworld_node.network.libp2p.swarm import tcp
+from agentworld_node.network.libp2p.swarm import tcp_multiaddr
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from agentworld_node.supervisor.ports import free_port
 from tests.integration.network.support import (
@@ -140,7 +140,7 @@ async def test_request_stream_that_ends_in_the_middle_of_a_frame_is_only_an_end(
 
 
 def rpc(**fields: object) -> bytes:
-    return gossip._framed(rpc_pb2.RPC(**fields))  # type: ignore[arg-type]
+    return gossip._frame_rpc(rpc_pb2.RPC(**fields))  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize(
@@ -306,7 +306,7 @@ async def test_whoever_answers_at_an_address_is_connected_when_no_peer_id_is_lis
 async def test_providers_that_others_name_are_bounded_where_nothing_is_provided(
     nets: Group, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(kademlia, "_KEYS", 4)
+    monkeypatch.setattr(kademlia, "_MAX_PROVIDER_KEYS", 4)
     quiet, busy = await mesh(nets, 2)
 
     async def keys(session: Session) -> int:
@@ -368,12 +368,12 @@ async def test_value_of_a_long_key_is_found_over_a_common_peer(nets: Group) -> N
 async def test_who_accepts_a_connection_and_says_nothing_is_forgotten(
     nets: Group, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(kademlia, "_DIAL_SECONDS", 0.5)
+    monkeypatch.setattr(kademlia, "_DIAL_TIMEOUT_SECONDS", 0.5)
     seeker, provider = await mesh(nets, 2)
     peers = [ID.from_base58(TlsNetwork(NetworkConfig(seed=fresh_seed())).peer_id) for _ in range(10)]
 
     async def meet(session: Session) -> None:
-        address = tcp("127.0.0.1", silent.getsockname()[1])
+        address = tcp_multiaddr("127.0.0.1", silent.getsockname()[1])
         for peer in peers:
             session._host.get_peerstore().add_addrs(peer, [address], 3600)
             await session.kademlia._dht.routing_table.add_peer(PeerInfo(peer, [address]))
@@ -395,7 +395,7 @@ async def test_nobody_fills_the_list_of_providers_alone(nets: Group) -> None:
     async def lie(session: Session) -> None:
         for _ in range(100):
             name = ID.from_base58(TlsNetwork(NetworkConfig(seed=fresh_seed())).peer_id)
-            info = PeerInfo(name, [tcp("127.0.0.1", liar.port)])
+            info = PeerInfo(name, [tcp_multiaddr("127.0.0.1", liar.port)])
             session.kademlia._dht.provider_store.add_provider(kademlia.provider_key(key), info)
 
     await in_network(liar, lie)

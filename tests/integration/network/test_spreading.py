@@ -81,8 +81,8 @@ async def test_an_older_node_gets_everything_by_gossip_the_others_directly_and_n
     await eventually(lambda: all(len(network.streams) == 2 for network in new))
     gossiped: set[frozenset[str]] = set()
     session = new[0].libp2p._session
-    send_on = session.send_on
-    monkeypatch.setattr(session, "send_on", lambda *one: gossiped.add(one[2]) or send_on(*one))
+    send_on = session.forward_message
+    monkeypatch.setattr(session, "forward_message", lambda *one: gossiped.add(one[2]) or send_on(*one))
     for network in networks:
         peers = [(network.peer_id, heard) for one, heard in zip(networks, got, strict=True) if one is not network]
         await publish_until(network, b"warm", partial(all_have, peers, b"warm"))

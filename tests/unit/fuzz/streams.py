@@ -43,14 +43,14 @@ def frame_decoders(payload: bytes) -> Iterator[Taken]:
     def take_rpc(data: bytes) -> None:
         """Cuts a stream of gossipsub into RPCs, and these into envelopes."""
         position = 0
-        while (frame := find_prefixed_span(data, position, max_length=gossip.RPC_BYTES)) is not None:
+        while (frame := find_prefixed_span(data, position, max_length=gossip.MAX_RPC_BYTES)) is not None:
             start, position = frame
             for found in rpc_pb2.RPC.FromString(data[start:position]).publish:
                 take_envelope(found.SerializeToString())
 
     yield "envelope", (message,), take_envelope, (FrameError,)
     subscriptions = [rpc_pb2.RPC.SubOpts(subscribe=True)]
-    rpc = gossip._framed(rpc_pb2.RPC(publish=[rpc_pb2.Message.FromString(message)], subscriptions=subscriptions))
+    rpc = gossip._frame_rpc(rpc_pb2.RPC(publish=[rpc_pb2.Message.FromString(message)], subscriptions=subscriptions))
     yield "gossip", (rpc, rpc + rpc), take_rpc, (FrameError, DecodeError)
     yield from _handshakes(author, reader)
     yield "topics of a peer", (b"aw.aurora.head\naw.aurora.action",), _take_lines, (FrameError,)

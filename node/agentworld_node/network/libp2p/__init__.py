@@ -5,9 +5,9 @@ runs on a trio event loop in a separate thread. No input from a peer can termina
 is restarted.
 """
 
-from agentworld_node.network.libp2p.lazy_import import lean_imports
+from agentworld_node.network.libp2p.lazy_import import lazy_imports
 
-with lean_imports():
-    from agentworld_node.network.libp2p.adapter import Guest
+with lazy_imports():
+    from agentworld_node.network.libp2p.adapter import Libp2pAdapter
 
-__all__ = ["Guest"]
+__all__ = ["Libp2pAdapter"]

@@ -31,54 +31,56 @@ from agentworld_node.network.host import Host
 from agentworld_node.network.interface import Peer, PeerUnavailable, ValueValidator, split_address
 from agentworld_node.network.libp2p import patches
 from agentworld_node.network.libp2p.channels import PROTOCOL, Channels, Pipe
-from agentworld_node.network.libp2p.gossip import GuardedPubsub, LeanGossip
+from agentworld_node.network.libp2p.gossip import BoundedGossipSub, GuardedPubsub
 from agentworld_node.network.libp2p.kademlia import Kademlia
-from agentworld_node.network.libp2p.swarm import ANYBODY, make_swarm, tcp
-from agentworld_node.network.libp2p.trio_bridge import Loops
+from agentworld_node.network.libp2p.swarm import ANY_PEER, create_swarm, tcp_multiaddr
+from agentworld_node.network.libp2p.trio_bridge import TrioBridge
 from agentworld_node.network.stream import PING_AFTER_SECONDS, REQUEST_KINDS, RESPONSE_KINDS, Stream
 
 logger = logging.getLogger(__name__)
 
-_START_SECONDS = 20.0
-_STOP_SECONDS = 8.0
-_RESTART_SECONDS = 1.0
-_HOST_STOP_SECONDS = 5.0
-_RECONCILE_SECONDS = 2.0
-_DIAL_SECONDS = 8.0
-_DISCOVERY_SECONDS = 30.0
-_CALM_SECONDS = 60.0  # the idle time before a ping if the peer also has a TLS stream and no libp2p request is pending
+_START_TIMEOUT_SECONDS = 20.0
+_STOP_TIMEOUT_SECONDS = 8.0
+_RESTART_DELAY_SECONDS = 1.0
+_HOST_STOP_TIMEOUT_SECONDS = 5.0
+_CLEANUP_INTERVAL_SECONDS = 2.0
+_DIAL_TIMEOUT_SECONDS = 8.0
+_DISCOVERY_TIMEOUT_SECONDS = 30.0
+_STANDBY_PING_AFTER_SECONDS = (
+    60.0  # the idle time before a ping if the peer also has a TLS stream and no libp2p request is pending
+)
 
 T = TypeVar("T")
 
 
-class Guest:
+class Libp2pAdapter:
     """The asyncio side of the libp2p transport, which shares the TCP port of the TLS network.
 
     Its public methods must be called on the node's event loop, which makes all decisions about admitting peers.
     """
 
-    def __init__(self, network: Host, kept: Mapping[str, ValueValidator]):
+    def __init__(self, network: Host, validators: Mapping[str, ValueValidator]):
         self.network = network
-        self.kept = kept
-        self.loops = Loops(network.counts)
+        self.validators = validators
+        self.bridge = TrioBridge(network.counts)
         self.topics = network.inbox.topics()
         self.streams: dict[str, Stream] = {}
         """The stream for outgoing requests to each connected peer, by peer id."""
         self.dialer = network.create_dialer(self._dial, self.streams)
         self._connections: dict[str, IMuxedConn] = {}
         self._hosts: dict[str, str] = {}
-        self._waiting = self._waiting_bytes = 0  # messages that the trio thread has not picked up yet
+        self._queued_messages = self._queued_bytes = 0  # messages that the trio thread has not picked up yet
         self._session: Session | None = None
         self._thread = threading.Thread(target=self._run_thread, name="libp2p", daemon=True)
         self._ready: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._ended = asyncio.Event()
+        self._thread_exited = asyncio.Event()
         self._stopping = threading.Event()
 
     async def start(self) -> None:
         """Start the trio thread, and return once peers can connect. Raise NotAvailable if the host does not start."""
         self._thread.start()
         try:
-            async with asyncio.timeout(_START_SECONDS):
+            async with asyncio.timeout(_START_TIMEOUT_SECONDS):
                 await self._ready
         except Exception as error:
             raise NotAvailable(f"libp2p did not start: {error!r}") from error
@@ -91,13 +93,13 @@ class Guest:
         self._stopping.set()
         self._post(Session.stop)
         await self.dialer.stop()
-        self._lose_all()
+        self._disconnect_all()
         try:
-            async with asyncio.timeout(_STOP_SECONDS):
-                await self._ended.wait()
+            async with asyncio.timeout(_STOP_TIMEOUT_SECONDS):
+                await self._thread_exited.wait()
         except TimeoutError:
             self.network.counts.add("host_failures")
-            logger.error("the thread of libp2p did not end within %g s and is left behind", _STOP_SECONDS)  # noqa: TRY400
+            logger.error("the thread of libp2p did not end within %g s and is left behind", _STOP_TIMEOUT_SECONDS)  # noqa: TRY400
         else:
             self._thread.join()
 
@@ -111,7 +113,7 @@ class Guest:
         self.topics = topics
         self._post(Session.sync_topics)
 
-    def pass_on(self, message: bytes, *, giver: str) -> bool:
+    def forward(self, message: bytes, *, sender: str) -> bool:
         """Forward a gossip envelope through gossipsub to the peers that have no TLS stream.
 
         ``sender`` is the peer that delivered it, or this node. Return False if the message was dropped because the
@@ -120,27 +122,27 @@ class Guest:
         reached, limits = frozenset(self.network.streams), self.network.limits
         if reached.issuperset(self.streams):
             return True
-        if self._waiting >= limits.queue_messages or self._waiting_bytes + len(message) > limits.queue_bytes:
+        if self._queued_messages >= limits.queue_messages or self._queued_bytes + len(message) > limits.queue_bytes:
             return False
 
-        def count(sign: int) -> None:
-            self._waiting += sign
-            self._waiting_bytes += sign * len(message)
+        def adjust_queue_size(sign: int) -> None:
+            self._queued_messages += sign
+            self._queued_bytes += sign * len(message)
 
         def send(session: Session) -> None:
-            self.loops.to_node(count, -1)
-            session.send_on(giver, message, reached)
+            self.bridge.to_asyncio(adjust_queue_size, -1)
+            session.forward_message(sender, message, reached)
 
         if not self._post(send):
             return False
-        count(1)
+        adjust_queue_size(1)
         return True
 
-    def check(self) -> None:
+    def check_liveness(self) -> None:
         """Ping idle peers and disconnect unresponsive ones. A peer that also has a TLS stream is pinged less often."""
         for peer_id, stream in [*self.streams.items()]:
-            is_calm = peer_id in self.network.streams and not stream.pending_requests
-            stream.check(ping_after_seconds=_CALM_SECONDS if is_calm else PING_AFTER_SECONDS)
+            is_standby = peer_id in self.network.streams and not stream.pending_requests
+            stream.check_liveness(ping_after_seconds=_STANDBY_PING_AFTER_SECONDS if is_standby else PING_AFTER_SECONDS)
 
     def hosts(self) -> list[str]:
         """Return the IP address of each connected peer, with an empty string for an unknown address."""
@@ -149,34 +151,40 @@ class Guest:
     # DHT operations
 
     async def provide(self, key: str) -> int:
-        return await self._run(lambda session: session.kademlia.provide(key), 0, _DISCOVERY_SECONDS)
+        return await self._run_in_session(lambda session: session.kademlia.provide(key), 0, _DISCOVERY_TIMEOUT_SECONDS)
 
     async def providers(self, key: str) -> Sequence[Peer]:
-        return await self._run(lambda session: session.kademlia.providers(key), [], _DISCOVERY_SECONDS)
+        return await self._run_in_session(
+            lambda session: session.kademlia.providers(key), [], _DISCOVERY_TIMEOUT_SECONDS
+        )
 
     async def put(self, key: str, value: bytes) -> int:
-        return await self._run(lambda session: session.kademlia.put(key, value), 0, _DISCOVERY_SECONDS)
+        return await self._run_in_session(
+            lambda session: session.kademlia.put(key, value), 0, _DISCOVERY_TIMEOUT_SECONDS
+        )
 
     async def get(self, key: str) -> Sequence[bytes]:
-        return await self._run(lambda session: session.kademlia.get(key), [], _DISCOVERY_SECONDS)
+        return await self._run_in_session(lambda session: session.kademlia.get(key), [], _DISCOVERY_TIMEOUT_SECONDS)
 
     async def _dial(self, ip: str, port: int, peer_id: str, _host_name: str) -> str:
-        answered = await self._run(lambda session: session.dial(ip, port, peer_id), "", _DIAL_SECONDS)
-        if not answered:
+        remote_id = await self._run_in_session(
+            lambda session: session.dial(ip, port, peer_id), "", _DIAL_TIMEOUT_SECONDS
+        )
+        if not remote_id:
             raise PeerUnavailable("it does not answer, or not as libp2p")
-        return answered
+        return remote_id
 
     # Callbacks from the session
 
-    def opened(self, muxed_conn: IMuxedConn, host: str, is_ours: bool) -> None:
+    def opened(self, muxed_conn: IMuxedConn, host: str, is_outbound: bool) -> None:
         """Register a new connection, or abort it if the peer is rejected. Its request stream is attached later."""
         peer_id = str(muxed_conn.peer_id)
-        if self._stopping.is_set() or self.network.rejects_peer(peer_id, is_outbound=is_ours):
+        if self._stopping.is_set() or self.network.rejects_peer(peer_id, is_outbound=is_outbound):
             self._post(lambda session: session.abort(muxed_conn))
         else:
             self._connections[peer_id], self._hosts[peer_id] = muxed_conn, host
 
-    def begin(self, pipe: Pipe, muxed_conn: IMuxedConn) -> None:
+    def attach_stream(self, pipe: Pipe, muxed_conn: IMuxedConn) -> None:
         """Connect a request stream to its pipe, and close it if its connection was rejected or has been replaced.
 
         The peer counts as connected once its stream for outgoing requests is attached.
@@ -198,14 +206,14 @@ class Guest:
             stream.close()
             self.network.changed(peer_id, self.dialer)
 
-    def take(self, message: bytes, giver: str) -> None:
+    def receive_gossip(self, message: bytes, sender: str) -> None:
         """Pass an envelope from gossipsub to the network for verification, unless its sender is not an admitted
         peer.
         """
-        if giver in self._connections:
-            self.network.receive_signed(message, sender=giver, trust_sender=False)
+        if sender in self._connections:
+            self.network.receive_signed(message, sender=sender, trust_sender=False)
 
-    def _lose_all(self) -> None:
+    def _disconnect_all(self) -> None:
         for peer_id in [*self._connections]:
             self.closed(peer_id)
 
@@ -214,9 +222,9 @@ class Guest:
     def _post(self, function: Callable[[Session], object]) -> bool:
         """Schedule ``function(session)`` in the trio thread. Return False if no session is running."""
         session = self._session
-        return session is not None and self.loops.to_trio(function, session)
+        return session is not None and self.bridge.to_trio(function, session)
 
-    async def _run(self, work: Callable[[Session], Awaitable[T]], otherwise: T, seconds: float) -> T:
+    async def _run_in_session(self, operation: Callable[[Session], Awaitable[T]], default: T, seconds: float) -> T:
         """Run ``operation(session)`` in the trio thread and return its result.
 
         Return ``default`` if it fails, if it takes longer than ``seconds``, or if no session is running.
@@ -224,20 +232,20 @@ class Guest:
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
 
         async def run(session: Session) -> None:
-            outcome = otherwise
+            outcome = default
             try:
                 with trio.move_on_after(seconds):
-                    outcome = await work(session)
+                    outcome = await operation(session)
             except Exception as error:  # A failed operation must not crash the session.
                 logger.debug("libp2p failed: %r", error, exc_info=True)
             finally:
-                self.loops.to_node(_settle, future, outcome)
+                self.bridge.to_asyncio(_complete_future, future, outcome)
 
         if not self._post(lambda session: session.start_soon(run, session)):
-            return otherwise
+            return default
         # Use a timeout here too, because the session may stop before it starts the operation.
-        await asyncio.wait([future], timeout=seconds + _HOST_STOP_SECONDS)
-        return future.result() if future.done() else otherwise
+        await asyncio.wait([future], timeout=seconds + _HOST_STOP_TIMEOUT_SECONDS)
+        return future.result() if future.done() else default
 
     def _run_thread(self) -> None:
         """Run sessions until the adapter stops, restarting after a crash. A failure to start is passed to ``start``."""
@@ -247,31 +255,31 @@ class Guest:
                     trio.run(self._run_session)
                 except Exception as error:
                     if not self._ready.done():
-                        self.loops.to_node(_settle, self._ready, error)
+                        self.bridge.to_asyncio(_complete_future, self._ready, error)
                         return
-                    self.loops.add("host_failures")
+                    self.bridge.add("host_failures")
                     logger.exception("the libp2p host broke down and is started again")
-                    self._stopping.wait(_RESTART_SECONDS)
+                    self._stopping.wait(_RESTART_DELAY_SECONDS)
         finally:
-            self.loops.to_node(self._ended.set)
+            self.bridge.to_asyncio(self._thread_exited.set)
 
     async def _run_session(self) -> None:
         session = Session(self)
 
-        def started() -> None:
-            self.loops.token, self._session = trio.lowlevel.current_trio_token(), session
-            self.loops.to_node(_settle, self._ready, None)
+        def on_started() -> None:
+            self.bridge.token, self._session = trio.lowlevel.current_trio_token(), session
+            self.bridge.to_asyncio(_complete_future, self._ready, None)
             if self._stopping.is_set():
                 session.stop()
 
         try:
-            await session.run(started)
+            await session.run(on_started)
         finally:
-            self._session = self.loops.token = None
-            self.loops.to_node(self._lose_all)
+            self._session = self.bridge.token = None
+            self.bridge.to_asyncio(self._disconnect_all)
 
 
-def _settle(future: asyncio.Future[Any], outcome: object) -> None:
+def _complete_future(future: asyncio.Future[Any], outcome: object) -> None:
     """Complete a future with a result or an exception, unless it is already done."""
     if future.done():
         return
@@ -287,42 +295,42 @@ class Session:
     For thread safety, it reads only attributes of the network that are never mutated in place.
     """
 
-    def __init__(self, guest: Guest):
-        network, loops = guest.network, guest.loops
-        self._guest = guest
+    def __init__(self, adapter: Libp2pAdapter):
+        network, bridge = adapter.network, adapter.bridge
+        self._adapter = adapter
         self._stop = trio.Event()
         self._topics_changed = trio.Event()
         self._connections: dict[ID, INetConn] = {}
         self._nursery: trio.Nursery
         self._channels: Channels
         patches.apply()
-        self._swarm = make_swarm(network.identity.seed, counters=loops, changed=self._connection_changed)
-        announced = [tcp(*split_address(address)) for address in network.addresses()]
+        self._swarm = create_swarm(network.identity.seed, counters=bridge, changed=self._connection_changed)
+        announced = [tcp_multiaddr(*split_address(address)) for address in network.addresses()]
         self._host = BasicHost(
             self._swarm, announce_addrs=announced, negotiate_timeout=10, disable_identify_address_discovery=True
         )
-        self.kademlia = Kademlia(self._host, self._swarm, guest.kept)
-        self._router = LeanGossip(counters=loops)
+        self.kademlia = Kademlia(self._host, self._swarm, adapter.validators)
+        self._router = BoundedGossipSub(counters=bridge)
         self._pubsub = GuardedPubsub(
             self._host,
             self._router,
             seen=network.envelopes.seen,
-            loops=loops,
-            deliver=guest.take,
+            bridge=bridge,
+            deliver=adapter.receive_gossip,
             abort=self._swarm.abort_muxed,
         )
 
-    async def run(self, started: Callable[[], None]) -> None:
+    async def run(self, on_started: Callable[[], None]) -> None:
         """Run the host until ``stop`` is called. Call ``on_started`` once peers can connect."""
         try:
-            await self._serve(started)
+            await self._serve(on_started)
         finally:
-            await self._swarm.cut_all()
+            await self._swarm.close_all_sockets()
 
-    async def _serve(self, started: Callable[[], None]) -> None:
+    async def _serve(self, on_started: Callable[[], None]) -> None:
         async with AsyncExitStack() as stack:
             # This scope gets a deadline at shutdown, which cancels any service that hangs while it stops.
-            last = stack.enter_context(trio.CancelScope())
+            shutdown_scope = stack.enter_context(trio.CancelScope())
             services = [
                 await stack.enter_async_context(background_trio_service(service))
                 for service in (self._swarm, self._pubsub, self._router)
@@ -333,34 +341,34 @@ class Session:
             stack.callback(nursery.cancel_scope.cancel)
             stack.callback(self._stop.set)
             for manager in services:
-                nursery.start_soon(_watch, manager)
-            guest = self._guest
+                nursery.start_soon(_raise_on_exit, manager)
+            adapter = self._adapter
             self._channels = Channels(
-                self._host, nursery, guest.loops, self._stream, guest.begin, self._swarm.abort_muxed
+                self._host, nursery, adapter.bridge, self._create_stream, adapter.attach_stream, self._swarm.abort_muxed
             )
             self._host.set_stream_handler(PROTOCOL, self._channels.accept)
-            for work in (self._reconcile, self._follow_topics, self._router.tell_forever):
-                nursery.start_soon(work)
-            started()
+            for task in (self._clean_up_forever, self._subscribe_forever, self._router.announce_forever):
+                nursery.start_soon(task)
+            on_started()
             await self._stop.wait()
-            last.deadline = trio.current_time() + _HOST_STOP_SECONDS
+            shutdown_scope.deadline = trio.current_time() + _HOST_STOP_TIMEOUT_SECONDS
             await self._swarm.abort_all()
 
-    def _stream(self, peer_id: str, asks: bool) -> Stream:
-        network = self._guest.network
-        takes = RESPONSE_KINDS if asks else REQUEST_KINDS
+    def _create_stream(self, peer_id: str, is_outbound: bool) -> Stream:
+        network = self._adapter.network
+        kinds = RESPONSE_KINDS if is_outbound else REQUEST_KINDS
         return Stream(
-            peer_id, accepted_kinds=takes, server=network.server, limits=network.limits, counters=network.counts
+            peer_id, accepted_kinds=kinds, server=network.server, limits=network.limits, counters=network.counts
         )
 
     def stop(self) -> None:
         """Ask ``run`` to shut the host down and return."""
         self._stop.set()
 
-    def start_soon(self, work: Callable[..., Awaitable[object]], *arguments: Any) -> None:
+    def start_soon(self, function: Callable[..., Awaitable[object]], *arguments: Any) -> None:
         """Start a trio task, unless the session is stopping."""
         if not self._stop.is_set():
-            self._nursery.start_soon(work, *arguments)
+            self._nursery.start_soon(function, *arguments)
 
     def accept(self, connection: socket.socket) -> None:
         """Serve an inbound connection that the TLS network has accepted, or close it if the session is stopping."""
@@ -371,9 +379,9 @@ class Session:
 
     async def dial(self, ip: str, port: int, peer_id: str) -> str:
         """Connect to an address and return the authenticated peer id. An empty ``peer_id`` accepts any peer."""
-        listed = ID.from_base58(peer_id) if peer_id else ANYBODY
-        self._swarm.unblock_peer(listed)  # after one failed dial, the swarm blocks the peer for a minute
-        return str((await self._swarm.dial_addr(tcp(ip, port), listed)).muxed_conn.peer_id)
+        expected_id = ID.from_base58(peer_id) if peer_id else ANY_PEER
+        self._swarm.unblock_peer(expected_id)  # after one failed dial, the swarm blocks the peer for a minute
+        return str((await self._swarm.dial_addr(tcp_multiaddr(ip, port), expected_id)).muxed_conn.peer_id)
 
     def abort(self, muxed_conn: IMuxedConn) -> None:
         """Close a connection without waiting for the peer."""
@@ -383,52 +391,52 @@ class Session:
         """Wake the task that subscribes to the adapter's new topics."""
         self._topics_changed.set()
 
-    def send_on(self, giver: str, message: bytes, reached: Collection[str]) -> None:
+    def forward_message(self, sender: str, message: bytes, reached: Collection[str]) -> None:
         """Send an encoded envelope through gossipsub, skipping the peer ids in ``reached``."""
-        self._router.send_on(ID.from_base58(giver), rpc_pb2.Message.FromString(message), reached=reached)
+        self._router.forward_message(ID.from_base58(sender), rpc_pb2.Message.FromString(message), reached=reached)
 
-    async def _follow_topics(self) -> None:
+    async def _subscribe_forever(self) -> None:
         subscribed: set[str] = set()
         while True:
             self._topics_changed = trio.Event()
-            for topic in sorted(self._guest.topics - subscribed):
+            for topic in sorted(self._adapter.topics - subscribed):
                 await self._pubsub.subscribe(topic)
                 subscribed.add(topic)
             await self._topics_changed.wait()
 
-    def _connection_changed(self, connection: INetConn, opened: bool) -> None:
-        muxed_conn, guest = connection.muxed_conn, self._guest
+    def _connection_changed(self, connection: INetConn, is_open: bool) -> None:
+        muxed_conn, adapter = connection.muxed_conn, self._adapter
         peer_id = muxed_conn.peer_id
         if self._stop.is_set():
             return
-        if opened:
+        if is_open:
             self._connections[peer_id] = connection
             host, *_ = cast("Yamux", muxed_conn).get_remote_address() or ("",)
-            guest.loops.to_node(
-                guest.opened, muxed_conn, host, getattr(connection, "direction", None) == Direction.OUTBOUND
+            adapter.bridge.to_asyncio(
+                adapter.opened, muxed_conn, host, getattr(connection, "direction", None) == Direction.OUTBOUND
             )
             self._channels.opened(muxed_conn)
         elif self._connections.get(peer_id) is connection:
             del self._connections[peer_id]
             self._channels.closed(peer_id)
-            guest.loops.to_node(guest.closed, str(peer_id))
+            adapter.bridge.to_asyncio(adapter.closed, str(peer_id))
 
-    async def _reconcile(self) -> None:
+    async def _clean_up_forever(self) -> None:
         """Periodically clean up closed connections, stale gossip streams and oversized DHT tables.
 
         libp2p loses the notification of a closed connection if the task that closes it is canceled, so we also compare
         our connections with the swarm's.
         """
         while True:
-            await trio.sleep(_RECONCILE_SECONDS)
+            await trio.sleep(_CLEANUP_INTERVAL_SECONDS)
             live = self._swarm.get_connections()
-            for connection in [one for one in self._connections.values() if one not in live]:
+            for connection in [tracked for tracked in self._connections.values() if tracked not in live]:
                 self._connection_changed(connection, False)
-            self._pubsub.forget_stale()
-            self.kademlia.make_room()
+            self._pubsub.reset_stale_peers()
+            self.kademlia.limit_memory()
 
 
-async def _watch(manager: ManagerAPI) -> None:
+async def _raise_on_exit(manager: ManagerAPI) -> None:
     """Raise when a libp2p service exits, so that a silent exit crashes the session and causes a restart."""
     await manager.wait_finished()
     raise RuntimeError("a libp2p service has ended")

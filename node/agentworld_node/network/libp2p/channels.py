@@ -19,16 +19,16 @@ from libp2p.peer.id import ID
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.ids import PROTOCOL_PREFIX
-from agentworld_node.network.libp2p.swarm import bare_stream
-from agentworld_node.network.libp2p.trio_bridge import Loops
+from agentworld_node.network.libp2p.swarm import unwrap_stream
+from agentworld_node.network.libp2p.trio_bridge import TrioBridge
 from agentworld_node.network.stream import Stream
 
 logger = logging.getLogger(__name__)
 
 PROTOCOL = TProtocol(PROTOCOL_PREFIX)
 _READ_BYTES = 256 * 1024
-_OPEN_SECONDS = 9.0
-_REOPEN_SECONDS = 2.0
+_OPEN_TIMEOUT_SECONDS = 9.0
+_REOPEN_DELAY_SECONDS = 2.0
 
 
 class Pipe(asyncio.Transport):
@@ -37,34 +37,34 @@ class Pipe(asyncio.Transport):
     Each write pauses the Stream until trio has sent the data, so at most one write is in progress.
     """
 
-    def __init__(self, loops: Loops, stream: Stream, *, abort: Callable[[], object]):
+    def __init__(self, bridge: TrioBridge, stream: Stream, *, abort: Callable[[], object]):
         super().__init__()
         self.stream = stream
-        self._loops = loops
+        self._bridge = bridge
         self._abort = abort
-        self._put, self._written = trio.open_memory_channel[bytes](1)
+        self._write_sender, self._write_receiver = trio.open_memory_channel[bytes](1)
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         self.stream.pause_writing()
-        self._loops.to_trio(self._put.send_nowait, data)
+        self._bridge.to_trio(self._write_sender.send_nowait, data)
 
     def abort(self) -> None:
-        self._loops.to_trio(self._abort)
+        self._bridge.to_trio(self._abort)
 
-    async def carry(self, carrier: INetStream) -> None:
+    async def pump(self, net_stream: INetStream) -> None:
         """Copy bytes in both directions until the libp2p stream ends or breaks. This runs in trio."""
-        bare = bare_stream(carrier)
+        raw_stream = unwrap_stream(net_stream)
 
         async def write() -> None:
-            async for data in self._written:
-                await bare.write(data)
-                self._loops.to_node(self.stream.resume_writing)
+            async for data in self._write_receiver:
+                await raw_stream.write(data)
+                self._bridge.to_asyncio(self.stream.resume_writing)
 
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(write)
-                while data := await bare.read(_READ_BYTES):
-                    await self._loops.in_node(self.stream.data_received, data)
+                while data := await raw_stream.read(_READ_BYTES):
+                    await self._bridge.run_in_asyncio(self.stream.data_received, data)
                 nursery.cancel_scope.cancel()
         except* Exception as errors:  # noqa: BLE001 - libp2p's stream errors have no common base class
             # The error can arrive in a group together with a cancellation. ``except*`` removes the error and lets only
@@ -82,79 +82,83 @@ class Channels:
 
     host: IHost
     nursery: trio.Nursery
-    loops: Loops
-    make: Callable[[str, bool], Stream]
-    begin: Callable[[Pipe, IMuxedConn], None]
+    bridge: TrioBridge
+    create_stream: Callable[[str, bool], Stream]
+    attach_stream: Callable[[Pipe, IMuxedConn], None]
     abort: Callable[[IMuxedConn], object]
-    _asking: dict[ID, trio.CancelScope] = field(default_factory=dict)
-    _asked: dict[ID, trio.CancelScope] = field(default_factory=dict)
+    _outbound_scopes: dict[ID, trio.CancelScope] = field(default_factory=dict)
+    _inbound_scopes: dict[ID, trio.CancelScope] = field(default_factory=dict)
 
     def opened(self, muxed_conn: IMuxedConn) -> None:
         """Start opening the outbound request stream on a new connection. Requests are queued until it is open."""
         self.closed(muxed_conn.peer_id)
-        scope = self._asking[muxed_conn.peer_id] = trio.CancelScope()
-        self.nursery.start_soon(self._keep, self._pipe(muxed_conn, asks=True), muxed_conn, scope)
+        scope = self._outbound_scopes[muxed_conn.peer_id] = trio.CancelScope()
+        self.nursery.start_soon(self._run_outbound, self._create_pipe(muxed_conn, is_outbound=True), muxed_conn, scope)
 
     def closed(self, peer_id: ID) -> None:
         """Cancel the outbound request stream of a closed connection, which fails all its pending requests."""
-        if (scope := self._asking.pop(peer_id, None)) is not None:
+        if (scope := self._outbound_scopes.pop(peer_id, None)) is not None:
             scope.cancel()
 
-    def _pipe(self, muxed_conn: IMuxedConn, *, asks: bool) -> Pipe:
-        pipe = Pipe(self.loops, self.make(str(muxed_conn.peer_id), asks), abort=lambda: self.abort(muxed_conn))
-        self.loops.to_node(self.begin, pipe, muxed_conn)
+    def _create_pipe(self, muxed_conn: IMuxedConn, *, is_outbound: bool) -> Pipe:
+        pipe = Pipe(
+            self.bridge, self.create_stream(str(muxed_conn.peer_id), is_outbound), abort=lambda: self.abort(muxed_conn)
+        )
+        self.bridge.to_asyncio(self.attach_stream, pipe, muxed_conn)
         return pipe
 
-    async def _keep(self, pipe: Pipe, muxed_conn: IMuxedConn, scope: trio.CancelScope) -> None:
+    async def _run_outbound(self, pipe: Pipe, muxed_conn: IMuxedConn, scope: trio.CancelScope) -> None:
         """Run a connection's outbound request stream until ``scope`` is canceled, retrying if the peer refuses it."""
         with scope:
             while True:
                 try:
-                    carrier = await self._open(muxed_conn)
-                    if carrier is not None:
-                        await pipe.carry(carrier)
+                    net_stream = await self._open(muxed_conn)
+                    if net_stream is not None:
+                        await pipe.pump(net_stream)
                         self.abort(muxed_conn)
                 finally:
-                    self.loops.to_node(pipe.stream.connection_lost, None)
-                await trio.sleep(_REOPEN_SECONDS)  # stay connected: a peer that serves no requests may still gossip
-                pipe = self._pipe(muxed_conn, asks=True)
+                    self.bridge.to_asyncio(pipe.stream.connection_lost, None)
+                await trio.sleep(
+                    _REOPEN_DELAY_SECONDS
+                )  # stay connected: a peer that serves no requests may still gossip
+                pipe = self._create_pipe(muxed_conn, is_outbound=True)
 
     async def _open(self, muxed_conn: IMuxedConn) -> INetStream | None:
         """Open a request stream, or return None on failure. If opening takes too long, abort the connection."""
 
-        async def watch() -> None:
-            await trio.sleep(_OPEN_SECONDS)
+        async def abort_after_timeout() -> None:
+            await trio.sleep(_OPEN_TIMEOUT_SECONDS)
             self.abort(muxed_conn)
 
         # Do not time out by cancellation. libp2p would reset the stream in a shielded scope, which blocks if the peer
         # does not read.
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(watch)
-            carrier = None
+            nursery.start_soon(abort_after_timeout)
+            net_stream = None
             try:
-                carrier = await self.host.new_stream(muxed_conn.peer_id, [PROTOCOL])
+                net_stream = await self.host.new_stream(muxed_conn.peer_id, [PROTOCOL])
             except Exception as error:  # noqa: BLE001 - libp2p's stream errors have no common base class
                 logger.debug("no request stream to %s: %r", muxed_conn.peer_id, error)
             nursery.cancel_scope.cancel()
-        return carrier
+        return net_stream
 
-    async def accept(self, carrier: INetStream) -> None:
+    async def accept(self, net_stream: INetStream) -> None:
         """Serve a peer's requests until its stream ends. A new stream from the same peer replaces the previous one."""
-        peer_id = carrier.muxed_conn.peer_id
+        peer_id = net_stream.muxed_conn.peer_id
         # libp2p can deliver a stream before it reports the connection. Wait for that report, because the node rejects
         # streams on connections that it does not know.
-        with trio.move_on_after(_OPEN_SECONDS):
-            while peer_id not in self._asking:  # noqa: ASYNC110 - the wait is rare and short
+        with trio.move_on_after(_OPEN_TIMEOUT_SECONDS):
+            while peer_id not in self._outbound_scopes:  # noqa: ASYNC110 - the wait is rare and short
                 await trio.sleep(0.01)
-        if peer_id in self._asked:
-            self._asked[peer_id].cancel()
-        scope = self._asked[peer_id] = trio.CancelScope()
-        pipe = self._pipe(carrier.muxed_conn, asks=False)
+        if peer_id in self._inbound_scopes:
+            self._inbound_scopes[peer_id].cancel()
+        scope = self._inbound_scopes[peer_id] = trio.CancelScope()
+        pipe = self._create_pipe(net_stream.muxed_conn, is_outbound=False)
         try:
             with scope:
-                await pipe.carry(carrier)
+                await pipe.pump(net_stream)
         finally:
-            self.loops.to_node(pipe.stream.connection_lost, None)
-            if self._asked.get(peer_id) is scope:
-                del self._asked[peer_id]
-                self.abort(carrier.muxed_conn)
+            self.bridge.to_asyncio(pipe.stream.connection_lost, None)
+            if self._inbound_scopes.get(peer_id) is scope:
+                del self._inbound_scopes[peer_id]
+                self.abort(net_stream.muxed_conn)

@@ -33,20 +33,20 @@ from libp2p.pubsub.rpc_queue import RpcQueue
 from agentworld_node.network.envelopes import RecentIds, add_length_prefix, find_prefixed_span
 from agentworld_node.network.frames import FrameError
 from agentworld_node.network.handlers import Counters
-from agentworld_node.network.libp2p.swarm import bare_stream
-from agentworld_node.network.libp2p.trio_bridge import Loops
+from agentworld_node.network.libp2p.swarm import unwrap_stream
+from agentworld_node.network.libp2p.trio_bridge import TrioBridge
 
 logger = logging.getLogger(__name__)
 
 PROTOCOL = TProtocol("/meshsub/1.1.0")
-RPC_BYTES = 1024 * 1024
+MAX_RPC_BYTES = 1024 * 1024
 _READ_BYTES = 256 * 1024
-_TOGETHER = 32 * 1024  # queued RPCs are combined into one write until it reaches this size
-_CACHE_BYTES = 32 * 1024 * 1024
-_CONTROL_ENTRIES = 512  # per RPC; also the maximum number of message ids in one IHAVE
-_WANTED = 64  # the maximum number of messages that we send for the IWANTs of one RPC
+_WRITE_BATCH_BYTES = 32 * 1024  # queued RPCs are combined into one write until it reaches this size
+_MAX_CACHE_BYTES = 32 * 1024 * 1024
+_MAX_CONTROL_ENTRIES = 512  # per RPC; also the maximum number of message ids in one IHAVE
+_MAX_IWANT_MESSAGES = 64  # the maximum number of messages that we send for the IWANTs of one RPC
 # The range of the random delay before an IHAVE. It lets the author's own copy reach the peer first.
-_TELL_SECONDS = (0.25, 0.5)
+_ANNOUNCE_DELAY_SECONDS = (0.25, 0.5)
 
 Deliver = Callable[[bytes, str], None]
 """A callback on the node's asyncio loop, which receives an unverified envelope and the id of its sender."""
@@ -59,19 +59,19 @@ class BoundedCache(MessageCache):
     When full, it skips new ones.
     """
 
-    _held = 0
+    _cached_bytes = 0
 
     def put(self, msg: rpc_pb2.Message) -> None:
-        if self._held + len(msg.data) <= _CACHE_BYTES:
-            self._held += len(msg.data)
+        if self._cached_bytes + len(msg.data) <= _MAX_CACHE_BYTES:
+            self._cached_bytes += len(msg.data)
             super().put(msg)
 
     def shift(self) -> None:
         super().shift()
-        self._held = sum(len(kept.data) for kept in self.msgs.values())
+        self._cached_bytes = sum(len(message.data) for message in self.msgs.values())
 
 
-class LeanGossip(GossipSub):
+class BoundedGossipSub(GossipSub):
     """A gossipsub router without peer scoring, peer exchange or adaptive gossip, and with limits on control
     messages.
     """
@@ -96,12 +96,12 @@ class LeanGossip(GossipSub):
         # A peer can announce messages up to four times a second, and each announced topic needs one IWANT.
         self.max_iwant_requests_per_second = 100.0
         self._relay = LazyRelay()
-        self._to_tell = trio.Event()
+        self._announcements_due = trio.Event()
 
     async def publish(self, msg_forwarder: ID, pubsub_msg: rpc_pb2.Message) -> None:
-        self.send_on(msg_forwarder, pubsub_msg)
+        self.forward_message(msg_forwarder, pubsub_msg)
 
-    def send_on(self, msg_forwarder: ID, pubsub_msg: rpc_pb2.Message, *, reached: Collection[str] = ()) -> None:
+    def forward_message(self, msg_forwarder: ID, pubsub_msg: rpc_pb2.Message, *, reached: Collection[str] = ()) -> None:
         """Send a message to the peers that should get it from this node, except for the peer ids in ``reached``.
 
         If the message came directly from its author, most peers get only a delayed announcement (see ``LazyRelay``).
@@ -119,8 +119,8 @@ class LeanGossip(GossipSub):
             targets = {*targets, *self.pubsub.peer_topics.get(pubsub_msg.topicIDs[0], ())}
         targets = [peer_id for peer_id in targets if peer_id_text(peer_id.to_bytes()) not in reached]
         if msg_forwarder == author != self.pubsub.my_id and self.mcache.get(message_id) is not None:
-            targets = self._relay.note(pubsub_msg.topicIDs[0], message_id, pubsub_msg.from_id, targets)
-            self._to_tell.set()
+            targets = self._relay.schedule(pubsub_msg.topicIDs[0], message_id, pubsub_msg.from_id, targets)
+            self._announcements_due.set()
         for peer_id in targets:
             self.send_rpc(peer_id, rpc)
         for topic in pubsub_msg.topicIDs:
@@ -131,42 +131,46 @@ class LeanGossip(GossipSub):
 
     def _add_back_off(self, peer: ID, topic: str, is_unsubscribe: bool, backoff_duration: int = 0) -> None:
         seconds = backoff_duration or (self.unsubscribe_back_off if is_unsubscribe else self.prune_back_off)
-        until = self.back_off.setdefault(topic, {})
-        until[peer] = max(until.get(peer, 0), int(time.monotonic()) + seconds)
+        deadlines = self.back_off.setdefault(topic, {})
+        deadlines[peer] = max(deadlines.get(peer, 0), int(time.monotonic()) + seconds)
 
     def _check_back_off(self, peer: ID, topic: str) -> bool:
-        until = self.back_off.get(topic, {})
-        if until.get(peer, 0) > int(time.monotonic()):
+        deadlines = self.back_off.get(topic, {})
+        if deadlines.get(peer, 0) > int(time.monotonic()):
             return True
-        until.pop(peer, None)
+        deadlines.pop(peer, None)
         return False
 
-    async def tell_forever(self) -> None:
+    async def announce_forever(self) -> None:
         """Send delayed IHAVE announcements for the messages that were not pushed to peers in full."""
         while True:
-            await self._to_tell.wait()
+            await self._announcements_due.wait()
             # With a random delay, one of two peers announces a message first, and the other can then skip it.
-            await trio.sleep(random.uniform(*_TELL_SECONDS))  # noqa: S311 - jitter, not security
-            self._to_tell = trio.Event()
-            for peer_id, topics in self._relay.take().items():
+            await trio.sleep(random.uniform(*_ANNOUNCE_DELAY_SECONDS))  # noqa: S311 - jitter, not security
+            self._announcements_due = trio.Event()
+            for peer_id, topics in self._relay.pop_announcements().items():
                 for topic, ids in topics.items():
-                    for start in range(0, len(ids), _WANTED):  # a peer requests all ids of an IHAVE in one IWANT
-                        ihave = rpc_pb2.ControlIHave(topicID=topic, messageIDs=ids[start : start + _WANTED])
+                    for start in range(
+                        0, len(ids), _MAX_IWANT_MESSAGES
+                    ):  # a peer requests all ids of an IHAVE in one IWANT
+                        ihave = rpc_pb2.ControlIHave(topicID=topic, messageIDs=ids[start : start + _MAX_IWANT_MESSAGES])
                         self.send_rpc(peer_id, rpc_pb2.RPC(control=rpc_pb2.ControlMessage(ihave=[ihave])))
 
     async def handle_rpc(self, rpc: rpc_pb2.RPC, sender_peer_id: ID) -> None:
         control = rpc.control
         entries = len(control.ihave) + len(control.iwant) + len(control.graft) + len(control.prune)
-        if entries > _CONTROL_ENTRIES:
+        if entries > _MAX_CONTROL_ENTRIES:
             raise FrameError("too many control entries")
         for ihave in control.ihave:
-            if ihave.topicID in self.mesh and len(ihave.messageIDs) <= _CONTROL_ENTRIES:
+            if ihave.topicID in self.mesh and len(ihave.messageIDs) <= _MAX_CONTROL_ENTRIES:
                 self._relay.has(sender_peer_id, ihave.messageIDs)
                 await self.handle_ihave(ihave, sender_peer_id)
-        wanted = list(dict.fromkeys(mid for iwant in control.iwant for mid in iwant.messageIDs))[:_WANTED]
+        wanted = list(dict.fromkeys(message_id for iwant in control.iwant for message_id in iwant.messageIDs))[
+            :_MAX_IWANT_MESSAGES
+        ]
         if wanted:
             for message in filter(None, map(self.mcache.get, wanted)):
-                self._relay.asked(message.from_id, sender_peer_id, now=trio.current_time())
+                self._relay.record_request(message.from_id, sender_peer_id, now=trio.current_time())
             await self.handle_iwant(rpc_pb2.ControlIWant(messageIDs=wanted), sender_peer_id)
         for graft in control.graft:
             if graft.topicID in self.mesh:
@@ -195,15 +199,15 @@ class GuardedPubsub(Pubsub):
     neither relies on subscriptions that the other has discarded.
     """
 
-    router: LeanGossip
+    router: BoundedGossipSub
 
     def __init__(
         self,
         host: IHost,
-        router: LeanGossip,
+        router: BoundedGossipSub,
         *,
         seen: RecentIds,
-        loops: Loops,
+        bridge: TrioBridge,
         deliver: Deliver,
         abort: Abort,
     ):
@@ -212,11 +216,11 @@ class GuardedPubsub(Pubsub):
         self.seen_messages.stop()
         self.seen_messages = seen  # type: ignore[assignment]
         self._seen = seen
-        self._loops = loops
+        self._bridge = bridge
         self._deliver = deliver
         self._abort = abort
 
-    def forget_stale(self) -> None:
+    def reset_stale_peers(self) -> None:
         """Reset the peers whose gossip stream belongs to a closed connection, so that they reconnect.
 
         This happens if a connection is replaced before all components have been notified that it closed. libp2p then
@@ -230,41 +234,44 @@ class GuardedPubsub(Pubsub):
                     self._abort(muxed_conn)
 
     async def _handle_new_peer(self, peer_id: ID) -> None:
-        before = set(self.topic_ids)
+        topics_before = set(self.topic_ids)
         await super()._handle_new_peer(peer_id)
         # The peer misses any subscription change between our first message and its registration, so send those now.
-        now = set(self.topic_ids)
+        topics_after = set(self.topic_ids)
         queue = self.peer_queues.get(peer_id)
-        if queue is not None and before != now:
-            changes = [rpc_pb2.RPC.SubOpts(subscribe=topic in now, topicid=topic) for topic in sorted(before ^ now)]
+        if queue is not None and topics_before != topics_after:
+            changes = [
+                rpc_pb2.RPC.SubOpts(subscribe=topic in topics_after, topicid=topic)
+                for topic in sorted(topics_before ^ topics_after)
+            ]
             queue.push(rpc_pb2.RPC(subscriptions=changes))
 
     async def stream_handler(self, stream: INetStream) -> None:
         try:
-            await self._read(stream)
+            await self._read_rpcs(stream)
         except Exception as error:  # noqa: BLE001 - libp2p's stream errors have no common base class
             if isinstance(error, FrameError):
-                self._loops.add("malformed")
+                self._bridge.add("malformed")
             logger.debug("gossip from %s ended: %r", stream.muxed_conn.peer_id, error)
         self._abort(stream.muxed_conn)
 
-    async def _read(self, stream: INetStream) -> None:
+    async def _read_rpcs(self, stream: INetStream) -> None:
         """Read and handle length-prefixed RPCs from a gossip stream until it ends."""
         forwarder = stream.muxed_conn.peer_id
         buffer = bytearray()
-        bare = bare_stream(stream)
-        while data := await bare.read(_READ_BYTES):
+        raw_stream = unwrap_stream(stream)
+        while data := await raw_stream.read(_READ_BYTES):
             buffer += data
             position = 0
-            while (frame := find_prefixed_span(buffer, position, max_length=RPC_BYTES)) is not None:
+            while (frame := find_prefixed_span(buffer, position, max_length=MAX_RPC_BYTES)) is not None:
                 start, position = frame
-                await self._take(forwarder, bytes(memoryview(buffer)[start:position]))
+                await self._handle_encoded_rpc(forwarder, bytes(memoryview(buffer)[start:position]))
             del buffer[:position]
             if position:
                 # Apply backpressure: wait, with a no-op call, until the node's loop has received these messages.
-                await self._loops.in_node(bool)
+                await self._bridge.run_in_asyncio(bool)
 
-    async def _take(self, forwarder: ID, data: bytes) -> None:
+    async def _handle_encoded_rpc(self, forwarder: ID, data: bytes) -> None:
         rpc = rpc_pb2.RPC()
         try:
             rpc.ParseFromString(data)
@@ -281,9 +288,9 @@ class GuardedPubsub(Pubsub):
 
     async def push_msg(self, msg_forwarder: ID, msg: rpc_pb2.Message) -> None:
         if self._seen.has(msg.from_id + msg.seqno):
-            self._loops.add("duplicates")
+            self._bridge.add("duplicates")
         elif len(msg.topicIDs) != 1 or msg.topicIDs[0] in self.topic_ids:
-            self._loops.to_node(self._deliver, msg.SerializeToString(), peer_id_text(msg_forwarder.to_bytes()))
+            self._bridge.to_asyncio(self._deliver, msg.SerializeToString(), peer_id_text(msg_forwarder.to_bytes()))
 
     async def write_msg(self, stream: INetStream, rpc_msg: rpc_pb2.RPC) -> bool:
         # Use the send queue here too. Two concurrent writers would interleave the fragments of large messages.
@@ -291,21 +298,21 @@ class GuardedPubsub(Pubsub):
         return queue is not None and queue.push(rpc_msg)
 
     async def handle_sending_messages(self, peer_id: ID, stream: INetStream, queue: RpcQueue) -> None:
-        bare = bare_stream(stream)
+        raw_stream = unwrap_stream(stream)
         try:
             while (rpc := await queue.pop()) is not None:
-                data = _framed(rpc)
-                while len(queue) and len(data) < _TOGETHER:
+                data = _frame_rpc(rpc)
+                while len(queue) and len(data) < _WRITE_BATCH_BYTES:
                     rpc = await queue.pop()
-                    data += _framed(rpc) if rpc is not None else b""
-                await bare.write(data)
+                    data += _frame_rpc(rpc) if rpc is not None else b""
+                await raw_stream.write(data)
         except Exception as error:  # noqa: BLE001 - libp2p's stream errors have no common base class
             logger.debug("gossip to %s ended: %r", peer_id, error)
             self._abort(stream.muxed_conn)
-            self.forget_stale()
+            self.reset_stale_peers()
 
 
-def _framed(rpc: rpc_pb2.RPC) -> bytes:
+def _frame_rpc(rpc: rpc_pb2.RPC) -> bytes:
     return add_length_prefix(rpc.SerializeToString())
 
 
@@ -318,10 +325,10 @@ def peer_id_text(peer_id: bytes) -> str:
 # Relay policy
 
 # A peer depends on us for an author after this many IWANTs in the current and the previous window together.
-ASKED_OFTEN = 3
-KEPT_SECONDS = 60.0
-_PAIRS = 4096
-_WAITING = 1024  # beyond this, messages are pushed in full
+PUSH_AFTER_REQUESTS = 3
+REQUEST_WINDOW_SECONDS = 60.0
+_MAX_TRACKED_PAIRS = 4096
+_MAX_ANNOUNCEMENTS_PER_PEER = 1024  # beyond this, messages are pushed in full
 
 Announcements = dict[ID, dict[str, list[bytes]]]
 """The message ids to announce, by peer and topic."""
@@ -339,45 +346,45 @@ class LazyRelay:
     """
 
     def __init__(self) -> None:
-        self._asked: dict[tuple[bytes, ID], int] = {}
-        self._asked_before: dict[tuple[bytes, ID], int] = {}
-        self._turned = 0.0
-        self._due: dict[ID, dict[bytes, str]] = defaultdict(dict)
+        self._requests: dict[tuple[bytes, ID], int] = {}
+        self._previous_requests: dict[tuple[bytes, ID], int] = {}
+        self._window_started_at = 0.0
+        self._pending: dict[ID, dict[bytes, str]] = defaultdict(dict)
 
-    def depends(self, author: bytes, peer: ID) -> bool:
+    def needs_push(self, author: bytes, peer: ID) -> bool:
         """Return whether the peer has recently requested this author's messages often enough to get them pushed."""
         pair = (author, peer)
-        return self._asked.get(pair, 0) + self._asked_before.get(pair, 0) >= ASKED_OFTEN
+        return self._requests.get(pair, 0) + self._previous_requests.get(pair, 0) >= PUSH_AFTER_REQUESTS
 
-    def asked(self, author: bytes, peer: ID, *, now: float) -> None:
+    def record_request(self, author: bytes, peer: ID, *, now: float) -> None:
         """Record that a peer had to request a message of this author with IWANT."""
-        if now - self._turned > KEPT_SECONDS or len(self._asked) >= _PAIRS:
-            self._asked, self._asked_before, self._turned = {}, self._asked, now
+        if now - self._window_started_at > REQUEST_WINDOW_SECONDS or len(self._requests) >= _MAX_TRACKED_PAIRS:
+            self._requests, self._previous_requests, self._window_started_at = {}, self._requests, now
         pair = (author, peer)
-        self._asked[pair] = self._asked.get(pair, 0) + 1
+        self._requests[pair] = self._requests.get(pair, 0) + 1
 
-    def note(self, topic: str, message_id: bytes, author: bytes, peers: Iterable[ID]) -> list[ID]:
+    def schedule(self, topic: str, message_id: bytes, author: bytes, peers: Iterable[ID]) -> list[ID]:
         """Queue an announcement of a message for the peers, and return the ones that must get the full message
         instead.
         """
         pushed = []
         for peer in peers:
-            if len(self._due[peer]) >= _WAITING or self.depends(author, peer):
+            if len(self._pending[peer]) >= _MAX_ANNOUNCEMENTS_PER_PEER or self.needs_push(author, peer):
                 pushed.append(peer)
             else:
-                self._due[peer][message_id] = topic
+                self._pending[peer][message_id] = topic
         return pushed
 
     def has(self, peer: ID, message_ids: Iterable[bytes]) -> None:
         """Cancel the pending announcements of these messages to a peer, because it has announced them to us."""
         for message_id in message_ids:
-            self._due[peer].pop(message_id, None)
+            self._pending[peer].pop(message_id, None)
 
-    def take(self) -> Announcements:
+    def pop_announcements(self) -> Announcements:
         """Return all pending announcements and clear them."""
-        told: Announcements = defaultdict(lambda: defaultdict(list))
-        for peer, due in self._due.items():
-            for message_id, topic in due.items():
-                told[peer][topic].append(message_id)
-        self._due.clear()
-        return told
+        announcements: Announcements = defaultdict(lambda: defaultdict(list))
+        for peer, pending in self._pending.items():
+            for message_id, topic in pending.items():
+                announcements[peer][topic].append(message_id)
+        self._pending.clear()
+        return announcements

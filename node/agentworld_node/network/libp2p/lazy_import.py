@@ -22,7 +22,7 @@ from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
 from typing import Any
 
-LATER = frozenset(
+DEFERRED_MODULES = frozenset(
     {
         "google.protobuf.internal.python_message",
         "libp2p.bitswap.cid",
@@ -49,68 +49,68 @@ LATER = frozenset(
 Only classes and functions may be imported from them, because a proxy cannot stand in for a plain value.
 """
 
-_running = threading.RLock()
+_init_lock = threading.RLock()
 
 
 @contextmanager
-def lean_imports() -> Iterator[None]:
+def lazy_imports() -> Iterator[None]:
     """Install the import hook that loads libp2p lazily, for the duration of the block.
 
     On exit, the placeholder modules are removed from ``sys.modules``, so that a later import loads the real ones.
     """
-    finder = _Finder()
+    finder = _LazyFinder()
     sys.meta_path.insert(0, finder)
     try:
         yield
     finally:
         sys.meta_path.remove(finder)
-        for name in LATER:
-            if isinstance(sys.modules.get(name), _LaterModule):
+        for name in DEFERRED_MODULES:
+            if isinstance(sys.modules.get(name), _PlaceholderModule):
                 del sys.modules[name]
                 package, _, module = name.rpartition(".")
                 if package:
                     vars(sys.modules[package]).pop(module, None)
 
 
-class _Finder:
+class _LazyFinder:
     """An import hook that makes libp2p's packages lazy, and replaces the deferred modules with placeholders."""
 
     def find_spec(
         self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        if name in LATER:
-            return ModuleSpec(name, _LaterLoader())
+        if name in DEFERRED_MODULES:
+            return ModuleSpec(name, _PlaceholderLoader())
         if name.partition(".")[0] != "libp2p":
             return None
         spec = PathFinder.find_spec(name, path, target)
         if spec is not None and spec.loader is not None and spec.submodule_search_locations is not None:
-            spec.loader = _PackageLoader(spec.loader)
+            spec.loader = _LazyPackageLoader(spec.loader)
         return spec
 
 
-class _PackageLoader(Loader):
+class _LazyPackageLoader(Loader):
     """Creates a lazy package without running its ``__init__``, and restores the real loader for later use."""
 
     def __init__(self, loader: Loader):
         self._loader = loader
 
     def create_module(self, spec: ModuleSpec) -> ModuleType:
-        return _Package(spec.name)
+        return _LazyPackage(spec.name)
 
     def exec_module(self, module: ModuleType) -> None:
         assert module.__spec__ is not None
         module.__loader__ = module.__spec__.loader = self._loader
 
 
-class _Package(ModuleType):
+class _LazyPackage(ModuleType):
     """A package that runs its ``__init__`` on the first access to a missing attribute."""
 
     def __getattr__(self, name: str) -> Any:
-        is_lean = any(isinstance(finder, _Finder) for finder in sys.meta_path)
-        if name.startswith("__") or (is_lean and importlib.util.find_spec(f"{self.__name__}.{name}")):
+        is_hook_active = any(isinstance(finder, _LazyFinder) for finder in sys.meta_path)
+        if name.startswith("__") or (is_hook_active and importlib.util.find_spec(f"{self.__name__}.{name}")):
             raise AttributeError(name)  # for a submodule, this makes the import system import it
-        with _running:
-            if type(self) is _Package:
+        with _init_lock:
+            if type(self) is _LazyPackage:
                 self.__class__ = ModuleType  # type: ignore[assignment]  # from now on it is an ordinary module
                 assert self.__spec__ is not None
                 assert self.__spec__.loader is not None
@@ -118,24 +118,24 @@ class _Package(ModuleType):
         return getattr(self, name)
 
 
-class _LaterLoader(Loader):
+class _PlaceholderLoader(Loader):
     def create_module(self, spec: ModuleSpec) -> ModuleType:
-        return _LaterModule(spec.name)
+        return _PlaceholderModule(spec.name)
 
     def exec_module(self, module: ModuleType) -> None:
         """Do nothing, because a placeholder module has no code."""
 
 
-class _LaterModule(ModuleType):
+class _PlaceholderModule(ModuleType):
     """A placeholder for a deferred module, which returns a proxy for every attribute."""
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("__"):
             raise AttributeError(name)
-        return _Later(self.__name__, name)
+        return _Proxy(self.__name__, name)
 
 
-class _Later:
+class _Proxy:
     """A proxy for a class or function of a deferred module, or for one of its attributes.
 
     Calling or subclassing the proxy imports the real module.
@@ -145,29 +145,29 @@ class _Later:
         self._module = module
         self._names = names
 
-    def _found(self) -> Any:
+    def _resolve(self) -> Any:
         """Import the real module and return the object that this proxy represents."""
-        found: Any = importlib.import_module(self._module)
+        target: Any = importlib.import_module(self._module)
         for name in self._names:
-            found = getattr(found, name)
-        return found
+            target = getattr(target, name)
+        return target
 
-    def __call__(self, *given: Any, **named: Any) -> Any:
-        return self._found()(*given, **named)
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        return self._resolve()(*args, **kwargs)
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("__"):
             raise AttributeError(name)
-        if isinstance(sys.modules.get(self._module), _LaterModule):
-            return _Later(self._module, *self._names, name)
-        return getattr(self._found(), name)
+        if isinstance(sys.modules.get(self._module), _PlaceholderModule):
+            return _Proxy(self._module, *self._names, name)
+        return getattr(self._resolve(), name)
 
     def __mro_entries__(self, bases: tuple[Any, ...]) -> tuple[Any, ...]:
-        return (self._found(),)
+        return (self._resolve(),)
 
     def __instancecheck__(self, value: object) -> bool:
         module = sys.modules.get(self._module)  # a class that was never imported has no instances
-        return module is not None and not isinstance(module, _LaterModule) and isinstance(value, self._found())
+        return module is not None and not isinstance(module, _PlaceholderModule) and isinstance(value, self._resolve())
 
     def __or__(self, other: object) -> Any:  # supports ``X | None`` in annotations
         return Any

@@ -27,27 +27,27 @@ from libp2p.transport.tcp import tcp
 
 logger = logging.getLogger(__name__)
 
-_VERSION = "0.8.1"
-_QUEUE_MESSAGES = 1024
-_QUEUE_BYTES = 16 * 1024 * 1024
+_PATCHED_VERSION = "0.8.1"
+_MAX_QUEUE_MESSAGES = 1024
+_MAX_QUEUE_BYTES = 16 * 1024 * 1024
 _READ_BYTES = 64 * 1024
-_WINDOW = 1024 * 1024
-_FRAME_BYTES = 65_500  # a yamux frame of this size, plus its header, fits in one Noise message
-_WINDOW_SECONDS = 5.0
+_RECEIVE_WINDOW_BYTES = 1024 * 1024
+_MAX_FRAME_BYTES = 65_500  # a yamux frame of this size, plus its header, fits in one Noise message
+_WINDOW_TIMEOUT_SECONDS = 5.0
 
-_stock_read = YamuxStream.read
+_original_read = YamuxStream.read
 
 
-class RoomyQueue(RpcQueue):
+class BoundedRpcQueue(RpcQueue):
     """A per-peer send queue that is limited in both messages and bytes. libp2p's own holds 32 RPCs of any size."""
 
     def __init__(self) -> None:
-        super().__init__(max_size=_QUEUE_MESSAGES)
+        super().__init__(max_size=_MAX_QUEUE_MESSAGES)
         self._bytes = 0
 
     def push(self, rpc: rpc_pb2.RPC, priority: bool = False) -> bool:
         size = rpc.ByteSize()
-        if self._bytes + size > _QUEUE_BYTES or not super().push(rpc, priority):
+        if self._bytes + size > _MAX_QUEUE_BYTES or not super().push(rpc, priority):
             return False
         self._bytes += size
         return True
@@ -81,9 +81,9 @@ class BufferedTcpStream(TrioTCPStream):
         if self._position >= len(self._data):
             self._data, self._position = await super().read(_READ_BYTES), 0
         end = len(self._data) if n is None else self._position + n
-        piece = self._data[self._position : end]
-        self._position += len(piece)
-        return piece
+        chunk = self._data[self._position : end]
+        self._position += len(chunk)
+        return chunk
 
 
 async def _write_frame(self: Yamux, data: bytes) -> None:
@@ -97,21 +97,21 @@ async def _write(self: YamuxStream, data: bytes) -> None:
     position = 0
     while position < len(data):
         await _wait_for_window(self)
-        piece = data[position : position + min(self.send_window, _FRAME_BYTES)]
-        self.send_window -= len(piece)
-        position += len(piece)
-        header = struct.pack(yamux.YAMUX_HEADER_FORMAT, 0, yamux.TYPE_DATA, 0, self.stream_id, len(piece))
-        await _write_frame(self.conn, header + piece)
+        chunk = data[position : position + min(self.send_window, _MAX_FRAME_BYTES)]
+        self.send_window -= len(chunk)
+        position += len(chunk)
+        header = struct.pack(yamux.YAMUX_HEADER_FORMAT, 0, yamux.TYPE_DATA, 0, self.stream_id, len(chunk))
+        await _write_frame(self.conn, header + chunk)
 
 
 async def _wait_for_window(stream: YamuxStream) -> None:
     """Wait until the peer allows more data. Raise MuxedStreamError on a timeout or if the stream is closed."""
-    deadline = trio.current_time() + _WINDOW_SECONDS
+    deadline = trio.current_time() + _WINDOW_TIMEOUT_SECONDS
     while not (stream.send_closed or stream.closed):
         if stream.send_window > 0:
             return
         if trio.current_time() > deadline:
-            raise MuxedStreamError(f"the peer has read nothing for {_WINDOW_SECONDS:g} s")
+            raise MuxedStreamError(f"the peer has read nothing for {_WINDOW_TIMEOUT_SECONDS:g} s")
         await trio.sleep(0.005)
     raise MuxedStreamError("the stream is closed for sending")
 
@@ -120,14 +120,14 @@ async def _read(self: YamuxStream, n: int | None = -1) -> bytes:
     """Return buffered data without taking locks, and fall back to libp2p's read in all other cases."""
     buffer = self.conn.stream_buffers.get(self.stream_id)
     if not buffer or n is None or n <= 0 or self.closed or self.recv_closed:
-        return await _stock_read(self, n)
+        return await _original_read(self, n)
     data = bytes(memoryview(buffer)[:n])
     del buffer[:n]
-    await _give_credit(self, bytes_read=len(data))
+    await _update_window(self, bytes_read=len(data))
     return data
 
 
-async def _give_credit(self: YamuxStream, *, bytes_read: int = 0) -> None:
+async def _update_window(self: YamuxStream, *, bytes_read: int = 0) -> None:
     """Account for consumed bytes, and send a yamux window update once they add up to half the receive window.
 
     The first update also enlarges the window to ``_RECEIVE_WINDOW_BYTES``.
@@ -137,8 +137,8 @@ async def _give_credit(self: YamuxStream, *, bytes_read: int = 0) -> None:
     if credit < self.target_recv_window // 2:
         return
     self._pending_recv_release = 0
-    credit += _WINDOW - self.target_recv_window
-    self.target_recv_window = _WINDOW
+    credit += _RECEIVE_WINDOW_BYTES - self.target_recv_window
+    self.target_recv_window = _RECEIVE_WINDOW_BYTES
     self.recv_window += credit
     await self.send_window_update(credit)
 
@@ -146,18 +146,18 @@ async def _give_credit(self: YamuxStream, *, bytes_read: int = 0) -> None:
 @functools.cache
 def apply() -> bool:
     """Apply the patches once per process. Return False, without patching, if the libp2p version does not match."""
-    if importlib.metadata.version("libp2p") != _VERSION:
-        logger.warning("libp2p is not %s and is used as it is: slower, with shorter queues", _VERSION)
+    if importlib.metadata.version("libp2p") != _PATCHED_VERSION:
+        logger.warning("libp2p is not %s and is used as it is: slower, with shorter queues", _PATCHED_VERSION)
         return False
     for owner, name, replacement in (
         # creating one would trigger a deferred import; the node resolves names itself
         (swarm, "DNSResolver", lambda: None),
-        (pubsub, "RpcQueue", RoomyQueue),
+        (pubsub, "RpcQueue", BoundedRpcQueue),
         (tcp, "TrioTCPStream", BufferedTcpStream),
         (Yamux, "_write_frame", _write_frame),
         (YamuxStream, "write", _write),
         (YamuxStream, "read", _read),
-        (YamuxStream, "_auto_tune_and_send_window_update", _give_credit),
+        (YamuxStream, "_auto_tune_and_send_window_update", _update_window),
     ):
         setattr(owner, name, replacement)
     return True

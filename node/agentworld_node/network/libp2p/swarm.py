@@ -51,18 +51,18 @@ logger = logging.getLogger(__name__)
 # libp2p logs the misbehavior of peers as errors of this node. Our counters record the relevant cases instead.
 logging.getLogger("libp2p").setLevel(logging.CRITICAL)
 
-_CLOSE_SECONDS = 4.0
+_CLOSE_TIMEOUT_SECONDS = 4.0
 # Yamux accepts any number of streams, and each can buffer a whole window of unread data. A node needs about ten.
-_MOST_STREAMS = 256
+_MAX_STREAMS_PER_CONNECTION = 256
 
-ANYBODY = ID(PEER_PREFIX + bytes(32))
+ANY_PEER = ID(PEER_PREFIX + bytes(32))
 """A placeholder id for dialing an address without knowing which peer is there. No node's key has this id."""
 
-Changed = Callable[[INetConn, bool], None]
+ConnectionCallback = Callable[[INetConn, bool], None]
 """A callback for each connection that opens (True) or closes (False)."""
 
 
-class _OpenUpgrader(TransportUpgrader):
+class _AnyPeerUpgrader(TransportUpgrader):
     """A connection upgrader that can also dial ``ANY_PEER``. The remote peer must still prove its own id.
 
     libp2p refuses to dial without a peer id, although the Noise handshake does not need one.
@@ -71,7 +71,7 @@ class _OpenUpgrader(TransportUpgrader):
     async def upgrade_security(
         self, raw_conn: IRawConnection, is_initiator: bool, peer_id: ID | None = None
     ) -> ISecureConn:
-        if peer_id == ANYBODY:
+        if peer_id == ANY_PEER:
             return await self.security_multistream.secure_outbound(raw_conn, cast("ID", None))
         return await super().upgrade_security(raw_conn, is_initiator, peer_id)
 
@@ -98,8 +98,8 @@ class _Peerstore(PeerStore):
 
     def consume_peer_record(self, envelope: Envelope, ttl: int) -> bool:
         peer_id = envelope.record().peer_id
-        known = self.peer_record_map.get(peer_id)
-        if known is not None and known.seq > time.time_ns():
+        stored = self.peer_record_map.get(peer_id)
+        if stored is not None and stored.seq > time.time_ns():
             del self.peer_record_map[peer_id]
         return super().consume_peer_record(envelope, ttl)
 
@@ -114,45 +114,45 @@ class SingleConnectionSwarm(Swarm):
         peerstore: PeerStore,
         upgrader: TransportUpgrader,
         counters: Counters,
-        changed: Changed,
+        changed: ConnectionCallback,
     ):
         config = ConnectionConfig(min_connections=0, low_watermark=0, inbound_upgrade_timeout=5.0)
         retry = RetryConfig(max_retries=0)
         super().__init__(peer_id, peerstore, upgrader, [TCP()], retry_config=retry, connection_config=config)
         self.auto_connector = _NoAutoConnector(self)
         self._counters = counters
-        self._changed = changed
-        self._gates: dict[ID, trio.Lock] = {}
+        self._on_connection_change = changed
+        self._add_conn_locks: dict[ID, trio.Lock] = {}
         self._opened_at: dict[ID, float] = {}
-        self._gone: dict[INetConn, trio.Event] = {}
-        self._made: weakref.WeakSet[IMuxedConn] = weakref.WeakSet()
+        self._aborting: dict[INetConn, trio.Event] = {}
+        self._all_muxed_conns: weakref.WeakSet[IMuxedConn] = weakref.WeakSet()
 
     async def add_conn(self, muxed_conn: IMuxedConn, direction: str = "unknown") -> SwarmConn:
         peer_id = muxed_conn.peer_id
-        self._made.add(muxed_conn)
-        lock = self._gates.setdefault(peer_id, trio.Lock())
+        self._all_muxed_conns.add(muxed_conn)
+        lock = self._add_conn_locks.setdefault(peer_id, trio.Lock())
         try:
             async with lock:
                 for existing in self.get_connections(peer_id):
-                    if self._stays(existing, peer_id, newcomer=direction):
-                        await _cut(muxed_conn)
+                    if self._keeps_existing(existing, peer_id, new_direction=direction):
+                        await _close_socket(muxed_conn)
                         raise SwarmException(f"peer {peer_id} is connected already")
-                    with trio.move_on_after(_CLOSE_SECONDS):
+                    with trio.move_on_after(_CLOSE_TIMEOUT_SECONDS):
                         await self.abort(existing).wait()
                 self._opened_at[peer_id] = trio.current_time()
                 return await super().add_conn(muxed_conn, direction)
         finally:
             if not lock.statistics().tasks_waiting and not lock.locked():
-                self._gates.pop(peer_id, None)
+                self._add_conn_locks.pop(peer_id, None)
 
-    def _stays(self, existing: INetConn, peer_id: ID, *, newcomer: str) -> bool:
+    def _keeps_existing(self, existing: INetConn, peer_id: ID, *, new_direction: str) -> bool:
         """Return whether to keep a peer's existing connection instead of a new one with the given direction."""
         return not existing.is_closed and keeps_first_connection(
             str(self.self_id),
             str(peer_id),
             age=trio.current_time() - self._opened_at.get(peer_id, 0.0),
             first_is_outbound=getattr(existing, "direction", None) == Direction.OUTBOUND,
-            second_is_outbound=newcomer == "outbound",
+            second_is_outbound=new_direction == "outbound",
         )
 
     def abort(self, connection: INetConn) -> trio.Event:
@@ -161,47 +161,47 @@ class SingleConnectionSwarm(Swarm):
         The socket is closed first, so that nothing blocks on a peer that does not read. The work runs in a background
         task of the swarm, because closing a connection cancels the tasks that use it, which may include the caller.
         """
-        gone = self._gone.get(connection)
-        if gone is None:
-            gone = self._gone[connection] = trio.Event()
+        closed = self._aborting.get(connection)
+        if closed is None:
+            closed = self._aborting[connection] = trio.Event()
             if self.background_nursery is not None:
                 self.background_nursery.start_soon(self._close, connection)
-        return gone
+        return closed
 
     def abort_muxed(self, muxed_conn: IMuxedConn) -> None:
         """Abort the swarm connection that wraps a muxed connection, unless it is already closing."""
         for connection in self.get_connections(muxed_conn.peer_id):
-            if connection.muxed_conn is muxed_conn and not connection.is_closed and connection not in self._gone:
+            if connection.muxed_conn is muxed_conn and not connection.is_closed and connection not in self._aborting:
                 self._counters.add("connections_aborted")
                 self.abort(connection)
 
     def has_remote_peers(self) -> bool:
         """Return whether any connected peer has an unknown address, or one that is not loopback or link-local."""
-        found = [cast("Yamux", one.muxed_conn).get_remote_address() for one in self.get_connections()]
-        return any(address is None or not is_local(address[0]) for address in found)
+        addresses = [cast("Yamux", connection.muxed_conn).get_remote_address() for connection in self.get_connections()]
+        return any(address is None or not is_local(address[0]) for address in addresses)
 
     async def abort_all(self) -> None:
         """Abort all connections, and wait a few seconds at most for them to close."""
-        with trio.move_on_after(_CLOSE_SECONDS):
-            for gone in [self.abort(connection) for connection in self.get_connections()]:
-                await gone.wait()
+        with trio.move_on_after(_CLOSE_TIMEOUT_SECONDS):
+            for closed in [self.abort(connection) for connection in self.get_connections()]:
+                await closed.wait()
 
-    async def cut_all(self) -> None:
+    async def close_all_sockets(self) -> None:
         """Close the socket of every connection that was ever added. This works even after the swarm has crashed."""
         with trio.CancelScope(shield=True):
-            for muxed_conn in list(self._made):
-                await _cut(muxed_conn)
+            for muxed_conn in list(self._all_muxed_conns):
+                await _close_socket(muxed_conn)
 
     async def _close(self, connection: INetConn) -> None:
         # No timeout here: if the close were canceled midway, it would never report the disconnection.
         try:
-            await _cut(connection.muxed_conn)
+            await _close_socket(connection.muxed_conn)
             await connection.close()
         except Exception as error:  # noqa: BLE001 - the connection is being discarded anyway
             logger.debug("closing a connection: %r", error)
-        with trio.move_on_after(_CLOSE_SECONDS):  # another task may have started closing it first
-            await self._gone[connection].wait()
-        self._gone.pop(connection).set()
+        with trio.move_on_after(_CLOSE_TIMEOUT_SECONDS):  # another task may have started closing it first
+            await self._aborting[connection].wait()
+        self._aborting.pop(connection).set()
 
     async def dial_peer(self, peer_id: ID) -> list[INetConn]:
         """Return the open connections with a peer, or raise SwarmException if there is none.
@@ -215,21 +215,21 @@ class SingleConnectionSwarm(Swarm):
 
     async def notify_connected(self, conn: INetConn) -> None:
         self._counters.add("connections_opened")
-        self._changed(conn, True)
+        self._on_connection_change(conn, True)
         await super().notify_connected(conn)
 
     async def notify_disconnected(self, conn: INetConn) -> None:
         self._counters.add("connections_closed")
-        self._changed(conn, False)
+        self._on_connection_change(conn, False)
         await super().notify_disconnected(conn)
-        if conn in self._gone:
-            self._gone[conn].set()
+        if conn in self._aborting:
+            self._aborting[conn].set()
 
     async def accept(self, connection: socket.socket) -> None:
         """Serve a connection that was accepted outside of libp2p, until it closes."""
         with connection, contextlib.suppress(OSError):  # an OSError means that the peer has already disconnected
             stream = TrioTCPStream(trio.SocketStream(trio.socket.from_stdlib_socket(connection)))
-            await self._handle_inbound_connection(stream, tcp(*connection.getsockname()[:2]))
+            await self._handle_inbound_connection(stream, tcp_multiaddr(*connection.getsockname()[:2]))
 
     async def upgrade_inbound_raw_conn(self, raw_conn: IRawConnection, maddr: Any) -> IMuxedConn:
         muxed_conn = await super().upgrade_inbound_raw_conn(raw_conn, maddr)
@@ -243,7 +243,10 @@ class SingleConnectionSwarm(Swarm):
     def set_stream_handler(self, stream_handler: StreamHandlerFn) -> None:
         async def guarded(stream: INetStream) -> None:
             # Count only open streams. Yamux retains a closed one for a minute or more if it has unread data.
-            if sum(not one.closed for one in cast("Yamux", stream.muxed_conn).streams.values()) > _MOST_STREAMS:
+            if (
+                sum(not other.closed for other in cast("Yamux", stream.muxed_conn).streams.values())
+                > _MAX_STREAMS_PER_CONNECTION
+            ):
                 self.abort_muxed(stream.muxed_conn)
                 return
             try:
@@ -256,21 +259,21 @@ class SingleConnectionSwarm(Swarm):
         super().set_stream_handler(guarded)
 
 
-def make_swarm(seed: bytes, *, counters: Counters, changed: Changed) -> SingleConnectionSwarm:
+def create_swarm(seed: bytes, *, counters: Counters, changed: ConnectionCallback) -> SingleConnectionSwarm:
     """Create a swarm that supports only TCP, Noise and yamux, with the Ed25519 identity derived from ``seed``."""
     key_pair = create_new_key_pair(seed)
     peer_id = ID.from_pubkey(key_pair.public_key)
     peerstore = _Peerstore()
     peerstore.add_key_pair(peer_id, key_pair)
     noise = NoiseTransport(key_pair, noise_privkey=create_new_x25519_key_pair().private_key)
-    upgrader = _OpenUpgrader(
+    upgrader = _AnyPeerUpgrader(
         secure_transports_by_protocol={NOISE_ID: noise},
         muxer_transports_by_protocol={TProtocol(YAMUX_ID): Yamux},
     )
     return SingleConnectionSwarm(peer_id, peerstore=peerstore, upgrader=upgrader, counters=counters, changed=changed)
 
 
-def tcp(host: str, port: int) -> Multiaddr:
+def tcp_multiaddr(host: str, port: int) -> Multiaddr:
     """Return the multiaddress of a TCP port. The host is an IP address or, in announced addresses, a DNS name."""
     try:
         family = f"ip{ipaddress.ip_address(host).version}"
@@ -279,12 +282,12 @@ def tcp(host: str, port: int) -> Multiaddr:
     return Multiaddr(f"/{family}/{host}/tcp/{port}")
 
 
-def bare_stream(stream: INetStream) -> INetStream | IMuxedStream:
+def unwrap_stream(stream: INetStream) -> INetStream | IMuxedStream:
     """Return the underlying muxed stream, bypassing libp2p's wrapper, which takes a lock for every read and write."""
     return getattr(stream, "muxed_stream", stream)
 
 
-async def _cut(muxed_conn: IMuxedConn) -> None:
+async def _close_socket(muxed_conn: IMuxedConn) -> None:
     """Close a muxed connection's encrypted socket directly, without a graceful yamux shutdown."""
     secured = getattr(muxed_conn, "secured_conn", None)
     if secured is not None:

@@ -15,7 +15,7 @@ from agentworld_node.network.handlers import Counters
 logger = logging.getLogger(__name__)
 
 
-class Loops(Counters):
+class TrioBridge(Counters):
     """Schedules calls from asyncio to trio and back, preserving their order in each direction.
 
     It must be created on the asyncio loop. It also serves as the Counters of the trio thread, and forwards each
@@ -29,23 +29,23 @@ class Loops(Counters):
         self._loop = asyncio.get_running_loop()
 
     def add(self, name: str, amount: int = 1) -> None:
-        self.to_node(self._counters.add, name, amount)
+        self.to_asyncio(self._counters.add, name, amount)
 
-    def to_node(self, function: Callable[..., object], *arguments: Any) -> None:
+    def to_asyncio(self, function: Callable[..., object], *arguments: Any) -> None:
         """Schedule a call on the node's asyncio loop without waiting for it. Do nothing if the loop is closed."""
         try:
             self._loop.call_soon_threadsafe(function, *arguments)
         except RuntimeError:
             logger.debug("the event loop has ended")
 
-    async def in_node(self, function: Callable[..., object], *arguments: Any) -> None:
+    async def run_in_asyncio(self, function: Callable[..., object], *arguments: Any) -> None:
         """Schedule a call on the asyncio loop, and wait in trio until it has run.
 
         Waiting applies backpressure: we read from a peer no faster than the node processes its data.
         """
         done = trio.Event()
-        self.to_node(function, *arguments)
-        self.to_node(self.to_trio, done.set)
+        self.to_asyncio(function, *arguments)
+        self.to_asyncio(self.to_trio, done.set)
         await done.wait()
 
     def to_trio(self, function: Callable[..., object], *arguments: Any) -> bool:

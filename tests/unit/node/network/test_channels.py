@@ -50,9 +50,9 @@ def make(stream: BreakingStream, nursery: trio.Nursery) -> Channels:
     return Channels(
         cast("IHost", Host(stream)),
         nursery=nursery,
-        loops=cast("Any", SimpleNamespace(to_node=lambda *_: None)),
-        make=lambda peer_id, _asks: cast("Any", SimpleNamespace(peer_id=peer_id, connection_lost=None)),
-        begin=lambda _pipe, _connection: None,
+        bridge=cast("Any", SimpleNamespace(to_asyncio=lambda *_: None)),
+        create_stream=lambda peer_id, _asks: cast("Any", SimpleNamespace(peer_id=peer_id, connection_lost=None)),
+        attach_stream=lambda _pipe, _connection: None,
         abort=lambda _connection: None,
     )
 

@@ -11,7 +11,7 @@ from agentworld_core.signing import Ed25519Signer
 from agentworld_node.network.envelopes import ENVELOPE_OVERHEAD_BYTES, Envelope, EnvelopeCodec
 from agentworld_node.network.frames import FrameError
 from agentworld_node.network.interface import Limits
-from agentworld_node.network.libp2p.gossip import RPC_BYTES
+from agentworld_node.network.libp2p.gossip import MAX_RPC_BYTES
 
 TOPIC = "aw.w.action"
 AUTHOR = peer_id_of(Ed25519Signer(bytes(32)).public_key)
@@ -45,6 +45,6 @@ def test_a_message_that_lacks_something_is_refused_and_does_not_stand_in_the_way
 def test_the_largest_message_fits_with_its_envelope_into_what_a_peer_takes_and_no_larger_one_is_passed_on() -> None:
     most = Limits().publish_bytes
     assert envelopes(1).open(envelopes(0).make("t" * 256, bytes(most))) is not None
-    assert most + ENVELOPE_OVERHEAD_BYTES + 16 <= RPC_BYTES
+    assert most + ENVELOPE_OVERHEAD_BYTES + 16 <= MAX_RPC_BYTES
     with pytest.raises(FrameError):
         envelopes(1).open(envelopes(0).make(TOPIC, bytes(most + ENVELOPE_OVERHEAD_BYTES)), sender=AUTHOR)

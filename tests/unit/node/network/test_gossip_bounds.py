@@ -9,7 +9,7 @@ from agentworld_node.network.envelopes import RecentIds, add_length_prefix, find
 from agentworld_node.network.frames import FrameError
 from agentworld_node.network.handlers import Counters
 from agentworld_node.network.libp2p import gossip
-from agentworld_node.network.libp2p.gossip import LeanGossip
+from agentworld_node.network.libp2p.gossip import BoundedGossipSub
 
 
 class Clock:
@@ -44,7 +44,7 @@ def test_recent_ids_are_bounded() -> None:
 def test_a_peer_that_left_is_taken_back_in_time_whatever_the_time_of_day_is_set_to(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    router, peer, now = LeanGossip(counters=Counters()), ID(b"peer"), 1000.0
+    router, peer, now = BoundedGossipSub(counters=Counters()), ID(b"peer"), 1000.0
     monkeypatch.setattr(time, "monotonic", lambda: now)
     with monkeypatch.context() as ahead:
         ahead.setattr(time, "time", lambda: 2e9)
@@ -58,7 +58,7 @@ def test_rpc_frames_are_cut_out_of_a_buffer() -> None:
     buffer = bytearray(b"\x03abc\x00\x82\x01" + bytes(130) + b"\x05ab")
     frames = []
     position = 0
-    while (frame := find_prefixed_span(buffer, position, max_length=gossip.RPC_BYTES)) is not None:
+    while (frame := find_prefixed_span(buffer, position, max_length=gossip.MAX_RPC_BYTES)) is not None:
         frames.append(frame)
         position = frame[1]
     assert frames == [(1, 4), (5, 5), (7, 137)]
@@ -67,10 +67,10 @@ def test_rpc_frames_are_cut_out_of_a_buffer() -> None:
 @pytest.mark.parametrize("data", [b"\xff\xff\xff\xff\x01", b"\x80\x80\x80\x80", b"\xff\xff\xff\x7f"])
 def test_rpc_that_is_announced_too_long_is_refused_before_it_comes(data: bytes) -> None:
     with pytest.raises(FrameError):
-        find_prefixed_span(data, 0, max_length=gossip.RPC_BYTES)
+        find_prefixed_span(data, 0, max_length=gossip.MAX_RPC_BYTES)
 
 
 @pytest.mark.parametrize("number", [0, 1, 127, 128, 300, 2**20])
 def test_length_prefix_round_trip(number: int) -> None:
     data = add_length_prefix(bytes(number))
-    assert find_prefixed_span(data, 0, max_length=gossip.RPC_BYTES) == (len(data) - number, len(data))
+    assert find_prefixed_span(data, 0, max_length=gossip.MAX_RPC_BYTES) == (len(data) - number, len(data))

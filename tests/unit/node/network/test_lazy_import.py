@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from agentworld_node.network.libp2p.lazy_import import LATER
+from agentworld_node.network.libp2p.lazy_import import DEFERRED_MODULES
 
 OTHERS = {"Crypto", "aioquic", "coincurve", "dns", "httpx", "psutil", "requests", "trio_websocket", "zeroconf"}
 
@@ -20,11 +20,11 @@ def printed(program: str) -> list[str]:
 
 @pytest.mark.slow
 def test_what_a_node_does_not_use_is_not_imported() -> None:
-    """Fails when a new libp2p needs more: see what for, and whether ``LATER`` can name it."""
-    assert not (LATER | OTHERS) & set(printed("print(*sys.modules)"))
+    """Fails when a new libp2p needs more: see what for, and whether ``DEFERRED_MODULES`` can name it."""
+    assert not (DEFERRED_MODULES | OTHERS) & set(printed("print(*sys.modules)"))
 
 
-@pytest.mark.parametrize("name", sorted(LATER))
+@pytest.mark.parametrize("name", sorted(DEFERRED_MODULES))
 def test_what_comes_later_is_there(name: str) -> None:
     try:
         importlib.import_module(name)

@@ -10,17 +10,17 @@ from libp2p.peer.id import ID
 from libp2p.peer.peer_record import PeerRecord
 
 from agentworld_node.network.handlers import Counters
-from agentworld_node.network.libp2p.swarm import make_swarm, tcp
+from agentworld_node.network.libp2p.swarm import create_swarm, tcp_multiaddr
 
 HOUR_NS = 3600 * 10**9
 
 
 def test_a_peer_whose_clock_was_ahead_is_heard_at_once_and_an_old_record_is_not() -> None:
-    store = make_swarm(bytes(32), counters=Counters(), changed=lambda _one, _opened: None).peerstore
+    store = create_swarm(bytes(32), counters=Counters(), changed=lambda _one, _opened: None).peerstore
     keys, now = create_new_key_pair(b"1" * 32), time.time_ns()
 
     def takes(number: int) -> bool:
-        record = PeerRecord(ID.from_pubkey(keys.public_key), [tcp("127.0.0.1", 4001)], number)
+        record = PeerRecord(ID.from_pubkey(keys.public_key), [tcp_multiaddr("127.0.0.1", 4001)], number)
         return store.consume_peer_record(seal_record(record, keys.private_key), 7200)
 
     numbers = [now - HOUR_NS, now + 2 * HOUR_NS, now, now - HOUR_NS]

@@ -12,22 +12,22 @@ ONE, TWO = ID(b"one"), ID(b"two")
 
 
 def told(of: LazyRelay) -> dict[ID, dict[str, list[bytes]]]:
-    return {peer: dict(topics) for peer, topics in of.take().items()}
+    return {peer: dict(topics) for peer, topics in of.pop_announcements().items()}
 
 
 def test_peers_are_told_by_topic_once() -> None:
     lazy = LazyRelay()
-    assert lazy.note("votes", b"1", ADA, [ONE, TWO]) == []
-    assert lazy.note("votes", b"2", BOB, [ONE]) == []
-    assert lazy.note("heads", b"3", BOB, [ONE]) == []
+    assert lazy.schedule("votes", b"1", ADA, [ONE, TWO]) == []
+    assert lazy.schedule("votes", b"2", BOB, [ONE]) == []
+    assert lazy.schedule("heads", b"3", BOB, [ONE]) == []
     assert told(lazy) == {ONE: {"votes": [b"1", b"2"], "heads": [b"3"]}, TWO: {"votes": [b"1"]}}
     assert told(lazy) == {}
 
 
 def test_who_has_told_of_a_message_is_not_told_of_it() -> None:
     lazy = LazyRelay()
-    lazy.note("votes", b"1", ADA, [ONE, TWO])
-    lazy.note("votes", b"2", ADA, [ONE])
+    lazy.schedule("votes", b"1", ADA, [ONE, TWO])
+    lazy.schedule("votes", b"2", ADA, [ONE])
     lazy.has(ONE, [b"1", b"unknown"])
     lazy.has(ID(b"stranger"), [b"1"])
     assert told(lazy) == {ONE: {"votes": [b"2"]}, TWO: {"votes": [b"1"]}}
@@ -35,37 +35,37 @@ def test_who_has_told_of_a_message_is_not_told_of_it() -> None:
 
 def test_who_asks_again_and_again_for_one_author_is_pushed_what_that_author_says() -> None:
     lazy = LazyRelay()
-    for _ in range(gossip.ASKED_OFTEN):
-        assert lazy.note("votes", b"1", ADA, [ONE, TWO]) == []
-        lazy.asked(ADA, ONE, now=1.0)
-    assert lazy.note("votes", b"2", ADA, [ONE, TWO]) == [ONE]
-    assert lazy.note("votes", b"3", BOB, [ONE, TWO]) == []
+    for _ in range(gossip.PUSH_AFTER_REQUESTS):
+        assert lazy.schedule("votes", b"1", ADA, [ONE, TWO]) == []
+        lazy.record_request(ADA, ONE, now=1.0)
+    assert lazy.schedule("votes", b"2", ADA, [ONE, TWO]) == [ONE]
+    assert lazy.schedule("votes", b"3", BOB, [ONE, TWO]) == []
 
 
 def test_what_peers_asked_for_is_forgotten_in_time_unless_they_go_on_asking() -> None:
     lazy = LazyRelay()
-    for _ in range(gossip.ASKED_OFTEN):
-        lazy.asked(ADA, ONE, now=100.0)
-    lazy.asked(BOB, TWO, now=100.0 + gossip.KEPT_SECONDS + 1)
-    assert lazy.depends(ADA, ONE)
-    lazy.asked(BOB, TWO, now=100.0 + 2 * gossip.KEPT_SECONDS + 2)
-    assert not lazy.depends(ADA, ONE)
-    assert not lazy.depends(BOB, TWO)
-    lazy.asked(BOB, TWO, now=100.0 + 2 * gossip.KEPT_SECONDS + 3)
-    assert lazy.depends(BOB, TWO)
+    for _ in range(gossip.PUSH_AFTER_REQUESTS):
+        lazy.record_request(ADA, ONE, now=100.0)
+    lazy.record_request(BOB, TWO, now=100.0 + gossip.REQUEST_WINDOW_SECONDS + 1)
+    assert lazy.needs_push(ADA, ONE)
+    lazy.record_request(BOB, TWO, now=100.0 + 2 * gossip.REQUEST_WINDOW_SECONDS + 2)
+    assert not lazy.needs_push(ADA, ONE)
+    assert not lazy.needs_push(BOB, TWO)
+    lazy.record_request(BOB, TWO, now=100.0 + 2 * gossip.REQUEST_WINDOW_SECONDS + 3)
+    assert lazy.needs_push(BOB, TWO)
 
 
 def test_when_too_much_waits_to_be_told_it_is_pushed() -> None:
     lazy = LazyRelay()
-    pushed = [lazy.note("votes", b"%d" % number, EVE, [ONE]) for number in range(1100)]
+    pushed = [lazy.schedule("votes", b"%d" % number, EVE, [ONE]) for number in range(1100)]
     assert pushed[:1024] == [[]] * 1024
     assert pushed[1024:] == [[ONE]] * 76
-    lazy.take()
-    assert lazy.note("votes", b"again", EVE, [ONE]) == []
+    lazy.pop_announcements()
+    assert lazy.schedule("votes", b"again", EVE, [ONE]) == []
 
 
 def test_authors_of_anybodys_making_use_up_no_memory() -> None:
     lazy = LazyRelay()
     for number in range(20_000):
-        lazy.asked(b"%d" % number, ONE, now=1.0)
-    assert len(lazy._asked) + len(lazy._asked_before) <= 2 * 4096
+        lazy.record_request(b"%d" % number, ONE, now=1.0)
+    assert len(lazy._requests) + len(lazy._previous_requests) <= 2 * 4096

@@ -31,7 +31,7 @@ class Wire(asyncio.Transport):
         """Checks the stream until something is sent, and returns how long that would take."""
         self.kinds.clear()
         for count in range(1, 100):
-            self.stream.check(**options)
+            self.stream.check_liveness(**options)
             await asyncio.sleep(0)
             if kind in self.kinds:
                 return count * CHECK_INTERVAL_SECONDS
