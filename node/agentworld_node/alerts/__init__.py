@@ -1,1 +1,1 @@
-"""Alerts of a node: the queue on its disk, the sinks they go to, and what decides over both."""
+"""A node's alerting: fault detection, the durable alert queue, and delivery to sinks."""

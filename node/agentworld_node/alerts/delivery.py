@@ -1,10 +1,12 @@
-"""Delivery of a node's alerts: what is found is accepted, sent to each sink until that has taken it, or given up.
+"""Turn a node's findings into alerts, and deliver them to the sinks with retries.
 
-1. An alert is accepted in one transaction with what the rules know of it, and sent only then.
-2. Each sink has a task of its own, which sends what is due, one alert after the other. Nobody waits for another sink.
-3. A sink that does not answer, or asks for a pause, is left alone for a while; that costs the other alerts no attempts.
+1. A new alert is written to the queue, in one transaction with the state of the open alerts, before it is sent. The
+   queue holds one *letter* per alert and sink.
+2. Each sink has its own task, which sends the due letters one at a time. A slow sink does not delay the others.
+3. A failed letter is retried with backoff, and becomes a dead letter after its last attempt. If a sink is unreachable
+   or asks for a delay, the whole sink is paused, so its other letters do not use up their attempts.
 
-Where the disk refuses an alert, it is sent once to each sink without the queue.
+If the queue cannot be written, for example on a full disk, a new alert is sent to each sink once, without retries.
 """
 
 from __future__ import annotations
@@ -44,7 +46,11 @@ T = TypeVar("T")
 
 @dataclass(kw_only=True, eq=False)
 class AlertDelivery:
-    """The alerts of one node; ``counters`` are those of the queue, as of its last change."""
+    """Polls for problems, queues the resulting alerts and delivers them to the sinks.
+
+    ``counters`` is a copy of the queue's counters as of its last update. ``open`` holds the unresolved alerts by
+    subject.
+    """
 
     world_id: str
     queue: AlertQueue
@@ -55,7 +61,8 @@ class AlertDelivery:
 
     def __post_init__(self) -> None:
         self.counters = self.queue.counters()
-        # Nothing is over because this node was away: a whole window has to pass from now on.
+        # Treat the restored alerts as just seen. Otherwise this node's downtime would count as time without the
+        # problem, and could resolve them.
         items = [_open_alert(item, unix_ms()) for item in self.queue.note(RULES) or ()]
         self.open = {item.alert.subject: item for item in items}
         self._seats: dict[str, SinkSlot] = {
@@ -68,13 +75,13 @@ class AlertDelivery:
         self._disk_trouble = ""
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
-        """Finds, accepts and delivers until the task group ends; what is not delivered then stays in the queue."""
+        """Start detecting and delivering alerts in the task group. Undelivered alerts stay queued when it ends."""
         self._spawner.open(tasks)
         tasks.create_task(self._run(), name="alerts")
         tasks.create_task(self._remind(), name="alerts-reminder")
 
     def sinks(self) -> dict[str, Sink]:
-        """Returns the sinks of now by their names."""
+        """Return the currently configured sinks by their stable names."""
         found = self._sinks_by_place()
         return {name: found[place] for name, (place, _) in self._seats_of(found).items() if place}
 
@@ -86,7 +93,7 @@ class AlertDelivery:
         return assign_sink_names({place: sink.address for place, sink in found.items()}, self._seats)
 
     def state(self) -> AlertsState:
-        """Returns what the node says of its alerts, without their redelivery."""
+        """Return the alert status for the node's status report, without the redelivery section."""
         now = self.counters
         told = [item.alert for item in self.open.values()]
         return AlertsState(
@@ -103,7 +110,7 @@ class AlertDelivery:
         )
 
     async def change(self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Changes the queue in a thread, and returns what that returns."""
+        """Run a function that modifies the queue in a worker thread, refresh ``counters``, and return its result."""
 
         def run() -> T:
             with self._changing:
@@ -121,7 +128,8 @@ class AlertDelivery:
             await self._look()
             if self.counters.waiting:
                 try:
-                    # The clock may have been set back since, or the World allows shorter pauses only.
+                    # Shorten delays that are too long because the clock was set back or the maximum backoff was
+                    # lowered.
                     longest_ms = self.settings.content.revocation.delivery.max_backoff_ms
                     await asyncio.to_thread(self.queue.hurry, now_ms=unix_ms(), longest_ms=longest_ms)
                     await self._send_due()
@@ -130,7 +138,10 @@ class AlertDelivery:
             await sleep_aligned(LOOK_SECONDS)
 
     async def _insist(self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Changes the queue, and waits while the disk refuses: until then the alert is not sent again."""
+        """Update the queue, retrying until the write succeeds.
+
+        This blocks the sink's task, so a letter is not resent while its outcome cannot be recorded.
+        """
         while True:
             try:
                 return await self.change(work, *args, **kwargs)
@@ -139,13 +150,13 @@ class AlertDelivery:
             await sleep_aligned(LOOK_SECONDS)
 
     def complain(self, error: AgentWorldError) -> None:
-        """Tells once what is wrong with the queue, until it can be changed again."""
+        """Log a failure of the queue, unless the same failure was already logged since the last successful update."""
         if str(error) != self._disk_trouble:
             self._disk_trouble = str(error)
             log.warning("alerts cannot be stored: %s", error)
 
     async def _keep_names(self) -> None:
-        """Notes which sink has which name: by that letters find it when the World names others beside it."""
+        """Persist the sinks' names, so that queued letters still reach the right sink after the sink list changes."""
         seats = self._seats_of(self._sinks_by_place())
         if seats != self._seats:
             try:
@@ -154,9 +165,10 @@ class AlertDelivery:
             except AgentWorldError as error:
                 self.complain(error)
 
-    # 1. What is found is accepted
+    # 1. Detection and queuing
 
     async def _look(self) -> None:
+        """Check for problems once, and queue the resulting alerts. If the queue fails, send them directly."""
         spec, now_ms = self.settings.content.revocation, unix_ms()
         window_ms = spec.alerts.suppress_window_ms
         alerts, self.open = raise_alerts(
@@ -174,7 +186,7 @@ class AlertDelivery:
                 self._spawner.spawn(self._send_unstored(name, sink, alerts), name="alerts-unstored")
 
     async def _remind(self) -> None:
-        """Repeats what is not over to those that would otherwise take it for over."""
+        """Periodically resend the active alerts to the sinks that would otherwise let them expire (Alertmanager)."""
         while True:
             await sleep_aligned(REMIND_SECONDS)
             now_ms = unix_ms()
@@ -186,25 +198,27 @@ class AlertDelivery:
                     await self._send_unstored(name, sink, alerts)
 
     async def _send_unstored(self, name: str, sink: Sink, alerts: list[Alert]) -> None:
+        """Send alerts to a sink once, bypassing the queue. Failures are only logged."""
         for alert in alerts:
             try:
                 await sink.send(alert)
             except SinkFailed as error:
                 log.warning("the sink %s did not take alert %s, which is not stored: %s", name, alert.code, error)
 
-    # 2. What is accepted is sent
+    # 2. Sending
 
     def _is_left_alone(self, name: str) -> bool:
         return self._troubles.get(name, _Trouble()).until > asyncio.get_running_loop().time()
 
     async def _send_due(self) -> None:
+        """Start a sending task for each sink that has due letters, unless it is paused or already has a task."""
         for name in await asyncio.to_thread(self.queue.due_sinks, now_ms=unix_ms()):
             if name not in self._sending and not self._is_left_alone(name):
                 self._sending.add(name)
                 self._spawner.spawn(self._send_all(name), name=f"alerts-{name}")
 
     async def _send_all(self, name: str) -> None:
-        """Sends what is due to one sink, the longest due first, until nothing is left or the sink wants a pause."""
+        """Send a sink's due letters, earliest first, until none is left or the sink becomes unavailable."""
         try:
             while letters := await asyncio.to_thread(self.queue.due, name, now_ms=unix_ms()):
                 if not await self._send(name, letters[0]):
@@ -215,7 +229,7 @@ class AlertDelivery:
             self._sending.discard(name)
 
     async def _send(self, name: str, letter: Letter) -> bool:
-        """Sends a letter and notes the outcome; False when its sink takes no others either."""
+        """Send one letter and record the outcome. Return False if the sink is unavailable for other letters too."""
         sink = self.sinks().get(name)
         if sink is None:
             says = "the World has no such sink any more"
@@ -230,9 +244,13 @@ class AlertDelivery:
             log.info("the sink %s takes alerts again", name)
         return True
 
-    # 3. What fails is tried again
+    # 3. Retries
 
     async def _failed(self, name: str, letter: Letter, error: SinkFailed) -> bool:
+        """Schedule a failed letter's next attempt, or make it a dead letter if that was the last one.
+
+        If the sink as a whole is unavailable, pause it and return False.
+        """
         before, spec = self._troubles.get(name, _Trouble()), self.settings.content.revocation.delivery
         if before.error != error.message:
             log.warning("the sink %s did not take an alert: %s", name, error.message)
@@ -250,7 +268,7 @@ class AlertDelivery:
 
 @dataclass(frozen=True, kw_only=True)
 class _Trouble:
-    """Why a sink took no alert, how often in a row it took none at all, and until when it is left alone."""
+    """A sink's last error, its number of consecutive outages, and the loop time until which it is paused."""
 
     error: str = ""
     failures: int = 0
@@ -258,4 +276,5 @@ class _Trouble:
 
 
 def _open_alert(said: dict[str, Any], now_ms: int) -> OpenAlert:
+    """Restore an open alert from its stored form, marking it as last seen at ``now_ms``."""
     return OpenAlert(**{**said, "alert": Alert(**said["alert"]), "seen_ms": now_ms})

@@ -1,4 +1,8 @@
-"""Findings of a node: what is wrong with it, and, while it speaks for its world, what is wrong with that."""
+"""Detect the problems that raise alerts.
+
+Every node reports its own storage problems. Problems of the whole world, such as a stall, are reported only by the node
+that currently *speaks for the world* (one per party in a shared world), so that they do not raise duplicate alerts.
+"""
 
 from __future__ import annotations
 
@@ -23,16 +27,17 @@ from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.membership.revocation_sync import RevocationComparer
 
 MINUTE_MS = 60_000
+# Extra time, beyond two intervals, before a comparison of revoked keys counts as overdue.
 GRACE_MS = 10_000
 AT_RISK_SECONDS = 120
-"""So long the quorum of a shared world is at risk before that is news: a party may be replacing a validator."""
+"""How long a shared world's quorum must be at risk before we alert. A party may just be replacing a validator."""
 _COMPARISON, _SILENT, _OVERDUE = "reconcile_", "reconcile_silent", "reconcile_overdue"
 _QUORUM = "quorum_at_risk"
 
 
 @dataclass(kw_only=True, eq=False)
 class FaultFinder:
-    """Reader of a node's parts for what somebody should know."""
+    """Inspects a node's components and returns its current problems as findings."""
 
     node_id: str
     ledger: Ledger
@@ -41,15 +46,19 @@ class FaultFinder:
     settings: SettingsFile
     omissions: OmissionExchange
     voters: Callable[[], Sequence[str]]
-    """Returns the members that can be counted on to vote."""
+    """Returns the ids of the validators that are currently able to vote."""
     _at_risk_since: float | None = None
     _waiting: tuple[int, float] = (0, 0)
-    """The interval at which this node waits for comparisons, 0 while it speaks for itself alone, and since when."""
+    """The comparison interval in milliseconds, and the loop time since which this node has expected comparisons at it.
+
+    The interval is reset to 0 when this node does not speak for the world.
+    """
 
     def find(self, spec: RevocationSpec, told: Mapping[Subject, OpenAlert] = MappingProxyType({})) -> list[Finding]:
-        """Returns what is wrong now; ``told`` is what this node has told and is not over.
+        """Return the current problems, given the unresolved alerts that this node has raised.
 
-        A node that no longer speaks for the world still finds out when that is over.
+        If this node does not speak for the world but has open alerts, it returns the world's problems as quiet
+        findings. These raise no new alerts, but let the node resolve its earlier ones when the problems end.
         """
         found = []
         if problem := self.ledger.write_problem:
@@ -64,9 +73,12 @@ class FaultFinder:
         return [*found, *(dataclasses.replace(item, quiet=True) for item in unfinished)]
 
     def _about_world(self, spec: RevocationSpec, told: Mapping[Subject, OpenAlert]) -> Iterator[Finding]:
+        """Yield the world's problems: a stall, omitted work, a nearly full state, and failed revocation comparisons."""
         world_id, verdict = self.ledger.genesis.world_id, self.progress.verdict()
         stalled = told.get((world_id, "world_stalled"))
-        if self.ledger.write_problem:  # the other validators may continue without this node
+        # If this node cannot write, it cannot tell whether the world has stalled, because the other validators may
+        # continue without it. Leave an existing stall alert open, but raise no new one.
+        if self.ledger.write_problem:
             yield from [] if stalled is None else [_as_before(stalled)]
         elif verdict.stalled:
             says = f"a block is due and none is committed: {verdict.message}"
@@ -83,7 +95,7 @@ class FaultFinder:
             self._waiting = (spec.reconcile_interval_ms, now)
         patience_ms = 2 * spec.reconcile_interval_ms + GRACE_MS
         if (now - self.revocation_comparer.reported_at) * 1000 > patience_ms:
-            # What the last comparison has found says nothing any more, not even that something is over.
+            # The last comparison is stale, so it can neither raise nor resolve alerts. Keep the open ones unchanged.
             is_overdue = (now - self._waiting[1]) * 1000 > patience_ms
             if is_overdue:
                 says = f"the revoked keys of the validators have not been compared for {format_duration(patience_ms)}"
@@ -92,7 +104,7 @@ class FaultFinder:
                 if code.startswith(_COMPARISON) and not (is_overdue and code == _OVERDUE):
                     yield _as_before(item)
             return
-        # Silent in two comparisons: a restart is no news.
+        # Report a member only if it was unresponsive in two comparisons, so that a restart raises no alert.
         silent = {
             item.node_id
             for item in report.members
@@ -105,7 +117,7 @@ class FaultFinder:
             spec.alerts,
             rejected=report.named("rejected"),
             diverged=report.named("diverged"),
-            # The absence of another party matters here only for what it does to the quorum.
+            # Another party's unresponsive validator matters only through the quorum, which has its own alert.
             silent=[
                 name for name in sorted(silent.difference(self.settings.content.suspended)) if not other_party(name)
             ],
@@ -115,7 +127,10 @@ class FaultFinder:
             yield dataclasses.replace(found, message=f"{found.message}; tell party {party}") if party else found
 
     def _quorum_at_risk(self, told: Mapping[Subject, OpenAlert]) -> Iterator[Finding]:
-        """Yields that validators of a shared world are away, when the quorum is lost or would be with one more."""
+        """Yield a finding if a shared world has lost its quorum, or would lose it with one more validator failure.
+
+        This requires that at least one validator is missing, and that the condition has lasted for ``AT_RISK_SECONDS``.
+        """
         directory, now = self.ledger.directory_at(self.ledger.height + 1), asyncio.get_running_loop().time()
         if not is_shared(directory):
             return
@@ -137,11 +152,12 @@ class FaultFinder:
             )
 
     def _lasting(self, about: str, code: str, severity: str, message: str) -> Finding:
-        """Returns a finding about a state, which counts as found again each minute."""
+        """Create a finding for an ongoing problem of a node or world. It counts as a new detection once per minute."""
         found_ms = unix_ms() // MINUTE_MS * MINUTE_MS
         return Finding(node_id=about, code=code, severity=severity, message=message, found_ms=found_ms)
 
     def _double_votes(self) -> Iterator[Finding]:
+        """Yield a one-time finding for each validator against which the ledger holds evidence of double voting."""
         offenders = dict.fromkeys(offender_of(item) for _, item in self.ledger.evidence.items())
         for name in offenders:
             says = f"{name} has signed two different votes; its key may be stolen, or run twice: agentworld evidence"
@@ -152,6 +168,7 @@ class FaultFinder:
 
 
 def _as_before(item: OpenAlert) -> Finding:
+    """Recreate the finding of an open alert, which keeps the alert open without counting a new detection."""
     said = item.alert
     return Finding(
         node_id=said.node_id, code=said.code, severity=said.severity, message=said.message, found_ms=item.found_ms

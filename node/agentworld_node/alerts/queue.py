@@ -1,11 +1,12 @@
-"""Durable queue of alerts: what waits for which sink, and the dead letters, in one SQLite file.
+"""The durable alert queue of a node, including its dead letters, in one SQLite file.
 
-An alert is accepted together with what the rules know afterwards, in one transaction; it is sent only then, and leaves
-the queue only when its sink has taken it. So a crash may send it twice and never loses it. The counters move in the
-same transaction, which makes ``accepted = delivered + waiting + dead + dropped`` true at any moment.
+The queue holds one *letter* per alert and sink. Delivery is at least once. An alert is committed, together with the
+state of the open alerts, before it is sent, and its letter is deleted only after the sink has accepted it. A crash can
+thus cause a duplicate but never a loss. The counters are updated in the same transactions, so
+``accepted = delivered + waiting + dead + dropped`` always holds.
 
-A sink has one letter about each subject: a newer alert takes the place of the one that waits or is dead, and both count
-as one. So nobody hears that something is wrong after hearing that it is over.
+A sink has at most one letter per subject (node and alert code). A newer alert replaces the waiting or dead letter, and
+the two count as one. A receiver therefore never gets a stale alert after its resolution.
 """
 
 from __future__ import annotations
@@ -32,9 +33,12 @@ log = logging.getLogger(__name__)
 
 ALERTS = "alerts.sqlite"
 MAX_DEAD = 1_000_000
-"""Beyond it the oldest letter is dropped: the disk belongs to the world."""
+"""Beyond this many dead letters the oldest are dropped, because the world's data needs the disk space."""
 RULES, SINKS, RECORD, ADVICE = "open", "sinks", "record", "advice"
-"""Notes: what the rules know, whose names the sinks have, the latest redelivery, and what the advisor makes of it."""
+"""Keys of the JSON notes that are stored beside the letters.
+
+They hold the open alerts, the stable sink names, the last redelivery run, and the adaptive redelivery state.
+"""
 _APPLICATION_ID = 0x61774131
 _TABLES = (
     """CREATE TABLE letters (
@@ -49,9 +53,10 @@ _TABLES = (
         due_ms INTEGER NOT NULL
     )""",
     "CREATE INDEX waiting ON letters (sink, due_ms, number) WHERE reason = ''",
-    # The order of redelivery: whatever the number of dead letters, the first ones are found at once.
+    # This index matches the redelivery order, so finding the first candidates is fast however many dead letters exist.
     "CREATE INDEX dead ON letters (sink, reason, attempts DESC, died_ms, number) WHERE reason <> ''",
-    # By sink and reason, how many letters there are now; without a sink, what has become of all others.
+    # A row with a sink counts its current letters by reason (empty for waiting). A row with an empty sink is a
+    # cumulative total, such as "delivered".
     "CREATE TABLE counters (sink TEXT, name TEXT, value INTEGER, PRIMARY KEY (sink, name)) WITHOUT ROWID",
     """CREATE TRIGGER went AFTER DELETE ON letters BEGIN
         UPDATE counters SET value = value - 1 WHERE sink = OLD.sink AND name = OLD.reason;
@@ -63,25 +68,30 @@ _TABLES = (
 )
 _SUBJECT = "json_extract(alert, '$[1]'), json_extract(alert, '$[2]')"
 _REPLACE = f"DELETE FROM letters WHERE sink = ? AND ({_SUBJECT}) = (?, ?)"  # noqa: S608
-# The first releases kept several letters about one subject. Their note has another name, since they refuse new fields.
+# Migrate a queue from the first releases, which kept several letters per subject. The open alerts move to a note with a
+# new name, because those releases would reject its new fields.
 _ONE_FOR_EACH = (
     "INSERT OR REPLACE INTO notes SELECT 'open', value FROM notes WHERE name = 'rules'",
     f"CREATE INDEX subjects ON letters (sink, {_SUBJECT})",
     f"DELETE FROM letters WHERE number NOT IN (SELECT max(number) FROM letters GROUP BY sink, {_SUBJECT})",  # noqa: S608
 )
-# One statement for all alerts takes half of the time of one for each.
+# Inserting all alerts in one statement takes half as long as one statement per alert.
 _ACCEPT = """
     INSERT INTO letters (sink, alert, due_ms, reason, died_ms)
     SELECT :sink, value, :now, iif(key < :room, '', :capacity), iif(key < :room, 0, :now) FROM json_each(:alerts)
 """
-# Alerts are stored without the names of their fields, of which new ones can only be the last.
+# An alert is stored as a JSON array of its field values, so new fields may only be added at the end of Alert.
 _ALERT = [field.name for field in dataclasses.fields(Alert)]
 _LETTER = "SELECT number, sink, alert, attempts, replays, reason, died_ms, error FROM letters"
 
 
 @dataclass(frozen=True)
 class Letter:
-    """One alert for one sink; ``reason`` says why it is dead, and is empty while it waits."""
+    """One alert queued for one sink.
+
+    ``number`` is its id, ``attempts`` counts its failed deliveries, and ``replays`` its redeliveries as a dead letter.
+    ``reason`` is empty while the letter is waiting, and otherwise says why it became a dead letter at ``died_ms``.
+    """
 
     number: int
     sink: str
@@ -94,7 +104,7 @@ class Letter:
 
 
 class AlertQueue(SqliteFile):
-    """The queue of one node, for several threads. Raises QueueDamaged, StorageFull, StorageFailed or Busy."""
+    """A node's thread-safe alert queue. Its methods may raise QueueDamaged, StorageFull, StorageFailed or Busy."""
 
     name = "queue of alerts"
     busy_message = "another process uses the queue of alerts"
@@ -103,7 +113,11 @@ class AlertQueue(SqliteFile):
 
     @classmethod
     def open(cls, path: Path) -> Self:
-        """Opens or creates the queue. A damaged one is set aside: a node that cannot report must run all the same."""
+        """Open or create the queue, recovering from failures so that they do not keep the node from running.
+
+        A damaged file is renamed and replaced with an empty queue. If the file is locked or cannot be written, an
+        in-memory queue is returned.
+        """
         try:
             return cls(path)
         except QueueDamaged as error:
@@ -119,7 +133,7 @@ class AlertQueue(SqliteFile):
 
     @classmethod
     def in_memory(cls) -> Self:
-        """Returns a queue that ends with the process."""
+        """Create a queue in memory, whose content is lost when the process exits."""
         return cls(Path("alerts"), uri="file::memory:")
 
     def _prepare(self) -> None:
@@ -133,32 +147,33 @@ class AlertQueue(SqliteFile):
         return QueueDamaged(f"the queue of alerts cannot be read: {reason}", field="alerts", value=self._path)
 
     def note(self, name: str) -> Any:
-        """Returns what was noted under a name, None when nothing was."""
+        """Return the JSON value that is stored under a name, or None if there is none."""
         rows = self._rows("SELECT value FROM notes WHERE name = ?", name)
         return json.loads(rows[0][0]) if rows else None
 
     def keep(self, name: str, value: Any) -> None:
-        """Notes something; durable when it returns."""
+        """Durably store a JSON value under a name, replacing the previous one."""
         with self._transaction() as connection:
             _put_note(connection, name, value)
 
     def counters(self) -> Counters:
-        """Returns the counters as they are now."""
+        """Read the current delivery counters, summed over all sinks."""
         return Counters(
             **dict(self._rows("SELECT iif(name = '', 'waiting', name), sum(value) FROM counters GROUP BY name"))
         )
 
-    # The life of a letter: accepted, then delivered or dead, and from there dropped or sent again.
+    # A letter is accepted, and then either delivered or made a dead letter. A dead letter is redelivered or dropped.
 
     def accept(
         self, alerts: Sequence[Alert], sinks: Collection[str], *, max_waiting: int, now_ms: int, rules: Any = None
     ) -> None:
-        """Takes alerts for all sinks, and what the rules know after them; durable when it returns.
+        """Durably queue each alert for each sink, and store ``open_alerts`` in the same transaction.
 
-        Each takes the place of what a sink has not taken about the same subject, also of one that the World names no
-        more: should it come back, it hears how things are now.
-        What does not fit beside ``max_waiting`` letters of its sink becomes a dead letter: the newest, which push out
-        no other. So a sink that is away for long takes no room from the others.
+        An alert replaces any undelivered letter with the same subject. This also applies to a sink that is no longer in
+        ``sinks``, so that it gets the current state if it is configured again.
+
+        If a sink already has ``max_waiting`` waiting letters, new alerts become dead letters instead of evicting older
+        ones. The limit is per sink, so a long outage of one sink does not affect the others.
         """
         accepted = 0
         with self._transaction() as connection:
@@ -177,30 +192,33 @@ class AlertQueue(SqliteFile):
             self._bound(connection)
 
     def due(self, sink: str, *, now_ms: int, limit: int = 1) -> list[Letter]:
-        """Returns the letters of a sink that are to be sent now, the longest due first."""
+        """Return up to ``limit`` waiting letters of a sink whose due time has come, earliest first."""
         query = f"{_LETTER} WHERE reason = '' AND sink = ? AND due_ms <= ? ORDER BY due_ms, number LIMIT ?"
         return [_letter(row) for row in self._rows(query, sink, now_ms, limit)]
 
     def due_sinks(self, *, now_ms: int) -> list[str]:
-        """Returns the sinks that have letters to be sent now."""
+        """Return the names of the sinks that have at least one letter due."""
         query = "SELECT sink FROM letters WHERE reason = '' GROUP BY sink HAVING min(due_ms) <= ?"
         return [sink for (sink,) in self._rows(query, now_ms)]
 
     def hurry(self, *, now_ms: int, longest_ms: int) -> None:
-        """Makes no letter wait longer than that, and none that has not failed, whatever the clock was before."""
+        """Bring forward the due times that lie too far in the future, for example after the clock was set back.
+
+        A letter that has failed becomes due within ``max_delay_ms``. All other waiting letters become due immediately.
+        """
         latest = "iif(attempts, ?1 + ?2, ?1)"
         query = f"UPDATE letters SET due_ms = {latest} WHERE reason = '' AND due_ms > {latest}"  # noqa: S608
         with self._transaction() as connection:
             connection.execute(query, (now_ms, longest_ms))
 
     def delivered(self, letter: Letter) -> None:
-        """Removes a letter that its sink has taken."""
+        """Delete a letter that its sink has accepted, and count it as delivered."""
         with self._transaction() as connection:
             gone = connection.execute("DELETE FROM letters WHERE number = ?", (letter.number,)).rowcount
             _count(connection, {"delivered": gone})
 
     def failed(self, letter: Letter, error: str, *, due_ms: int | None, now_ms: int) -> None:
-        """Notes a failed attempt; without a next one the letter is dead."""
+        """Record a failed attempt and schedule the next one for ``due_ms``. If that is None, make it a dead letter."""
         reason, died_ms = ("", 0) if due_ms is not None else (RETRY_LIMIT, now_ms)
         with self._transaction() as connection:
             changed = connection.execute(
@@ -221,21 +239,21 @@ class AlertQueue(SqliteFile):
         interval_ms: int,
         now_ms: int,
     ) -> tuple[int, RedeliveryRecord]:
-        """Puts dead letters back into the queue as it is their turn; returns how many, and the record of this run.
+        """Run one redelivery: requeue the dead letters that the policy selects. Return their count and the new record.
 
-        Each sink gets only what fits beside ``max_waiting`` letters. A letter that was sent again in vain stays dead
-        for two intervals, then for four, and so on.
+        No sink gets more than ``max_waiting`` waiting letters. A letter that dies again after a redelivery backs off
+        exponentially: it is skipped for two intervals, then for four, and so on.
         """
         query = (
             "SELECT -attempts, died_ms, number FROM letters WHERE sink = ? AND reason = ? AND reason <> ''"
-            # One that died in the future has known a wrong clock.
+            # A death time in the future comes from a wrong clock, so such a letter is eligible too.
             " AND (replays = 0 OR ? - died_ms NOT BETWEEN 0 AND min(?, ? << min(replays, 20)) - 1)"
             " ORDER BY attempts DESC, died_ms, number LIMIT ?"
         )
         with self._transaction() as connection:
             found: dict[str, list[tuple[int, int, int]]] = {RETRY_LIMIT: [], CAPACITY: []}
             for sink in sinks:
-                # Half of the room is for each reason, since the choice between them comes only then.
+                # Give each reason half of the sink's free capacity, because the choice between them is made later.
                 most = min(policy.max_per_run + 1, (_room(connection, sink, max_waiting) + 1) // 2)
                 for reason, letters in found.items():
                     values = (sink, reason, now_ms, MAX_REPEAT_INTERVAL_MS, interval_ms, most)
@@ -248,12 +266,12 @@ class AlertQueue(SqliteFile):
         return count, after
 
     def redeliver_these(self, numbers: Sequence[int], *, sinks: Collection[str], now_ms: int) -> int:
-        """Puts the dead letters of these numbers for these sinks back into the queue, and returns how many."""
+        """Requeue the dead letters with these numbers if their sink is in ``sinks``, and return their count."""
         with self._transaction() as connection:
             return _revive(connection, numbers, sinks, now_ms)
 
     def drop(self, numbers: Sequence[int]) -> int:
-        """Deletes the dead letters of these numbers, or without any all of them, and returns how many there were."""
+        """Delete the dead letters with these numbers, or all of them if ``numbers`` is empty. Return their count."""
         query = "DELETE FROM letters WHERE reason <> '' AND (?1 = '[]' OR number IN (SELECT value FROM json_each(?1)))"
         with self._transaction() as connection:
             gone = connection.execute(query, (json.dumps(numbers),)).rowcount
@@ -261,12 +279,12 @@ class AlertQueue(SqliteFile):
         return gone
 
     def letters(self, *, after: int = 0, limit: int = 64) -> list[Letter]:
-        """Returns dead letters by number, behind one."""
+        """Return up to ``limit`` dead letters whose number is greater than ``after``, in ascending order."""
         query = f"{_LETTER} WHERE reason <> '' AND number > ? ORDER BY number LIMIT ?"
         return [_letter(row) for row in self._rows(query, after, limit)]
 
     def _bound(self, connection: sqlite3.Connection) -> None:
-        """Drops the oldest dead letters beyond the limit."""
+        """Delete the oldest dead letters in excess of ``MAX_DEAD_LETTERS``."""
         query = "SELECT total(value) FROM counters WHERE name IN (?, ?)"
         too_many = int(connection.execute(query, (RETRY_LIMIT, CAPACITY)).fetchone()[0]) - MAX_DEAD
         if too_many > 0:
@@ -276,18 +294,19 @@ class AlertQueue(SqliteFile):
 
 
 def _having_letters(connection: sqlite3.Connection) -> list[str]:
-    """Returns the sinks for which letters wait or are dead."""
+    """Return the names of the sinks that have waiting or dead letters."""
     return [sink for (sink,) in connection.execute("SELECT DISTINCT sink FROM counters WHERE sink <> '' AND value > 0")]
 
 
 def _room(connection: sqlite3.Connection, sink: str, max_waiting: int) -> int:
-    """Returns how many more letters may wait for a sink."""
+    """Return how many more waiting letters fit into a sink's queue."""
     row = connection.execute("SELECT value FROM counters WHERE sink = ? AND name = ''", (sink,)).fetchone()
     return max(0, max_waiting - (row[0] if row else 0))
 
 
 def _revive(connection: sqlite3.Connection, numbers: Sequence[int], sinks: Collection[str], now_ms: int) -> int:
-    # A letter that kept its attempts would be dead again at once, without having been sent.
+    """Turn the dead letters with these numbers and sinks into waiting letters that are due now. Return their count."""
+    # Reset the attempts. Otherwise the letter would have no retries left, and would immediately die again.
     count = connection.execute(
         "UPDATE letters SET reason = '', attempts = 0, died_ms = 0, due_ms = ?, replays = replays + 1"
         " WHERE reason <> '' AND number IN (SELECT value FROM json_each(?))"
@@ -299,6 +318,7 @@ def _revive(connection: sqlite3.Connection, numbers: Sequence[int], sinks: Colle
 
 
 def _count(connection: sqlite3.Connection, changes: Mapping[str, int], *, sink: str = "") -> None:
+    """Add the given amounts to a sink's counters or, without a sink, to the cumulative totals."""
     put = "INSERT INTO counters VALUES (?, ?, ?) ON CONFLICT (sink, name) DO UPDATE SET value = value + excluded.value"
     connection.executemany(put, [(sink, name, change) for name, change in changes.items()])
 

@@ -1,6 +1,8 @@
-"""Alerts of a node: their queue, their delivery, and the redelivery of dead letters.
+"""The alert service of a node: delivery, redelivery of dead letters, and signed commands.
 
-Dead letters are sent again when a coordinator says so, by the node itself when none does, or for a person.
+Dead letters are redelivered in periodic runs. A *coordinator*, such as the operator, normally triggers each run with a
+signed command while it holds the node's replay lease. If the coordinator misses a run, the node acquires the lease and
+runs the redelivery itself. Without a lease, it always does. A user can also trigger a run at any time.
 """
 
 from __future__ import annotations
@@ -44,7 +46,10 @@ EVER = RedeliveryRecord()
 
 @dataclass(kw_only=True, eq=False)
 class Alerts:
-    """The alerts of one node; whoever has its dead letters sent again holds their lease, where the home has one."""
+    """Runs a node's alert delivery, and redelivers its dead letters on a schedule or on command.
+
+    If a replay lease is configured, only its holder (a coordinator or this node) performs scheduled redelivery runs.
+    """
 
     node_id: str
     delivery: AlertDelivery
@@ -66,27 +71,27 @@ class Alerts:
         self._running = asyncio.Lock()
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
-        """Finds, delivers and sends again what is due, until the task group ends."""
+        """Start alert delivery and scheduled redelivery in the task group."""
         self.delivery.start(tasks)
         if self.lease is not None:
             tasks.create_task(self.lease.run(), name="replay-lease")
         tasks.create_task(self._run(), name="replay")
 
     def close(self) -> None:
-        """Closes the queue, which keeps what has not been delivered."""
+        """Close the queue. Undelivered alerts stay in it for the next start."""
         self.delivery.queue.close()
 
     @property
     def counters(self) -> Counters:
-        """What has become of all alerts."""
+        """The delivery counters of the queue, as of its last update."""
         return self.delivery.counters
 
     async def dead_letters(self, *, after: int, limit: int) -> list[Letter]:
-        """Returns dead letters by number, behind one."""
+        """Return up to ``limit`` dead letters whose number is greater than ``after``, in ascending order."""
         return await asyncio.to_thread(self.delivery.queue.letters, after=after, limit=limit)
 
     def state(self) -> AlertsState:
-        """Returns what the node says of its alerts."""
+        """Return the delivery and redelivery status for the node's status report."""
         spec, record, now = self.settings.content.replay, self._latest(), self.counters
         replay = ReplayState(
             last_ms=record.last_ms,
@@ -99,13 +104,19 @@ class Alerts:
         return dataclasses.replace(self.delivery.state(), replay=replay)
 
     def overdue(self) -> bool:
-        """True when a run is due; where a coordinator should have done it, when it has missed one."""
+        """Return whether this node should run a redelivery itself.
+
+        Without a lease, that is as soon as a run is due. With a lease, the node gives the coordinator one more
+        interval.
+        """
         spec = self.settings.content.replay
         due_ms = next_run_ms(self._latest(), spec, dead=self.counters.dead)
         return due_ms is not None and due_ms + (0 if self.lease is None else spec.interval_ms) <= unix_ms()
 
     def _latest(self, known: RedeliveryRecord = EVER) -> RedeliveryRecord:
-        """Returns the record that counts: this node's, or one that somebody else knows."""
+        """Return the more recent of this node's redelivery record and a reported one, ignoring any dated in the
+        future.
+        """
         return latest_record(self.record, known, now_ms=unix_ms())
 
     async def _run(self) -> None:
@@ -119,7 +130,10 @@ class Alerts:
             await sleep_aligned(LOOK_SECONDS)
 
     async def _redeliver(self, spec: RedeliverySpec, known: RedeliveryRecord) -> int:
-        """Sends again what is due by this node's record and one that somebody else knows; returns how many letters."""
+        """Run a redelivery if one is due, and return the number of requeued letters.
+
+        The due time follows from the more recent of this node's record and the one that the caller has ``reported``.
+        """
         async with self._running:
             queue, max_waiting = self.delivery.queue, self.settings.content.revocation.delivery.max_pending
             record = dataclasses.replace(self._latest(known), term=max(known.term, self.record.term))
@@ -138,10 +152,14 @@ class Alerts:
                 log.info("%d dead letters are sent again", count)
             return count
 
-    # Commands of a coordinator, or of a person
+    # Commands from a coordinator or a user
 
     async def command(self, command: AlertsCommand) -> dict[str, Any]:
-        """Does what a command says: returns how many letters it was about, and what the sinks have answered."""
+        """Verify and execute a signed command: redeliver dead letters, drop them, or test the sinks.
+
+        Return the number of affected letters and, for a test, the result of each sink. Raise an AgentWorldError if the
+        command is invalid, unauthorized or from an outdated lease term.
+        """
         check_command(
             command,
             self.ledger.chain.directories[-1].directory,
@@ -151,7 +169,8 @@ class Alerts:
             now_ms=unix_ms(),
         )
         if command.term > self.record.term:
-            # Noted before anything is done: from now on whoever had a lower term is refused, also after a crash.
+            # Persist the term first, as a fencing token: a coordinator with a lower term is rejected from now on, even
+            # after a crash.
             async with self._running:
                 self.record = dataclasses.replace(self.record, term=command.term)
                 await self.delivery.change(self.delivery.queue.keep, RECORD, vars(self.record))
@@ -167,18 +186,19 @@ class Alerts:
         return {"letters": count, "sinks": [dataclasses.asdict(answer) for answer in answers]}
 
     async def _redeliver_for(self, command: AlertsCommand) -> int:
+        """Redeliver the letters that a command lists, or run a redelivery if it lists none. Return the letter count."""
         if command.letters:
             these = partial(self.delivery.queue.redeliver_these, sinks=self.delivery.sinks(), now_ms=unix_ms())
             return await self.delivery.change(these, command.letters)
         spec, prefer = self.settings.content.replay, command.prefer_capacity_evicted
         if not command.term:
-            # A person gets a run at once, however short ago the last one was.
+            # A command without a term comes from a user. Run immediately, even if runs are suspended or not yet due.
             spec = dataclasses.replace(spec, interval_ms=0, suspend=False)
         known = RedeliveryRecord(last_ms=command.last_ms, prefer_capacity_evicted=prefer, term=command.term)
         return await self._redeliver(spec, known)
 
     async def _test(self) -> list[SinkState]:
-        """Sends an alert through every sink at once, and returns what each of them answered."""
+        """Send a test alert to all sinks concurrently, bypassing the queue, and return the result of each."""
         now_ms = unix_ms()
         alert = Alert(
             world_id=self.delivery.world_id,
@@ -201,6 +221,7 @@ class Alerts:
 
 
 def _advice(said: dict[str, Any] | None) -> Advice | None:
+    """Restore the adaptive redelivery state from its stored form. Return None if none was stored."""
     if said is None:
         return None
     active, stable = (RedeliveryPolicy(**said[name]) for name in ("active", "stable"))

@@ -1,4 +1,4 @@
-"""Sinks of alerts: the log, Events of Kubernetes, webhooks and Alertmanagers. Each takes an alert or says why not."""
+"""Alert sinks: the log, Kubernetes Events, webhooks and Alertmanager."""
 
 from __future__ import annotations
 
@@ -34,24 +34,27 @@ log = logging.getLogger(__name__)
 
 MOST_ANSWER_BYTES = 1024
 ABOUT_THE_ALERT = (400, 413, 422)
-"""Answers that another alert may not get; all others are about the sink."""
+"""HTTP statuses that reject one particular alert. Any other failure means that the whole sink is unavailable."""
 LONGEST_WAIT_MS = 24 * 3_600_000
-"""No receiver may ask for a longer pause: it could silence alerts for ever."""
+"""The cap on a receiver's Retry-After delay. Without it, a receiver could silence alerts indefinitely."""
 SHORTEST_SECRET = 8
-"""Shorter parts of a URL are words, as ``alerts``, which may stand in any answer."""
+"""Shorter parts of a URL are not redacted.
+
+They are ordinary words, such as ``alerts``, that any response may contain.
+"""
 LOOK_UP_SECONDS = 5.0
-"""Behind a proxy, names of the world outside may never be answered."""
+"""The DNS timeout. Behind a proxy, the lookup of an external name may never be answered."""
 SIGNATURE = "Agentworld-Signature"
 HOLDS_MS = 300_000
-"""So long an Alertmanager takes an alert for unsolved without hearing of it again."""
+"""How long Alertmanager considers an alert active unless it is sent again."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Sink:
-    """A receiver of alerts: ``send`` returns when it has taken one, and raises SinkFailed otherwise.
+    """A destination for alerts. ``send`` returns once the receiver has accepted the alert, or raises SinkFailed.
 
-    One that ``forgets`` takes an alert for over when it hears no more of it. The address is a digest, as URLs have
-    secrets.
+    ``address`` identifies the receiver. For a web sink it is a hash, because a URL can contain secrets.
+    ``expires_alerts`` means that the receiver resolves an alert by itself unless the alert is resent periodically.
     """
 
     send: Callable[[Alert], Awaitable[None]]
@@ -60,7 +63,7 @@ class Sink:
 
 
 class SinkFailed(NotAvailable):
-    """A sink did not take an alert; with ``closed`` it takes no other one either for now."""
+    """A sink did not accept an alert. ``sink_unavailable`` means that other alerts would currently fail too."""
 
     code = "sink_failed"
 
@@ -70,9 +73,10 @@ class SinkFailed(NotAvailable):
 
 
 def sinks_of(spec: DeliverySpec, *, secrets: Path, lease: LeaseConfig) -> dict[str, Sink]:
-    """Returns the sinks that a World names, or its log, by kind and number among their kind.
+    """Create the sinks that a World configures, or a log sink if it configures none.
 
-    Pods that know a Lease of their World can write Events.
+    The keys are positions, made of the kind and a number within that kind: ``webhook``, ``webhook-2`` and so on. An
+    event sink needs the World's Kubernetes Lease, and writes to the log instead if ``lease`` has no namespace.
     """
     sinks: dict[str, Sink] = {}
     kinds: Counter[str] = Counter()
@@ -94,7 +98,7 @@ def sinks_of(spec: DeliverySpec, *, secrets: Path, lease: LeaseConfig) -> dict[s
 
 
 def document_of(alert: Alert) -> dict[str, Any]:
-    """Returns an alert as webhooks get it and commands show it."""
+    """Return the JSON form of an alert, as it is sent to webhooks and shown by commands."""
     return {"alert_id": alert.alert_id, **vars(alert)}
 
 
@@ -105,7 +109,8 @@ async def _send_log(alert: Alert) -> None:
 
 
 async def _send_event(lease: LeaseConfig, alert: Alert) -> None:
-    # Late, because only pods need it.
+    """Post an alert as a Kubernetes Event."""
+    # Import lazily, because only nodes in Kubernetes need this module.
     from agentworld_node.lease.kubernetes import KubernetesLeases, post_event
 
     words = "".join(word.capitalize() for word in alert.code.split("_")) + ("Resolved" if alert.resolved else "")
@@ -123,10 +128,11 @@ async def _send_event(lease: LeaseConfig, alert: Alert) -> None:
 
 
 async def _send_webhook(web: WebSink, secrets: Path, timeout_ms: int, alert: Alert) -> None:
+    """POST an alert as JSON, with an HMAC-SHA256 signature if the sink has a secret."""
     body = json.dumps(document_of(alert)).encode()
     headers = {"Idempotency-Key": alert.alert_id}
     if web.secret_ref:
-        # The time is signed too, so that whoever sees a request cannot send it again for ever.
+        # The signature covers the time, so that receivers can reject the replay of an old request.
         now = unix_ms()
         digest = hmac.new(_read(web.secret_ref, secrets), b"%d." % now + body, "sha256").hexdigest()
         headers[SIGNATURE] = f"t={now},v1={digest}"
@@ -134,7 +140,9 @@ async def _send_webhook(web: WebSink, secrets: Path, timeout_ms: int, alert: Ale
 
 
 async def _send_alertmanager(web: WebSink, secrets: Path, timeout_ms: int, alert: Alert) -> None:
-    # Without an end, what was raised long ago would be news. It refuses one that lies before the start.
+    """POST an alert to the Alertmanager v2 API, with the sink's secret as a bearer token if it has one."""
+    # Always set an end time. Otherwise Alertmanager would treat a late delivery of an old alert as currently firing. It
+    # rejects an end that lies before the start.
     until_ms = alert.until_ms or alert.raised_ms + (0 if alert.resolved else HOLDS_MS)
     document = {
         "labels": {
@@ -153,7 +161,7 @@ async def _send_alertmanager(web: WebSink, secrets: Path, timeout_ms: int, alert
 
 
 def _read(secret: SecretEntry, secrets: Path) -> bytes:
-    """Returns the secret of a sink as it is now: a new one counts at once."""
+    """Read a sink's secret from its file, or raise SinkFailed. It is not cached, so a rotation applies immediately."""
     try:
         return (secrets / secret.file_name).read_bytes().strip()
     except OSError as error:
@@ -165,7 +173,7 @@ def _time(milliseconds: int) -> str:
 
 
 async def _post(url: str, body: bytes, headers: Mapping[str, str], timeout_ms: int) -> None:
-    """Returns when a web server has taken a JSON document."""
+    """POST a JSON body, and raise SinkFailed unless the response has a 2xx status and is not an HTML page."""
     server, proxy = _server(url), await _proxy_for(url)
     asked = server if proxy is None else f"{server} by the proxy {_server(proxy)}"
     timeout = aiohttp.ClientTimeout(total=timeout_ms / 1000)
@@ -190,7 +198,7 @@ async def _post(url: str, body: bytes, headers: Mapping[str, str], timeout_ms: i
     if 200 <= status < 300 and not is_page:
         return
     wait_ms = min(retry_after_header_ms(response.headers), LONGEST_WAIT_MS)
-    # A page in the place of an answer is that of a proxy or a login: nobody has taken the alert.
+    # An HTML page comes from a proxy or a login form. Even with a 2xx status, the alert has not reached its receiver.
     says = "a web page" if is_page else _without_secrets(text or response.reason or "nothing more", url, headers)
     raise SinkFailed(
         f"{asked} answered {status}: {says[:200]}",
@@ -199,16 +207,20 @@ async def _post(url: str, body: bytes, headers: Mapping[str, str], timeout_ms: i
     )
 
 
-# Messages are public: everybody who reaches a gateway can read the status. They name the server alone.
+# Error messages appear in the node's status, which any client of a gateway can read. They must therefore contain only
+# the host and port of a URL.
 
 
 def _server(url: str) -> str:
-    """Returns host and port of a URL."""
+    """Return the host and port of a URL, without its credentials, path or query."""
     return re.split("[/?#]", url.partition("://")[2], maxsplit=1)[0].rpartition("@")[2]
 
 
 def _without_secrets(text: str, url: str, headers: Mapping[str, str]) -> str:
-    """Returns what a server says without what it repeats of the request: paths, queries and headers have secrets."""
+    """Redact the parts of the request's URL and header values that a server has echoed in ``text``.
+
+    Credentials, paths, queries and headers can all contain secrets.
+    """
     before, _, after = url.partition(_server(url))
     login = base64.b64encode(urllib.parse.unquote(before.partition("://")[2].rstrip("@")).encode()).decode()
     given = [*re.split("[/?#&=@:]+", before + after), login, *(text.rpartition(" ")[2] for text in headers.values())]
@@ -219,7 +231,10 @@ def _without_secrets(text: str, url: str, headers: Mapping[str, str]) -> str:
 
 
 async def _proxy_for(url: str) -> str | None:
-    """Returns the proxy that the environment names for a URL; a server nearby is asked directly."""
+    """Return the proxy that the environment configures for a URL, or None to connect directly.
+
+    Internal hosts are always contacted directly.
+    """
     scheme, host = url.partition("://")[0], re.sub(":[0-9]*$", "", _server(url)).strip("[]")
     proxies = urllib.request.getproxies()
     proxy = proxies.get(scheme) or proxies.get("all")
@@ -229,7 +244,7 @@ async def _proxy_for(url: str) -> str | None:
 
 
 async def _is_near(host: str) -> bool:
-    """True for this machine, its private networks, and Services of the cluster, by whatever name."""
+    """Return whether a host is this machine, is on a private network, or is a Service of the Kubernetes cluster."""
     if "." not in host and ":" not in host:
         return True
     for name in (host, f"{host}.svc"):
@@ -237,7 +252,7 @@ async def _is_near(host: str) -> bool:
             async with asyncio.timeout(LOOK_UP_SECONDS):
                 found = await asyncio.get_running_loop().getaddrinfo(name, None, type=socket.SOCK_STREAM)
         except OSError:
-            continue  # the proxy may know it
+            continue  # the proxy may still be able to resolve it
         addresses = [ipaddress.ip_address(str(address[0]).partition("%")[0]) for *_, address in found]
         if name != host or not all(address.is_global for address in addresses):
             return True
