@@ -15,7 +15,7 @@ from agentworld_client.audit.archive import ArchiveSource
 from agentworld_client.audit.verifier import Verifier
 from agentworld_core.planning.node_config import NodeConfig
 from agentworld_core.world.modules.state_records import ModuleStateRecord
-from agentworld_node.alerts.queue import RULES, AlertQueue
+from agentworld_node.alerts.queue import OPEN_ALERTS_NOTE, AlertQueue
 from agentworld_node.ledger.archive_import import import_archive
 from agentworld_node.ledger.offline import DataDirSource
 from agentworld_node.maintenance.check import check
@@ -120,4 +120,4 @@ def test_a_queue_of_alerts_keeps_the_newest_letter_about_each_subject(tmp_path: 
                 ("disk_full", False),
             ]
             assert now.accepted == now.delivered + now.waiting + now.dead + now.dropped == 8
-            assert [item["alert"]["code"] for item in queue.note(RULES)] == ["disk_full", "double_vote"]
+            assert [item["alert"]["code"] for item in queue.note(OPEN_ALERTS_NOTE)] == ["disk_full", "double_vote"]

@@ -28,11 +28,11 @@ from agentworld_node.membership.revocation_sync import RevocationComparer
 
 MINUTE_MS = 60_000
 # Extra time, beyond two intervals, before a comparison of revoked keys counts as overdue.
-GRACE_MS = 10_000
+COMPARISON_GRACE_MS = 10_000
 AT_RISK_SECONDS = 120
 """How long a shared world's quorum must be at risk before we alert. A party may just be replacing a validator."""
-_COMPARISON, _SILENT, _OVERDUE = "reconcile_", "reconcile_silent", "reconcile_overdue"
-_QUORUM = "quorum_at_risk"
+_COMPARISON_CODE_PREFIX, _SILENT_CODE, _OVERDUE_CODE = "reconcile_", "reconcile_silent", "reconcile_overdue"
+_QUORUM_CODE = "quorum_at_risk"
 
 
 @dataclass(kw_only=True, eq=False)
@@ -48,70 +48,75 @@ class FaultFinder:
     voters: Callable[[], Sequence[str]]
     """Returns the ids of the validators that are currently able to vote."""
     _at_risk_since: float | None = None
-    _waiting: tuple[int, float] = (0, 0)
+    _comparison_wait: tuple[int, float] = (0, 0)
     """The comparison interval in milliseconds, and the loop time since which this node has expected comparisons at it.
 
     The interval is reset to 0 when this node does not speak for the world.
     """
 
-    def find(self, spec: RevocationSpec, told: Mapping[Subject, OpenAlert] = MappingProxyType({})) -> list[Finding]:
+    def find(
+        self, spec: RevocationSpec, open_alerts: Mapping[Subject, OpenAlert] = MappingProxyType({})
+    ) -> list[Finding]:
         """Return the current problems, given the unresolved alerts that this node has raised.
 
         If this node does not speak for the world but has open alerts, it returns the world's problems as quiet
         findings. These raise no new alerts, but let the node resolve its earlier ones when the problems end.
         """
-        found = []
+        findings = []
         if problem := self.ledger.write_problem:
             code = {STORAGE_FULL: "disk_full", STORAGE_LOCKED: "storage_locked"}[problem.state]
-            found.append(self._lasting(self.node_id, code, CRITICAL, str(problem)))
-        self.revocation_comparer.has_open_alert = any(code.startswith(_COMPARISON) for _, code in told)
-        at_risk = list(self._quorum_at_risk(told))
+            findings.append(self._ongoing_finding(self.node_id, code, CRITICAL, str(problem)))
+        self.revocation_comparer.has_open_alert = any(
+            code.startswith(_COMPARISON_CODE_PREFIX) for _, code in open_alerts
+        )
+        at_risk = list(self._quorum_at_risk(open_alerts))
         if self.revocation_comparer.raises_world_alerts():
-            return [*found, *self._double_votes(), *at_risk, *self._about_world(spec, told)]
-        self._waiting = (0, 0)
-        unfinished = (*at_risk, *self._about_world(spec, told)) if told else ()
-        return [*found, *(dataclasses.replace(item, quiet=True) for item in unfinished)]
+            return [*findings, *self._double_votes(), *at_risk, *self._world_findings(spec, open_alerts)]
+        self._comparison_wait = (0, 0)
+        world_findings = (*at_risk, *self._world_findings(spec, open_alerts)) if open_alerts else ()
+        return [*findings, *(dataclasses.replace(finding, quiet=True) for finding in world_findings)]
 
-    def _about_world(self, spec: RevocationSpec, told: Mapping[Subject, OpenAlert]) -> Iterator[Finding]:
+    def _world_findings(self, spec: RevocationSpec, open_alerts: Mapping[Subject, OpenAlert]) -> Iterator[Finding]:
         """Yield the world's problems: a stall, omitted work, a nearly full state, and failed revocation comparisons."""
         world_id, verdict = self.ledger.genesis.world_id, self.progress.verdict()
-        stalled = told.get((world_id, "world_stalled"))
+        stalled = open_alerts.get((world_id, "world_stalled"))
         # If this node cannot write, it cannot tell whether the world has stalled, because the other validators may
         # continue without it. Leave an existing stall alert open, but raise no new one.
         if self.ledger.write_problem:
-            yield from [] if stalled is None else [_as_before(stalled)]
+            yield from [] if stalled is None else [_unchanged_finding(stalled)]
         elif verdict.stalled:
-            says = f"a block is due and none is committed: {verdict.message}"
-            yield self._lasting(world_id, "world_stalled", CRITICAL, says)
+            message = f"a block is due and none is committed: {verdict.message}"
+            yield self._ongoing_finding(world_id, "world_stalled", CRITICAL, message)
         if problem := self.omissions.beat_problem:
-            yield self._lasting(world_id, "beat_postponed", CRITICAL, problem)
+            yield self._ongoing_finding(world_id, "beat_postponed", CRITICAL, problem)
         if problem := self.omissions.action_problem:
-            yield self._lasting(world_id, "action_set_aside", WARN, problem)
+            yield self._ongoing_finding(world_id, "action_set_aside", WARN, problem)
         tree = self.ledger.chain.tree
         if warning := size_warning(state_size(tree), state_limit(tree)):
-            yield self._lasting(world_id, "state_nearly_full", WARN, warning)
+            yield self._ongoing_finding(world_id, "state_nearly_full", WARN, warning)
         now, report = asyncio.get_running_loop().time(), self.revocation_comparer.report
-        if self._waiting[0] != spec.reconcile_interval_ms:
-            self._waiting = (spec.reconcile_interval_ms, now)
-        patience_ms = 2 * spec.reconcile_interval_ms + GRACE_MS
-        if (now - self.revocation_comparer.reported_at) * 1000 > patience_ms:
+        if self._comparison_wait[0] != spec.reconcile_interval_ms:
+            self._comparison_wait = (spec.reconcile_interval_ms, now)
+        timeout_ms = 2 * spec.reconcile_interval_ms + COMPARISON_GRACE_MS
+        if (now - self.revocation_comparer.reported_at) * 1000 > timeout_ms:
             # The last comparison is stale, so it can neither raise nor resolve alerts. Keep the open ones unchanged.
-            is_overdue = (now - self._waiting[1]) * 1000 > patience_ms
+            is_overdue = (now - self._comparison_wait[1]) * 1000 > timeout_ms
             if is_overdue:
-                says = f"the revoked keys of the validators have not been compared for {format_duration(patience_ms)}"
-                yield self._lasting(world_id, _OVERDUE, WARN, says)
-            for (_, code), item in told.items():
-                if code.startswith(_COMPARISON) and not (is_overdue and code == _OVERDUE):
-                    yield _as_before(item)
+                message = f"the revoked keys of the validators have not been compared for {format_duration(timeout_ms)}"
+                yield self._ongoing_finding(world_id, _OVERDUE_CODE, WARN, message)
+            for (_, code), item in open_alerts.items():
+                if code.startswith(_COMPARISON_CODE_PREFIX) and not (is_overdue and code == _OVERDUE_CODE):
+                    yield _unchanged_finding(item)
             return
         # Report a member only if it was unresponsive in two comparisons, so that a restart raises no alert.
         silent = {
             item.node_id
             for item in report.members
-            if item.state == "silent" and (item.since_ms < report.compared_ms or (item.node_id, _SILENT) in told)
+            if item.state == "silent"
+            and (item.since_ms < report.compared_ms or (item.node_id, _SILENT_CODE) in open_alerts)
         }
         other_party = self.revocation_comparer.other_party
-        compared = comparison_findings(
+        findings = comparison_findings(
             self.node_id,
             report.compared_ms,
             spec.alerts,
@@ -122,11 +127,11 @@ class FaultFinder:
                 name for name in sorted(silent.difference(self.settings.content.suspended)) if not other_party(name)
             ],
         )
-        for found in compared:
-            party = other_party(found.node_id)
-            yield dataclasses.replace(found, message=f"{found.message}; tell party {party}") if party else found
+        for finding in findings:
+            party = other_party(finding.node_id)
+            yield dataclasses.replace(finding, message=f"{finding.message}; tell party {party}") if party else finding
 
-    def _quorum_at_risk(self, told: Mapping[Subject, OpenAlert]) -> Iterator[Finding]:
+    def _quorum_at_risk(self, open_alerts: Mapping[Subject, OpenAlert]) -> Iterator[Finding]:
         """Yield a finding if a shared world has lost its quorum, or would lose it with one more validator failure.
 
         This requires that at least one validator is missing, and that the condition has lasted for ``AT_RISK_SECONDS``.
@@ -134,42 +139,53 @@ class FaultFinder:
         directory, now = self.ledger.directory_at(self.ledger.height + 1), asyncio.get_running_loop().time()
         if not is_shared(directory):
             return
-        voters, needed = self.voters(), quorum_weight(directory)
+        voters, quorum = self.voters(), quorum_weight(directory)
         weights = [member.weight for member in directory.members if member.member_id in voters]
-        away = [member.member_id for member in directory.members if member.member_id not in voters]
-        if not away or sum(weights) - max(weights, default=0) >= needed:
+        missing = [member.member_id for member in directory.members if member.member_id not in voters]
+        if not missing or sum(weights) - max(weights, default=0) >= quorum:
             self._at_risk_since = None
             return
         self._at_risk_since = now if self._at_risk_since is None else self._at_risk_since
-        if now - self._at_risk_since >= AT_RISK_SECONDS or (directory.world_id, _QUORUM) in told:
-            is_lost = sum(weights) < needed
-            whose = [self.revocation_comparer.other_party(name) for name in away]
-            steps = dict.fromkeys(f"tell party {p}" if p else f"see to {n}" for n, p in zip(away, whose, strict=True))
-            says = "no block can be decided" if is_lost else "the world may stop with the next validator that fails"
-            votes = f"{sum(weights)} votes are in step and {needed} are needed, without {', '.join(away)}"
-            yield self._lasting(
-                directory.world_id, _QUORUM, CRITICAL if is_lost else WARN, f"{says}: {votes}; {', '.join(steps)}"
+        if now - self._at_risk_since >= AT_RISK_SECONDS or (directory.world_id, _QUORUM_CODE) in open_alerts:
+            is_lost = sum(weights) < quorum
+            parties = [self.revocation_comparer.other_party(name) for name in missing]
+            remedies = dict.fromkeys(
+                f"tell party {p}" if p else f"see to {n}" for n, p in zip(missing, parties, strict=True)
+            )
+            consequence = (
+                "no block can be decided" if is_lost else "the world may stop with the next validator that fails"
+            )
+            votes = f"{sum(weights)} votes are in step and {quorum} are needed, without {', '.join(missing)}"
+            yield self._ongoing_finding(
+                directory.world_id,
+                _QUORUM_CODE,
+                CRITICAL if is_lost else WARN,
+                f"{consequence}: {votes}; {', '.join(remedies)}",
             )
 
-    def _lasting(self, about: str, code: str, severity: str, message: str) -> Finding:
+    def _ongoing_finding(self, subject_id: str, code: str, severity: str, message: str) -> Finding:
         """Create a finding for an ongoing problem of a node or world. It counts as a new detection once per minute."""
         found_ms = unix_ms() // MINUTE_MS * MINUTE_MS
-        return Finding(node_id=about, code=code, severity=severity, message=message, found_ms=found_ms)
+        return Finding(node_id=subject_id, code=code, severity=severity, message=message, found_ms=found_ms)
 
     def _double_votes(self) -> Iterator[Finding]:
         """Yield a one-time finding for each validator against which the ledger holds evidence of double voting."""
         offenders = dict.fromkeys(offender_of(item) for _, item in self.ledger.evidence.items())
         for name in offenders:
-            says = f"{name} has signed two different votes; its key may be stolen, or run twice: agentworld evidence"
+            message = f"{name} has signed two different votes; its key may be stolen, or run twice: agentworld evidence"
             party = self.revocation_comparer.other_party(name)
             if party and find_member(self.ledger.chain.directories[-1].directory, name):
-                says += f". Tell party {party}; to put it out: agentworld governance prepare remove {name}"
-            yield Finding(node_id=name, code="double_vote", severity=CRITICAL, message=says, found_ms=0)
+                message += f". Tell party {party}; to put it out: agentworld governance prepare remove {name}"
+            yield Finding(node_id=name, code="double_vote", severity=CRITICAL, message=message, found_ms=0)
 
 
-def _as_before(item: OpenAlert) -> Finding:
+def _unchanged_finding(open_alert: OpenAlert) -> Finding:
     """Recreate the finding of an open alert, which keeps the alert open without counting a new detection."""
-    said = item.alert
+    alert = open_alert.alert
     return Finding(
-        node_id=said.node_id, code=said.code, severity=said.severity, message=said.message, found_ms=item.found_ms
+        node_id=alert.node_id,
+        code=alert.code,
+        severity=alert.severity,
+        message=alert.message,
+        found_ms=open_alert.found_ms,
     )

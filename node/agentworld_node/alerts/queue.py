@@ -31,10 +31,10 @@ from agentworld_node.storage.sqlite_file import SqliteFile
 
 log = logging.getLogger(__name__)
 
-ALERTS = "alerts.sqlite"
-MAX_DEAD = 1_000_000
+ALERTS_FILE = "alerts.sqlite"
+MAX_DEAD_LETTERS = 1_000_000
 """Beyond this many dead letters the oldest are dropped, because the world's data needs the disk space."""
-RULES, SINKS, RECORD, ADVICE = "open", "sinks", "record", "advice"
+OPEN_ALERTS_NOTE, SINK_NAMES_NOTE, REDELIVERY_NOTE, ADVICE_NOTE = "open", "sinks", "record", "advice"
 """Keys of the JSON notes that are stored beside the letters.
 
 They hold the open alerts, the stable sink names, the last redelivery run, and the adaptive redelivery state.
@@ -67,22 +67,22 @@ _TABLES = (
     "CREATE TABLE notes (name TEXT PRIMARY KEY, value TEXT NOT NULL) WITHOUT ROWID",
 )
 _SUBJECT = "json_extract(alert, '$[1]'), json_extract(alert, '$[2]')"
-_REPLACE = f"DELETE FROM letters WHERE sink = ? AND ({_SUBJECT}) = (?, ?)"  # noqa: S608
+_DELETE_BY_SUBJECT = f"DELETE FROM letters WHERE sink = ? AND ({_SUBJECT}) = (?, ?)"  # noqa: S608
 # Migrate a queue from the first releases, which kept several letters per subject. The open alerts move to a note with a
 # new name, because those releases would reject its new fields.
-_ONE_FOR_EACH = (
+_MIGRATE_TO_ONE_LETTER_PER_SUBJECT = (
     "INSERT OR REPLACE INTO notes SELECT 'open', value FROM notes WHERE name = 'rules'",
     f"CREATE INDEX subjects ON letters (sink, {_SUBJECT})",
     f"DELETE FROM letters WHERE number NOT IN (SELECT max(number) FROM letters GROUP BY sink, {_SUBJECT})",  # noqa: S608
 )
 # Inserting all alerts in one statement takes half as long as one statement per alert.
-_ACCEPT = """
+_INSERT_LETTERS = """
     INSERT INTO letters (sink, alert, due_ms, reason, died_ms)
     SELECT :sink, value, :now, iif(key < :room, '', :capacity), iif(key < :room, 0, :now) FROM json_each(:alerts)
 """
 # An alert is stored as a JSON array of its field values, so new fields may only be added at the end of Alert.
-_ALERT = [field.name for field in dataclasses.fields(Alert)]
-_LETTER = "SELECT number, sink, alert, attempts, replays, reason, died_ms, error FROM letters"
+_ALERT_FIELDS = [field.name for field in dataclasses.fields(Alert)]
+_SELECT_LETTERS = "SELECT number, sink, alert, attempts, replays, reason, died_ms, error FROM letters"
 
 
 @dataclass(frozen=True)
@@ -121,9 +121,9 @@ class AlertQueue(SqliteFile):
         try:
             return cls(path)
         except QueueDamaged as error:
-            kept = unused_path(LOCAL_FILES, path, "damaged")
-            log.warning("%s; it is kept as %s, and an empty one takes its place", error, kept.name)
-            os.replace(path, kept)
+            damaged_path = unused_path(LOCAL_FILES, path, "damaged")
+            log.warning("%s; it is kept as %s, and an empty one takes its place", error, damaged_path.name)
+            os.replace(path, damaged_path)
             for suffix in ("-wal", "-shm"):
                 path.with_name(path.name + suffix).unlink(missing_ok=True)
             return cls(path)
@@ -140,8 +140,10 @@ class AlertQueue(SqliteFile):
         self._create_or_check(_TABLES, application_id=_APPLICATION_ID)
         if not self._rows("SELECT 1 FROM sqlite_master WHERE name = 'subjects'"):
             with self._transaction() as connection:
-                *_, older = [connection.execute(statement).rowcount for statement in _ONE_FOR_EACH]
-                _count(connection, {"dropped_for_room": older})
+                *_, superseded = [
+                    connection.execute(statement).rowcount for statement in _MIGRATE_TO_ONE_LETTER_PER_SUBJECT
+                ]
+                _add_to_counters(connection, {"dropped_for_room": superseded})
 
     def _damage_error(self, reason: str) -> QueueDamaged:
         return QueueDamaged(f"the queue of alerts cannot be read: {reason}", field="alerts", value=self._path)
@@ -151,7 +153,7 @@ class AlertQueue(SqliteFile):
         rows = self._rows("SELECT value FROM notes WHERE name = ?", name)
         return json.loads(rows[0][0]) if rows else None
 
-    def keep(self, name: str, value: Any) -> None:
+    def write_note(self, name: str, value: Any) -> None:
         """Durably store a JSON value under a name, replacing the previous one."""
         with self._transaction() as connection:
             _put_note(connection, name, value)
@@ -165,7 +167,7 @@ class AlertQueue(SqliteFile):
     # A letter is accepted, and then either delivered or made a dead letter. A dead letter is redelivered or dropped.
 
     def accept(
-        self, alerts: Sequence[Alert], sinks: Collection[str], *, max_waiting: int, now_ms: int, rules: Any = None
+        self, alerts: Sequence[Alert], sinks: Collection[str], *, max_waiting: int, now_ms: int, open_alerts: Any = None
     ) -> None:
         """Durably queue each alert for each sink, and store ``open_alerts`` in the same transaction.
 
@@ -177,31 +179,39 @@ class AlertQueue(SqliteFile):
         """
         accepted = 0
         with self._transaction() as connection:
-            for sink in dict.fromkeys([*sinks, *_having_letters(connection)]):
-                replaced = [connection.execute(_REPLACE, (sink, *alert.subject)).rowcount for alert in alerts]
-                told = [alert for alert, count in zip(alerts, replaced, strict=True) if count or sink in sinks]
-                fits = min(_room(connection, sink, max_waiting), len(told))
-                texts = json.dumps([list(vars(alert).values()) for alert in told])
-                given = {"alerts": texts, "now": now_ms, "capacity": CAPACITY, "sink": sink, "room": fits}
-                connection.execute(_ACCEPT, given)
-                _count(connection, {"": fits, CAPACITY: len(told) - fits, RETRY_LIMIT: 0}, sink=sink)
-                accepted += len(told) - sum(replaced)
+            for sink in dict.fromkeys([*sinks, *_sinks_with_letters(connection)]):
+                replaced = [connection.execute(_DELETE_BY_SUBJECT, (sink, *alert.subject)).rowcount for alert in alerts]
+                queued = [alert for alert, count in zip(alerts, replaced, strict=True) if count or sink in sinks]
+                waiting_count = min(_free_capacity(connection, sink, max_waiting), len(queued))
+                alerts_json = json.dumps([list(vars(alert).values()) for alert in queued])
+                parameters = {
+                    "alerts": alerts_json,
+                    "now": now_ms,
+                    "capacity": CAPACITY,
+                    "sink": sink,
+                    "room": waiting_count,
+                }
+                connection.execute(_INSERT_LETTERS, parameters)
+                _add_to_counters(
+                    connection, {"": waiting_count, CAPACITY: len(queued) - waiting_count, RETRY_LIMIT: 0}, sink=sink
+                )
+                accepted += len(queued) - sum(replaced)
             suppressed = sum(alert.suppressed for alert in alerts)
-            _count(connection, {"accepted": accepted, "suppressed": suppressed})
-            _put_note(connection, RULES, rules)
-            self._bound(connection)
+            _add_to_counters(connection, {"accepted": accepted, "suppressed": suppressed})
+            _put_note(connection, OPEN_ALERTS_NOTE, open_alerts)
+            self._trim_dead_letters(connection)
 
     def due(self, sink: str, *, now_ms: int, limit: int = 1) -> list[Letter]:
         """Return up to ``limit`` waiting letters of a sink whose due time has come, earliest first."""
-        query = f"{_LETTER} WHERE reason = '' AND sink = ? AND due_ms <= ? ORDER BY due_ms, number LIMIT ?"
-        return [_letter(row) for row in self._rows(query, sink, now_ms, limit)]
+        query = f"{_SELECT_LETTERS} WHERE reason = '' AND sink = ? AND due_ms <= ? ORDER BY due_ms, number LIMIT ?"
+        return [_parse_letter(row) for row in self._rows(query, sink, now_ms, limit)]
 
     def due_sinks(self, *, now_ms: int) -> list[str]:
         """Return the names of the sinks that have at least one letter due."""
         query = "SELECT sink FROM letters WHERE reason = '' GROUP BY sink HAVING min(due_ms) <= ?"
         return [sink for (sink,) in self._rows(query, now_ms)]
 
-    def hurry(self, *, now_ms: int, longest_ms: int) -> None:
+    def clamp_due_times(self, *, now_ms: int, max_delay_ms: int) -> None:
         """Bring forward the due times that lie too far in the future, for example after the clock was set back.
 
         A letter that has failed becomes due within ``max_delay_ms``. All other waiting letters become due immediately.
@@ -209,13 +219,13 @@ class AlertQueue(SqliteFile):
         latest = "iif(attempts, ?1 + ?2, ?1)"
         query = f"UPDATE letters SET due_ms = {latest} WHERE reason = '' AND due_ms > {latest}"  # noqa: S608
         with self._transaction() as connection:
-            connection.execute(query, (now_ms, longest_ms))
+            connection.execute(query, (now_ms, max_delay_ms))
 
     def delivered(self, letter: Letter) -> None:
         """Delete a letter that its sink has accepted, and count it as delivered."""
         with self._transaction() as connection:
-            gone = connection.execute("DELETE FROM letters WHERE number = ?", (letter.number,)).rowcount
-            _count(connection, {"delivered": gone})
+            deleted = connection.execute("DELETE FROM letters WHERE number = ?", (letter.number,)).rowcount
+            _add_to_counters(connection, {"delivered": deleted})
 
     def failed(self, letter: Letter, error: str, *, due_ms: int | None, now_ms: int) -> None:
         """Record a failed attempt and schedule the next one for ``due_ms``. If that is None, make it a dead letter."""
@@ -226,8 +236,8 @@ class AlertQueue(SqliteFile):
                 " WHERE number = ? AND reason = ''",
                 (due_ms or 0, reason, died_ms, error[:1024], letter.number),
             ).rowcount
-            _count(connection, {"failed": changed})
-            self._bound(connection)
+            _add_to_counters(connection, {"failed": changed})
+            self._trim_dead_letters(connection)
 
     def redeliver(
         self,
@@ -251,60 +261,62 @@ class AlertQueue(SqliteFile):
             " ORDER BY attempts DESC, died_ms, number LIMIT ?"
         )
         with self._transaction() as connection:
-            found: dict[str, list[tuple[int, int, int]]] = {RETRY_LIMIT: [], CAPACITY: []}
+            candidates: dict[str, list[tuple[int, int, int]]] = {RETRY_LIMIT: [], CAPACITY: []}
             for sink in sinks:
                 # Give each reason half of the sink's free capacity, because the choice between them is made later.
-                most = min(policy.max_per_run + 1, (_room(connection, sink, max_waiting) + 1) // 2)
-                for reason, letters in found.items():
-                    values = (sink, reason, now_ms, MAX_REPEAT_INTERVAL_MS, interval_ms, most)
+                limit = min(policy.max_per_run + 1, (_free_capacity(connection, sink, max_waiting) + 1) // 2)
+                for reason, letters in candidates.items():
+                    values = (sink, reason, now_ms, MAX_REPEAT_INTERVAL_MS, interval_ms, limit)
                     letters.extend(connection.execute(query, values))
-            turn = record.prefer_capacity_evicted
-            chosen, turn = choose_letters(policy, *map(sorted, found.values()), prefer_capacity_evicted=turn)
-            count = _revive(connection, [number for _, _, number in chosen], sinks, now_ms)
-            after = dataclasses.replace(record, last_ms=now_ms, prefer_capacity_evicted=turn)
-            _put_note(connection, RECORD, vars(after))
-        return count, after
+            prefer_evicted = record.prefer_capacity_evicted
+            chosen, prefer_evicted = choose_letters(
+                policy, *map(sorted, candidates.values()), prefer_capacity_evicted=prefer_evicted
+            )
+            count = _requeue(connection, [number for _, _, number in chosen], sinks, now_ms)
+            new_record = dataclasses.replace(record, last_ms=now_ms, prefer_capacity_evicted=prefer_evicted)
+            _put_note(connection, REDELIVERY_NOTE, vars(new_record))
+        return count, new_record
 
-    def redeliver_these(self, numbers: Sequence[int], *, sinks: Collection[str], now_ms: int) -> int:
+    def redeliver_by_number(self, numbers: Sequence[int], *, sinks: Collection[str], now_ms: int) -> int:
         """Requeue the dead letters with these numbers if their sink is in ``sinks``, and return their count."""
         with self._transaction() as connection:
-            return _revive(connection, numbers, sinks, now_ms)
+            return _requeue(connection, numbers, sinks, now_ms)
 
     def drop(self, numbers: Sequence[int]) -> int:
         """Delete the dead letters with these numbers, or all of them if ``numbers`` is empty. Return their count."""
         query = "DELETE FROM letters WHERE reason <> '' AND (?1 = '[]' OR number IN (SELECT value FROM json_each(?1)))"
         with self._transaction() as connection:
-            gone = connection.execute(query, (json.dumps(numbers),)).rowcount
-            _count(connection, {"dropped_by_request": gone})
-        return gone
+            deleted = connection.execute(query, (json.dumps(numbers),)).rowcount
+            _add_to_counters(connection, {"dropped_by_request": deleted})
+        return deleted
 
     def letters(self, *, after: int = 0, limit: int = 64) -> list[Letter]:
         """Return up to ``limit`` dead letters whose number is greater than ``after``, in ascending order."""
-        query = f"{_LETTER} WHERE reason <> '' AND number > ? ORDER BY number LIMIT ?"
-        return [_letter(row) for row in self._rows(query, after, limit)]
+        query = f"{_SELECT_LETTERS} WHERE reason <> '' AND number > ? ORDER BY number LIMIT ?"
+        return [_parse_letter(row) for row in self._rows(query, after, limit)]
 
-    def _bound(self, connection: sqlite3.Connection) -> None:
+    def _trim_dead_letters(self, connection: sqlite3.Connection) -> None:
         """Delete the oldest dead letters in excess of ``MAX_DEAD_LETTERS``."""
         query = "SELECT total(value) FROM counters WHERE name IN (?, ?)"
-        too_many = int(connection.execute(query, (RETRY_LIMIT, CAPACITY)).fetchone()[0]) - MAX_DEAD
-        if too_many > 0:
+        excess = int(connection.execute(query, (RETRY_LIMIT, CAPACITY)).fetchone()[0]) - MAX_DEAD_LETTERS
+        if excess > 0:
             oldest = "SELECT number FROM letters WHERE reason <> '' ORDER BY number LIMIT ?"
-            connection.execute(f"DELETE FROM letters WHERE number IN ({oldest})", (too_many,))  # noqa: S608
-            _count(connection, {"dropped_for_room": too_many})
+            connection.execute(f"DELETE FROM letters WHERE number IN ({oldest})", (excess,))  # noqa: S608
+            _add_to_counters(connection, {"dropped_for_room": excess})
 
 
-def _having_letters(connection: sqlite3.Connection) -> list[str]:
+def _sinks_with_letters(connection: sqlite3.Connection) -> list[str]:
     """Return the names of the sinks that have waiting or dead letters."""
     return [sink for (sink,) in connection.execute("SELECT DISTINCT sink FROM counters WHERE sink <> '' AND value > 0")]
 
 
-def _room(connection: sqlite3.Connection, sink: str, max_waiting: int) -> int:
+def _free_capacity(connection: sqlite3.Connection, sink: str, max_waiting: int) -> int:
     """Return how many more waiting letters fit into a sink's queue."""
     row = connection.execute("SELECT value FROM counters WHERE sink = ? AND name = ''", (sink,)).fetchone()
     return max(0, max_waiting - (row[0] if row else 0))
 
 
-def _revive(connection: sqlite3.Connection, numbers: Sequence[int], sinks: Collection[str], now_ms: int) -> int:
+def _requeue(connection: sqlite3.Connection, numbers: Sequence[int], sinks: Collection[str], now_ms: int) -> int:
     """Turn the dead letters with these numbers and sinks into waiting letters that are due now. Return their count."""
     # Reset the attempts. Otherwise the letter would have no retries left, and would immediately die again.
     count = connection.execute(
@@ -313,20 +325,22 @@ def _revive(connection: sqlite3.Connection, numbers: Sequence[int], sinks: Colle
         " AND sink IN (SELECT value FROM json_each(?))",
         (now_ms, json.dumps(numbers), json.dumps(list(sinks))),
     ).rowcount
-    _count(connection, {"replayed": count})
+    _add_to_counters(connection, {"replayed": count})
     return count
 
 
-def _count(connection: sqlite3.Connection, changes: Mapping[str, int], *, sink: str = "") -> None:
+def _add_to_counters(connection: sqlite3.Connection, changes: Mapping[str, int], *, sink: str = "") -> None:
     """Add the given amounts to a sink's counters or, without a sink, to the cumulative totals."""
-    put = "INSERT INTO counters VALUES (?, ?, ?) ON CONFLICT (sink, name) DO UPDATE SET value = value + excluded.value"
-    connection.executemany(put, [(sink, name, change) for name, change in changes.items()])
+    query = (
+        "INSERT INTO counters VALUES (?, ?, ?) ON CONFLICT (sink, name) DO UPDATE SET value = value + excluded.value"
+    )
+    connection.executemany(query, [(sink, name, change) for name, change in changes.items()])
 
 
 def _put_note(connection: sqlite3.Connection, name: str, value: Any) -> None:
     connection.execute("INSERT OR REPLACE INTO notes VALUES (?, ?)", (name, json.dumps(value)))
 
 
-def _letter(row: Sequence[Any]) -> Letter:
+def _parse_letter(row: Sequence[Any]) -> Letter:
     number, sink, alert, *rest = row
-    return Letter(number, sink, Alert(**dict(zip(_ALERT, json.loads(alert), strict=False))), *rest)
+    return Letter(number, sink, Alert(**dict(zip(_ALERT_FIELDS, json.loads(alert), strict=False))), *rest)

@@ -31,7 +31,7 @@ from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.manifests.delivery_spec import RedeliverySpec
 from agentworld_core.planning.node_config import LeaseConfig
 from agentworld_node.alerts.delivery import AlertDelivery
-from agentworld_node.alerts.queue import ADVICE, RECORD, Letter
+from agentworld_node.alerts.queue import ADVICE_NOTE, REDELIVERY_NOTE, Letter
 from agentworld_node.alerts.sinks import Sink, SinkFailed
 from agentworld_node.config_files import SettingsFile
 from agentworld_node.lease.loop import create_lease_loop
@@ -40,12 +40,12 @@ from agentworld_node.util.aio import sleep_aligned
 
 log = logging.getLogger(__name__)
 
-LOOK_SECONDS = 1.0
-EVER = RedeliveryRecord()
+POLL_INTERVAL_SECONDS = 1.0
+EMPTY_RECORD = RedeliveryRecord()
 
 
 @dataclass(kw_only=True, eq=False)
-class Alerts:
+class AlertService:
     """Runs a node's alert delivery, and redelivers its dead letters on a schedule or on command.
 
     If a replay lease is configured, only its holder (a coordinator or this node) performs scheduled redelivery runs.
@@ -59,8 +59,8 @@ class Alerts:
 
     def __post_init__(self) -> None:
         queue = self.delivery.queue
-        self.record = RedeliveryRecord(**(queue.note(RECORD) or {}))
-        self._advice = _advice(queue.note(ADVICE))
+        self.record = RedeliveryRecord(**(queue.note(REDELIVERY_NOTE) or {}))
+        self._advice = _restore_advice(queue.note(ADVICE_NOTE))
         self.lease = create_lease_loop(
             self.lease_config,
             name="replay",
@@ -68,7 +68,7 @@ class Alerts:
             wanted=self.overdue,
             term_floor=lambda: self.record.term,
         )
-        self._running = asyncio.Lock()
+        self._redelivery_lock = asyncio.Lock()
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
         """Start alert delivery and scheduled redelivery in the task group."""
@@ -92,12 +92,12 @@ class Alerts:
 
     def state(self) -> AlertsState:
         """Return the delivery and redelivery status for the node's status report."""
-        spec, record, now = self.settings.content.replay, self._latest(), self.counters
+        spec, record, counters = self.settings.content.replay, self._latest_record(), self.counters
         replay = ReplayState(
             last_ms=record.last_ms,
-            next_ms=next_run_ms(record, spec, dead=now.dead) or 0,
+            next_ms=next_run_ms(record, spec, dead=counters.dead) or 0,
             prefer_capacity_evicted=record.prefer_capacity_evicted,
-            replayed=now.replayed,
+            replayed=counters.replayed,
             term=self.record.term,
             decision=self._advice.decision if self._advice is not None and spec.adaptive else "",
         )
@@ -110,14 +110,14 @@ class Alerts:
         interval.
         """
         spec = self.settings.content.replay
-        due_ms = next_run_ms(self._latest(), spec, dead=self.counters.dead)
+        due_ms = next_run_ms(self._latest_record(), spec, dead=self.counters.dead)
         return due_ms is not None and due_ms + (0 if self.lease is None else spec.interval_ms) <= unix_ms()
 
-    def _latest(self, known: RedeliveryRecord = EVER) -> RedeliveryRecord:
+    def _latest_record(self, reported: RedeliveryRecord = EMPTY_RECORD) -> RedeliveryRecord:
         """Return the more recent of this node's redelivery record and a reported one, ignoring any dated in the
         future.
         """
-        return latest_record(self.record, known, now_ms=unix_ms())
+        return latest_record(self.record, reported, now_ms=unix_ms())
 
     async def _run(self) -> None:
         while True:
@@ -126,28 +126,28 @@ class Alerts:
                 try:
                     await self._redeliver(self.settings.content.replay, RedeliveryRecord(term=term))
                 except AgentWorldError as error:
-                    self.delivery.complain(error)
-            await sleep_aligned(LOOK_SECONDS)
+                    self.delivery.log_queue_error(error)
+            await sleep_aligned(POLL_INTERVAL_SECONDS)
 
-    async def _redeliver(self, spec: RedeliverySpec, known: RedeliveryRecord) -> int:
+    async def _redeliver(self, spec: RedeliverySpec, reported: RedeliveryRecord) -> int:
         """Run a redelivery if one is due, and return the number of requeued letters.
 
         The due time follows from the more recent of this node's record and the one that the caller has ``reported``.
         """
-        async with self._running:
+        async with self._redelivery_lock:
             queue, max_waiting = self.delivery.queue, self.settings.content.revocation.delivery.max_pending
-            record = dataclasses.replace(self._latest(known), term=max(known.term, self.record.term))
+            record = dataclasses.replace(self._latest_record(reported), term=max(reported.term, self.record.term))
             due_ms = next_run_ms(record, spec, dead=self.counters.dead)
             if due_ms is None or due_ms > unix_ms():
                 return 0
             policy = RedeliveryPolicy(max_per_run=spec.max_per_run, max_streak=spec.max_retry_limit_exceeded_streak)
             if spec.adaptive:
-                before = self._advice or Advice(active=policy, stable=policy)
-                self._advice = advise(before, self.counters, limit=max_waiting, now_ms=unix_ms())
-                await self.delivery.change(queue.keep, ADVICE, dataclasses.asdict(self._advice))
+                previous_advice = self._advice or Advice(active=policy, stable=policy)
+                self._advice = advise(previous_advice, self.counters, limit=max_waiting, now_ms=unix_ms())
+                await self.delivery.update_queue(queue.write_note, ADVICE_NOTE, dataclasses.asdict(self._advice))
                 policy = self._advice.active
             run = partial(queue.redeliver, sinks=self.delivery.sinks(), max_waiting=max_waiting, now_ms=unix_ms())
-            count, self.record = await self.delivery.change(run, policy, record, interval_ms=spec.interval_ms)
+            count, self.record = await self.delivery.update_queue(run, policy, record, interval_ms=spec.interval_ms)
             if count:
                 log.info("%d dead letters are sent again", count)
             return count
@@ -171,33 +171,33 @@ class Alerts:
         if command.term > self.record.term:
             # Persist the term first, as a fencing token: a coordinator with a lower term is rejected from now on, even
             # after a crash.
-            async with self._running:
+            async with self._redelivery_lock:
                 self.record = dataclasses.replace(self.record, term=command.term)
-                await self.delivery.change(self.delivery.queue.keep, RECORD, vars(self.record))
-        count, answers = 0, []
+                await self.delivery.update_queue(self.delivery.queue.write_note, REDELIVERY_NOTE, vars(self.record))
+        count, sink_results = 0, []
         if command.action == REPLAY:
-            count = await self._redeliver_for(command)
+            count = await self._redeliver_on_command(command)
         elif command.action == DROP:
-            count = await self.delivery.change(self.delivery.queue.drop, command.letters)
+            count = await self.delivery.update_queue(self.delivery.queue.drop, command.letters)
         elif command.action == TEST:
-            answers = await self._test()
+            sink_results = await self._test_sinks()
         else:
             raise InvalidField("is no action", field="action", value=command.action, remedy="use 1, 2 or 3")
-        return {"letters": count, "sinks": [dataclasses.asdict(answer) for answer in answers]}
+        return {"letters": count, "sinks": [dataclasses.asdict(result) for result in sink_results]}
 
-    async def _redeliver_for(self, command: AlertsCommand) -> int:
+    async def _redeliver_on_command(self, command: AlertsCommand) -> int:
         """Redeliver the letters that a command lists, or run a redelivery if it lists none. Return the letter count."""
         if command.letters:
-            these = partial(self.delivery.queue.redeliver_these, sinks=self.delivery.sinks(), now_ms=unix_ms())
-            return await self.delivery.change(these, command.letters)
-        spec, prefer = self.settings.content.replay, command.prefer_capacity_evicted
+            redeliver = partial(self.delivery.queue.redeliver_by_number, sinks=self.delivery.sinks(), now_ms=unix_ms())
+            return await self.delivery.update_queue(redeliver, command.letters)
+        spec, prefer_evicted = self.settings.content.replay, command.prefer_capacity_evicted
         if not command.term:
             # A command without a term comes from a user. Run immediately, even if runs are suspended or not yet due.
             spec = dataclasses.replace(spec, interval_ms=0, suspend=False)
-        known = RedeliveryRecord(last_ms=command.last_ms, prefer_capacity_evicted=prefer, term=command.term)
-        return await self._redeliver(spec, known)
+        reported = RedeliveryRecord(last_ms=command.last_ms, prefer_capacity_evicted=prefer_evicted, term=command.term)
+        return await self._redeliver(spec, reported)
 
-    async def _test(self) -> list[SinkState]:
+    async def _test_sinks(self) -> list[SinkState]:
         """Send a test alert to all sinks concurrently, bypassing the queue, and return the result of each."""
         now_ms = unix_ms()
         alert = Alert(
@@ -210,19 +210,19 @@ class Alerts:
             raised_ms=now_ms,
         )
 
-        async def answer(name: str, sink: Sink) -> SinkState:
+        async def test_sink(name: str, sink: Sink) -> SinkState:
             try:
                 await sink.send(alert)
             except SinkFailed as error:
                 return SinkState(name=name, error=error.message)
             return SinkState(name=name)
 
-        return list(await asyncio.gather(*(answer(*item) for item in self.delivery.sinks().items())))
+        return list(await asyncio.gather(*(test_sink(*item) for item in self.delivery.sinks().items())))
 
 
-def _advice(said: dict[str, Any] | None) -> Advice | None:
+def _restore_advice(stored: dict[str, Any] | None) -> Advice | None:
     """Restore the adaptive redelivery state from its stored form. Return None if none was stored."""
-    if said is None:
+    if stored is None:
         return None
-    active, stable = (RedeliveryPolicy(**said[name]) for name in ("active", "stable"))
-    return Advice(**{**said, "active": active, "stable": stable, "seen": Counters(**said["seen"])})
+    active, stable = (RedeliveryPolicy(**stored[name]) for name in ("active", "stable"))
+    return Advice(**{**stored, "active": active, "stable": stable, "seen": Counters(**stored["seen"])})

@@ -32,20 +32,20 @@ from agentworld_core.planning.node_config import LeaseConfig
 
 log = logging.getLogger(__name__)
 
-MOST_ANSWER_BYTES = 1024
-ABOUT_THE_ALERT = (400, 413, 422)
+MAX_RESPONSE_BYTES = 1024
+ALERT_REJECTED_STATUSES = (400, 413, 422)
 """HTTP statuses that reject one particular alert. Any other failure means that the whole sink is unavailable."""
-LONGEST_WAIT_MS = 24 * 3_600_000
+MAX_RETRY_AFTER_MS = 24 * 3_600_000
 """The cap on a receiver's Retry-After delay. Without it, a receiver could silence alerts indefinitely."""
-SHORTEST_SECRET = 8
+MIN_SECRET_LENGTH = 8
 """Shorter parts of a URL are not redacted.
 
 They are ordinary words, such as ``alerts``, that any response may contain.
 """
-LOOK_UP_SECONDS = 5.0
+DNS_TIMEOUT_SECONDS = 5.0
 """The DNS timeout. Behind a proxy, the lookup of an external name may never be answered."""
-SIGNATURE = "Agentworld-Signature"
-HOLDS_MS = 300_000
+SIGNATURE_HEADER = "Agentworld-Signature"
+ALERTMANAGER_TTL_MS = 300_000
 """How long Alertmanager considers an alert active unless it is sent again."""
 
 
@@ -59,7 +59,7 @@ class Sink:
 
     send: Callable[[Alert], Awaitable[None]]
     address: str = ""
-    forgets: bool = False
+    expires_alerts: bool = False
 
 
 class SinkFailed(NotAvailable):
@@ -67,29 +67,29 @@ class SinkFailed(NotAvailable):
 
     code = "sink_failed"
 
-    def __init__(self, message: str, *, closed: bool = True, retry_after_ms: int = 0):
+    def __init__(self, message: str, *, sink_unavailable: bool = True, retry_after_ms: int = 0):
         super().__init__(message, retry_after_ms=retry_after_ms)
-        self.closed = closed
+        self.sink_unavailable = sink_unavailable
 
 
-def sinks_of(spec: DeliverySpec, *, secrets: Path, lease: LeaseConfig) -> dict[str, Sink]:
+def create_sinks(spec: DeliverySpec, *, secrets: Path, lease: LeaseConfig) -> dict[str, Sink]:
     """Create the sinks that a World configures, or a log sink if it configures none.
 
     The keys are positions, made of the kind and a number within that kind: ``webhook``, ``webhook-2`` and so on. An
     event sink needs the World's Kubernetes Lease, and writes to the log instead if ``lease`` has no namespace.
     """
     sinks: dict[str, Sink] = {}
-    kinds: Counter[str] = Counter()
+    kind_counts: Counter[str] = Counter()
     for sink in spec.sinks or (SinkSpec(log=LocalSink()),):
-        kind, given = next((kind, given) for kind, given in vars(sink).items() if given is not None)
-        kinds[kind] += 1
-        name = kind if kinds[kind] == 1 else f"{kind}-{kinds[kind]}"
-        if isinstance(given, WebSink):
+        kind, config = next((kind, config) for kind, config in vars(sink).items() if config is not None)
+        kind_counts[kind] += 1
+        name = kind if kind_counts[kind] == 1 else f"{kind}-{kind_counts[kind]}"
+        if isinstance(config, WebSink):
             send = {"webhook": _send_webhook, "alertmanager": _send_alertmanager}[kind]
             sinks[name] = Sink(
-                send=functools.partial(send, given, secrets, spec.timeout_ms),
-                address=content_id(f"{kind} {given.url}".encode()),
-                forgets=kind == "alertmanager",
+                send=functools.partial(send, config, secrets, spec.timeout_ms),
+                address=content_id(f"{kind} {config.url}".encode()),
+                expires_alerts=kind == "alertmanager",
             )
         else:
             in_cluster = kind == "event" and bool(lease.namespace)
@@ -97,7 +97,7 @@ def sinks_of(spec: DeliverySpec, *, secrets: Path, lease: LeaseConfig) -> dict[s
     return sinks
 
 
-def document_of(alert: Alert) -> dict[str, Any]:
+def alert_to_json(alert: Alert) -> dict[str, Any]:
     """Return the JSON form of an alert, as it is sent to webhooks and shown by commands."""
     return {"alert_id": alert.alert_id, **vars(alert)}
 
@@ -113,13 +113,13 @@ async def _send_event(lease: LeaseConfig, alert: Alert) -> None:
     # Import lazily, because only nodes in Kubernetes need this module.
     from agentworld_node.lease.kubernetes import KubernetesLeases, post_event
 
-    words = "".join(word.capitalize() for word in alert.code.split("_")) + ("Resolved" if alert.resolved else "")
+    reason = "".join(word.capitalize() for word in alert.code.split("_")) + ("Resolved" if alert.resolved else "")
     try:
         await post_event(
             KubernetesLeases(lease.namespace),
             lease.name,
             suffix=alert.alert_id[:16],
-            reason=words,
+            reason=reason,
             message=f"{alert.node_id}: {alert.message}",
             warning=not alert.resolved,
         )
@@ -129,13 +129,13 @@ async def _send_event(lease: LeaseConfig, alert: Alert) -> None:
 
 async def _send_webhook(web: WebSink, secrets: Path, timeout_ms: int, alert: Alert) -> None:
     """POST an alert as JSON, with an HMAC-SHA256 signature if the sink has a secret."""
-    body = json.dumps(document_of(alert)).encode()
+    body = json.dumps(alert_to_json(alert)).encode()
     headers = {"Idempotency-Key": alert.alert_id}
     if web.secret_ref:
         # The signature covers the time, so that receivers can reject the replay of an old request.
         now = unix_ms()
-        digest = hmac.new(_read(web.secret_ref, secrets), b"%d." % now + body, "sha256").hexdigest()
-        headers[SIGNATURE] = f"t={now},v1={digest}"
+        digest = hmac.new(_read_secret(web.secret_ref, secrets), b"%d." % now + body, "sha256").hexdigest()
+        headers[SIGNATURE_HEADER] = f"t={now},v1={digest}"
     await _post(web.url, body, headers, timeout_ms)
 
 
@@ -143,7 +143,7 @@ async def _send_alertmanager(web: WebSink, secrets: Path, timeout_ms: int, alert
     """POST an alert to the Alertmanager v2 API, with the sink's secret as a bearer token if it has one."""
     # Always set an end time. Otherwise Alertmanager would treat a late delivery of an old alert as currently firing. It
     # rejects an end that lies before the start.
-    until_ms = alert.until_ms or alert.raised_ms + (0 if alert.resolved else HOLDS_MS)
+    until_ms = alert.until_ms or alert.raised_ms + (0 if alert.resolved else ALERTMANAGER_TTL_MS)
     document = {
         "labels": {
             "alertname": alert.code,
@@ -152,15 +152,15 @@ async def _send_alertmanager(web: WebSink, secrets: Path, timeout_ms: int, alert
             "severity": alert.severity,
         },
         "annotations": {"summary": alert.message},
-        "startsAt": _time(alert.started_ms),
-        "endsAt": _time(max(until_ms, alert.started_ms)),
+        "startsAt": _format_time(alert.started_ms),
+        "endsAt": _format_time(max(until_ms, alert.started_ms)),
     }
-    token = _read(web.secret_ref, secrets).decode(errors="replace") if web.secret_ref else ""
+    token = _read_secret(web.secret_ref, secrets).decode(errors="replace") if web.secret_ref else ""
     headers = {"Authorization": f"Bearer {token}"} if token else {}
     await _post(f"{web.url.rstrip('/')}/api/v2/alerts", json.dumps([document]).encode(), headers, timeout_ms)
 
 
-def _read(secret: SecretEntry, secrets: Path) -> bytes:
+def _read_secret(secret: SecretEntry, secrets: Path) -> bytes:
     """Read a sink's secret from its file, or raise SinkFailed. It is not cached, so a rotation applies immediately."""
     try:
         return (secrets / secret.file_name).read_bytes().strip()
@@ -168,14 +168,14 @@ def _read(secret: SecretEntry, secrets: Path) -> bytes:
         raise SinkFailed(f"the Secret {secret.name} has no key {secret.key} that this node can read") from error
 
 
-def _time(milliseconds: int) -> str:
+def _format_time(milliseconds: int) -> str:
     return datetime.datetime.fromtimestamp(milliseconds / 1000, datetime.UTC).isoformat(timespec="milliseconds")
 
 
 async def _post(url: str, body: bytes, headers: Mapping[str, str], timeout_ms: int) -> None:
     """POST a JSON body, and raise SinkFailed unless the response has a 2xx status and is not an HTML page."""
-    server, proxy = _server(url), await _proxy_for(url)
-    asked = server if proxy is None else f"{server} by the proxy {_server(proxy)}"
+    server, proxy = _host_and_port(url), await _proxy_for(url)
+    target = server if proxy is None else f"{server} by the proxy {_host_and_port(proxy)}"
     timeout = aiohttp.ClientTimeout(total=timeout_ms / 1000)
     try:
         async with (
@@ -188,21 +188,21 @@ async def _post(url: str, body: bytes, headers: Mapping[str, str], timeout_ms: i
                 proxy=proxy,
             ) as response,
         ):
-            said = await response.content.read(MOST_ANSWER_BYTES)
+            response_body = await response.content.read(MAX_RESPONSE_BYTES)
     except aiohttp.ClientHttpProxyError as error:
-        raise SinkFailed(f"no answer from {asked}, which answered {error.status}") from error
+        raise SinkFailed(f"no answer from {target}, which answered {error.status}") from error
     except (aiohttp.ClientError, TimeoutError, ValueError) as error:
-        raise SinkFailed(unreachable(asked, error).message) from error
-    status, text = response.status, " ".join(said.decode(errors="replace").split())
-    is_page = text[:9].lower().startswith(("<!doctype", "<html"))
-    if 200 <= status < 300 and not is_page:
+        raise SinkFailed(unreachable(target, error).message) from error
+    status, text = response.status, " ".join(response_body.decode(errors="replace").split())
+    is_html = text[:9].lower().startswith(("<!doctype", "<html"))
+    if 200 <= status < 300 and not is_html:
         return
-    wait_ms = min(retry_after_header_ms(response.headers), LONGEST_WAIT_MS)
+    wait_ms = min(retry_after_header_ms(response.headers), MAX_RETRY_AFTER_MS)
     # An HTML page comes from a proxy or a login form. Even with a 2xx status, the alert has not reached its receiver.
-    says = "a web page" if is_page else _without_secrets(text or response.reason or "nothing more", url, headers)
+    detail = "a web page" if is_html else _redact_secrets(text or response.reason or "nothing more", url, headers)
     raise SinkFailed(
-        f"{asked} answered {status}: {says[:200]}",
-        closed=status not in ABOUT_THE_ALERT or wait_ms > 0,
+        f"{target} answered {status}: {detail[:200]}",
+        sink_unavailable=status not in ALERT_REJECTED_STATUSES or wait_ms > 0,
         retry_after_ms=wait_ms,
     )
 
@@ -211,20 +211,26 @@ async def _post(url: str, body: bytes, headers: Mapping[str, str], timeout_ms: i
 # the host and port of a URL.
 
 
-def _server(url: str) -> str:
+def _host_and_port(url: str) -> str:
     """Return the host and port of a URL, without its credentials, path or query."""
     return re.split("[/?#]", url.partition("://")[2], maxsplit=1)[0].rpartition("@")[2]
 
 
-def _without_secrets(text: str, url: str, headers: Mapping[str, str]) -> str:
+def _redact_secrets(text: str, url: str, headers: Mapping[str, str]) -> str:
     """Redact the parts of the request's URL and header values that a server has echoed in ``text``.
 
     Credentials, paths, queries and headers can all contain secrets.
     """
-    before, _, after = url.partition(_server(url))
-    login = base64.b64encode(urllib.parse.unquote(before.partition("://")[2].rstrip("@")).encode()).decode()
-    given = [*re.split("[/?#&=@:]+", before + after), login, *(text.rpartition(" ")[2] for text in headers.values())]
-    parts = {form for part in given for form in (part, urllib.parse.unquote(part)) if len(part) >= SHORTEST_SECRET}
+    before, _, after = url.partition(_host_and_port(url))
+    basic_auth = base64.b64encode(urllib.parse.unquote(before.partition("://")[2].rstrip("@")).encode()).decode()
+    candidates = [
+        *re.split("[/?#&=@:]+", before + after),
+        basic_auth,
+        *(text.rpartition(" ")[2] for text in headers.values()),
+    ]
+    parts = {
+        form for part in candidates for form in (part, urllib.parse.unquote(part)) if len(part) >= MIN_SECRET_LENGTH
+    }
     for part in sorted(parts, key=len, reverse=True):
         text = text.replace(part, "…")
     return text
@@ -235,25 +241,25 @@ async def _proxy_for(url: str) -> str | None:
 
     Internal hosts are always contacted directly.
     """
-    scheme, host = url.partition("://")[0], re.sub(":[0-9]*$", "", _server(url)).strip("[]")
+    scheme, host = url.partition("://")[0], re.sub(":[0-9]*$", "", _host_and_port(url)).strip("[]")
     proxies = urllib.request.getproxies()
     proxy = proxies.get(scheme) or proxies.get("all")
-    if not proxy or urllib.request.proxy_bypass(host) or await _is_near(host):
+    if not proxy or urllib.request.proxy_bypass(host) or await _is_internal_host(host):
         return None
     return proxy if "://" in proxy else f"http://{proxy}"
 
 
-async def _is_near(host: str) -> bool:
+async def _is_internal_host(host: str) -> bool:
     """Return whether a host is this machine, is on a private network, or is a Service of the Kubernetes cluster."""
     if "." not in host and ":" not in host:
         return True
     for name in (host, f"{host}.svc"):
         try:
-            async with asyncio.timeout(LOOK_UP_SECONDS):
-                found = await asyncio.get_running_loop().getaddrinfo(name, None, type=socket.SOCK_STREAM)
+            async with asyncio.timeout(DNS_TIMEOUT_SECONDS):
+                address_infos = await asyncio.get_running_loop().getaddrinfo(name, None, type=socket.SOCK_STREAM)
         except OSError:
             continue  # the proxy may still be able to resolve it
-        addresses = [ipaddress.ip_address(str(address[0]).partition("%")[0]) for *_, address in found]
+        addresses = [ipaddress.ip_address(str(address[0]).partition("%")[0]) for *_, address in address_infos]
         if name != host or not all(address.is_global for address in addresses):
             return True
     return False

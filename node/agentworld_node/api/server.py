@@ -48,8 +48,8 @@ from agentworld_core.ordering.mempool import PendingAction
 from agentworld_core.signing import unsigned_id
 from agentworld_core.world.modules.module_table import last_beat
 from agentworld_core.world.tree import MAX_KEY_BYTES
-from agentworld_node.alerts.service import Alerts
-from agentworld_node.alerts.sinks import document_of
+from agentworld_node.alerts.service import AlertService
+from agentworld_node.alerts.sinks import alert_to_json
 from agentworld_node.api import requests
 from agentworld_node.api.connections import BoundedRunner, bounded_memory, connection_of
 from agentworld_node.api.descriptions import Descriptions
@@ -424,7 +424,9 @@ async def dead_letters(request: web.Request) -> web.Response:
     after = query_integer(request, "sequence", 0, 0, MAX_HEIGHT)
     limit = query_integer(request, "limit", 64, 1, MAX_ENTRIES)
     letters = await _alerts(request).dead_letters(after=after, limit=limit)
-    return web.json_response({"letters": [{**vars(letter), "alert": document_of(letter.alert)} for letter in letters]})
+    return web.json_response(
+        {"letters": [{**vars(letter), "alert": alert_to_json(letter.alert)} for letter in letters]}
+    )
 
 
 async def command_alerts(request: web.Request) -> web.Response:
@@ -434,7 +436,7 @@ async def command_alerts(request: web.Request) -> web.Response:
     return web.json_response(await _alerts(request).command(command))
 
 
-def _alerts(request: web.Request) -> Alerts:
+def _alerts(request: web.Request) -> AlertService:
     alerts = request.app[NODE].alerts
     if alerts is None:
         raise NotFound("this node raises no alerts", field="path", value=request.path, remedy="ask a validator")

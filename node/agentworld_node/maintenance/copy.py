@@ -7,7 +7,7 @@ import shutil
 from pathlib import Path
 
 from agentworld_core.errors import InvalidField
-from agentworld_node.alerts.queue import ALERTS, AlertQueue
+from agentworld_node.alerts.queue import ALERTS_FILE, AlertQueue
 from agentworld_node.ledger.data_dir import VOTES, check_data_dir, read_votes, read_world
 from agentworld_node.ledger.rebuild import IN_USE
 from agentworld_node.storage.errors import typed_errors
@@ -35,9 +35,9 @@ def copy_data_dir(path: Path, target: Path, *, files: FileSystem = LOCAL_FILES) 
             votes.begin_read()
             world.copy_to(unfinished)
             votes.copy_to(target / VOTES)
-        if (path / ALERTS).exists():
-            with AlertQueue.open_read_only(path / ALERTS) as alerts:
-                alerts.copy_to(target / ALERTS)
+        if (path / ALERTS_FILE).exists():
+            with AlertQueue.open_read_only(path / ALERTS_FILE) as alerts:
+                alerts.copy_to(target / ALERTS_FILE)
         for item in path.iterdir():
             if item.is_file() and ".sqlite" not in item.name:
                 shutil.copy2(item, target)

@@ -27,7 +27,7 @@ from agentworld_core.planning.node_config import LeaseConfig, NodeSettings
 from agentworld_node.alerts import delivery, queue, service
 from agentworld_node.alerts.delivery import AlertDelivery
 from agentworld_node.alerts.queue import AlertQueue, Letter
-from agentworld_node.alerts.service import Alerts
+from agentworld_node.alerts.service import AlertService
 from agentworld_node.config_files import SettingsFile, read_settings
 
 FOUND, AT_ONCE, PLACES = 1000, 20, 60
@@ -97,7 +97,7 @@ async def deliver(path: Path, url: str) -> None:
         settings=settings,
         lease=LeaseConfig(),
     )
-    letters = Alerts(
+    letters = AlertService(
         node_id="v0",
         delivery=found,
         ledger=cast("Any", None),  # only commands need it
@@ -120,7 +120,7 @@ def all_delivered(path: Path) -> bool:
 
 def main(path: Path, url: str) -> None:
     """Begins one life after the other."""
-    delivery.LOOK_SECONDS = service.LOOK_SECONDS = 0.01
+    delivery.POLL_INTERVAL_SECONDS = service.POLL_INTERVAL_SECONDS = 0.01
     queue.MAX_REPEAT_INTERVAL_MS = 1000  # what was refused for minutes is not to wait for minutes more
     logging.disable()
     rng = random.Random(14)

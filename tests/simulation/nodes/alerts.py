@@ -22,7 +22,7 @@ from agentworld_core.manifests.world_spec import NetworkSpec
 from agentworld_core.ordering.lease import LeaseWrite
 from agentworld_core.planning.node_config import NodeSettings
 from agentworld_core.signing import sign
-from agentworld_node.alerts.service import Alerts
+from agentworld_node.alerts.service import AlertService
 from agentworld_node.alerts.sinks import Sink, SinkFailed
 from agentworld_node.node import Node
 from tests.simulation.kernel import Violation
@@ -91,7 +91,7 @@ class Alerting:
         if now < self._away_until and not self._world.calm:
             raise SinkFailed("the receiver is away")
         if fate == "refuses":
-            raise SinkFailed("the receiver does not want this one", closed=False)
+            raise SinkFailed("the receiver does not want this one", sink_unavailable=False)
         await asyncio.sleep(rng.uniform(0, 3) if fate == "hangs" else 0.001)
         self._taken[name].add(alert.alert_id)
         if fate == "lies":
@@ -99,7 +99,7 @@ class Alerting:
 
     # What a node does
 
-    def watch(self, machine: Machine, alerts: Alerts) -> None:
+    def watch(self, machine: Machine, alerts: AlertService) -> None:
         """Gives a node something to find, and notes what it accepts and replays."""
         name, delivery, queue = machine.name, alerts.delivery, alerts.delivery.queue
         find, accept, redeliver, run = delivery.find, queue.accept, queue.redeliver, alerts._redeliver
@@ -134,7 +134,7 @@ class Alerting:
                 self._terms[name] = term
             return count
 
-        delivery.find, delivery.chance = finding, rng.random
+        delivery.find, delivery.jitter = finding, rng.random
         queue.accept, queue.redeliver, alerts._redeliver = accepting, replaying, for_a_coordinator  # type: ignore[method-assign,assignment]
         held = [*queue.letters(limit=10_000), *queue.due("receiver", now_ms=2**62, limit=10_000)]
         forgotten = self._missing(name).difference(letter.alert.alert_id for letter in held)

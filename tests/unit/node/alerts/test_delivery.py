@@ -34,7 +34,7 @@ QUICK: dict[str, Any] = {"backoff_ms": 100, "max_backoff_ms": 100, "max_attempts
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "LOOK_SECONDS", 0.01)
+    monkeypatch.setattr(module, "POLL_INTERVAL_SECONDS", 0.01)
 
 
 class Faults:
@@ -69,7 +69,7 @@ async def delivering(faults: Faults, queue: AlertQueue) -> AsyncIterator[AlertDe
         find=faults.find,
         settings=faults.settings,
         lease=LeaseConfig(),
-        chance=lambda: 1.0,
+        jitter=lambda: 1.0,
     )
 
     class Over(Exception):
@@ -120,7 +120,7 @@ async def test_a_dead_receiver_gets_everything_when_it_lives_and_holds_up_nobody
 async def test_an_alertmanager_hears_of_what_lasts_as_long_as_it_lasts(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "REMIND_SECONDS", 0.01)
+    monkeypatch.setattr(module, "REFRESH_INTERVAL_SECONDS", 0.01)
     faults = Faults(log=True)
     alertmanager = SinkSpec(alertmanager=WebSink(url=receiver.url))
     sinks = (*faults.settings.content.revocation.delivery.sinks, alertmanager)
@@ -138,7 +138,7 @@ async def test_an_alertmanager_hears_of_what_lasts_as_long_as_it_lasts(
 async def test_an_alertmanager_is_reminded_of_an_event_until_it_counts_as_over(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "REMIND_SECONDS", 0.01)
+    monkeypatch.setattr(module, "REFRESH_INTERVAL_SECONDS", 0.01)
     clock = {"ms": 1_800_000_000_000}
     monkeypatch.setattr(module, "unix_ms", lambda: clock["ms"])
     faults = Faults(log=True)
@@ -191,7 +191,7 @@ async def test_what_the_disk_refuses_is_sent_all_the_same(
         faults.codes = ["disk_full"]
         await eventually(lambda: receiver.requests)
         monkeypatch.undo()
-        monkeypatch.setattr(module, "LOOK_SECONDS", 0.01)
+        monkeypatch.setattr(module, "POLL_INTERVAL_SECONDS", 0.01)
         faults.codes = ["disk_full", "other"]
         await eventually(settled(delivery, 1))
     assert receiver.taken() == ["disk_full", "other"]

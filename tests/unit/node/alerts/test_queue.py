@@ -80,7 +80,7 @@ def test_what_is_due_late_by_a_wrong_clock_is_due_soon(queue):
     queue.accept(alerts(2), ["log"], max_waiting=2, now_ms=9000)
     failed, new = queue.due("log", now_ms=9000, limit=2)
     queue.failed(failed, "no answer", due_ms=9500, now_ms=9000)
-    queue.hurry(now_ms=100, longest_ms=300)
+    queue.clamp_due_times(now_ms=100, max_delay_ms=300)
     assert [letter.number for letter in queue.due("log", now_ms=100, limit=2)] == [new.number], "it has not failed"
     assert queue.due("log", now_ms=399, limit=2) == [new]
     assert len(queue.due("log", now_ms=400, limit=2)) == 2
@@ -91,7 +91,7 @@ def test_replay_gives_a_letter_all_its_attempts_again(queue):
     queue.failed(queue.due("log", now_ms=5)[0], "no answer", due_ms=None, now_ms=6)
     count, record = replay(queue, 5, now_ms=50)
     assert (count, record.last_ms, record.term) == (1, 50, 7)
-    assert queue.note(module.RECORD) == vars(record)
+    assert queue.note(module.REDELIVERY_NOTE) == vars(record)
     (letter,) = queue.due("log", now_ms=50)
     assert (letter.attempts, letter.replays) == (0, 1)
     assert conserved(queue)
@@ -113,7 +113,7 @@ def test_what_has_cost_most_attempts_is_replayed_first_then_the_oldest_and_what_
 def test_only_dead_letters_can_be_replayed_or_dropped(queue):
     queue.accept(alerts(4), ["log"], max_waiting=1, now_ms=5)
     (waiting,), dead = queue.due("log", now_ms=5), queue.letters()
-    assert queue.redeliver_these([waiting.number, dead[0].number, 99], sinks=["log"], now_ms=9) == 1
+    assert queue.redeliver_by_number([waiting.number, dead[0].number, 99], sinks=["log"], now_ms=9) == 1
     assert queue.drop([waiting.number, dead[1].number, 99]) == 1
     assert queue.drop([]) == 1
     assert queue.drop([]) == 0
@@ -122,7 +122,7 @@ def test_only_dead_letters_can_be_replayed_or_dropped(queue):
 
 
 def test_beyond_the_limit_the_oldest_dead_letter_is_dropped(queue, monkeypatch):
-    monkeypatch.setattr(module, "MAX_DEAD", 2)
+    monkeypatch.setattr(module, "MAX_DEAD_LETTERS", 2)
     queue.accept(alerts(4), ["log"], max_waiting=1, now_ms=5)
     assert [letter.alert.code for letter in queue.letters()] == ["code_2", "code_3"]
     assert queue.counters().dropped_for_room == 1
@@ -132,9 +132,9 @@ def test_beyond_the_limit_the_oldest_dead_letter_is_dropped(queue, monkeypatch):
 def test_the_queue_survives_a_restart(tmp_path):
     path = tmp_path / "alerts.sqlite"
     with AlertQueue.open(path) as queue:
-        queue.accept(alerts(3), ["log"], max_waiting=2, now_ms=5, rules=[1])
+        queue.accept(alerts(3), ["log"], max_waiting=2, now_ms=5, open_alerts=[1])
     with AlertQueue.open(path) as queue:
-        assert queue.note(module.RULES) == [1]
+        assert queue.note(module.OPEN_ALERTS_NOTE) == [1]
         assert queue.note("nothing") is None
         assert (queue.counters().waiting, queue.counters().dead) == (2, 1)
 
@@ -253,7 +253,7 @@ def test_letters_for_a_sink_that_has_gone_stay_dead(queue):
     queue.accept(alerts(1), ["gone", "log"], max_waiting=0, now_ms=5)
     assert replay(queue, 9, sinks=["log"])[0] == 1
     (left,) = queue.letters()
-    assert queue.redeliver_these([left.number], sinks=["log"], now_ms=9) == 0
+    assert queue.redeliver_by_number([left.number], sinks=["log"], now_ms=9) == 0
     assert queue.drop([left.number]) == 1
 
 

@@ -14,7 +14,7 @@ from agentworld_core.alerts.rules import WARN, Alert
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.signing import sign
 from agentworld_node.alerts import delivery
-from agentworld_node.alerts.service import Alerts
+from agentworld_node.alerts.service import AlertService
 from tests.unit.node.alerts.conftest import Receiver
 from tests.unit.node.material import now_ms, signer
 from tests.unit.node.running import MemoryWorld, RunningNode, eventually
@@ -54,16 +54,16 @@ def alerts(count: int) -> list[Alert]:
     ]
 
 
-Start = Callable[..., Awaitable[Alerts]]
+Start = Callable[..., Awaitable[AlertService]]
 
 
 @pytest.fixture
 def start(alone: MemoryWorld, receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> Start:
     """Starts a node whose one sink is the receiver; the arguments are its ``spec.replay``."""
-    monkeypatch.setattr(delivery, "LOOK_SECONDS", 0.01)
-    monkeypatch.setattr("agentworld_node.alerts.service.LOOK_SECONDS", 0.01)
+    monkeypatch.setattr(delivery, "POLL_INTERVAL_SECONDS", 0.01)
+    monkeypatch.setattr("agentworld_node.alerts.service.POLL_INTERVAL_SECONDS", 0.01)
 
-    async def begin(**spec: Any) -> Alerts:
+    async def begin(**spec: Any) -> AlertService:
         hook = {"webhook": {"url": receiver.url}}
         settings = {"revocation": {"delivery": {"sinks": [hook], "maxAttempts": 1, "timeout": "2m"}}, "replay": spec}
         alone.material.write_settings(settings)
@@ -74,9 +74,11 @@ def start(alone: MemoryWorld, receiver: Receiver, monkeypatch: pytest.MonkeyPatc
     return begin
 
 
-async def die(found: Alerts, count: int) -> None:
+async def die(found: AlertService, count: int) -> None:
     """Makes so many dead letters that found no room."""
-    await found.delivery.change(found.delivery.queue.accept, alerts(count), ["webhook"], max_waiting=0, now_ms=now_ms())
+    await found.delivery.update_queue(
+        found.delivery.queue.accept, alerts(count), ["webhook"], max_waiting=0, now_ms=now_ms()
+    )
 
 
 async def test_a_node_without_a_coordinator_replays_what_is_due(start: Start, receiver: Receiver) -> None:

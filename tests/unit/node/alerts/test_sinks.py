@@ -19,7 +19,7 @@ from agentworld_core.alerts.rules import Alert
 from agentworld_core.manifests.delivery_spec import DeliverySpec, LocalSink, SecretEntry, SinkSpec, WebSink
 from agentworld_core.planning.node_config import LeaseConfig
 from agentworld_node.alerts import sinks as module
-from agentworld_node.alerts.sinks import SIGNATURE, SinkFailed, sinks_of
+from agentworld_node.alerts.sinks import SIGNATURE_HEADER, SinkFailed, create_sinks
 from tests.unit.node.alerts.conftest import Receiver
 
 ALERT = Alert(
@@ -44,7 +44,7 @@ async def send(
     **web_sink: Any,
 ) -> None:
     spec = DeliverySpec(sinks=(SinkSpec(**{kind: WebSink(url=url, **web_sink)}),), timeout_ms=timeout_ms)
-    await sinks_of(spec, secrets=secrets, lease=LeaseConfig())[kind].send(alert)
+    await create_sinks(spec, secrets=secrets, lease=LeaseConfig())[kind].send(alert)
 
 
 async def refusal(url: str, kind: str = "webhook", **options: Any) -> SinkFailed:
@@ -56,15 +56,15 @@ async def refusal(url: str, kind: str = "webhook", **options: Any) -> SinkFailed
 def test_sinks_are_known_by_kind_and_number() -> None:
     hook = SinkSpec(webhook=WebSink(url="http://127.0.0.1:1"))
     local = (SinkSpec(log=LocalSink()), SinkSpec(event=LocalSink()))
-    names = list(sinks_of(DeliverySpec(sinks=(hook, *local, hook)), secrets=Path(), lease=LeaseConfig()))
+    names = list(create_sinks(DeliverySpec(sinks=(hook, *local, hook)), secrets=Path(), lease=LeaseConfig()))
     assert names == ["webhook", "log", "event", "webhook-2"]
-    assert list(sinks_of(DeliverySpec(), secrets=Path(), lease=LeaseConfig())) == ["log"]
+    assert list(create_sinks(DeliverySpec(), secrets=Path(), lease=LeaseConfig())) == ["log"]
 
 
 async def test_the_log_and_on_one_machine_events_are_lines(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
     spec = DeliverySpec(sinks=(SinkSpec(log=LocalSink()), SinkSpec(event=LocalSink())))
-    for sink in sinks_of(spec, secrets=Path(), lease=LeaseConfig()).values():
+    for sink in create_sinks(spec, secrets=Path(), lease=LeaseConfig()).values():
         await sink.send(ALERT)
         await sink.send(dataclasses.replace(ALERT, resolved=True))
     assert [record.levelname for record in caplog.records] == ["ERROR", "INFO"] * 2
@@ -79,7 +79,9 @@ async def test_the_pod_of_a_party_makes_events_though_it_holds_no_lease(monkeypa
 
     monkeypatch.setattr(module, "_send_event", post)
     lease = LeaseConfig(kind="none", namespace="default", name="aurora-sequencer")
-    await sinks_of(DeliverySpec(sinks=(SinkSpec(event=LocalSink()),)), secrets=Path(), lease=lease)["event"].send(ALERT)
+    await create_sinks(DeliverySpec(sinks=(SinkSpec(event=LocalSink()),)), secrets=Path(), lease=lease)["event"].send(
+        ALERT
+    )
     assert posted == [("aurora-sequencer", ALERT)]
 
 
@@ -90,7 +92,7 @@ async def test_a_webhook_gets_the_alert_signed_with_its_time(receiver: Receiver,
     assert path == "/hook"
     assert json.loads(body) == {"alert_id": ALERT.alert_id, **dataclasses.asdict(ALERT)}
     assert headers["Idempotency-Key"] == ALERT.alert_id
-    moment, digest = (part.split("=")[1] for part in headers[SIGNATURE].split(","))
+    moment, digest = (part.split("=")[1] for part in headers[SIGNATURE_HEADER].split(","))
     assert digest == hmac.new(b"first", f"{moment}.".encode() + body, "sha256").hexdigest()
     assert "first" not in str(headers)
 
@@ -103,7 +105,7 @@ async def test_a_changed_secret_counts_at_once_and_a_missing_one_is_named(receiv
     (tmp_path / "pager_token").unlink()
     error = await refusal(receiver.url, secrets=tmp_path, secret_ref=REF)
     assert "the Secret pager has no key token" in error.message
-    assert error.closed
+    assert error.sink_unavailable
 
 
 async def test_an_alertmanager_gets_alerts_and_their_end(receiver: Receiver) -> None:
@@ -141,7 +143,7 @@ async def test_an_answer_may_be_about_the_alert_or_about_the_sink(
 ) -> None:
     receiver.answer = answer
     error = await refusal(receiver.url + "/a-secret-path")
-    assert (error.closed, says in error.message) == (closed, True), error.message
+    assert (error.sink_unavailable, says in error.message) == (closed, True), error.message
     assert "a-secret-path" not in error.message
     assert len(receiver.requests) == 1
 
@@ -161,7 +163,7 @@ async def test_an_answer_may_be_about_the_alert_or_about_the_sink(
 async def test_a_server_says_when_to_come_again(receiver: Receiver, headers: dict[str, str], wait_ms: int) -> None:
     receiver.answer = {"status": 429, "headers": headers}
     error = await refusal(receiver.url)
-    assert (error.closed, error.retry_after_ms) == (True, wait_ms)
+    assert (error.sink_unavailable, error.retry_after_ms) == (True, wait_ms)
 
 
 async def test_servers_that_hang_close_or_are_not_there() -> None:
@@ -177,7 +179,7 @@ async def test_servers_that_hang_close_or_are_not_there() -> None:
         async with server:
             url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/"
             error = await refusal(url, timeout_ms=timeout_ms)
-            assert error.closed
+            assert error.sink_unavailable
             assert says in error.message
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
@@ -191,11 +193,11 @@ async def test_a_name_that_does_not_resolve(monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", unknown)
     error = await refusal("http://pager.invalid/hook")
     assert error.message == "no answer from pager.invalid: there is no host of this name"
-    assert error.closed
+    assert error.sink_unavailable
 
 
 async def test_a_url_that_is_none() -> None:
-    assert (await refusal("http://[::1")).closed
+    assert (await refusal("http://[::1")).sink_unavailable
 
 
 @pytest.mark.parametrize(("secret", "says"), [(b"\xff\xfe", "answered 401"), (b"two\nlines", "no answer")])
@@ -267,7 +269,7 @@ async def test_a_proxy_is_asked_for_what_is_outside(
 ) -> None:
     monkeypatch.setenv("http_proxy", "proxy.example:3128")
     monkeypatch.setenv("no_proxy", "not-by-proxy.example")
-    monkeypatch.setattr(module, "LOOK_UP_SECONDS", 0.1)
+    monkeypatch.setattr(module, "DNS_TIMEOUT_SECONDS", 0.1)
     assert await module._proxy_for(f"http://{host}:9093/hook") == ("http://proxy.example:3128" if is_asked else None)
 
 
@@ -275,7 +277,7 @@ async def test_alerts_go_through_a_proxy_and_its_password_is_not_told(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("http_proxy", receiver.url.replace("//", "//us:GEHEIM@"))
-    monkeypatch.setattr(module, "_is_near", lambda _host: asyncio.sleep(0, result=False))
+    monkeypatch.setattr(module, "_is_internal_host", lambda _host: asyncio.sleep(0, result=False))
     await send("webhook", "http://hooks.invalid/hook")
     ((_, headers, _),) = receiver.requests
     assert (headers["Host"], "Proxy-Authorization" in headers) == ("hooks.invalid", True)

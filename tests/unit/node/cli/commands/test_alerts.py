@@ -35,7 +35,7 @@ async def letters(alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch) -> Runnin
     monkeypatch.setattr(alert_requests, "POD_KEY_DIR", Path(node.node.config.key_folder))
     found = node.node.alerts
     assert found is not None
-    await found.delivery.change(found.delivery.queue.accept, alerts(3), ["log"], max_waiting=0, now_ms=now_ms())
+    await found.delivery.update_queue(found.delivery.queue.accept, alerts(3), ["log"], max_waiting=0, now_ms=now_ms())
     return node
 
 
@@ -74,7 +74,7 @@ async def test_a_list_says_what_it_leaves_out_and_letters_of_one_sink_can_be_dro
     )
     found = letters.node.alerts
     assert found is not None
-    await found.delivery.change(found.delivery.queue.accept, alerts(1), ["gone"], max_waiting=0, now_ms=now_ms())
+    await found.delivery.update_queue(found.delivery.queue.accept, alerts(1), ["gone"], max_waiting=0, now_ms=now_ms())
     assert await answer(letters, "dead-letters", "drop", "--sink", "log") == {"dropped": 3}
     assert await answer(letters, "dead-letters", "drop", "--sink", "log") == {"dropped": 0}
     assert [letter["sink"] for letter in await answer(letters, "dead-letters", "list")] == ["gone"]
