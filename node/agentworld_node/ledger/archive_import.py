@@ -90,7 +90,7 @@ async def import_world(
     progress: Callable[[int, int], None] = lambda _done, _goal: None,
     final_check: Callable[[ChainLinks], None] = lambda _chain: None,
 ) -> VerificationReport:
-    """Verify and import a source's blocks up to height ``up_to`` into a new data directory, and return the report.
+    """Verify a source's blocks up to ``up_to``, import them into a new data directory, and return the report.
 
     ``origin`` names the source in the audit log. ``final_check`` receives the verified chain, and can raise to prevent
     the directory from being moved into place.

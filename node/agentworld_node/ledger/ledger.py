@@ -247,9 +247,7 @@ class Ledger:
         self.chain = self._with_scheduled_rekey(self.chain)
 
     def _with_scheduled_rekey(self, chain: ChainState) -> ChainState:
-        """Return the chain with the scheduled rekey applied if its head is at the rekey's height, and otherwise
-        unchanged.
-        """
+        """Apply the scheduled rekey to a chain whose head is at the rekey's height. Return others unchanged."""
         return with_rekey(chain, self._rekey[1]) if self._rekey and chain.height == self._rekey[0] else chain
 
     @property
@@ -585,8 +583,7 @@ class Ledger:
         return lazy_events_document(bundle, iter_events(bundle.block.segments, self._required_blob), receipts)
 
     def heights_with(self, keys: EventKeys, start: int, end: int, *, limit: int) -> list[int]:
-        """Return up to ``limit`` heights from ``start`` up to ``end``, exclusive, that may have events matching
-        ``keys``.
+        """Return up to ``limit`` heights in the range ``[start, end)`` that may have events matching ``keys``.
 
         This only consults the event index, and can return false positives. Raises NotFound if ``start`` is below this
         node's first block.

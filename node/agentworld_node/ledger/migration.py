@@ -87,7 +87,7 @@ def migrate(
 
 
 def load_v1_data(data_dir: Path, world: WorldFile) -> None:
-    """Copy the blocks and blobs of a format 1 data directory into an empty database, without modifying the source."""
+    """Copy the blocks and blobs of a format 1 directory into an empty database, leaving the source as is."""
     job = CopyJob(_MIGRATING, world, ResumePoint(world, source=""), StartupProgress(log_level=logging.DEBUG))
     if (data_dir / WORLD_DB).exists():  # an interrupted migration has already moved some blobs
         copy_blobs(data_dir / WORLD_DB, job)
@@ -179,7 +179,7 @@ def _group_by_block(blob_hashes: Iterable[str], data: Mapping[str, bytes]) -> It
 
 
 def _belongs_to_block(blob_hash: str, block_hash: str, data: Mapping[str, bytes]) -> bool:
-    """Return whether a blob belongs to the block ``block_hash``: the block refers to it, or it refers to the block."""
+    """Return whether a blob belongs to a block, which is the case if either contains the other's hash."""
     blob, block = data[blob_hash], data[block_hash]
     if not block.startswith(BLOCK_PREFIX) or blob.startswith(BLOCK_PREFIX):
         return False
@@ -245,7 +245,7 @@ def _import_log(data_dir: Path, job: CopyJob) -> tuple[int, Sequence[int]]:
 def _import_record(
     record: format_v1.Record, world: WorldFile, scan: _LogScan, spans: Sequence[tuple[int, int]]
 ) -> None:
-    """Store a record of the block log, unless it is a block within the ``spans`` of heights that already have rows."""
+    """Import a format 1 log record, unless it is a block within the already indexed ``spans`` of heights."""
     kind, data = record.kind, record.data
     if kind in (format_v1.COMMIT, format_v1.HISTORY):
         # Decode only the block, which is the first part of the bundle.

@@ -1,4 +1,4 @@
-"""Read a node's data directory as a source of blocks, without going through the node. The node may be running.
+"""Read blocks directly from a node's data directory, even while the node is running.
 
 As with any other source, the caller must verify the data before trusting it.
 """

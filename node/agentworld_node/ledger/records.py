@@ -46,14 +46,14 @@ class StoredDirectory:
 
 @message(64, "log_start")
 class LogStart:
-    """The references that a node needs in order to start after block 1: the genesis and the membership directories."""
+    """The genesis hash and the membership directories that a node needs to start after block 1."""
 
     genesis_hash: Hash
     directories: tuple[StoredDirectory, ...]  #: the directories that blocks have carried so far, by epoch
 
 
 def create_log_start(chain: ChainLinks) -> LogStart:
-    """Return the genesis hash and the directory references that a node needs in order to start at the chain's head."""
+    """Return the genesis hash and membership directory references needed to start at the chain's head."""
     carried = [
         StoredDirectory(item.directory.epoch, content_id(encode(item.directory)), item.effective_height)
         for item in chain.carried[1:]

@@ -110,7 +110,7 @@ def _derive_index(damaged: Path, job: CopyJob) -> None:
 
 
 def _index_block(world: WorldFile, blobs: Sequence[bytes]) -> None:
-    """Rebuild the index rows of a block, if the blobs of a content row start with its block, batch and certificate."""
+    """Rebuild a block's index rows, if ``blobs`` starts with a block, its batch and its certificate."""
     if blobs and blobs[0].startswith(BLOCK_PREFIX):
         try:
             bundle = decode(BlockBundle, BUNDLE_PREFIX + b"".join(blobs[:3]), limit=RECORD_LIMIT)

@@ -1,1 +1,1 @@
-"""The logic of ``agentworld store``: check, copy, repair and garbage-collect a data directory, and manage pins."""
+"""The logic of ``agentworld store``: checks, copies, repairs, garbage collection and pins."""

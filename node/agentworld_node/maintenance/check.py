@@ -1,4 +1,4 @@
-"""Check a data directory: verify each blob against its hash, and each block's rows against its blobs and its parent.
+"""Check a data directory for missing or corrupt blobs, wrong index rows, and gaps in the chain.
 
 A blob is *required* if it belongs to a stored block, a retained snapshot or a pin. Only required blobs affect the
 verdict.

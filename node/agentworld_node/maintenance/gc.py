@@ -27,7 +27,7 @@ MAX_BATCH_SIZE = 4096
 
 @dataclass(frozen=True, kw_only=True)
 class CollectReport:
-    """The amount of blobs that a garbage collection has deleted (or would, in a dry run), and the amount that remains.
+    """The result of a garbage collection: the blobs that were deleted (or would be), and the blobs left.
 
     ``quarantine_removed`` and ``packs_rewritten`` are always zero. They stay in the JSON output for compatibility with
     earlier releases.

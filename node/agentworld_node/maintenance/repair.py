@@ -182,9 +182,7 @@ class _Repairer:
                 self.notes.append(f"{name} has other bytes for {finding.hash}")
 
     def _recompute_blobs(self, inventory: Inventory) -> None:
-        """Recompute damaged and missing results and snapshots, by replaying their blocks from the preceding
-        snapshot.
-        """
+        """Recompute lost results and snapshots by replaying their blocks from the preceding snapshot."""
         heights_by_kind = defaultdict[str, set[int]](set)
         for finding in inventory.findings():
             heights_by_kind[finding.kind].add(finding.height)

@@ -62,9 +62,7 @@ class VotesFile(SqliteFile):
         return VotesMissing(self._path, reason)
 
     def put(self, *signed: SignedMessage) -> None:
-        """Store signed messages durably, and delete the messages that are two or more heights older than the last
-        one.
-        """
+        """Store signed messages durably, and delete all messages from before the previous height."""
         with self._transaction() as connection:
             connection.executemany("INSERT INTO signed (height, kind, message) VALUES (?, ?, ?)", signed)
             # A validator that votes at a height has committed the previous one, so older messages are obsolete. Votes

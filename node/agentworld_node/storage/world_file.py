@@ -386,9 +386,7 @@ class WorldFile(SqliteFile):
         return [(first, last) for (first,), (last,) in zip(firsts, lasts, strict=True)]
 
     def delete_incomplete_blocks(self, first: int, last: int) -> None:
-        """Delete the rows of the blocks from ``first`` to ``last`` whose block, batch or certificate blob is
-        missing.
-        """
+        """Delete the rows of blocks in a range of heights whose block, batch or certificate blob is missing."""
         for part in ("hash", "batch", "certificate"):
             is_missing = f"{part} NOT IN (SELECT hash FROM blobs)"  # noqa: S608
             self._write(f"DELETE FROM blocks WHERE height BETWEEN ? AND ? AND {is_missing}", [(first, last)])  # noqa: S608
@@ -624,8 +622,7 @@ class WorldFile(SqliteFile):
             self._write("INSERT OR IGNORE INTO agents VALUES (?, ?)", [(height, agents) for height, _, agents in rows])
 
     def heights_with(self, keys: EventKeys, start: int, end: int, *, limit: int) -> list[int]:
-        """Return up to ``limit`` heights from ``start`` up to ``end``, exclusive, that may have events matching
-        ``keys``.
+        """Return up to ``limit`` heights in the range ``[start, end)`` that may have events matching ``keys``.
 
         The result can include false positives: fingerprints can collide, and a block without an index entry always
         matches.
