@@ -523,7 +523,7 @@ class Ledger:
             hashes += snapshot_blobs(block, self._world)
         return hashes
 
-    def lacking(self, content_ids: Iterable[str]) -> list[str]:
+    def missing_or_corrupt(self, content_ids: Iterable[str]) -> list[str]:
         """Read the given blobs, and return the content ids of the missing and corrupt ones, without duplicates."""
         return self._world.missing_or_corrupt(content_ids)
 

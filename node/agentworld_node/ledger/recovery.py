@@ -63,7 +63,7 @@ class Recovery:
             except AgentWorldError as error:
                 log.warning("the snapshot of height %d cannot be used: %s", height, error)
         if (first := self._world.fact(FIRST) or 1) > 1:
-            raise HistoryMissing(self._world.folder, first_height=first)
+            raise HistoryMissing(self._world.data_dir, first_height=first)
         return chain_from_genesis(self._genesis, sandbox=self._sandbox)
 
     def chain_without_state(self) -> ChainState:
@@ -111,7 +111,7 @@ class Recovery:
                 raise StateMismatch(
                     f"executing the blocks again does not give block {height}: {error.message}",
                     field="data_folder",
-                    value=self._world.folder,
+                    value=self._world.data_dir,
                     remedy="run the version that wrote this folder; nothing in it was changed",
                 ) from error
             yield bundle, execution

@@ -41,7 +41,7 @@ class StateFiles:
         """Return the greatest cached height that is at most ``height``, or 0 if there is none."""
         return max((cached for cached in self._cached_sizes() if cached <= height), default=0)
 
-    def lacking(self, heights: Iterable[int]) -> list[int]:
+    def missing(self, heights: Iterable[int]) -> list[int]:
         """Return the heights that are not cached. The input may have tens of thousands of heights."""
         cached = self._cached_sizes()
         return [height for height in heights if height not in cached]

@@ -229,7 +229,7 @@ class WorldFile(SqliteFile):
             raise NewerFormat("the data folder", version, known=FORMAT, field=str(self._path))
 
     @property
-    def folder(self) -> Path:
+    def data_dir(self) -> Path:
         """The data directory that contains the database."""
         return self._path.parent
 

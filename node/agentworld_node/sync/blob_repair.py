@@ -74,7 +74,7 @@ class BlobHealer:
         try:
             await self.content.store(damaged, self.ledger)
         except AgentWorldError as error:
-            lost = await asyncio.to_thread(self.ledger.lacking, damaged)
+            lost = await asyncio.to_thread(self.ledger.missing_or_corrupt, damaged)
             log.warning("%d damaged blobs cannot be had now: %s", len(lost), error)
         if len(lost) < len(damaged):
             log.info("%d damaged blobs are here again", len(damaged) - len(lost))

@@ -81,7 +81,7 @@ class Content:
 
     async def store(self, content_ids: Iterable[str], ledger: Ledger) -> None:
         """Gives a ledger those of the blobs that it lacks, as they come; raises as ``fetch`` does for the others."""
-        lacking = await asyncio.to_thread(ledger.lacking, content_ids)
+        lacking = await asyncio.to_thread(ledger.missing_or_corrupt, content_ids)
         await self._fetch(lacking, lambda found: ledger.store_blobs(found.values()), None)
 
     async def holders(self, blob_id: str) -> dict[str, bool | None]:

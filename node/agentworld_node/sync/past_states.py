@@ -80,7 +80,7 @@ class PastStates:
     async def _complete(self) -> None:
         """Computes the states that no file has, as in a copy of a world, without haste: it happens once."""
         heights = range(self._interval, self.ledger.height, self._interval)
-        for height in await asyncio.to_thread(self.files.lacking, heights):
+        for height in await asyncio.to_thread(self.files.missing, heights):
             if (
                 self.ledger.first_height > 1
                 or not self.ledger.executes

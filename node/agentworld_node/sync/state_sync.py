@@ -211,7 +211,7 @@ class SnapshotStart:
         """Checks that the governance of each directory has signed the next one."""
         found = [self.ledger.genesis.directory]
         for blob_id in content_ids:
-            is_here = not self.ledger.lacking([blob_id])
+            is_here = not self.ledger.missing_or_corrupt([blob_id])
             # One at a time: before it is checked, nothing bounds what a peer may name.
             data = self.ledger.blob(blob_id) if is_here else (await self.content.fetch([blob_id]))[blob_id]
             directory = decode(Directory, data, limit=MAX_BLOB_BYTES)

@@ -54,7 +54,7 @@ async def test_a_node_that_is_killed_while_pruning_loses_no_block(
                 assert await pruner.pruned.blocks(height, limit=1) == (bundle,)
                 assert (await pruner.pruned.blobs(blob_ids)).keys() == set(blob_ids)
             else:
-                assert (ledger.bundle(height), ledger.lacking(blob_ids)) == (bundle, [])
+                assert (ledger.bundle(height), ledger.missing_or_corrupt(blob_ids)) == (bundle, [])
 
         await pruner.bucket.finish(seconds=60)
         await pruner._check_and_prune()

@@ -58,7 +58,7 @@ async def test_it_has_all_blocks_and_all_that_belongs_to_them(alone: MemoryWorld
         (refused,) = await client.submit([someone.act("agent.move", {"to": [9, 9]})])
         assert refused["error"]["code"] == "unsupported"
     await store.stop()
-    folder = ledger._world.folder
+    folder = ledger._world.data_dir
     assert (await asyncio.to_thread(check, folder)).is_intact
 
     again = Ledger.open(folder, ledger.genesis, executes=False)
@@ -107,7 +107,7 @@ async def test_it_is_whole_again_after_it_has_lost_all_of_its_blobs(alone: Memor
     await whole(store, 8)
     events = store.node.ledger.block_events(2)
     await store.stop()
-    folder = store.node.ledger._world.folder
+    folder = store.node.ledger._world.data_dir
     for blob_hash in contents(folder):
         lose_blob(folder, blob_hash)
 

@@ -588,7 +588,7 @@ class TestFailingDisk:
         await eventually(lambda: ledger.full)
         fault.active = False
         await task
-        assert ledger.lacking([content_id(b"one"), content_id(b"two")]) == []
+        assert ledger.missing_or_corrupt([content_id(b"one"), content_id(b"two")]) == []
         ledger.close()
 
     async def test_nobody_waits_while_another_process_writes_into_the_file(self, tmp_path: Path, chain: Chain) -> None:

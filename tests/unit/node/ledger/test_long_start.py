@@ -139,7 +139,7 @@ def test_an_integrity_check_does_not_repeat_finished_steps(
     folder = shutil.copytree(intact, tmp_path / "data")
     change(folder, "UPDATE facts SET value = 'another place' WHERE name = 'in_use'")
     full_scans = []
-    monkeypatch.setattr(WorldFile, "_run_integrity_check", lambda world: full_scans.append(world.folder))
+    monkeypatch.setattr(WorldFile, "_run_integrity_check", lambda world: full_scans.append(world.data_dir))
 
     def kill(_world: WorldFile) -> None:
         raise Killed

@@ -24,7 +24,7 @@ def test_a_state_is_there_again_after_a_restart(tmp_path: Path) -> None:
     again = StateFiles(tmp_path / "states", LOCAL_FILES)
     assert [again.nearest(height) for height in (2, 3, 5, 9)] == [0, 3, 3, 6]
     assert again.get(6) == state(6)
-    assert again.lacking(range(3, 13, 3)) == [9, 12]
+    assert again.missing(range(3, 13, 3)) == [9, 12]
 
 
 def test_where_room_is_short_the_states_lie_further_apart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -219,7 +219,7 @@ class TestStoring:
         await it.add("b", *CHUNKS[50:])
         with pytest.raises(NotFound):
             await me.store(by_id([*CHUNKS, LARGE]), ledger)
-        assert ledger.lacking(by_id([*CHUNKS, LARGE])) == list(by_id(CHUNKS[40:50]))
+        assert ledger.missing_or_corrupt(by_id([*CHUNKS, LARGE])) == list(by_id(CHUNKS[40:50]))
 
     async def test_what_has_come_before_a_peer_fails_is_kept_and_it_is_not_asked_for_all_the_rest(
         self, it: Peers, ledger: Ledger
@@ -240,7 +240,7 @@ class TestStoring:
         with pytest.raises(AgentWorldError) as caught:
             await me.store(by_id(blobs), ledger)
         assert caught.value.retryable
-        assert len(ledger.lacking(by_id(blobs))) == 5000 - 8 * MAX_IDS
+        assert len(ledger.missing_or_corrupt(by_id(blobs))) == 5000 - 8 * MAX_IDS
         assert asked == 8 + content_module.AT_ONCE
 
     async def test_no_more_than_some_answers_are_in_memory(
@@ -259,7 +259,7 @@ class TestStoring:
 
         monkeypatch.setattr(ledger, "store_blobs", noted)
         await me.store(by_id(blobs), ledger)
-        assert ledger.lacking(by_id(blobs)) == []
+        assert ledger.missing_or_corrupt(by_id(blobs)) == []
         assert max(sizes) <= MAX_RESPONSE_DATA_BYTES
 
 
