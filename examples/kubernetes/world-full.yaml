@@ -15,6 +15,8 @@ spec:
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {agentworld.dev/world: borealis, app.kubernetes.io/component: validator}
   # Fixed by the genesis: these two, and storage.snapshotInterval, can never be changed.
   consensus:
     blockInterval: 500ms
