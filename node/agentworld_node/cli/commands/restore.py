@@ -59,7 +59,10 @@ async def restore(
         world_dir = data or default_base_dir() / restore_job.plan.world.name
         report = await restore_job.into(world_dir, keys=keys, new_keys=new_keys)
     notes = []
-    if restore_job.plan.copy.is_past and (store_spec := restore_job.plan.world.spec.storage.object_store) is not None:
+    if (
+        restore_job.plan.restore_point.is_past
+        and (store_spec := restore_job.plan.world.spec.storage.object_store) is not None
+    ):
         notes.append(f"new blocks go to the prefix {store_spec.prefix} of the bucket; write it into your manifest too")
 
     def print_text() -> None:
