@@ -21,7 +21,7 @@ from agentworld_node.ledger.records import RECORD_LIMIT
 from agentworld_node.membership import draft_exchange, service
 from agentworld_node.membership.revocation_sync import CHECKPOINT_LIMIT
 from agentworld_node.network.interface import Limits
-from agentworld_node.sync import block_sync, peer_discovery, signed_set
+from agentworld_node.sync import block_sync, evidence, peer_discovery
 
 DHT, GOSSIP, HTTP = "Value of a lookup", "gossip", "HTTP"
 ROW, BLOB, ACTION = "Row of an SQLite file", "Blob", "Part of an action"
@@ -87,7 +87,7 @@ JOURNEYS: dict[str, tuple[Journey, ...]] = {
     "tree_leaf": (Journey(BLOB, "`state_root` and digests of tree_inner, in proofs", MAX_NODE_BYTES),),
     "tree_inner": (Journey(BLOB, "`state_root` and digests of tree_inner, in proofs", MAX_NODE_BYTES),),
     "equivocation": (
-        Journey(GOSSIP, "`aw.<world>.consensus.evidence`", signed_set.PROOF_LIMIT),
+        Journey(GOSSIP, "`aw.<world>.consensus.evidence`", evidence.PROOF_LIMIT),
         Journey(HTTP, "`GET /v1/evidence/{hash}`"),
         Journey(ROW, "`statements` of `world.sqlite`", RECORD_LIMIT),
     ),

@@ -45,7 +45,8 @@ from agentworld_node.membership.service import MembershipRole, SharedRevocations
 from agentworld_node.storage.votes_file import SignedMessage, VotesFile
 from agentworld_node.sync import peer_discovery
 from agentworld_node.sync.block_sync import Synchronizer
-from agentworld_node.sync.signed_set import SharedEvidence, SignedSet, SignedSetExchange
+from agentworld_node.sync.evidence import SharedEvidence
+from agentworld_node.sync.signed_set import SignedSet, SignedSetExchange
 from tests.simulation.command import Outcome, PlantedBug, Simulator
 from tests.simulation.nodes import modules
 from tests.simulation.nodes.faults import FAULTS

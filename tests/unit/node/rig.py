@@ -21,7 +21,8 @@ from agentworld_node.membership.service import MembershipRole
 from agentworld_node.metrics import Metrics
 from agentworld_node.network.interface import Peer
 from agentworld_node.storage.audit_log import AuditLog
-from agentworld_node.sync.signed_set import RefusedMessages, SharedEvidence, SignedSetExchange
+from agentworld_node.sync.evidence import SharedEvidence
+from agentworld_node.sync.signed_set import RefusedMessages, SignedSetExchange
 from tests.memory_network import MemoryHub, MemoryNetwork
 from tests.unit.core.ledger.chains import Chain
 

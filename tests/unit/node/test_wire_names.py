@@ -35,7 +35,7 @@ from agentworld_node.network import lookup
 from agentworld_node.network.interface import PeerUnavailable
 from agentworld_node.storage.errors import BlobNotFound, InvalidBlobHash, StorageFull
 from agentworld_node.sync import backfill, blobs, block_sync, clocks, genesis_check, state_sync
-from agentworld_node.sync.signed_set import SharedEvidence
+from agentworld_node.sync.evidence import SharedEvidence
 
 
 def test_requests_of_nodes_have_these_names() -> None:

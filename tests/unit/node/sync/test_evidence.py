@@ -21,7 +21,7 @@ from agentworld_node.cli.commands import evidence as evidence_commands
 from agentworld_node.ledger.records import EVIDENCE
 from agentworld_node.storage.world_file import WorldFile
 from agentworld_node.sync import signed_set
-from agentworld_node.sync.signed_set import SharedEvidence
+from agentworld_node.sync.evidence import SharedEvidence
 from tests.unit.core.consensus.test_evidence import proof
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.membership.worlds import signer

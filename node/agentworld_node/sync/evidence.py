@@ -1,0 +1,99 @@
+"""Store equivocation evidence and share it with peers as a signed set.
+
+A proof consists of two conflicting votes of one validator. It is verified against the membership directory of its epoch
+alone, so any peer can relay it. Nodes keep only a few proofs per validator. Evidence has no effect on consensus: the
+administrators decide what happens to the validator.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable, Sequence
+
+from agentworld_core.codec import decode, encode, encode_value
+from agentworld_core.consensus.equivocation import (
+    MAX_EVIDENCE,
+    MAX_PROOFS_PER_VALIDATOR,
+    Evidence,
+    check_equivocation,
+    evidence_id,
+    offender_of,
+    phase_name,
+    slot_of,
+)
+from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import (
+    InvalidField,
+    StateMismatch,
+    Unauthorized,
+    WrongWorld,
+)
+from agentworld_core.hashing import content_id
+from agentworld_core.messages import Equivocation
+from agentworld_node.ledger.ledger import Ledger
+from agentworld_node.metrics import Metrics
+from agentworld_node.sync.signed_set import ANSWER_LIMIT, SignedSet, WholeSet
+
+log = logging.getLogger(__name__)
+
+PROOF_LIMIT = 4096
+
+
+@dataclass(eq=False)
+class SharedEvidence(SignedSet[Equivocation]):
+    """Signed set of all evidence that this node holds."""
+
+    gossip = "consensus.evidence"
+    request = "compare_evidence"
+    whole = WholeSet[Equivocation](
+        "get_evidence",
+        lambda world_id, items: encode(Evidence(world_id, items)),
+        lambda answer: decode(Evidence, answer, limit=ANSWER_LIMIT).items,
+    )
+
+    ledger: Ledger
+    metrics: Metrics
+
+    @property
+    def digest(self) -> str:
+        return self.ledger.evidence.hash
+
+    def items(self) -> Iterable[Equivocation]:
+        return (item for _, item in self.ledger.evidence.items())
+
+    def label(self, item: Equivocation) -> int:
+        # Of the offence, not of the proof: nodes that hold different proofs of it lack nothing.
+        return int(content_id(encode_value([offender_of(item), *slot_of(item.first)]))[:16], 16)
+
+    def decode(self, payload: bytes) -> Equivocation:
+        return decode(Equivocation, payload, limit=PROOF_LIMIT)
+
+    def lacks(self, item: Equivocation, storing: Sequence[Equivocation]) -> bool:
+        # The bounds include what is being stored: a validator can make any number of proofs against itself.
+        held, offender = self.ledger.evidence, offender_of(item)
+        places = [slot_of(other.first) for other in storing if offender_of(other) == offender]
+        room = len(places) < MAX_PROOFS_PER_VALIDATOR and len(storing) + len(held) < MAX_EVIDENCE
+        return room and slot_of(item.first) not in places and held.would_add(item)
+
+    def check(self, item: Equivocation, _peer_id: str) -> None:
+        """Raises InvalidField or InvalidSignature unless it is a proof, StateMismatch while its epoch is not known."""
+        vote = item.first
+        if vote.world_id != self.ledger.genesis.world_id:
+            raise WrongWorld("is another world", field="first.world_id", value=vote.world_id)
+        directory = self.ledger.directory(vote.directory_epoch)
+        if directory is None:
+            raise StateMismatch("is not known here", field="first.directory_epoch", value=vote.directory_epoch)
+        try:
+            check_equivocation(item, directory)
+        except (StateMismatch, Unauthorized) as error:
+            # The directory is the right one, so this will never be a proof: who passes it on has not checked it.
+            raise InvalidField(f"proves nothing: {error}", field="evidence") from error
+
+    async def add(self, item: Equivocation) -> bool:
+        await self.ledger.store_evidence(item)
+        if not self.ledger.evidence.add(item):
+            return False
+        self.metrics.count("agentworld_evidence_total")
+        who, what, key = offender_of(item), phase_name(item), evidence_id(item)
+        log.error("validator %s signed two %ss at height %d: evidence %s", who, what, item.first.height, key)
+        return True
