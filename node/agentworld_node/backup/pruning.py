@@ -84,8 +84,10 @@ class Pruner:
         """Return the lowest height that a storage node must have on disk."""
         if not self.is_enabled:
             return 1
-        # A new node fetches no history until the bucket has said how much of it is pruned.
-        return self.pruned.height + 1 if self.pruned.height or self._has_checked else self.ledger.first_height
+        if self.pruned.height or self._has_checked:
+            return self.pruned.height + 1
+        # A new node does not backfill until it has read from the bucket how much of the history is pruned.
+        return self.ledger.first_height
 
     async def run(self) -> None:
         """Prune and check until cancelled. A bucket error stops the pruning, never the node."""
@@ -119,7 +121,8 @@ class Pruner:
                 raise
             if str(error) != self.bucket.pruning_problem:
                 log.warning("pruning is suspended: %s", error)
-            self.is_intact, self.bucket.pruning_problem = False, str(error)
+            self.is_intact = False
+            self.bucket.pruning_problem = str(error)
         else:
             self.bucket.pruning_problem = ""
 
@@ -162,7 +165,8 @@ class Pruner:
         if self._lacks_history():
             last_missing = self.ledger.first_height - 1
             # Pages are verified in order, so a binary search finds the last one.
-            low, high = self.pruned.height // PAGE_ROWS, -(-last_missing // PAGE_ROWS)
+            low = self.pruned.height // PAGE_ROWS
+            high = math.ceil(last_missing / PAGE_ROWS)
             while low < high:
                 middle = (low + high + 1) // 2
                 if await self._verified_rows(store, middle * PAGE_ROWS):

@@ -131,7 +131,11 @@ class Bucket(BucketReader):
         if answer or self.past is None or self.past.spec() is None:
             return answer
         older = await self.past.ask(question)
-        return older if older or answer is not None or self.spec() is None else None
+        if not older and answer is None and self.spec() is not None:
+            # The world's own bucket did not answer, and may hold newer data. An empty result would claim that there is
+            # nothing more to fetch.
+            return None
+        return older
 
     async def finish(self, *, seconds: float) -> None:
         """Puts the last blocks of a node that commits no more, and says so when the bucket does not take them."""
@@ -177,7 +181,9 @@ class Bucket(BucketReader):
                     if some is not None:
                         await self._put(index.store, some)
                         continue
-                    check_at, lacking, self.checked = time.monotonic() + CHECK_SECONDS, None, spec
+                    check_at = time.monotonic() + CHECK_SECONDS
+                    lacking = None
+                    self.checked = spec
                     if self.height >= self.ledger.height and not self.pruning_problem:
                         self.complete_ms = unix_ms()  # also of a world that makes no blocks
                 self.problem = ""
@@ -200,7 +206,8 @@ class Bucket(BucketReader):
             if index.height >= newest and not self.pruning_problem:
                 self.complete_ms = began_ms
         self._uploaded = index.height
-        self._listed, self._has_gap = (spec, max(index.tip, index.height)), not index.can_grow
+        self._listed = (spec, max(index.tip, index.height))
+        self._has_gap = not index.can_grow
         if index.height >= newest:
             self._whole_at = began
         return index.height < newest and index.can_grow
@@ -208,8 +215,10 @@ class Bucket(BucketReader):
     def _blobs_of(self, first: int, last: int) -> list[str]:
         """Returns the content ids of what belongs to some blocks; it begins anywhere, so that nodes share the work."""
         found = dict.fromkeys(blob_id for height in range(first, last + 1) for blob_id in self.ledger.blobs_at(height))
-        start, blob_ids = random.randrange(len(found)), [*found]  # noqa: S311 - spreads work, guards nothing
-        return [*([self.ledger.genesis_hash] if first == 1 else []), *blob_ids[start:], *blob_ids[:start]]
+        blob_ids = list(found)
+        start = random.randrange(len(blob_ids))  # noqa: S311 - spreads work, guards nothing
+        genesis_ids = [self.ledger.genesis_hash] if first == 1 else []
+        return [*genesis_ids, *blob_ids[start:], *blob_ids[:start]]
 
     async def _lacking(self, store: ObjectStore) -> AsyncIterator[list[str]]:
         """Yields every blob of this node that the bucket does not list, in small parts, some of which are empty.

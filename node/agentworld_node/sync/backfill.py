@@ -162,7 +162,7 @@ class History:
                 return await self.content.asker.ask(GET_RECEIPT, question, take)
         except AgentWorldError as error:
             # A storage node that has all blocks that are not pruned does not depend on its peers for the answer.
-            if error.retryable and not 0 < self._pruned_height == self.ledger.first_height - 1:
+            if error.retryable and not self._older_blocks_are_pruned():
                 raise Busy(f"cannot tell yet whether an older block has the action: {error}") from error
             log.debug("no peer shows the receipt of %s: %s", action_id, error)
             return None
@@ -181,9 +181,10 @@ class History:
         async with self._for_clients:
             return (await self._fetch([content_hash]))[content_hash]
 
-    @property
-    def _pruned_height(self) -> int:
-        return 0 if self.pruned is None else self.pruned.height
+    def _older_blocks_are_pruned(self) -> bool:
+        """Return whether this node has pruned blocks, and has every later block on disk."""
+        pruned_height = 0 if self.pruned is None else self.pruned.height
+        return pruned_height > 0 and pruned_height == self.ledger.first_height - 1
 
     async def _fetch(self, content_ids: Iterable[str]) -> dict[str, bytes]:
         """Return blobs of old blocks: from the bucket if this node has pruned, and otherwise from peers."""
@@ -220,7 +221,9 @@ class History:
         try:
             return await self.content.asker.ask(GET_BLOCKS, question, take)
         except AgentWorldError:
-            found = None if self.bucket is None else await self.bucket.ask(lambda it: it.blocks(start, limit=count))
+            if self.bucket is None:
+                raise
+            found = await self.bucket.ask(lambda source: source.blocks(start, limit=count))
             if not found:
                 raise
             return await asyncio.to_thread(self._checked, found, start, count)
@@ -231,7 +234,8 @@ class History:
     def _checked(self, bundles: tuple[BlockBundle, ...], start: int, count: int) -> tuple[BlockBundle, ...]:
         if not bundles:
             raise NotFound("has no such block", field="height", value=start)
-        if [item.block.height for item in bundles] != list(range(start, start + len(bundles))) or len(bundles) > count:
+        heights = [bundle.block.height for bundle in bundles]
+        if heights != list(range(start, start + len(bundles))) or len(bundles) > count:
             raise StateMismatch("are not the blocks that were asked for", field="height", value=start)
         for bundle in bundles:
             check_standalone(bundle, self.ledger.directory_at(bundle.block.height))
@@ -311,7 +315,8 @@ class History:
     def _wanted(self) -> int:
         """Returns the lowest height to keep now, and notes whether the recent blocks are here."""
         height, interval = self.ledger.height, self.ledger.genesis.parameters.snapshot_interval
-        self._has_recent = self._has_recent or self.ledger.first_height <= height - interval
+        if self.ledger.first_height <= height - interval:
+            self._has_recent = True
         if self.ledger.retention.keeps_history:
             return self.lowest_needed()
         return max(1, height - self.ledger.retention.snapshots * interval)

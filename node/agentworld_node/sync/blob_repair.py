@@ -98,7 +98,9 @@ class BlobHealer:
 
     async def _check(self) -> bool:
         """Reads all that should be here, and fetches what is missing; True when everything is here in the end."""
-        is_whole, height, clock = True, self.ledger.first_height, asyncio.get_running_loop().time
+        is_whole = True
+        height = self.ledger.first_height
+        clock = asyncio.get_running_loop().time
         while height <= self.ledger.height:
             began = clock()
             heights = range(height, min(height + BLOCKS_AT_ONCE, self.ledger.height + 1))
@@ -108,5 +110,7 @@ class BlobHealer:
             while lost and await self._heal(lost):
                 # The manifest of a snapshot names more.
                 lost = await asyncio.to_thread(self.ledger.unreadable, heights)
-            is_whole, height = is_whole and not lost, heights.stop
+            if lost:
+                is_whole = False
+            height = heights.stop
         return is_whole

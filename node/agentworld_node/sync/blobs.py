@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 
 from agentworld_core.blob_protocol import (
@@ -113,9 +114,15 @@ class Content:
     ) -> None:
         """Hands over what can be had, one answer after the other; then it raises why there is no more."""
         left = list(dict.fromkeys(content_ids))
-        # Each question gets an equal share, so that answers come from several peers.
-        share = PIECE_ANSWER if whole else min(MAX_IDS, max(FULL_ANSWER, -(-len(left) // AT_ONCE)))
-        holders, absent, keeping = set[str](), list[str](), asyncio.Lock()
+        if whole:
+            share = PIECE_ANSWER
+        else:
+            # Split the ids evenly among the concurrent requests, so that several peers share the load.
+            even_share = math.ceil(len(left) / AT_ONCE)
+            share = min(MAX_IDS, max(FULL_ANSWER, even_share))
+        holders: set[str] = set()
+        absent: list[str] = []
+        keeping = asyncio.Lock()
 
         async def ask() -> None:
             while left:
@@ -124,7 +131,11 @@ class Content:
                 found = await self._ask(GetContents(self.world_id, ids, whole), holders)
                 async with keeping:
                     await keep(found)
-                (left if found else absent).extend(one for one in ids if one not in found)
+                if found:
+                    # The response may have been full, or another peer may have the remaining blobs.
+                    left.extend(blob_id for blob_id in ids if blob_id not in found)
+                else:
+                    absent.extend(ids)
 
         # An error ends one of these alone. So peers that do not answer are not asked for all that is left.
         for error in await asyncio.gather(*(ask() for _ in range(AT_ONCE)), return_exceptions=True):
@@ -147,8 +158,10 @@ class Content:
         try:
             return await self.asker.ask(GET_CONTENT, encode(question), take, likely=holders)
         except AgentWorldError as error:
-            found = await self.read_bucket(question.ids) if self.read_bucket and question.whole is None else {}
-            if not found and (question.whole or not isinstance(error, NotFound)):
+            if question.whole is not None:
+                raise  # the bucket stores only complete blobs, not their pieces
+            found = await self.read_bucket(question.ids) if self.read_bucket else {}
+            if not found and not isinstance(error, NotFound):
                 raise
             return found
 

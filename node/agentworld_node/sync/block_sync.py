@@ -157,8 +157,9 @@ class Synchronizer:
 
         That is over for good, as whoever decides blocks is a moment behind each time that others decide one.
         """
-        gives = self.last_copy is not None and self.last_copy.is_restoring
-        self._lost_blocks = self._lost_blocks and (self.ledger.height < self._reached or gives)
+        is_restoring = self.last_copy is not None and self.last_copy.is_restoring
+        if self._lost_blocks and self.ledger.height >= self._reached and not is_restoring:
+            self._lost_blocks = False
         return self._lost_blocks
 
     @property
@@ -177,8 +178,10 @@ class Synchronizer:
             return None
         lag = self.network_height - self.ledger.height
         if lag > SMALL_LAG:
-            is_gone = self.gone > self.ledger.height
-            return f"{lag} blocks behind" + (f", and no peer has block {self.gone}; {NOT_TO_BE_HAD}" if is_gone else "")
+            reason = f"{lag} blocks behind"
+            if self.gone > self.ledger.height:
+                reason += f", and no peer has block {self.gone}; {NOT_TO_BE_HAD}"
+            return reason
         return "catching up" if self._catching_up else None
 
     @property
@@ -257,8 +260,8 @@ class Synchronizer:
         known = self.ledger.block_hash(head.height)
         if known == head.block_hash:
             self.notice_decided(head.height)
-        if known == head.block_hash and self.in_touch:
-            return  # it says nothing new, so its certificate is not worth checking
+            if self.in_touch:
+                return  # it says nothing new, so its certificate is not worth checking
         check_head(head, self.ledger.directory_at(head.height))
         self.in_touch = True
         # Two certified blocks of one height: more validators than may be faulty have signed both.
@@ -267,8 +270,9 @@ class Synchronizer:
             self.metrics.count("agentworld_evidence_total")
             log.critical("%s; more validators than may lie have signed twice", self.conflict)
             certificate = self.ledger.certificate(head.height)
-            for evidence in () if certificate is None else evidence_from_certificates(certificate, head.certificate):
-                self.report_evidence(evidence)
+            if certificate is not None:
+                for evidence in evidence_from_certificates(certificate, head.certificate):
+                    self.report_evidence(evidence)
 
     # Fetching
 
@@ -325,7 +329,8 @@ class Synchronizer:
         if self.last_copy is not None and self.lost_blocks and self.ledger.height < start:
             with suppress(AgentWorldError):  # whoever gave a wrong block is named there
                 await self._apply(tuple(await self.last_copy.fetch_blocks(start)))
-            self.from_copy |= self.ledger.height >= start
+            if self.ledger.height >= start:
+                self.from_copy = True
         if self.ledger.failure is not None:
             raise self.ledger.failure
         # An answer may have been right up to some block, and consensus may have committed the same ones meanwhile.

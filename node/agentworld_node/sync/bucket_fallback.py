@@ -65,12 +65,19 @@ class BucketFallback:
         was_restoring, self._restoring = self._restoring, True
         if self.ledger.height == 0 and self._tries > 0 and not self.bucket.problem:
             started = await self.bucket.ask(self.snapshots.begin_in_bucket)
-            self._tries -= started is None
+            if started is None:
+                self._tries -= 1
             if started:
                 self._has_more = True
                 return ()
         blocks = await self.bucket.ask(lambda source: source.blocks(first_height))
-        self._has_more, self._restoring = bool(blocks), was_restoring if blocks is None else bool(blocks)
+        self._has_more = bool(blocks)
+        if blocks is None:
+            # The bucket did not answer, so it may still hold blocks. If we reported the restore as finished,
+            # validators could commit new blocks at heights that the bucket already has.
+            self._restoring = was_restoring
+        else:
+            self._restoring = bool(blocks)
         if not blocks:
             self._next_attempt_at = now + RETRY_DELAY_SECONDS
             return ()

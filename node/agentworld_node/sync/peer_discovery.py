@@ -147,7 +147,9 @@ class PeerFinder:
             return self.ledger.height + 1
         if self.ledger.retention.keeps_history and self._first_served() > 1:
             return first - 1
-        return first if self.healer.missing else 0  # who has the first block has the later ones too
+        if self.healer.missing:
+            return first  # a provider of our first block also has the later blocks, and thus any damaged blob
+        return 0
 
     async def _providers(self, wanted: int) -> Sequence[Peer]:
         """Returns the nodes to ask for a block: members first, and last who was of no use since the last look."""
@@ -173,13 +175,16 @@ class PeerFinder:
 
     def admit(self) -> None:
         """Tells the network who is known, and who gets no connection now."""
-        scores, now, known, connected = self.sync.asker.scores, monotonic_ms(), self.known(), self.network.connected()
+        scores = self.sync.asker.scores
+        now = monotonic_ms()
+        known = self.known()
+        connected = self.network.connected()
         needs_strangers = not self.findable and known.isdisjoint(connected)
 
         def is_refused(peer_id: str) -> bool:
             # Members and listed peers are needed: a node that is behind may ban honest ones for a kind of message.
             is_needed = peer_id in known or needs_strangers
-            strikes = scores.penalty_rank(peer_id, now)[2]
+            _, _, strikes = scores.penalty_rank(peer_id, now)
             return scores.is_banned(peer_id, CONNECTION, now) or (strikes >= STRIKES and not is_needed)
 
         refused = list(filter(is_refused, scores.banned(now)))

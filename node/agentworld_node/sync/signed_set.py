@@ -138,7 +138,7 @@ class RefusedMessages:
         dishonest = not doubtful or not self._doubtful.take(peer_id, now_ms=monotonic_ms())
         if dishonest:
             self._scores.ban(peer_id, where, monotonic_ms(), why=str(error))
-        self._reported += dishonest
+            self._reported += 1
         loud = dishonest and self._reported <= REPORTED_REFUSALS
         log.log(logging.WARNING if loud else logging.DEBUG, "%s from %s refused: %s", where, peer_id, error)
 
@@ -244,10 +244,15 @@ class SignedSetExchange(Generic[Item]):
             merged = refused = 0
             for start in range(0, len(missing), MAX_WANTED):
                 answer = await self._ask(peer_id, wanted=missing[start : start + MAX_WANTED])
-                for payload in () if answer is None else answer.items:
+                if answer is None:
+                    continue
+                for payload in answer.items:
                     # One after the other: an item that counts may take away what proves the next one.
                     kept = await self._keep_fetched(peer_id, payload)
-                    merged, refused = merged + (kept is True), refused + (kept is False)
+                    if kept is True:
+                        merged += 1
+                    elif kept is False:
+                        refused += 1
         except AgentWorldError as error:
             log.debug("%s of %s: %s", self._items.request, peer_id, error)
             return None
@@ -324,7 +329,8 @@ class SignedSetExchange(Generic[Item]):
 
     def _cells(self, size: int) -> list[int]:
         """Returns the first cells of this node's sketch, which is made again only when the set has changed or grown."""
-        digest, (known, cells) = self._items.digest, self._sketch
+        digest = self._items.digest
+        known, cells = self._sketch
         if known != digest or len(cells) < size:
             cells = sketch(map(self._items.label, self._items.items()), 2 * size)
             self._sketch = (digest, cells)

@@ -43,6 +43,7 @@ OFFER_SECONDS = 3.0
 OFFER_BYTES = 8 * 1024 * 1024
 MAX_DIRECTORIES = 2**16
 ATTEMPTS = 5
+MAX_PEER_FAILURES = 2
 ASK_AGAIN_SECONDS = 10.0
 
 
@@ -89,7 +90,7 @@ class SnapshotStart:
             self._forget_at = now + ASK_AGAIN_SECONDS
         for _ in range(ATTEMPTS):
             offers = await self._offers(lowest)
-            may_succeed_later = 1 in self._useless.values()
+            may_succeed_later = any(0 < failures < MAX_PEER_FAILURES for failures in self._useless.values())
             for bundle, directories in offers:
                 try:
                     return await self._begin_at(bundle, directories)
@@ -97,7 +98,8 @@ class SnapshotStart:
                     if self.ledger.failure is not None:
                         raise
                     log.warning("the snapshot of height %d cannot be used: %s", bundle.block.height, error)
-                    may_succeed_later = may_succeed_later or error.retryable
+                    if error.retryable:
+                        may_succeed_later = True
             if not may_succeed_later:
                 return False
         return False
@@ -125,7 +127,9 @@ class SnapshotStart:
         """Returns proven blocks from a height on that have a snapshot, the newest first, with all directories."""
         question = encode(GetBlocks(self.ledger.genesis.world_id, lowest, 1))
         # All are asked, because any of them may be behind the others.
-        peers = [peer_id for peer_id in self.content.asker.network.connected() if self._useless[peer_id] < 2]
+        peers = [
+            peer_id for peer_id in self.content.asker.network.connected() if self._useless[peer_id] < MAX_PEER_FAILURES
+        ]
         answers = await asyncio.gather(
             *(
                 self.content.asker.ask(GET_SNAPSHOT, question, self._take, peers=[peer_id], seconds=OFFER_SECONDS)
@@ -139,7 +143,7 @@ class SnapshotStart:
                 found[answer[0].block.height] = answer
             elif isinstance(answer, AgentWorldError):
                 # Who is busy is asked once more: to execute the world from block 1 on takes far longer.
-                self._useless[peer_id] += 1 if answer.retryable else 2
+                self._useless[peer_id] += 1 if answer.retryable else MAX_PEER_FAILURES
             else:
                 raise answer
         return [found[height] for height in sorted(found, reverse=True) if height >= lowest]
