@@ -1,1 +1,1 @@
-"""What nodes fetch from each other: blocks and signed sets."""
+"""Synchronization between nodes: blocks, snapshots, blobs and signed sets, and the discovery of peers."""

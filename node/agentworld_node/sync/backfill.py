@@ -1,7 +1,11 @@
-"""History of a world before the first block of a node: fetched as far as the node keeps it, or passed on from others.
+"""Backfill the blocks below a node's first height, and proxy client requests for these blocks.
 
-The node fetches backwards. Each block is proven by the hash that the one behind it names, so nothing is executed. What
-is only passed on to a client is proven by its certificate.
+A ledger starts above block 1 if the node joined from a snapshot, or has deleted or pruned old blocks. In this module,
+an *old block* is a block below the ledger's first height.
+
+The backfill fetches old blocks in descending order, as far back as the node's retention policy requires. Each block is
+verified against the parent hash in its successor, so it does not have to be executed. Old blocks that a client requests
+are fetched from peers or the bucket, verified by their commit certificates, and not stored.
 """
 
 from __future__ import annotations
@@ -61,15 +65,15 @@ T = TypeVar("T")
 
 GET_RECEIPT = protocol("get_receipt")
 RETRY_SECONDS = 10.0
+# The limit on client requests that are proxied concurrently. Each may hold a blob of up to 64 MiB in memory.
 CLIENTS_AT_ONCE = 8
-"""Questions of clients that are passed on at the same time. An answer may hold a blob of 64 MiB."""
 
 
 @dataclass(eq=False, kw_only=True)
 class History:
-    """The past of a ledger that does not begin with block 1.
+    """Backfills the blocks below the ledger's first height, and fetches such blocks on behalf of clients.
 
-    ``listed`` returns the peers that the node was told of.
+    ``listed_peers`` returns the peers that are configured in the node's peers file.
     """
 
     ledger: Ledger
@@ -83,30 +87,41 @@ class History:
 
     def __post_init__(self) -> None:
         self._at_once = BLOCKS_PER_REQUEST
-        self._has_recent = False  # or as many of them as it can have
-        self._begun = asyncio.Event()  # set when the ledger has begun, and when it begins again
+        # Whether the last snapshot interval of blocks is on disk, or the backfill has fetched as much as it can for
+        # now.
+        self._has_recent = False
+        self._begun = asyncio.Event()  # set whenever the ledger starts from a snapshot or from block 1
         self._for_clients = asyncio.Semaphore(CLIENTS_AT_ONCE)
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
-        """Serves receipts, and fetches what the ledger keeps until the task group ends."""
+        """Start serving receipts to peers, and run the backfill in the task group."""
         self.content.asker.network.serve(GET_RECEIPT, self._serve_receipt)
         tasks.create_task(self._run(), name="history")
 
     def missing(self) -> str | None:
-        """Returns what clients would miss now, as text: they may ask for receipts of what others have committed."""
+        """Return why the node is not ready yet if it is still backfilling recent blocks, or None otherwise.
+
+        Clients may ask for the receipts of actions that other nodes have just committed, so they need these blocks.
+        """
         if self._has_recent or self.ledger.first_height == 1:
             return None
         return f"fetching the blocks before {self.ledger.first_height}"
 
-    # For clients
+    # Requests on behalf of clients
 
     async def blocks(self, start: int, *, limit: int) -> tuple[BlockBundle, ...]:
-        """Returns blocks that this node no longer has, or not yet; raises NotFound when no peer has them either."""
+        """Fetch between one and ``limit`` verified blocks from height ``start`` on, below the ledger's first height.
+
+        Raises NotFound if no peer has them either.
+        """
         async with self._for_clients:
             return await self._before(start, limit)
 
     async def block_events(self, height: int) -> dict[str, Any]:
-        """Returns such a block with its events, as ``Ledger.lazy_block_events`` does."""
+        """Fetch a block below the ledger's first height, and return its JSON document with events and receipts.
+
+        The result has the same format as that of ``Ledger.lazy_block_events``.
+        """
         async with self._for_clients:
             (bundle,) = await self._before(height, 1)
             root = bundle.block.receipts_root
@@ -119,30 +134,32 @@ class History:
         return await asyncio.to_thread(shown)
 
     async def journals(self, start: int, *, limit: int) -> list[tuple[WorldBlock, Iterator[WorldEvent]]]:
-        """Returns such blocks with their events, from a height on, at most so many and at least one."""
+        """Fetch between one and ``limit`` blocks below the ledger's first height, each paired with its events."""
         async with self._for_clients:
             blocks = [bundle.block for bundle in await self._before(start, limit)]
             blobs = await self._fetch(segment.content_hash for block in blocks for segment in block.segments)
         return [(block, iter_events(block.segments, blobs.__getitem__)) for block in blocks]
 
     async def snapshot(self, reference: str) -> dict[str, bytes]:
-        """Returns the manifest and the chunks of a snapshot that this node does not have, by content id."""
+        """Fetch the snapshot whose manifest has the content id ``reference``; return manifest and chunks by content
+        id.
+        """
         async with self._for_clients:
             blobs = await self._fetch([reference])
             chunks = load_manifest(reference, blobs.__getitem__).chunks
             return blobs | await self._fetch(chunk.content_hash for chunk in chunks)
 
     async def height_of(self, block_hash: str) -> int | None:
-        """Returns the height of such a block, None when no peer has it."""
+        """Return the height of the block with this hash, by fetching it from peers or the bucket; None if not found."""
         try:
             return decode(WorldBlock, await self.blob(block_hash), limit=MAX_BLOB_BYTES).height
         except (NotFound, MalformedEncoding):
             return None
 
     async def receipt(self, action_id: str) -> Receipt | None:
-        """Returns the receipt of an action in such a block, None when there is none.
+        """Fetch and verify the receipt of an action that was committed below the ledger's first height.
 
-        Raises Busy when a peer that may have it has not answered.
+        Returns None if no peer has such a receipt. Raises Busy if a peer that may have it has not answered.
         """
 
         async def take(_peer_id: str, answer: bytes) -> Receipt:
@@ -161,13 +178,15 @@ class History:
             async with self._for_clients:
                 return await self.content.asker.ask(GET_RECEIPT, question, take)
         except AgentWorldError as error:
-            # A storage node that has all blocks that are not pruned does not depend on its peers for the answer.
+            # A storage node that has every block that is not pruned does not wait for unresponsive peers: it reports
+            # that there is no receipt.
             if error.retryable and not self._older_blocks_are_pruned():
                 raise Busy(f"cannot tell yet whether an older block has the action: {error}") from error
             log.debug("no peer shows the receipt of %s: %s", action_id, error)
             return None
 
     async def _serve_receipt(self, _peer_id: str, payload: bytes) -> bytes:
+        """Answer a peer's request with the receipt of the first requested action id, or raise NotFound."""
         question = question_of(
             GetContents, payload, world_id=self.ledger.genesis.world_id, limit=MAX_BLOB_REQUEST_BYTES
         )
@@ -177,7 +196,7 @@ class History:
         return encode(found)
 
     async def blob(self, content_hash: str) -> bytes:
-        """Returns the bytes of a content id from a peer."""
+        """Fetch the blob with this content id from peers or the bucket, without storing it."""
         async with self._for_clients:
             return (await self._fetch([content_hash]))[content_hash]
 
@@ -187,7 +206,7 @@ class History:
         return pruned_height > 0 and pruned_height == self.ledger.first_height - 1
 
     async def _fetch(self, content_ids: Iterable[str]) -> dict[str, bytes]:
-        """Return blobs of old blocks: from the bucket if this node has pruned, and otherwise from peers."""
+        """Fetch blobs of old blocks by content id: from the bucket first if this node has pruned, then from peers."""
         if self.pruned is None or not self.pruned.height:
             return await self.content.fetch(content_ids)
         blobs, missing = dict[str, bytes](), list(content_ids)
@@ -200,11 +219,14 @@ class History:
         try:
             return blobs | await self.content.fetch(missing)
         except PeerUnavailable as error:
-            # The only node of a world has no peer to wait for, and the bucket's answer is final.
+            # The only node of a world has no peer to wait for, so a blob that the bucket does not have is missing.
             raise NotFound("is neither here nor in the bucket", field="content_id", value=missing[0]) from error
 
     async def _before(self, start: int, limit: int) -> tuple[BlockBundle, ...]:
-        """Returns certified blocks before the first one here: from a height on at most so many, and at least one."""
+        """Fetch between one and ``limit`` verified blocks from height ``start`` on, below the ledger's first height.
+
+        Pruned blocks are requested from the bucket first, and all other blocks from peers first.
+        """
         count = min(limit, self.ledger.first_height - start)
         if self.pruned is None or start > self.pruned.height:
             return await self._from_peers(start, count)
@@ -214,6 +236,8 @@ class History:
             return await _try_peers(self._from_peers(start, count), error)
 
     async def _from_peers(self, start: int, count: int) -> tuple[BlockBundle, ...]:
+        """Fetch up to ``count`` verified blocks from peers, and fall back to the bucket if no peer delivers them."""
+
         async def take(_peer_id: str, answer: bytes) -> tuple[BlockBundle, ...]:
             return await asyncio.to_thread(self._certified, answer, start, count)
 
@@ -232,6 +256,7 @@ class History:
         return self._checked(decode(Blocks, answer, limit=2 * BYTES_PER_ANSWER).bundles, start, count)
 
     def _checked(self, bundles: tuple[BlockBundle, ...], start: int, count: int) -> tuple[BlockBundle, ...]:
+        """Return the blocks after verifying that they have the requested heights and valid commit certificates."""
         if not bundles:
             raise NotFound("has no such block", field="height", value=start)
         heights = [bundle.block.height for bundle in bundles]
@@ -241,19 +266,22 @@ class History:
             check_standalone(bundle, self.ledger.directory_at(bundle.block.height))
         return bundles
 
-    # For the node itself
+    # Retention and backfill of this node's ledger
 
     async def is_stored_elsewhere(self, first: int, last: int) -> bool:
-        """True when a node that stores the history has just given both blocks by their hashes.
+        """Return whether a storage node has the blocks ``first`` to ``last``, so that this node may delete them.
 
-        Who has them has those in between. Nodes without the role may remove them as well, and those of the first
-        release do not answer: they have the blocks, but can give their events to nobody.
+        As proof, a connected node with the role ``storage`` must deliver the first and the last block by their hashes.
+        A node that has both also has the blocks in between. Nodes without the role are not asked, because they may
+        delete the blocks too. Nodes of the first release do not answer this request: they have the blocks, but cannot
+        serve their events.
         """
         wanted = {one for one in map(self.ledger.block_hash, (first, last)) if one is not None}
         members = self.ledger.directory_at(self.ledger.chain.next_height).members
         storing = {member.peer_id for member in members if "storage" in member.roles}
         if self.content.asker.network.peer_id in storing:
-            # Others still count on this node. Two that trust such a directory could both remove the blocks.
+            # The membership directory still lists this node as a storage node, so other nodes rely on it. Two such
+            # nodes could each find the blocks on the other, and then both delete them.
             return False
         storing |= {peer.peer_id for peer in self.listed() if peer.stores}
         question = GetContents(self.ledger.genesis.world_id, tuple(sorted(wanted)), None)
@@ -261,7 +289,8 @@ class History:
         async def take(peer_id: str, answer: bytes) -> None:
             missing = wanted - check_contents(question, decode(Contents, answer, limit=MAX_BLOB_RESPONSE_BYTES)).keys()
             if missing:
-                # A node that has pruned the first block reads its bucket only if it has nothing else to answer with.
+                # A node that has pruned the first block reads from its bucket only if it has none of the requested
+                # blobs on disk, so ask for that block alone.
                 again = GetContents(question.world_id, tuple(missing), None)
                 await self.content.asker.ask(GET_CONTENT, encode(again), partial(_check_answer, again), peers=[peer_id])
 
@@ -274,7 +303,7 @@ class History:
         return True
 
     def committed(self, bundle: BlockBundle) -> None:
-        """Takes in a committed block: the first one after a new beginning has others before it to fetch."""
+        """Handle a committed block, and restart the backfill if the ledger has just started from this block."""
         if bundle.block.height == self.ledger.start_height:
             self._has_recent = False
             self._begun.set()
@@ -283,7 +312,7 @@ class History:
         while True:
             self._begun.clear()
             await self.complete()
-            # A storage node looks again from time to time: pruning may be switched off while it runs.
+            # A storage node rechecks periodically, because it must backfill if pruning is disabled while it runs.
             with suppress(TimeoutError):
                 async with asyncio.timeout(self.retry_seconds if self._waits_for_history() else None):
                     await self._begun.wait()
@@ -292,7 +321,10 @@ class History:
         return self.ledger.retention.keeps_history and self.bucket is not None
 
     async def complete(self) -> None:
-        """Returns when the ledger has the blocks that it keeps: all of them, or as many as its snapshots span."""
+        """Backfill until the ledger has all the blocks that it must retain, retrying after errors.
+
+        A storage node retains every block that is not pruned. Other nodes retain the blocks that their snapshots span.
+        """
         while not await self.ledger.wait_height(1, seconds=self.retry_seconds):
             pass
         while self.ledger.first_height > (wanted := self._wanted()):
@@ -308,12 +340,13 @@ class History:
                 self._has_recent = True
                 await asyncio.sleep(self.retry_seconds)
             if self._has_recent:
-                # New blocks are worth more than old ones, so these take half of the time at most.
+                # New blocks take priority over old ones. Sleep as long as this round took, so that the backfill uses at
+                # most half of the time.
                 await asyncio.sleep(asyncio.get_running_loop().time() - began)
         self._has_recent = True
 
     def _wanted(self) -> int:
-        """Returns the lowest height to keep now, and notes whether the recent blocks are here."""
+        """Return the lowest height that the ledger must retain now, and update ``_has_recent_blocks``."""
         height, interval = self.ledger.height, self.ledger.genesis.parameters.snapshot_interval
         if self.ledger.first_height <= height - interval:
             self._has_recent = True
@@ -322,12 +355,16 @@ class History:
         return max(1, height - self.ledger.retention.snapshots * interval)
 
     async def _extend(self, lowest: int) -> None:
-        """Adds some of the blocks before the first one; raises a typed error when no peer gives them."""
+        """Fetch and store one batch of blocks directly below the ledger's first height, down to ``lowest`` at most.
+
+        Raises an AgentWorldError if neither a peer nor the bucket delivers them.
+        """
         end = self.ledger.first_height
         start = max(lowest, end - self._at_once)
         bundles = await self._before(start, end - start)
         if len(bundles) < end - start:
-            # The answer was full before the last of them, and is of no use. So the next questions grow slowly.
+            # The response reached its size limit before the block that links to our first one, so we cannot use it.
+            # Retry with a batch of the size that did fit, and increase the size only slowly.
             self._at_once = len(bundles)
             return
         await asyncio.to_thread(self._check_links, bundles)
@@ -337,7 +374,9 @@ class History:
         self._at_once = min(BLOCKS_PER_REQUEST, self._at_once + 1)
 
     def _check_links(self, bundles: tuple[BlockBundle, ...]) -> None:
-        """Raises HashMismatch unless each block is the one that the next one names."""
+        """Raise HashMismatch unless the blocks form a hash chain that ends at the parent of the ledger's first
+        block.
+        """
         following = self.ledger.block(self.ledger.first_height)
         for bundle in reversed(bundles):
             if following is None or block_hash_of(bundle.block) != following.prev_block_hash:
@@ -347,13 +386,13 @@ class History:
 
 
 async def _check_answer(question: GetContents, _peer_id: str, answer: bytes) -> None:
-    """Raise NotFound unless the answer has the one blob that the question asks for."""
+    """Raise NotFound unless the response contains the single blob that was requested."""
     if not check_contents(question, decode(Contents, answer, limit=MAX_BLOB_RESPONSE_BYTES)):
         raise NotFound("does not have the block", field="ids", value=question.ids[0])
 
 
 async def _try_peers(request: Awaitable[T], bucket_error: BucketUnavailable) -> T:
-    """Return a peer's answer after the bucket has failed, or raise the bucket's error, which names the real cause."""
+    """Return a peer's response after the bucket has failed, or raise the bucket's error, which is the real cause."""
     try:
         async with asyncio.timeout(READ_SECONDS):
             return await request

@@ -1,4 +1,8 @@
-"""Healing of a running node: blobs that its disk has damaged or lost come from its peers."""
+"""Repair corrupt or missing blobs on a running node by fetching them again from peers or the bucket.
+
+Damage is detected in two ways. The ledger reports every blob that it fails to read. In addition, a background scrub
+reads all blobs that the node should have, once at startup and then every hour.
+"""
 
 from __future__ import annotations
 
@@ -14,27 +18,25 @@ from agentworld_node.sync.blobs import Content
 
 log = logging.getLogger(__name__)
 
+# The initial and the maximum backoff between repair attempts. The backoff doubles after each failure. It starts low
+# because the first attempt after startup fails if no peer is connected yet.
 FIRST_RETRY_SECONDS = 0.5
-"""After the start, when no peer is connected yet; each further pause is twice as long."""
 RETRY_SECONDS = 30.0
 CHECK_SECONDS = 3600.0
 DAMAGED_KEPT = 1024
 BLOCKS_AT_ONCE = 8
+# The scrub sleeps this many times as long as it reads, to leave most of the disk's capacity to commits.
 REST = 10
-"""How many times as long the check of the disk rests as it reads: commits need the disk more."""
 
 
 @dataclass(eq=False, kw_only=True)
 class BlobHealer:
-    """Blobs that could not be read, until they are here again.
-
-    It hears of some when somebody needs them, and looks for others: after the start, and then every hour.
-    """
+    """Tracks the blobs that are corrupt or missing on this node's disk, and fetches them again until it succeeds."""
 
     ledger: Ledger
     content: Content
     is_whole: bool = False
-    """True once everything that should be here has been read, and nothing was missing."""
+    """Whether the last scrub ended with all blobs present and readable. False until the first scrub has finished."""
 
     def __post_init__(self) -> None:
         self._damaged: dict[str, None] = {}
@@ -42,17 +44,18 @@ class BlobHealer:
 
     @property
     def missing(self) -> int:
-        """How many blobs are known to be missing."""
+        """The number of blobs that are known to be corrupt or missing and have not been repaired yet."""
         return len(self._damaged)
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
-        """Fetches what is found to be damaged until the task group ends."""
+        """Subscribe to the ledger's reports of damaged blobs, and run the repair and scrub loops in the task group."""
         loop = asyncio.get_running_loop()
         self.ledger.on_damaged = lambda content_hash: loop.call_soon_threadsafe(self._note, content_hash)
         tasks.create_task(self._run(), name="heal-blobs")
         tasks.create_task(self._check_forever(), name="check-blobs")
 
     def _note(self, content_hash: str) -> None:
+        """Queue a blob for repair. If the queue is full, the blob is left for a later read or scrub to find."""
         if len(self._damaged) < DAMAGED_KEPT:
             self._damaged[content_hash] = None
             self._found.set()
@@ -69,7 +72,7 @@ class BlobHealer:
                 backoff.increase()
 
     async def _heal(self, damaged: Sequence[str]) -> bool:
-        """Fetches blobs; False when some of them could not be had, which it notes."""
+        """Fetch the damaged blobs again, and return whether all were repaired. The others are queued for a retry."""
         lost: list[str] = []
         try:
             await self.content.store(damaged, self.ledger)
@@ -84,7 +87,7 @@ class BlobHealer:
             self._note(content_hash)
         return not lost
 
-    # Check of the disk
+    # Background scrub
 
     async def _check_forever(self) -> None:
         while True:
@@ -97,7 +100,7 @@ class BlobHealer:
             await asyncio.sleep(CHECK_SECONDS if self.is_whole else RETRY_SECONDS)
 
     async def _check(self) -> bool:
-        """Reads all that should be here, and fetches what is missing; True when everything is here in the end."""
+        """Read the blobs of all local blocks and repair the unreadable ones; return whether all are now intact."""
         is_whole = True
         height = self.ledger.first_height
         clock = asyncio.get_running_loop().time
@@ -108,7 +111,7 @@ class BlobHealer:
             if not lost:
                 await asyncio.sleep(REST * (clock() - began))
             while lost and await self._heal(lost):
-                # The manifest of a snapshot names more.
+                # A repaired snapshot manifest refers to further blobs, which we could not check without it.
                 lost = await asyncio.to_thread(self.ledger.unreadable, heights)
             if lost:
                 is_whole = False

@@ -1,4 +1,9 @@
-"""Blobs by content id, between nodes: each serves what its store has, and fetches from any peer what it lacks."""
+"""Exchange blobs between nodes by content id.
+
+Every node serves the blobs in its store, and fetches missing blobs from any peer, or from the bucket if no peer
+delivers them. Peers need not be trusted, because each blob is verified against its content id. A blob larger than 1 MiB
+is transferred in pieces, which can come from different peers.
+"""
 
 from __future__ import annotations
 
@@ -27,22 +32,23 @@ from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.sync.peer_requests import PeerAsker, question_of
 
 GET_CONTENT = protocol("get_content")
+# The number of concurrent requests of one fetch. They go to different peers if several are connected.
 AT_ONCE = 4
-"""Questions of one fetch that are under way at the same time, to several peers where there are some."""
+# This many snapshot chunks fill one response, so splitting the ids into smaller requests gains nothing.
 FULL_ANSWER = 16
-"""Chunks of a snapshot that fill an answer; fewer ids are not worth another question."""
+# This many pieces of a large blob fill one response.
 PIECE_ANSWER = MAX_RESPONSE_DATA_BYTES // PIECE_BYTES
-"""Pieces of a large blob that fill an answer."""
+# The limit on responses that are built concurrently. Each reads whole blobs, which can be up to 64 MiB in size.
 SERVED_AT_ONCE = 4
-"""Answers that are made at the same time. A blob is read as a whole, and may have 64 MiB."""
 KEEP_SECONDS = 10.0
 
 
 @dataclass(eq=False, kw_only=True)
 class Content:
-    """Exchange of blobs; ``read`` returns this node's own, None for each that it lacks.
+    """Serves this node's blobs to peers, and fetches blobs from peers or the bucket.
 
-    ``read_bucket`` returns the first of some blobs that the world's object store has.
+    ``read`` returns this node's own blobs for the given content ids, with None for each missing blob. ``read_bucket``
+    is the fallback for a fetch: it returns some of the requested blobs from the world's bucket, by content id.
     """
 
     world_id: str
@@ -50,27 +56,27 @@ class Content:
     read: Callable[[Sequence[str]], Iterable[bytes | None]] = lambda ids: [None] * len(ids)
     read_bucket: Callable[[Sequence[str]], Awaitable[dict[str, bytes]]] | None = None
     read_pruned: Callable[[Sequence[str]], Awaitable[dict[str, bytes]]] | None = None
-    """Returns the first of some blobs from the pruned history, for a peer that asks for them."""
+    """Returns some of the blobs that a peer has requested from the history that this node has pruned to the bucket."""
     undecided: Callable[[str], bytes | None] = lambda _content_id: None
-    """Returns the batch of an undecided proposal from memory."""
+    """Returns the action batch of a proposal that is not committed yet from memory, or None for any other id."""
 
     def __post_init__(self) -> None:
-        self._cut: tuple[str, Pieces] | None = None  # the large blob whose pieces were asked for last
+        self._cut: tuple[str, Pieces] | None = None  # The id and the pieces of the large blob that was requested last.
         self._cutting = asyncio.Lock()
         self._reading = asyncio.Semaphore(SERVED_AT_ONCE)
         self._forgetting: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
-        """Serves what this node has."""
+        """Start answering the blob requests of peers."""
         self.asker.network.serve(GET_CONTENT, self._serve)
 
     # Fetching
 
     async def fetch(self, content_ids: Iterable[str], *, whole: str | None = None) -> dict[str, bytes]:
-        """Returns these blobs, or pieces of a ``whole`` one, by content id; all are in memory at once.
+        """Fetch blobs into memory without storing them, and return them by content id.
 
-        Raises NotFound when every peer has answered and none has one of them, and another typed error when it may be
-        found later.
+        If ``whole`` is the content id of a large blob, ``content_ids`` refer to its pieces. Raises NotFound if all
+        peers have answered and none has one of the blobs, and another AgentWorldError if a retry may succeed.
         """
         found: dict[str, bytes] = {}
 
@@ -81,14 +87,18 @@ class Content:
         return found
 
     async def store(self, content_ids: Iterable[str], ledger: Ledger) -> None:
-        """Gives a ledger those of the blobs that it lacks, as they come; raises as ``fetch`` does for the others."""
+        """Fetch the blobs that the ledger is missing, and store them in the ledger as they arrive.
+
+        If some blobs are unavailable, the others are still stored, and the error is raised as in ``fetch``.
+        """
         lacking = await asyncio.to_thread(ledger.missing_or_corrupt, content_ids)
         await self._fetch(lacking, lambda found: ledger.store_blobs(found.values()), None)
 
     async def holders(self, blob_id: str) -> dict[str, bool | None]:
-        """Returns for each connected peer whether it has a blob; None for one that did not answer.
+        """Return, by peer id, whether each connected peer has a blob. The value is None if the peer did not answer.
 
-        Each is asked for the blob itself, so that what it says is true. Of a large one it names the pieces alone.
+        Each peer is asked for the blob itself, so it cannot falsely claim to have it. The exception is a large blob,
+        for which the peer sends only the list of pieces.
         """
         question = GetContents(self.world_id, (blob_id,), None)
         at_once = asyncio.Semaphore(AT_ONCE)
@@ -112,7 +122,11 @@ class Content:
     async def _fetch(
         self, content_ids: Iterable[str], keep: Callable[[dict[str, bytes]], Awaitable[None]], whole: str | None
     ) -> None:
-        """Hands over what can be had, one answer after the other; then it raises why there is no more."""
+        """Fetch blobs with concurrent requests, and pass the blobs of each response to ``on_blobs``, one call at a
+        time.
+
+        An error is raised only at the end, after the available blobs have been delivered.
+        """
         left = list(dict.fromkeys(content_ids))
         if whole:
             share = PIECE_ANSWER
@@ -137,7 +151,8 @@ class Content:
                 else:
                     absent.extend(ids)
 
-        # An error ends one of these alone. So peers that do not answer are not asked for all that is left.
+        # An error stops only the worker that hit it, and the other workers continue. If the peers are unresponsive, all
+        # workers soon stop, so we do not wait for a timeout for each remaining batch.
         for error in await asyncio.gather(*(ask() for _ in range(AT_ONCE)), return_exceptions=True):
             if error is not None:
                 raise error
@@ -145,7 +160,11 @@ class Content:
             raise NotFound("no peer has it", field="content_id", value=absent[0])
 
     async def _ask(self, question: GetContents, holders: set[str]) -> dict[str, bytes]:
-        """Returns some of the blobs that a question names, none when every peer has answered and has none."""
+        """Fetch some of the requested blobs from one peer, or else from the bucket, and return them by content id.
+
+        The result is empty if all peers have answered and no source has any of the blobs. A peer that delivers is added
+        to ``holders``, whose members are asked first.
+        """
 
         async def take(peer_id: str, answer: bytes) -> dict[str, bytes]:
             contents = await asyncio.to_thread(decode, Contents, answer, limit=MAX_BLOB_RESPONSE_BYTES)
@@ -166,7 +185,10 @@ class Content:
             return found
 
     async def _fetch_large(self, whole: str, ids: tuple[str, ...]) -> dict[str, bytes]:
-        """Returns a large blob by its content id, from the list of pieces that a peer gave; HashMismatch if it lied."""
+        """Fetch the pieces ``piece_ids`` of the large blob ``whole``, and return the assembled blob by its content id.
+
+        The list of pieces comes from a peer. Raises HashMismatch if the pieces do not add up to the blob.
+        """
         pieces = await self.fetch(ids, whole=whole)
         blob = await asyncio.to_thread(b"".join, map(pieces.__getitem__, ids))
         if await asyncio.to_thread(content_id, blob) != whole:
@@ -176,8 +198,9 @@ class Content:
     # Serving
 
     async def _serve(self, _peer_id: str, payload: bytes) -> bytes:
+        """Answer a peer's blob request from memory, from disk or from the pruned history, in that order."""
         question = question_of(GetContents, payload, world_id=self.world_id, limit=MAX_BLOB_REQUEST_BYTES)
-        # Votes wait for these, so they do not stand in line behind the history.
+        # The peer cannot vote until it has a proposal's batch, so that request must not queue behind disk reads.
         batch = build_contents(map(self.undecided, question.ids[:1]))
         if any(batch.data):
             return encode(batch)
@@ -187,14 +210,17 @@ class Content:
             found = map((await self._pieces_of(question.whole)).get, question.ids)
         async with self._reading:
             contents = await asyncio.to_thread(build_contents, found)
-        # The wait for the bucket is outside of the semaphore, or an outage would hold up the blobs that are on disk.
+        # Read the bucket outside the semaphore. Otherwise a bucket outage would block requests for blobs on disk.
         if self.read_pruned and question.whole is None and not any(contents.data) and not contents.pieces:
             pruned = await self.read_pruned(question.ids)
             contents = await asyncio.to_thread(build_contents, map(pruned.get, question.ids))
         return await asyncio.to_thread(encode, contents)
 
     async def _pieces_of(self, blob_id: str) -> dict[str, bytes]:
-        """Returns the pieces of a large blob. It is kept for a while, since they are asked for in several questions."""
+        """Return the pieces of a large local blob by their content ids, or an empty dict if the blob is missing.
+
+        The last blob is cached for a few seconds, because a peer needs several requests to fetch all of its pieces.
+        """
         async with self._cutting:
             if self._cut is None or self._cut[0] != blob_id:
                 (blob,) = await asyncio.to_thread(lambda: list(self.read([blob_id])))

@@ -1,8 +1,12 @@
-"""Block sync: follows newer heads and fetches the blocks in between.
+"""Block sync: follow the heads that peers announce, and fetch the blocks that this node is missing.
 
-Every node announces its head again and again, so that a lost message costs one interval. A head with a valid
-certificate is proven, whichever peer sent it: the node is behind until it has that block. Any other claim of a greater
-height only names a peer to ask. It delays nothing, and a peer that does not serve what it claims is left alone a while.
+A *head* is a node's latest committed block. Every node gossips its head periodically, so a lost message delays the sync
+by only one interval.
+
+A head with a valid commit certificate proves that its height is committed, no matter which peer sent it. This node then
+counts as behind until it has that block. Any other report of a greater height is only a *claim*. A claim tells us which
+peer to ask, but never makes the node wait, so a lying peer cannot stall it. We back off from a peer that fails to
+deliver the blocks that it has claimed.
 """
 
 from __future__ import annotations
@@ -52,15 +56,19 @@ BLOCKS_PER_REQUEST = 64
 BYTES_PER_ANSWER = 4 * 1024 * 1024
 HEAD_LIMIT = 128 * 1024
 NOT_TO_BE_HAD = "name one that stores all blocks; without the role storage, a node begins again at a snapshot"
+# A node that does not execute blocks learns of them only from announced heads, so it always lags a little. It counts as
+# in sync for this long after it last had all known blocks.
 FOLLOW_SECONDS = 5 * ANNOUNCE_SECONDS
-"""How long a node that hears of blocks by announced heads alone may lack the newest ones."""
+# A lag of this many blocks is normal while the validators are committing the next block.
 SMALL_LAG = 2
-"""Blocks that a node may be behind in normal operation, while others decide the next one."""
 
 
 @dataclass(eq=False, kw_only=True)
 class HeadAnnouncer:
-    """Signs each head once; with the identity of the node where it has no key that counts."""
+    """Creates the signed announcement of this node's latest committed block, and caches it until the next block.
+
+    If the node has no valid signing key, it signs with its network identity key instead.
+    """
 
     ledger: Ledger
     keyring: NodeKeyring
@@ -68,7 +76,10 @@ class HeadAnnouncer:
     _newest: WorldHeadAnnounce | None = None
 
     def newest(self) -> WorldHeadAnnounce | None:
-        """Returns the newest committed head, None before the first block; NotFound when its certificate is missing."""
+        """Return the signed announcement of the latest committed block, or None before the first block.
+
+        Raises NotFound if the block's commit certificate is missing.
+        """
         chain = self.ledger.chain
         if chain.height == 0:
             return None
@@ -95,7 +106,11 @@ class HeadAnnouncer:
 
 @dataclass(eq=False, kw_only=True)
 class Synchronizer:
-    """Follower of the heads of a world, which fetches and applies the blocks that this node lacks."""
+    """Keeps the ledger up to date with the peers: announces heads, fetches missing blocks, and serves blocks.
+
+    ``head`` returns this node's own head announcement. ``execution_of`` returns the cached result of a block that this
+    node has already executed as a proposal, or None.
+    """
 
     ledger: Ledger
     asker: PeerAsker
@@ -104,43 +119,44 @@ class Synchronizer:
     settings: SettingsFile
     execution_of: Callable[[WorldBlock], Awaitable[Execution | None]]
     begin: Callable[[], Awaitable[bool]] | None = None
-    """Lets the ledger begin at a snapshot of a peer; False when it has to go on with the next block, as without it."""
+    """Tries to start the ledger from a peer's snapshot. If this is None or returns False, we sync block by block."""
     in_touch: bool = False
-    """True once a peer has, since the start, sent a certified head or had no newer block than this node."""
+    """Whether any peer has, since startup, sent a certified head or confirmed that it has no newer block."""
     conflict: HeadConflict | None = None
     report_evidence: Callable[[Equivocation], object] = lambda _evidence: None
-    """Keeps the evidence against a validator that has signed both sides of a conflict."""
+    """Receives the evidence against each validator that has signed two conflicting committed blocks."""
     add: Callable[[BlockBundle], Awaitable[None]] | None = None
-    """Commits the next block without executing it; None where the ledger executes."""
+    """Commits the next block without executing it. None on a node that executes blocks."""
     last_copy: BucketFallback | None = None
-    """Gives the blocks that no node has any more."""
+    """The last resort for blocks that no peer has."""
     pruned: PrunedHistory | None = None
-    """Reads the blocks that this node has pruned, for peers that ask for them."""
+    """Reads the blocks that this node has pruned to the bucket, for peers that request them."""
 
     def __post_init__(self) -> None:
         self.heads = Counter[str]()
-        """What became of the heads that have come, ``drained`` in all: ``applied``, ``ignored`` or ``rejected``.
+        """The number of received heads by outcome: ``applied``, ``ignored`` or ``rejected``; ``drained`` is the total.
 
-        Those are applied that lead further than all before them, as soon as the node has no block to fetch any more.
+        A verified head counts as applied if it is higher than all earlier ones. The ledger has reached the applied
+        heads once no blocks remain to be fetched.
         """
         self.presence = Presence(self.ledger, self.asker.network)
-        self._followed = 0  # the height of the last of these
+        self._followed = 0  # the height of the last head that counted as applied
         self._world_id = self.ledger.genesis.world_id
-        self._claims: dict[str, int] = {}  # by peer, the height it says it has; only of peers that are ahead
-        self._decided = 0  # the greatest height that is proven to be decided
-        self._checked = (0, "")  # height and block hash of the newer head that was checked last
+        self._claims: dict[str, int] = {}  # unverified heights by peer id, only of peers that are ahead
+        self._decided = 0  # the greatest height that is proven to be committed
+        self._checked = (0, "")  # height and block hash of the last verified head above ours
         self._catching_up = False
         self.gone = 0
-        """The height of the next block, when there are peers and none has it any more."""
+        """The height of the next block if the peers have deleted it and none can serve it; 0 otherwise."""
         self._in_step_until_ms = 0
         self._lost_blocks = True
         self.from_copy = False
-        """True once there were blocks that no node had, and which may not be the newest."""
+        """Whether blocks were restored from the bucket, which may be missing the latest ones."""
         self._wake = asyncio.Event()
         self._topic = topic(self._world_id, "head")
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
-        """Serves blocks, listens to heads and runs until the task group ends."""
+        """Start serving blocks and receiving heads, and run the announce and fetch loops in the task group."""
         self.asker.network.serve(GET_BLOCKS, self._serve_blocks)
         self.asker.network.subscribe(self._topic, self._on_head)
         tasks.create_task(self._announce_forever(), name="announce-head")
@@ -148,14 +164,16 @@ class Synchronizer:
 
     @property
     def network_height(self) -> int:
-        """The greatest height that is known to be decided."""
+        """The greatest height that is known to be committed, by this node or by its peers."""
         return max(self.ledger.height, self._decided)
 
     @property
     def lost_blocks(self) -> bool:
-        """True until this node has once had all blocks that are known of; with others like it, it would make new ones.
+        """Whether this node started without blocks that the world had already committed, and is still recovering them.
 
-        That is over for good, as whoever decides blocks is a moment behind each time that others decide one.
+        A validator must not vote in this state: together with other validators that have lost their data, it could
+        commit different blocks at the same heights. Once the value is False, it stays False, because every validator
+        briefly lags behind whenever the others commit a block.
         """
         is_restoring = self.last_copy is not None and self.last_copy.is_restoring
         if self._lost_blocks and self.ledger.height >= self._reached and not is_restoring:
@@ -164,11 +182,17 @@ class Synchronizer:
 
     @property
     def _reached(self) -> int:
-        """A height that the world has had: who runs this node has seen it, or the node itself has voted behind it."""
+        """A height that the world is known to have committed, even if the ledger has lost it.
+
+        Either the control plane has observed this height, or this node has voted on the height after it.
+        """
         return max(self.settings.content.reached, self.ledger.highest_voted_height - 1)
 
     def behind(self) -> str | None:
-        """Returns how far this node is behind, as text; None when it knows of no newer block."""
+        """Return a message that explains why this node is not in sync, or None if it is in sync as far as it knows.
+
+        A lag of up to ``SMALL_LAG`` blocks counts as in sync.
+        """
         if self.lost_blocks and self.ledger.height >= self._reached:
             return "it takes the newest blocks from the bucket"
         if self.lost_blocks:
@@ -186,23 +210,29 @@ class Synchronizer:
 
     @property
     def has_caught_up(self) -> bool:
-        """True once a peer has announced a head, and this node knows of no newer one than its own."""
+        """Whether this node has learned a committed height from its peers, and is in sync with it."""
         return self._decided > 0 and self.behind() is None
 
     async def announce(self) -> None:
-        """Gossips the head of this node, if it has one."""
+        """Gossip this node's head, unless the ledger has no block yet."""
         head = self.head()
         if head is not None:
             await self.asker.network.publish(self._topic, encode(head))
 
     def notice(self, peer_id: str, height: int) -> None:
-        """Notes an unproven claim: the peer says that it has this height, so it can be asked for blocks."""
+        """Record a peer's unverified claim to have blocks up to ``height``, so that the fetch loop asks that peer.
+
+        The claim is ignored if it is not above our height, or if the peer is disconnected, banned or in backoff.
+        """
         if height > self.ledger.height and peer_id in self.asker.network.connected() and self._is_trusted(peer_id):
             self._claims[peer_id] = max(height, self._claims.get(peer_id, 0))
             self._wake.set()
 
     def notice_decided(self, height: int) -> None:
-        """Notes that a height is decided, by a certificate or by more validators than may be faulty."""
+        """Record that ``height`` is proven to be committed, and wake the fetch loop if the ledger is below it.
+
+        The caller must have seen a commit certificate, or messages from more validators than can be faulty.
+        """
         self._decided = max(self._decided, height)
         if height > self.ledger.height:
             self._wake.set()
@@ -210,12 +240,16 @@ class Synchronizer:
     # Heads
 
     def _on_head(self, peer_id: str, payload: bytes) -> bool:
+        """Handle a gossiped head, count its outcome, and return whether the network should relay it."""
         outcome = self._take_head(peer_id, payload)
         self.heads.update(("drained", outcome or "ignored"))
         return outcome in ("applied", "ignored")
 
     def _take_head(self, peer_id: str, payload: bytes) -> str | None:
-        """Returns what becomes of a head; None for one that cannot be checked yet, which is ignored and not relayed."""
+        """Verify and record a gossiped head, and return the outcome: ``applied``, ``ignored`` or ``rejected``.
+
+        Returns None if the head cannot be verified yet. Such a head is counted as ignored, but is not relayed.
+        """
         try:
             if self.asker.scores.is_banned(peer_id, "head", monotonic_ms()):
                 return "rejected"
@@ -229,7 +263,8 @@ class Synchronizer:
                 return None
         except AgentWorldError as error:
             self.metrics.count("agentworld_messages_refused_total", topic="head", code=error.code)
-            # A peer of another world is misconfigured. Any other head that is refused no honest node sends.
+            # A peer of another world is merely misconfigured. No honest node sends a head that is invalid for any other
+            # reason, so we ban the sender.
             if not isinstance(error, WrongWorld):
                 self.asker.scores.ban(peer_id, "head", monotonic_ms(), why=str(error))
             return "rejected"
@@ -239,10 +274,15 @@ class Synchronizer:
         return "applied"
 
     def _on_newer_head(self, peer_id: str, head: WorldHeadAnnounce) -> bool:
-        """Returns whether the head is proven. One of an epoch that is not known here stays a claim of the peer."""
+        """Handle a head above the ledger's height, and return whether its certificate has been verified.
+
+        If the membership directory of its epoch is unknown here, the head is recorded only as a claim of the peer.
+        Raises an AgentWorldError if the head is invalid.
+        """
         directory = self.ledger.directory(head.directory_epoch)
         place = (head.height, head.block_hash)
-        if directory is not None and place != self._checked:  # all peers announce the same one
+        # All peers announce the same head, so we verify it only once.
+        if directory is not None and place != self._checked:
             if head.height <= self.ledger.chain.horizon and directory != self.ledger.directory_at(head.height):
                 raise StateMismatch(
                     "is not in force at this height", field="directory_epoch", value=head.directory_epoch
@@ -255,16 +295,18 @@ class Synchronizer:
         return place == self._checked
 
     def _on_known_head(self, head: WorldHeadAnnounce) -> None:
+        """Handle a head at or below the ledger's height, and report a conflict if it certifies a different block."""
         if head.height < 1:
             raise StateMismatch("heights begin with 1", field="height", value=head.height)
         known = self.ledger.block_hash(head.height)
         if known == head.block_hash:
             self.notice_decided(head.height)
             if self.in_touch:
-                return  # it says nothing new, so its certificate is not worth checking
+                return  # the head tells us nothing new, so skip verifying its certificate
         check_head(head, self.ledger.directory_at(head.height))
         self.in_touch = True
-        # Two certified blocks of one height: more validators than may be faulty have signed both.
+        # Two different blocks are certified at one height. This is possible only if more validators than the protocol
+        # tolerates have signed both.
         if known is not None and known != head.block_hash and self.conflict is None:
             self.conflict = HeadConflict(head, known_hash=known)
             self.metrics.count("agentworld_evidence_total")
@@ -286,8 +328,8 @@ class Synchronizer:
 
     async def _fetch_forever(self) -> None:
         while True:
-            # The node asks by itself in two cases: before it is in touch, since a world without blocks announces no
-            # head, and while it lacks blocks that are proven to exist.
+            # Normally a head or a claim wakes this loop. We also poll until the first contact with a peer, because a
+            # world without blocks announces no head, and while we are missing blocks that are known to exist.
             polls = not self.in_touch or self._decided > self.ledger.height or self.lost_blocks
             with suppress(TimeoutError):
                 async with asyncio.timeout(ASK_SECONDS if polls else None):
@@ -300,7 +342,11 @@ class Synchronizer:
                 self._in_step_until_ms = monotonic_ms() + int(FOLLOW_SECONDS * 1000)
 
     async def _fetch_from_peers(self) -> bool:
-        """Asks peers until one has given a valid next block; False when none has."""
+        """Try once to extend the ledger, and return whether its height has increased.
+
+        The sources are the peers' blocks, a peer's snapshot if the ledger is empty or the next block has been deleted
+        everywhere, and finally the bucket if this node has lost blocks.
+        """
         if self.ledger.height == 0 and self.begin is not None and await self.begin():
             return True
         start = self.ledger.height + 1
@@ -320,34 +366,40 @@ class Synchronizer:
             )
         except AgentWorldError as error:
             log.debug("no peer gives block %d: %s", start, error)
-            # Nobody has it. Who has no newer block either gives an empty answer, and who has removed it an error.
+            # Detect that the block exists but no peer can serve it. A peer that is merely not ahead of us sends an
+            # empty response, whereas a peer that has deleted the block responds with an error.
             if isinstance(error, BucketUnavailable) or (isinstance(error, NotFound) and lacking - behind):
                 if self.begin is not None and await self.begin():
                     return True
                 gone = start
         self.gone = gone
         if self.last_copy is not None and self.lost_blocks and self.ledger.height < start:
-            with suppress(AgentWorldError):  # whoever gave a wrong block is named there
+            with suppress(AgentWorldError):  # ``_apply`` has counted the invalid block in the metrics
                 await self._apply(tuple(await self.last_copy.fetch_blocks(start)))
             if self.ledger.height >= start:
                 self.from_copy = True
         if self.ledger.failure is not None:
             raise self.ledger.failure
-        # An answer may have been right up to some block, and consensus may have committed the same ones meanwhile.
+        # Judge by the height, not by errors: a response may have been valid up to some block, and consensus may have
+        # committed the same blocks in the meantime.
         return self.ledger.height >= start
 
     def _candidates(self) -> list[str]:
-        """Returns the peers that may have the next block."""
+        """Return the ids of the connected peers that may have the next block."""
         own, connected = self.ledger.height, self.asker.network.connected()
         if not self.in_touch or self._decided > own:
             return list(connected)
-        # There are only claims, so a peer that has broken one is not asked before its pause ends.
+        # No newer block is proven, so we rely on claims. A peer that has made a false claim is in backoff, and is not
+        # asked again until the backoff ends.
         return [peer_id for peer_id in connected if self._claims.get(peer_id, 0) > own and self._is_trusted(peer_id)]
 
     async def _take(self, peer_id: str, start: int, bundles: tuple[BlockBundle, ...]) -> None:
-        """Commits what a peer has sent; raises a typed error when the peer has nothing, or not what it should."""
+        """Commit the blocks of a peer's response, which must begin at height ``start``.
+
+        Raises NotFound if the response is empty, and another AgentWorldError if it has wrong or invalid blocks.
+        """
         if not bundles:
-            # An answer with blocks may be a part of them. Only an empty one says that the peer has no more.
+            # A response with blocks may have been truncated. Only an empty one shows that the peer has no more.
             self.in_touch = True
             if self._claims.pop(peer_id, 0) >= start:
                 why = f"has not block {start}, as it said"
@@ -359,7 +411,7 @@ class Synchronizer:
         await self._apply(bundles)
 
     async def _apply(self, bundles: tuple[BlockBundle, ...]) -> None:
-        """Commits blocks in order; raises a typed error for the first invalid one."""
+        """Verify and commit the blocks in order, and raise an AgentWorldError at the first invalid one."""
         for bundle in bundles:
             try:
                 if self.add is not None:
@@ -368,14 +420,15 @@ class Synchronizer:
                     await self.ledger.apply(bundle, execution=await self._known_execution(bundle))
             except AgentWorldError as error:
                 if self.ledger.failure is not None:
-                    return  # the disk of this node has failed, and the peer is not to blame
+                    return  # this node's disk has failed, so the peer must not be penalized
                 self.metrics.count("agentworld_messages_refused_total", topic="get_blocks", code=error.code)
                 raise
 
     async def _known_execution(self, bundle: BlockBundle) -> Execution | None:
-        """Returns the execution of a block that this node has validated as a proposal, None for any other block.
+        """Return the cached execution result if this node has already validated the next block as a proposal.
 
-        Executing it again would give the same. What a proposal lacks, above all the certificate, is checked here.
+        Returns None for any other block. Execution is deterministic, so it need not be repeated. The parts that a
+        proposal does not have, in particular the commit certificate, are verified here.
         """
         height = self.ledger.chain.next_height
         execution = await self.execution_of(bundle.block)
@@ -385,6 +438,7 @@ class Synchronizer:
         return execution
 
     async def _serve_blocks(self, _peer_id: str, payload: bytes) -> bytes:
+        """Answer a peer's request for blocks from the ledger, or from the bucket if the blocks are pruned."""
         question = question_of(GetBlocks, payload, world_id=self._world_id, limit=1024)
         limit = min(question.limit, BLOCKS_PER_REQUEST)
         if self.pruned is not None and 0 < question.from_height <= self.pruned.height:
@@ -395,6 +449,6 @@ class Synchronizer:
         )
 
     def _is_trusted(self, peer_id: str) -> bool:
-        """True for a peer whose word alone is reason enough to ask it."""
+        """Return whether we act on this peer's unverified claims, which we do unless it is banned or in backoff."""
         is_banned, is_paused, _ = self.asker.scores.penalty_rank(peer_id, monotonic_ms())
         return not (is_banned or is_paused)

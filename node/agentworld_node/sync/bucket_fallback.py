@@ -19,7 +19,9 @@ from agentworld_node.sync.state_sync import SnapshotStart
 log = logging.getLogger(__name__)
 
 RETRY_DELAY_SECONDS = 10.0
-"""Delay before each attempt. Peers may just be starting, and they deliver newer blocks faster than the bucket."""
+"""The delay before the first attempt, and after each attempt that delivers no blocks. Peers may just be starting, and
+they deliver newer blocks faster than the bucket.
+"""
 SNAPSHOT_TRIES = 3
 """Attempts to start from a snapshot. A snapshot may be permanently damaged, and the blocks alone are sufficient."""
 
@@ -38,12 +40,12 @@ class BucketFallback:
 
     @property
     def may_help(self) -> bool:
-        """Return whether the bucket is reachable and may still hold blocks that the node is missing."""
+        """Whether a bucket is configured and may still hold blocks that the node is missing."""
         return self._has_more and self.bucket.is_there
 
     @property
     def is_restoring(self) -> bool:
-        """Return whether a restore from the bucket is in progress.
+        """Whether a restore from the bucket is in progress.
 
         Validators must not commit blocks meanwhile, because the new blocks would conflict with the blocks that are
         still in the bucket.

@@ -33,7 +33,7 @@ TIMEOUT_MS = 5000
 MAX_AGE_MS = 4 * MEASURE_INTERVAL_MS
 # If the wall clock moves by this much against the monotonic clock, it was set, or the machine was suspended.
 CLOCK_STEP_MS = 2000
-# The status document holds only integers that JSON readers keep exact.
+# Offsets are clamped to this value, because JSON readers of the status document lose precision on larger integers.
 MAX_OFFSET_MS = 2**52
 
 
@@ -47,7 +47,10 @@ def serve_time(network: Network) -> None:
 
 
 async def measure_offset(network: Network, peer_id: str) -> int | None:
-    """Return how many milliseconds a peer's clock is ahead; None without a usable answer, as from version 0.1.0."""
+    """Measure by how many milliseconds a peer's clock is ahead of this node's clock.
+
+    Returns None if the peer does not answer properly and in time. Nodes of version 0.1.0 do not serve the time.
+    """
     sent_ms = monotonic_ms()
     try:
         answer = await network.request(peer_id, GET_TIME, b"", timeout=TIMEOUT_MS / 1000)
@@ -76,7 +79,7 @@ class _Sample:
 
 
 class ClockMonitor:
-    """Keep the clock offset of each connected validator up to date."""
+    """Periodically measures the clock offset of each connected member against this node's clock."""
 
     def __init__(self, node_id: str, ledger: Ledger, network: Network):
         self._node_id = node_id
@@ -95,7 +98,10 @@ class ClockMonitor:
         return {name: sample.offset_ms for name, sample in self._samples.items() if sample.is_valid()}
 
     def check_timestamp(self, timestamp_ms: int) -> InvalidField | None:
-        """Return the refusal for an action that too many validators would drop as being from the future."""
+        """Return the error for an action whose timestamp the validators would drop as being in the future, or None.
+
+        An action is refused only if the validators with slow clocks prevent a quorum and belong to more than one party.
+        """
         if not any(sample.offset_ms < -MAX_SKEW_MS for sample in self._samples.values()):
             return None
         earliest_clock_ms = timestamp_ms - MAX_CLOCK_AHEAD_MS
@@ -104,7 +110,8 @@ class ClockMonitor:
         limit_ms = min(-MAX_SKEW_MS, earliest_clock_ms - unix_ms())
         refusing = {name: offset for name, offset in self.offsets_ms().items() if offset < limit_ms}
         directory = self._directory()
-        # One peer can lie about its time, and so can one party with all its validators. Neither may close this gateway.
+        # A single peer can lie about its time, and so can a single party with all of its validators. Neither must be
+        # able to make this gateway refuse all actions.
         parties = {party_of(member) or member.member_id for member in directory.members if member.member_id in refusing}
         accepting = [member.member_id for member in directory.members if member.member_id not in refusing]
         if len(parties) <= 1 or is_quorum(directory, accepting):

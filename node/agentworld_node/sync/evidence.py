@@ -41,7 +41,7 @@ PROOF_LIMIT = 4096
 
 @dataclass(eq=False)
 class SharedEvidence(SignedSet[Equivocation]):
-    """Signed set of all evidence that this node holds."""
+    """The equivocation proofs that this node has, as a signed set that nodes synchronize by anti-entropy."""
 
     gossip = "consensus.evidence"
     request = "compare_evidence"
@@ -62,21 +62,26 @@ class SharedEvidence(SignedSet[Equivocation]):
         return (item for _, item in self.ledger.evidence.items())
 
     def label(self, item: Equivocation) -> int:
-        # Of the offence, not of the proof: nodes that hold different proofs of it lack nothing.
+        # The label identifies the offense, not the proof, because nodes need only one proof of each offense.
         return int(content_id(encode_value([offender_of(item), *slot_of(item.first)]))[:16], 16)
 
     def decode(self, payload: bytes) -> Equivocation:
         return decode(Equivocation, payload, limit=PROOF_LIMIT)
 
     def lacks(self, item: Equivocation, storing: Sequence[Equivocation]) -> bool:
-        # The bounds include what is being stored: a validator can make any number of proofs against itself.
+        # Count the proofs that are still being stored against the limits, because a validator can create any number of
+        # proofs against itself.
         held, offender = self.ledger.evidence, offender_of(item)
         places = [slot_of(other.first) for other in storing if offender_of(other) == offender]
         room = len(places) < MAX_PROOFS_PER_VALIDATOR and len(storing) + len(held) < MAX_EVIDENCE
         return room and slot_of(item.first) not in places and held.would_add(item)
 
     def check(self, item: Equivocation, _peer_id: str) -> None:
-        """Raises InvalidField or InvalidSignature unless it is a proof, StateMismatch while its epoch is not known."""
+        """Verify that the item proves an equivocation in this world.
+
+        Raises InvalidField or InvalidSignature if it does not, WrongWorld if it belongs to another world, and
+        StateMismatch if the membership directory of its epoch is not known yet.
+        """
         vote = item.first
         if vote.world_id != self.ledger.genesis.world_id:
             raise WrongWorld("is another world", field="first.world_id", value=vote.world_id)
@@ -86,7 +91,8 @@ class SharedEvidence(SignedSet[Equivocation]):
         try:
             check_equivocation(item, directory)
         except (StateMismatch, Unauthorized) as error:
-            # The directory is the right one, so this will never be a proof: who passes it on has not checked it.
+            # We have the right directory, so this proof can never become valid, and the sender cannot have verified it.
+            # Raise an error that gets the sender banned.
             raise InvalidField(f"proves nothing: {error}", field="evidence") from error
 
     async def add(self, item: Equivocation) -> bool:

@@ -1,7 +1,8 @@
-"""Compare the genesis hash with each peer that connects, and refuse the peers that have another one.
+"""Compare the genesis hash with each peer that connects, and refuse the peers whose hash differs.
 
-Two geneses can have the same world ID, members and keys, and differ only in their signatures. Their nodes accept each
-other's votes and reject each other's blocks, so without this check they would look healthy and never commit.
+Two genesis documents can have the same world ID, members and keys, and differ only in their signatures. Their nodes
+accept each other's votes and reject each other's blocks, so without this check they would look healthy and never
+commit.
 """
 
 from __future__ import annotations
@@ -30,12 +31,16 @@ HASH_BYTES = 32
 # renewed after each reconnect, whereas a ban would grow to minutes.
 REFUSAL_MS = 10_000
 MAX_REFUSED = 1024
-# A node accepts connections shortly before it serves requests.
+# A node accepts connections shortly before it serves requests, so the first attempt may fail.
 ATTEMPTS, RETRY_SECONDS = 3, 2.0
 
 
 class GenesisCheck:
-    """``on_result`` receives a peer ID, and that peer's genesis hash if it differs or else an empty string."""
+    """Exchanges genesis hashes with peers, and tracks the peers that must be refused for having a different one.
+
+    ``on_result`` is called after each comparison with the peer's ID and its genesis hash, or an empty string if the
+    hashes match.
+    """
 
     def __init__(self, genesis: Genesis, own_hash: str, network: Network, *, on_result: Callable[[str, str], None]):
         self._is_shared = is_shared(genesis.directory)
@@ -45,17 +50,21 @@ class GenesisCheck:
         self._refused_until_ms: dict[str, int] = {}
 
     def start(self) -> None:
-        """Answer the comparisons of peers."""
+        """Start answering the requests of peers to compare genesis hashes."""
         self._network.serve(COMPARE_GENESIS, self._answer)
 
     def refused(self) -> list[str]:
-        """Return the IDs of the peers that must not be connected now."""
+        """Return the IDs of the peers whose connections are currently refused because their genesis differs."""
         now_ms = monotonic_ms()
         self._refused_until_ms = {peer: end_ms for peer, end_ms in self._refused_until_ms.items() if end_ms > now_ms}
         return list(self._refused_until_ms)
 
     async def ask(self, peer_id: str, *, is_known: bool) -> None:
-        """Compare with a peer. A peer that does not answer stays connected: it may run an earlier release."""
+        """Compare genesis hashes with a peer, and refuse the peer for a while if they differ.
+
+        A peer that does not answer stays connected, because it may run an earlier release. ``is_known`` means that the
+        peer is a member or a configured peer. In a shared world, the comparison with such a peer is retried.
+        """
         is_other_party = is_known and self._is_shared
         for attempt in range(ATTEMPTS if is_other_party else 1):
             if attempt:
@@ -74,7 +83,7 @@ class GenesisCheck:
         except ProtocolUnavailable:
             if not may_fetch_genesis:
                 raise
-        # Version 0.1.0 can only send its whole genesis. That of a shared world is at most 4 MiB.
+        # Version 0.1.0 can only send its whole genesis. The genesis of a shared world is at most 4 MiB in size.
         answer = await self._network.request(peer_id, FOUNDING, b"", timeout=REQUEST_SECONDS)
         return await asyncio.to_thread(_hash_of_complete_genesis, answer, peer_id)
 

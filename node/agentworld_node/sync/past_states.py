@@ -1,9 +1,11 @@
-"""States of a world at earlier heights, rebuilt when somebody asks for one.
+"""Rebuild the state of a world at an earlier height, on demand.
 
-It begins at the nearest state that is known: one that was asked for, the snapshot before, one in a file, or that of the
-genesis. The events since then lead to the state root that the block names.
+A rebuild starts from the nearest known state at or below the height: a cached state, a snapshot, a state file, or the
+genesis state. It then replays the events of the following blocks, and verifies the result against the state root in the
+last block.
 
-Nodes keep few snapshots, but the state of each is written into a file, too, while it is small.
+Nodes retain only a few snapshots. To keep replays short, the state at each snapshot height is therefore also written to
+a *state file*, as long as the state is small.
 """
 
 from __future__ import annotations
@@ -30,28 +32,29 @@ from agentworld_node.sync.backfill import History
 log = logging.getLogger(__name__)
 
 STATES_KEPT = 16
-# The encoded size of the cached states. In memory they take two to three times as much.
+# The limit on the total encoded size of the cached states. In memory they take two to three times as much.
 BYTES_KEPT = 16 * 1024 * 1024
-# Each page of a difference needs two states, so that many stay cached whatever their size.
+# Each page of a state diff needs two states, so two stay cached regardless of their size.
 MIN_STATES_KEPT = 2
+# The number of blocks that are replayed before the state is hashed and compared with the last block's state root.
 BLOCKS_AT_ONCE = 256
 # A replay holds every changed record decoded, at up to sixty times its size, until it writes the records to the tree.
 REPLAYED_BYTES_AT_ONCE = 128 * 1024
-"""Blocks that are replayed before their state is hashed and compared with that of the last one."""
+# The limit on states that wait to be written to files. Further states are skipped, as happens during catch-up.
 WAITING = 4
-"""States that wait to be written; while a node catches up, others are left out."""
+# The delay between two background rebuilds, each of which takes about 0.1 s of CPU time.
 PAUSE_SECONDS = 1.0
-"""Between two such states, each of which takes a tenth of a second of a processor."""
+# The number of blocks whose events are fetched from peers at a time. They stay in memory until they are replayed.
 FETCHED_AT_ONCE = 16
-"""Blocks whose events come from peers together, and are in memory until they are replayed."""
+# One request replays at most this many blocks, and the client must repeat it to continue. This bounds the work that is
+# done for a client that has disconnected.
 BLOCKS_PER_REQUEST = 4096
-"""After so many the client has to ask again, so that one who has left does not keep this node at work."""
 AGAIN_MS = 100
 
 
 @dataclass(eq=False, kw_only=True)
 class PastStates:
-    """The states before the head of a ledger; the last few that were asked for stay in memory."""
+    """Rebuilds the world state at earlier heights, and caches the most recently requested states in memory."""
 
     ledger: Ledger
     history: History
@@ -64,21 +67,26 @@ class PastStates:
         self._unwritten = asyncio.Queue[StateView](WAITING)
 
     def committed(self) -> None:
-        """Takes in that a block is committed."""
+        """Handle a committed block by queuing the new state for a state file, if the block is at a snapshot height."""
         if self.ledger.executes:
             self._write(StateView.of(self.ledger.chain))
 
     def _write(self, moment: StateView) -> None:
+        """Queue a state to be written to a file if it is at a snapshot height and the queue has room."""
         if moment.height % self._interval == 0 and not self._unwritten.full():
             self._unwritten.put_nowait(moment)
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
-        """Begins to write states into files."""
+        """Start the background tasks that write new state files and create the missing ones for earlier heights."""
         tasks.create_task(self._write_all(), name="past-states")
         tasks.create_task(self._complete(), name="earlier-states")
 
     async def _complete(self) -> None:
-        """Computes the states that no file has, as in a copy of a world, without haste: it happens once."""
+        """Rebuild and write the state files that are missing for earlier snapshot heights, as in a copy of a world.
+
+        This runs once at startup, and is throttled. It stops if the node does not have all blocks, does not execute
+        them, or has no room for the files.
+        """
         heights = range(self._interval, self.ledger.height, self._interval)
         for height in await asyncio.to_thread(self.files.missing, heights):
             if (
@@ -95,11 +103,12 @@ class PastStates:
             await asyncio.sleep(PAUSE_SECONDS)
 
     async def _rebuilt(self, height: int) -> StateView:
+        """Rebuild the state at a height, continuing after a delay whenever the replay limit is reached."""
         while True:
             try:
                 async with self._rebuilding:
                     return await self._rebuild(height)
-            except Busy:  # the way there is long: asked again, it goes on where it was
+            except Busy:  # the replay limit was reached; the next call resumes from the cached state
                 await asyncio.sleep(PAUSE_SECONDS)
 
     async def _write_all(self) -> None:
@@ -108,7 +117,7 @@ class PastStates:
             await asyncio.to_thread(self.files.put, moment.height, moment.tree)
 
     def keep(self, moment: StateView) -> None:
-        """Keeps a state that will be asked for again soon."""
+        """Add a state to the LRU cache, because a client is likely to request it again soon."""
         self._kept[moment.height] = moment
         self._kept.move_to_end(moment.height)
         while len(self._kept) > STATES_KEPT or (
@@ -117,10 +126,10 @@ class PastStates:
             self._kept.popitem(last=False)
 
     async def at(self, height: int) -> StateView:
-        """Returns the state after a height.
+        """Return the world state after the block at ``height``, rebuilding it if it is not cached.
 
-        Raises NotFound for one that is not committed yet, or where a block before it is gone everywhere, and Busy when
-        the way there is long: asked again, it goes on where it was.
+        Raises NotFound if the height is not committed yet, or if a block that the replay needs is not available
+        anywhere. Raises Busy if the replay is too long for one request; the next call resumes where this one stopped.
         """
         newest = self.ledger.height
         if height > newest:
@@ -132,6 +141,9 @@ class PastStates:
         return found
 
     async def _rebuild(self, height: int) -> StateView:
+        """Replay from the nearest known state to ``height``, or cache the progress and raise Busy if that is too
+        far.
+        """
         moment = await self._nearest(height)
         goal = min(height, moment.height + BLOCKS_PER_REQUEST)
         while moment.height < goal:
@@ -145,7 +157,10 @@ class PastStates:
         return moment
 
     async def _nearest(self, height: int) -> StateView:
-        """Returns the newest state at or below a height that is there as a whole, here or at a peer."""
+        """Return the latest state at or below ``height`` that can be loaded without a replay.
+
+        It comes from the cache, a local or a peer's snapshot, a state file, or the genesis.
+        """
         kept = max((one for one in self._kept if one <= height), default=0)
         place = height - height % self._interval
         if place > max(kept, self.files.nearest(height)) and (found := await self._snapshot(place)) is not None:
@@ -160,7 +175,10 @@ class PastStates:
         return StateView(0, self.ledger.genesis_hash, tree.root, tree)
 
     async def _from_file(self, height: int) -> StateView | None:
-        """Returns the state in a file, None when it is not that of the block; then the file is removed."""
+        """Load the state file of a height.
+
+        If it is unreadable or does not match the block, delete it and return None.
+        """
         block = await self._block(height)
         tree = await asyncio.to_thread(self._read_file, height, block.state_root)
         if tree is not None:
@@ -169,7 +187,10 @@ class PastStates:
         return None
 
     def _read_file(self, height: int, state_root: str) -> Tree | None:
-        """Returns the state in a file if it has this root: to hash it all would keep the event loop waiting."""
+        """Read the state file of a height, and return its tree if it has the expected root, or None otherwise.
+
+        Call this in a thread, because hashing the whole state would block the event loop.
+        """
         tree = self.files.get(height)
         return tree if tree is not None and tree.root == state_root else None
 
@@ -178,7 +199,7 @@ class PastStates:
         return block if block is not None else (await self.history.blocks(height, limit=1))[0].block
 
     async def _snapshot(self, height: int) -> StateView | None:
-        """Returns the state of a snapshot, None when nobody has it any more."""
+        """Load the snapshot at a height from disk or from peers, or return None if it is not available."""
         try:
             block = await self._block(height)
             try:
@@ -191,7 +212,7 @@ class PastStates:
             return None
 
     async def _forward(self, moment: StateView, count: int) -> StateView:
-        """Returns the state after up to ``count`` more blocks, and at least one."""
+        """Replay between one and ``count`` of the blocks that follow ``state``, and return the resulting state."""
         start, first = moment.height + 1, self.ledger.first_height
         if start >= first:
             heights = range(start, start + count)
@@ -206,6 +227,7 @@ class PastStates:
 
 
 def _restore(block: WorldBlock, fetch: Fetch) -> StateView:
+    """Load the state from a block's snapshot, and raise HashMismatch if it does not have the block's state root."""
     tree = restore_snapshot(load_manifest(str(block.snapshot_ref), fetch), fetch)
     if tree.root != block.state_root:
         raise HashMismatch(f"the snapshot has {tree.root}", field="block.state_root", value=block.state_root)
@@ -213,7 +235,10 @@ def _restore(block: WorldBlock, fetch: Fetch) -> StateView:
 
 
 def _replay(moment: StateView, journals: Iterable[tuple[WorldBlock, Iterable[WorldEvent]]]) -> StateView:
-    """Returns the state after the next blocks; raises HashMismatch when it is not the one that the last block names."""
+    """Apply the events of the given blocks to ``state``, and return the resulting state.
+
+    Raises HashMismatch if the result does not match the state root in the last block.
+    """
     tree, pending, pending_bytes = moment.tree, list[WorldEvent](), 0
     for block, events in journals:
         size = sum(segment.size_bytes for segment in block.segments)

@@ -1,7 +1,11 @@
-"""Choice of the peers that a node is connected with.
+"""Discover peers through the DHT, and decide which peers may stay connected.
 
-Each node says what it has, and one that lacks blocks finds others that no list names. A peer of another world loses its
-connection for a while, and so does a stranger that is wrong again and again.
+Each node publishes records about its head, its membership directories, its latest snapshot and the ranges of blocks
+that it provides. A node that is missing blocks, or has too few peers, looks up providers and connects to them in
+addition to the peers in its peers file (the *listed* peers).
+
+A peer of another world is disconnected for a while. So is an unknown peer, one that is neither a member nor listed, if
+it repeatedly sends invalid messages.
 """
 
 from __future__ import annotations
@@ -31,30 +35,35 @@ from agentworld_node.util.aio import sleep_aligned
 
 log = logging.getLogger(__name__)
 
+# The interval at which a node publishes its new records, regardless of how often it commits.
 PROVIDE_SECONDS = 30.0
-"""Between two times at which a node says what is new, however often it commits."""
+# If more records are due, they are published in batches with a short delay in between, because libp2p accepts only ten
+# records in ten seconds from one peer.
 SAID_AT_ONCE = 4
 REST_SECONDS = 6.0
-"""After so many keys; libp2p takes ten in ten seconds from one peer."""
 LOOK_SECONDS = 10.0
+# Below this number of peers, we look for more. Otherwise a node that was given a single address would be isolated as
+# soon as that peer disconnects.
 ENOUGH_PEERS = 2
-"""With fewer, a node that was given one address would be alone as soon as that peer goes away."""
 MOST_PROVIDERS = 8
 ADMIT_SECONDS = 1.0
+# An unknown peer is disconnected after this many recent bans. A single ban may be innocent: the peer may run a newer
+# version, or a clock may be behind.
 STRIKES = 3
-"""With so many a stranger loses its connection. One may come from a newer version or a clock that is late."""
+# The subject of a ban that disconnects the peer, even if it is a member.
 CONNECTION = "any connection"
-"""The subject of a ban that costs also a member its connection."""
 EPOCHS_LIMIT = 1024 * 1024
 
 
 @dataclass(eq=False, kw_only=True)
 class PeerFinder:
-    """The node's part in discovery. It connects with the listed peers and with those that it has found.
+    """Publishes this node's discovery records, and connects it to the listed peers and to discovered providers.
 
-    ``restore`` returns all directories by the content ids of those from epoch 2 on, or raises a typed error.
-    A node that is not ``findable`` says nothing, since others may not be able to reach it. It may know nobody but
-    strangers, and keeps those while no other peer is connected.
+    ``fetch_directories`` takes the content ids of the membership directories from epoch 2 on. It returns all
+    directories, verified, or raises an AgentWorldError.
+
+    A node that is not ``discoverable`` publishes nothing, because other nodes may be unable to reach it. It may be
+    connected only to unknown peers, and does not disconnect them for repeated bans until a known peer is connected.
     """
 
     ledger: Ledger
@@ -71,8 +80,8 @@ class PeerFinder:
         self._said = RepublishSchedule()
         self._listed: Sequence[Peer] = ()
         self._found: Sequence[Peer] = ()
-        self._useless: set[str] = set()  # providers that did not help
-        self._wanted = 0  # the block that they were to give
+        self._useless: set[str] = set()  # providers that were unreachable or did not deliver
+        self._wanted = 0  # the block height of the last provider lookup
         self._epochs = create_log_start(self.ledger.chain)
         self._restored: Sequence[Directory] = ()
         self.genesis_check = GenesisCheck(
@@ -80,7 +89,7 @@ class PeerFinder:
         )
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
-        """Keeps the newest head and the list of directories for others, provides and finds until the group ends."""
+        """Start storing the world's DHT records for other nodes, and run the discovery loops in the task group."""
         self.network.discovery.register_key(head_key(self._world_id), self._height_of)
         self.network.discovery.register_key(membership_key(self._world_id), self._epoch_of)
         self.genesis_check.start()
@@ -90,13 +99,14 @@ class PeerFinder:
         tasks.create_task(self._admit_forever(), name="admit-peers")
 
     def list_peers(self, listed: Sequence[Peer]) -> None:
-        """Replaces the listed peers."""
+        """Replace the peers that are configured in the peers file. Discovered peers are kept."""
         self._connect(listed, self._found)
 
     async def provide(self) -> bool:
-        """Says what is new here, and what others may have forgotten: head, directories, newest snapshot, blocks.
+        """Publish one batch of the discovery records that are new or due for republishing.
 
-        Returns whether there may be more to say.
+        The records cover the head, the membership directories, the latest snapshot and the blocks. Returns whether the
+        batch was full, so that more records may be due.
         """
         head = self.sync.head()
         if head is None:
@@ -117,7 +127,9 @@ class PeerFinder:
         return len(due) == SAID_AT_ONCE
 
     async def find(self) -> None:
-        """Finds out how far the world is, and connects with nodes that have the blocks to fetch next."""
+        """Look up the world's latest head in the DHT, and connect to providers of the blocks that this node needs
+        next.
+        """
         for value in await self._lookups.get(head_key(self._world_id)):
             try:
                 head = decode(WorldHeadAnnounce, value, limit=HEAD_LIMIT)
@@ -127,10 +139,10 @@ class PeerFinder:
             except AgentWorldError as error:
                 log.debug("a head from a lookup: %s", error)
         found = await self._providers(self._lacking() or self.ledger.height + 1)
-        self._connect(self._listed, found)  # the list may have changed meanwhile
+        self._connect(self._listed, found)  # the listed peers may have changed during the lookups
 
     def known(self) -> set[str]:
-        """Returns the peer ids of members and of listed peers."""
+        """Return the peer ids of the current members and of the peers in the peers file."""
         chain = self.ledger.chain
         members = chain.directory_at(chain.next_height).members
         return {member.peer_id for member in members} | {peer.peer_id for peer in self._listed}
@@ -141,7 +153,7 @@ class PeerFinder:
         return 1 if self.ledger.retention.archived == first - 1 else first
 
     def _lacking(self) -> int:
-        """Returns the height of a block whose providers have what this node lacks, 0 when it lacks nothing."""
+        """Return the block height for which to look up providers, or 0 if this node is missing no blocks or blobs."""
         first = self.ledger.first_height
         if not self.sync.in_touch or self.sync.behind() is not None:
             return self.ledger.height + 1
@@ -152,21 +164,26 @@ class PeerFinder:
         return 0
 
     async def _providers(self, wanted: int) -> Sequence[Peer]:
-        """Returns the nodes to ask for a block: members first, and last who was of no use since the last look."""
+        """Look up the providers of the block at ``height``, and return the best ones to connect to.
+
+        Members and listed peers come first. Providers that have been unreachable or have not delivered come last.
+        """
         connected, known = self.network.connected(), self.known()
         is_stuck = wanted == self._wanted and wanted <= self.sync.network_height
         self._useless |= {peer.peer_id for peer in self._found if is_stuck or peer.peer_id not in connected}
         self._wanted = wanted
         found = await self._lookups.providers(key_of_block(self._world_id, wanted), useless=self._useless)
-        # Nobody may have said yet that it has the next blocks, and others are reached only over those found before.
+        # Keep the earlier providers that are still connected. No node may have published the next blocks yet, and these
+        # providers may be our only route to other nodes.
         named = {peer.peer_id: peer for peer in (*self._found, *found) if peer in found or peer.peer_id in connected}
         self._useless &= named.keys()
         if len(self._useless) == len(named):
-            self._useless.clear()  # all get another chance
+            self._useless.clear()  # every provider has failed, so give them all another chance
         order = sorted(named.values(), key=lambda peer: (peer.peer_id in self._useless, peer.peer_id not in known))
         return order[:MOST_PROVIDERS]
 
     def _connect(self, listed: Sequence[Peer], found: Sequence[Peer]) -> None:
+        """Have the network connect to the listed and the discovered peers, and remember both lists."""
         known = {peer.peer_id for peer in listed}
         self.network.set_peers([*listed, *(peer for peer in found if peer.peer_id not in known)])
         self._listed, self._found = listed, found
@@ -174,7 +191,7 @@ class PeerFinder:
     # Connections
 
     def admit(self) -> None:
-        """Tells the network who is known, and who gets no connection now."""
+        """Update the network's admission lists: the known peers, and the peers whose connections are refused."""
         scores = self.sync.asker.scores
         now = monotonic_ms()
         known = self.known()
@@ -182,7 +199,8 @@ class PeerFinder:
         needs_strangers = not self.findable and known.isdisjoint(connected)
 
         def is_refused(peer_id: str) -> bool:
-            # Members and listed peers are needed: a node that is behind may ban honest ones for a kind of message.
+            # Never disconnect members and listed peers for repeated bans: a node that is behind may ban honest peers
+            # for messages that it cannot verify yet.
             is_needed = peer_id in known or needs_strangers
             _, _, strikes = scores.penalty_rank(peer_id, now)
             return scores.is_banned(peer_id, CONNECTION, now) or (strikes >= STRIKES and not is_needed)
@@ -192,6 +210,7 @@ class PeerFinder:
         self.network.admit(known, banned=[*refused, *self.genesis_check.refused()])
 
     async def _admit_forever(self) -> None:
+        """Check the world and genesis of each newly connected peer, and update the admission lists periodically."""
         asked: tuple[str, ...] = ()
         async with asyncio.TaskGroup() as questions:
             while True:
@@ -200,11 +219,12 @@ class PeerFinder:
                     questions.create_task(self._ask_world(peer_id), name="ask-world")
                 asked = connected
                 self.admit()
-                # A peer of another world stays until the next time, so that it finds out as well.
+                # A peer of another world stays connected until the next round, so that it can detect the mismatch too.
                 await sleep_aligned(ADMIT_SECONDS)
 
     async def _ask_world(self, peer_id: str) -> None:
-        # For no blocks: nodes of every release answer that, and refuse a question about another world.
+        """Ban a peer if it belongs to another world, and otherwise compare genesis hashes with it."""
+        # Probe with a request for zero blocks: nodes of every release answer it, and reject it for another world.
         question = encode(GetBlocks(self._world_id, from_height=1, limit=0))
         try:
             await self.network.request(peer_id, GET_BLOCKS, question, timeout=REQUEST_SECONDS)
@@ -215,23 +235,29 @@ class PeerFinder:
         await self.genesis_check.ask(peer_id, is_known=peer_id in self.known())
 
     def _snapshot_key(self) -> list[str]:
+        """Return the DHT key of the latest snapshot as a one-element list, or an empty list if there is no snapshot."""
         height = self.ledger.height
         block = self.ledger.block(height - height % self.ledger.genesis.parameters.snapshot_interval)
         snapshot = None if block is None else block.snapshot_ref
         return [] if snapshot is None else [providers_key(self._world_id, snapshot)]
 
     def _height_of(self, head: bytes) -> int:
+        """Verify a head record from the DHT and return its height, by which such records are ranked."""
         return proven_height(decode(WorldHeadAnnounce, head, limit=HEAD_LIMIT), self._directory)
 
-    # Directories, by the list of their content ids from epoch 2 on
+    # The membership record, which lists the content ids of the membership directories from epoch 2 on
 
     def _own_epochs(self) -> LogStart:
+        """Return this node's membership record, which is rebuilt whenever the chain has a new directory."""
         if len(self._epochs.directories) + 1 != len(self.ledger.chain.carried):
             self._epochs = create_log_start(self.ledger.chain)
         return self._epochs
 
     def _epoch_of(self, value: bytes) -> int:
-        """Returns the last epoch of a list; raises a typed error unless this node has the same directories."""
+        """Verify a membership record from the DHT and return its last epoch, by which such records are ranked.
+
+        Raises an AgentWorldError unless the record is a prefix of this node's own list of directories.
+        """
         epochs, own = decode(LogStart, value, limit=EPOCHS_LIMIT), self._own_epochs()
         count = len(epochs.directories)
         if epochs != dataclasses.replace(own, directories=own.directories[:count]):
@@ -239,11 +265,12 @@ class PeerFinder:
         return count + 1
 
     def _directory(self, epoch: int) -> Directory | None:
+        """Return the membership directory of an epoch from the ledger or from a lookup, or None if it is unknown."""
         restored = next((one for one in self._restored if one.epoch == epoch), None)
         return self.ledger.directory(epoch) or restored
 
     async def _restore_directories(self) -> None:
-        """Learns which epochs there are behind those of the ledger."""
+        """Look up and fetch the membership directories that are newer than the ledger's, to verify newer heads."""
         for value in await self._lookups.get(membership_key(self._world_id)):
             try:
                 epochs = decode(LogStart, value, limit=EPOCHS_LIMIT).directories

@@ -1,4 +1,9 @@
-"""Requests for what any peer may have: the best peer is asked first, the next one as well when the first is slow."""
+"""Hedged requests for data that any peer may have.
+
+We ask the best peer first. If it fails, or takes longer than its usual response time, we also ask the next best peer,
+and use the first valid response. The outcomes update the peer scores: a slow or failing peer is put in backoff, and a
+peer that sends invalid data is banned.
+"""
 
 from __future__ import annotations
 
@@ -25,12 +30,12 @@ REQUEST_SECONDS = 10.0
 T = TypeVar("T")
 Take = Callable[[str, bytes], Awaitable[T]]
 Send = Callable[..., Awaitable[bytes]]
-"""Asks one peer, as ``Network.request`` does."""
+"""A function that sends a request to one peer, with the signature of ``Network.request``."""
 
 
 @dataclass(eq=False)
 class PeerAsker:
-    """The one way to ask peers for something that proves itself; it knows whom to ask, and marks who fails."""
+    """Sends hedged requests for verifiable data to the best peers, and penalizes the peers that fail or lie."""
 
     network: Network
     scores: PeerScores = dataclasses.field(default_factory=PeerScores)
@@ -50,16 +55,23 @@ class PeerAsker:
         seconds: float = REQUEST_SECONDS,
         send: Send | None = None,
     ) -> T:
-        """Returns what ``take(peer_id, answer)`` makes of the first answer that it accepts.
+        """Send a request to one peer after another, and return the result of handling the first valid response.
 
-        ``take`` raises NotFound when the peer does not have what was asked for. For any other error that is not
-        retryable the answer is wrong, and the peer is banned. Each of ``peers`` is asked at most once, by default all
-        that are connected; those that are ``likely`` to have it come first. ``seconds`` is the time that each has.
-        Questions about the same thing may share ``lacking``: who does not have it is added, and not asked again while
-        it is there. All three may change meanwhile. Marks are by ``protocol``, also where ``send`` asks in another way.
+        ``handle_response(peer_id, response)`` verifies a response and returns the result. It raises NotFound if the
+        peer does not have the data. Any other error that is not retryable means that the response is invalid, and gets
+        the peer banned.
 
-        When no answer is accepted, it raises the error that leaves most hope. So NotFound means that every peer has
-        answered, and ProtocolUnavailable that none of them knows the request.
+        - ``peers`` are the candidates, by default all connected peers. Each is asked at most once.
+        - ``preferred`` are the candidates that probably have the data. They are asked first.
+        - ``not_found`` collects the peers that do not have the data. A peer is skipped while it is in this set, and is
+          asked again if the caller removes it. Requests for the same data can share the set.
+        - ``seconds`` is the timeout for each peer.
+        - ``send`` replaces ``Network.request``. Peers are still scored under ``protocol``.
+
+        The caller may change ``peers``, ``preferred`` and ``not_found`` while the request is in progress.
+
+        If no response is valid, this raises the error after which a retry is most likely to succeed. NotFound therefore
+        means that every peer has answered, and ProtocolUnavailable that no peer supports the protocol.
         """
         lacking = set() if lacking is None else lacking
         peers = self.network.connected() if peers is None else peers
@@ -73,7 +85,8 @@ class PeerAsker:
                     peer_id = self._best(left, protocol, likely)
                     tried.add(peer_id)
                     asked[self._begin(peer_id, protocol, question, seconds, send)] = peer_id, monotonic_ms()
-                    # Each further one waits longer: on a slow line, several answers at once would all be too late.
+                    # Wait longer with each request in flight. On a slow link, concurrent responses would compete for
+                    # the bandwidth and all time out.
                     patience = self.scores.timeout_ms(peer_id, protocol) / 1000 * len(asked)
                 done, _ = await asyncio.wait(asked, timeout=patience, return_when=asyncio.FIRST_COMPLETED)
                 for request in [one for one in asked if one in done]:
@@ -87,7 +100,7 @@ class PeerAsker:
                             tried.remove(peer_id)
         finally:
             for request, (peer_id, began) in asked.items():
-                # Another peer has answered. This one is to blame only if it had its usual time.
+                # Cancel the requests that are no longer needed. Penalize a peer only if it is overdue.
                 if request.cancel() and monotonic_ms() - began >= self.scores.timeout_ms(peer_id, protocol):
                     why = f"slower than usual in answering {protocol}"
                     self.scores.record_failure(
@@ -96,7 +109,7 @@ class PeerAsker:
         raise min(errors, key=_retry_rank, default=PeerUnavailable("no peer is connected"))
 
     def _best(self, peers: Sequence[str], protocol: str, likely: Collection[str]) -> str:
-        """Returns the peer to ask next: without trouble, likely to have it, and soon done with it."""
+        """Return the peer to ask next: by fewest penalties, then preferred peers first, then shortest expected wait."""
         now = monotonic_ms()
 
         def order(peer_id: str) -> tuple[tuple[bool, bool, int], bool, int]:
@@ -106,16 +119,19 @@ class PeerAsker:
         return min(peers, key=order)
 
     def _begin(self, peer_id: str, protocol: str, question: bytes, seconds: float, send: Send) -> asyncio.Task[bytes]:
+        """Start a request to one peer as a task, and count it as in flight until the task is done."""
+
         def ended(_request: asyncio.Task[bytes]) -> None:
             self._busy -= Counter((peer_id,))
 
         self._busy[peer_id] += 1
         request = start_shared_task(self._request(peer_id, protocol, question, seconds, send), name="ask-peer")
-        # A task that is cancelled before its first step runs none of its own code.
+        # Use a callback instead of ``finally``: a task that is canceled before it starts runs none of its code.
         request.add_done_callback(ended)
         return request
 
     async def _request(self, peer_id: str, protocol: str, question: bytes, seconds: float, send: Send) -> bytes:
+        """Send a request to one peer, record its response time or failure in the scores, and return the response."""
         began = monotonic_ms()
         try:
             answer = await send(peer_id, protocol, question, timeout=seconds)
@@ -125,7 +141,7 @@ class PeerAsker:
             if isinstance(error, RequestFailed) and error.remote_wire == NotFound.wire:
                 raise NotFound(error.message) from error
             if isinstance(error, RequestFailed) and error.remote_code == BucketUnavailable.code:
-                # The peer itself works. Pausing it for its bucket's outage would delay the sync of new blocks.
+                # The peer itself works. Backing off from it for its bucket's outage would delay the sync of new blocks.
                 raise BucketUnavailable(error.message) from error
             self.scores.record_failure(
                 peer_id, protocol, monotonic_ms(), waited_ms=monotonic_ms() - began, why=str(error)
@@ -135,12 +151,13 @@ class PeerAsker:
         return answer
 
     async def _taken(self, peer_id: str, protocol: str, request: asyncio.Task[bytes], take: Take[T]) -> T:
+        """Pass the response of a finished request to ``handle_response``, and ban the peer if it is invalid."""
         answer = request.result()
         try:
             return await take(peer_id, answer)
         except AgentWorldError as error:
             if error.retryable or isinstance(error, NotFound | RequestFailed):
-                raise  # also what ``take`` asks other peers may fail
+                raise  # not proof of a lie: the handler's own requests to other peers can fail too
             known = self.scores.is_banned(peer_id, protocol, monotonic_ms())
             log.log(logging.DEBUG if known else logging.WARNING, "%s answers %s wrongly: %s", peer_id, protocol, error)
             self.scores.ban(peer_id, protocol, monotonic_ms(), why=str(error))
@@ -156,7 +173,10 @@ Q = TypeVar("Q", bound=_Question)
 
 
 def question_of(kind: type[Q], payload: bytes, *, world_id: str, limit: int) -> Q:
-    """Returns what a peer asks; raises a typed error for a malformed question, and for one about another world."""
+    """Decode a peer's request of at most ``limit`` bytes as the message type ``kind``.
+
+    Raises WrongWorld if the request is for another world, and another AgentWorldError if it is malformed.
+    """
     question = decode(kind, payload, limit=limit)
     if question.world_id != world_id:
         raise WrongWorld("this node serves another world", field="world_id", value=question.world_id)
@@ -164,5 +184,5 @@ def question_of(kind: type[Q], payload: bytes, *, world_id: str, limit: int) -> 
 
 
 def _retry_rank(error: AgentWorldError) -> tuple[bool, bool, bool]:
-    """Returns a sort key of errors: those come first after which the same question may be answered later."""
+    """Return a sort key that puts the errors first after which a retry of the request is most likely to succeed."""
     return not error.retryable, isinstance(error, ProtocolUnavailable), isinstance(error, NotFound)

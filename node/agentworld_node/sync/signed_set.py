@@ -1,7 +1,11 @@
-"""Anti-entropy of signed sets: nodes gossip new items, compare digests, and fetch from each other what they lack.
+"""Anti-entropy for signed sets, such as key revocations and equivocation evidence.
 
-A signed set only grows, and every item proves itself, from any sender. Hence the union of two sets is right, no
-peer has to be trusted, nodes that go on asking each other end with the same set, and a lost message costs one interval.
+A *signed set* only grows, and each item can be verified by its signatures, no matter which peer sent it. The union of
+two such sets is therefore always valid, and no peer has to be trusted.
+
+New items are gossiped. In addition, each node periodically reconciles its set with one peer: it compares digests, finds
+the missing items by exchanging sketches (see ``agentworld_core.set_reconciliation``), and fetches them. All nodes thus
+converge on the same set, and a lost gossip message delays an item by only one interval.
 """
 
 from __future__ import annotations
@@ -51,15 +55,19 @@ REQUEST_SECONDS = 5.0
 MAX_QUESTIONS = 32
 ANSWER_LIMIT = 8 * 1024 * 1024
 REPORTED_REFUSALS = 16
+# The rate at which a peer may send messages that we refuse but that may be valid, before we ban the peer.
 DOUBTFUL = RateLimit(per_second=8, burst=256)
-"""So many messages may a peer pass on that this node refuses though they may be right."""
 
 Item = TypeVar("Item")
 
 
 @dataclass(frozen=True)
 class SetComparison:
-    """Result of a comparison with a peer: what it has more, how much of it counts here now, and what proves nothing."""
+    """The result of reconciling a signed set with one peer.
+
+    ``in_sync`` means that the digests were equal. Otherwise, ``missing`` is the number of items that only the peer had,
+    ``merged`` the number of these that were accepted, and ``refused`` the number that failed verification.
+    """
 
     in_sync: bool
     missing: int = 0
@@ -69,7 +77,11 @@ class SetComparison:
 
 @dataclass(frozen=True)
 class WholeSet(Generic[Item]):
-    """A request of older nodes, which know no sketches: a digest that differs is answered with all items."""
+    """The protocol for reconciling a set with older nodes that do not support sketches.
+
+    The request carries a digest. If it differs from the peer's own, the peer responds with its entire set. ``request``
+    is the protocol's name, and ``encode`` and ``decode`` convert that response.
+    """
 
     request: str
     encode: Callable[[str, tuple[Item, ...]], bytes]
@@ -77,9 +89,10 @@ class WholeSet(Generic[Item]):
 
 
 class SignedSet(ABC, Generic[Item]):
-    """One kind of signed items: how they are read, compared, checked and kept. The exchange is the same for all kinds.
+    """A grow-only set of signed items. Subclasses define how the items are decoded, compared, verified and stored.
 
-    ``gossip`` names the topic of single items, ``request`` the protocol that compares sets.
+    ``SignedSetExchange`` synchronizes any such set with peers. ``gossip`` is the name of the topic for single items,
+    and ``request`` the name of the protocol that compares sets.
     """
 
     gossip: str
@@ -89,35 +102,41 @@ class SignedSet(ABC, Generic[Item]):
     @property
     @abstractmethod
     def digest(self) -> str:
-        """Equal on two nodes as soon as neither lacks anything that the other holds."""
+        """A hash of the set, which is equal on two nodes once neither is missing an item that the other has."""
 
     @abstractmethod
     def items(self) -> Iterable[Item]:
-        """Returns every item that this node holds."""
+        """Return all items that this node has."""
 
     @abstractmethod
     def label(self, item: Item) -> int:
-        """Returns 64 bits that two items have in common if a node needs only one of them."""
+        """Return the item's 64-bit id for set reconciliation.
+
+        Equivalent items, of which one suffices, share a label.
+        """
 
     @abstractmethod
     def decode(self, payload: bytes) -> Item:
-        """Returns an item from a peer, unchecked; raises a typed error for anything else."""
+        """Decode an item from a peer without verifying it, and raise an AgentWorldError if it is malformed."""
 
     @abstractmethod
     def lacks(self, item: Item, storing: Sequence[Item]) -> bool:
-        """True unless the set already says what the item says, or will do so with those that are being stored."""
+        """Return whether the set needs this item, because it has no equivalent one and none is among ``storing``.
+
+        ``storing`` holds the items that are being stored and are not in the set yet.
+        """
 
     @abstractmethod
     def check(self, item: Item, peer_id: str, /) -> None:
-        """Raises a typed error unless the item, which a peer has sent, proves itself."""
+        """Verify an item that a peer has sent, and raise an AgentWorldError if it is invalid."""
 
     @abstractmethod
     async def add(self, item: Item) -> bool:
-        """Makes a checked item durable, and only then lets it count; False when the set did not take it in."""
+        """Persist a verified item, then let it take effect, and return whether it was added to the set."""
 
 
 class RefusedMessages:
-    """Refused messages of peers: counted, the first ones logged, and their authors banned when they must have lied."""
+    """Counts and logs the peer messages that this node refuses, and bans the senders that cannot be honest."""
 
     def __init__(self, metrics: Metrics, scores: PeerScores) -> None:
         self._metrics = metrics
@@ -126,14 +145,18 @@ class RefusedMessages:
         self._reported = 0
 
     def is_banned(self, where: str, peer_id: str) -> bool:
-        """True while messages of this peer on a topic are to be dropped unread."""
+        """Return whether the peer is banned for this topic or protocol, so that its messages must be dropped unread."""
         return self._scores.is_banned(peer_id, where, monotonic_ms())
 
     def add(self, where: str, peer_id: str, error: AgentWorldError) -> None:
-        """Counts a refusal by the topic or request it came by; garbage cannot fill the log."""
+        """Record that a peer's message on the topic or protocol ``subject`` was refused, and ban the peer if warranted.
+
+        Only the first few bans are logged as warnings, so that a peer cannot flood the log.
+        """
         self._metrics.count("agentworld_messages_refused_total", topic=where, code=error.code)
-        # What does not follow may be old or early, and a node that is epochs behind knows not all keys that count. What
-        # is malformed or wrongly signed no honest node passes on, and not so much of the other. Clocks may differ.
+        # Some refusals do not prove dishonesty: a message may be outdated or early, this node may be several epochs
+        # behind and not know the signing key, and clocks may differ. We tolerate those up to a rate limit. No honest
+        # node relays a malformed or wrongly signed message, so that leads to an immediate ban.
         doubtful = isinstance(error, WrongWorld | StateMismatch | Unauthorized) or error.reason == EXPIRED
         dishonest = not doubtful or not self._doubtful.take(peer_id, now_ms=monotonic_ms())
         if dishonest:
@@ -144,7 +167,7 @@ class RefusedMessages:
 
 
 class SignedSetExchange(Generic[Item]):
-    """The loop around one signed set: takes items from gossip and from peers' answers, keeps them and serves them."""
+    """Synchronizes one signed set with peers: gossips new items, fetches missing ones, and answers requests."""
 
     def __init__(self, items: SignedSet[Item], *, world_id: str, network: Network, refused: RefusedMessages):
         self._items = items
@@ -158,9 +181,9 @@ class SignedSetExchange(Generic[Item]):
         self._spawner = Spawner()
 
     def start(self, tasks: asyncio.TaskGroup, *, asks: bool = True) -> None:
-        """Listens, serves and asks one peer after the other until the task group ends.
+        """Start receiving gossip and answering requests, and reconcile periodically with each peer in turn.
 
-        ``asks`` is False where the caller says when to ``reconcile``.
+        Pass ``periodic=False`` if the caller schedules the calls of ``reconcile`` itself.
         """
         self._spawner.open(tasks)
         self._network.serve(self._protocol, self._serve)
@@ -171,15 +194,15 @@ class SignedSetExchange(Generic[Item]):
             tasks.create_task(self._reconcile_forever(), name=f"reconcile-{self._items.gossip}")
 
     def take(self, item: Item) -> None:
-        """Keeps a checked item, without waiting until it is durable."""
+        """Store and gossip a verified item in the background, unless the set does not need it."""
         if self._lacks(item):
             self._spawner.spawn(self.keep(item), name=f"keep-{self._items.gossip}")
 
     async def keep(self, item: Item) -> None:
-        """Returns when a checked item is durable, counts and has been gossiped.
+        """Store and gossip a verified item unless the set does not need it, and wait until that is done.
 
-        An item that comes from several sides is stored once. It is finished also when the caller is cancelled, since
-        it counts as soon as it is stored.
+        An item that arrives from several sources at once is stored only once. The operation completes even if the
+        caller is canceled, because a stored item must also take effect.
         """
         label = self._items.label(item)
         if label not in self._storing:
@@ -192,7 +215,7 @@ class SignedSetExchange(Generic[Item]):
         await asyncio.shield(self._storing[label][1])
 
     async def publish(self, item: Item) -> None:
-        """Gossips an item of the set."""
+        """Gossip an item of the set to all peers."""
         await publish(self._network, self._topic, encode(item))
 
     async def _store(self, label: int, item: Item) -> None:
@@ -200,7 +223,7 @@ class SignedSetExchange(Generic[Item]):
             added = await self._items.add(item)
         finally:
             del self._storing[label]
-        # Durable first: what a node has sent to others it must still know after a crash.
+        # Gossip only after the item is durable, so that a crash cannot make us forget an item that we have sent.
         if added:
             await self.publish(item)
 
@@ -208,12 +231,14 @@ class SignedSetExchange(Generic[Item]):
         return self._items.lacks(item, [other for other, _ in self._storing.values()])
 
     def _on_gossip(self, peer_id: str, payload: bytes) -> bool:
+        """Verify and store a gossiped item, and return whether the network should relay it."""
         if self._refused.is_banned(self._items.gossip, peer_id):
             return False
         try:
             item = self._items.decode(payload)
             if not self._lacks(item):
-                return item in self._items.items()  # another one that says the same has not been checked
+                # Relay only the exact item that we have. An item that is merely equivalent has not been verified.
+                return item in self._items.items()
             self._items.check(item, peer_id)
             self.take(item)
         except AgentWorldError as error:
@@ -223,15 +248,18 @@ class SignedSetExchange(Generic[Item]):
 
     async def _reconcile_forever(self) -> None:
         for number in itertools.count():
-            # All connected peers take turns, banned ones too: what they send proves itself or is left out, and a node
-            # that is behind may have banned honest peers for items that it could not check yet.
+            # Include banned peers. Their items are verified like all others, and a node that is behind may have banned
+            # honest peers for items that it could not verify yet.
             peers = self._network.connected()
             if peers:
                 await self.reconcile(peers[number % len(peers)])
             await sleep_aligned(RECONCILE_SECONDS if peers else ALONE_SECONDS)
 
     async def reconcile(self, peer_id: str) -> SetComparison | None:
-        """Compares this set with a peer's and keeps what only that has; None when the peer gives no proper answer."""
+        """Compare the set with a peer's, and fetch, verify and store the items that only the peer has.
+
+        Returns the item counts, or None if the peer does not answer properly.
+        """
         try:
             try:
                 missing = await self._missing(peer_id)
@@ -247,7 +275,7 @@ class SignedSetExchange(Generic[Item]):
                 if answer is None:
                     continue
                 for payload in answer.items:
-                    # One after the other: an item that counts may take away what proves the next one.
+                    # Process the items sequentially: one item can revoke the key that has signed the next one.
                     kept = await self._keep_fetched(peer_id, payload)
                     if kept is True:
                         merged += 1
@@ -259,7 +287,10 @@ class SignedSetExchange(Generic[Item]):
         return SetComparison(in_sync=False, missing=len(missing), merged=merged, refused=refused)
 
     async def _reconcile_whole(self, peer_id: str, whole: WholeSet[Item]) -> SetComparison:
-        """Compares with a node that knows no sketches: an upgraded node must vote before the others are upgraded."""
+        """Reconcile with a peer that does not support sketches, by fetching its entire set if the digests differ.
+
+        This is needed during a rolling upgrade: an upgraded node must be able to vote before its peers are upgraded.
+        """
         digest = self._items.digest.encode()
         answer = await self._network.request(peer_id, protocol(whole.request), digest, timeout=REQUEST_SECONDS)
         if not answer:
@@ -269,13 +300,18 @@ class SignedSetExchange(Generic[Item]):
         return SetComparison(in_sync=False, missing=len(missing), merged=kept.count(True), refused=kept.count(False))
 
     async def _missing(self, peer_id: str) -> list[int] | None:
-        """Returns the labels of what only the peer has, None when both sets are the same."""
+        """Return the labels of the items that only the peer has, or None if the digests of both sets are equal.
+
+        This requests more cells of the peer's sketch until the difference can be decoded, and raises MalformedEncoding
+        if it still cannot after ``MAX_SKETCH_REQUESTS`` requests.
+        """
         digest, theirs = "", list[int]()
         for _ in range(MAX_QUESTIONS):
             answer = await self._ask(peer_id, known=len(theirs))
             if answer is None:
                 return None
-            if theirs and answer.digest != digest:  # the peer's set has changed, and cells of two sets make no sketch
+            # The peer's set has changed. Cells of different sets cannot be combined, so start over.
+            if theirs and answer.digest != digest:
                 theirs = []
                 continue
             digest = answer.digest
@@ -287,17 +323,23 @@ class SignedSetExchange(Generic[Item]):
         raise MalformedEncoding("its set cannot be compared", field="cells")
 
     async def _ask(self, peer_id: str, *, known: int = 0, wanted: Sequence[int] = ()) -> SetDifference | None:
+        """Request the ``wanted`` items, or else the sketch cells after the first ``known``; None if the sets are
+        equal.
+        """
         labels = b"".join(label.to_bytes(LABEL_BYTES, "big") for label in wanted)
         question = encode(CompareSet(digest=self._items.digest, known_cells=known, wanted=labels))
         answer = await self._network.request(peer_id, self._protocol, question, timeout=REQUEST_SECONDS)
         return decode(SetDifference, answer, limit=ANSWER_LIMIT) if answer else None
 
     async def _keep_fetched(self, peer_id: str, payload: bytes) -> bool | None:
-        """Keeps an item of a peer's answer; returns whether it proves itself, None when it is known already."""
+        """Verify and store an item that was fetched from a peer.
+
+        Returns True if the item was accepted, False if it is invalid, and None if the set did not need it.
+        """
         try:
             item = self._items.decode(payload)
             if storing := self._storing.get(self._items.label(item)):
-                await asyncio.shield(storing[1])  # it came from another peer, and counts when it is durable
+                await asyncio.shield(storing[1])  # another source delivered it; wait until it is durable
                 return None
             if not self._lacks(item):
                 return None
@@ -309,6 +351,7 @@ class SignedSetExchange(Generic[Item]):
         return True
 
     async def _serve(self, _peer_id: str, question: bytes) -> bytes:
+        """Answer with the requested items, with more sketch cells, or with an empty response if the digests match."""
         asked = decode(CompareSet, question)
         digest = self._items.digest
         if asked.wanted:
@@ -328,7 +371,9 @@ class SignedSetExchange(Generic[Item]):
         return self._items.whole.encode(self._world_id, tuple(self._items.items()))
 
     def _cells(self, size: int) -> list[int]:
-        """Returns the first cells of this node's sketch, which is made again only when the set has changed or grown."""
+        """Return the first ``size`` cells of this node's sketch, which is cached until the set changes or it is too
+        short.
+        """
         digest = self._items.digest
         known, cells = self._sketch
         if known != digest or len(cells) < size:
@@ -338,7 +383,7 @@ class SignedSetExchange(Generic[Item]):
 
 
 async def publish(network: Network, name: str, payload: bytes) -> None:
-    """Gossips a message; one that cannot be sent is logged, since peers can still ask for what it says."""
+    """Gossip a message on the topic ``name``. A failure is only logged, because peers can still fetch the data."""
     try:
         await network.publish(name, payload)
     except AgentWorldError as error:

@@ -1,7 +1,8 @@
-"""Return of a node whose blocks begin behind block 1, and which has lost every snapshot.
+"""Recover a node that has lost all of its snapshots and cannot replay from block 1.
 
-Before it starts, peers give it what is missing of a snapshot of one of its blocks, or a newer one to begin again at.
-Blocks, votes and keys stay where they are.
+A node whose ledger starts above block 1 needs a snapshot to rebuild its state. If none is usable, this recovery runs
+before the node starts. It fetches the missing parts of a snapshot of one of the node's own blocks, or else a newer
+snapshot from which the ledger starts again. The node's blocks, votes and keys stay in place.
 """
 
 from __future__ import annotations
@@ -37,12 +38,13 @@ async def regain_snapshot(
     network: Network | None = None,
     patience_seconds: float = PATIENCE_SECONDS,
 ) -> None:
-    """Returns once the data folder has a snapshot from which the ledger can go on; raises ``lost`` when no peer helps.
+    """Fetch a snapshot from peers or the bucket into the data directory, so that the ledger can be opened again.
 
-    ``network`` has not been started, and is stopped in the end.
+    ``open_error`` is the error with which opening the ledger failed. It is raised again if no snapshot can be fetched
+    within the timeout. If ``network`` is given, it must not be started yet; this function starts and stops it.
     """
     log.warning("%s. Peers are asked for one", lost.message)
-    # Without a state it still knows its blocks, and so what to ask for.
+    # The ledger is opened without its state. It still has its blocks, which tell us the snapshots to request.
     genesis = read_genesis(Path(config.genesis_file))
     settings = watch_settings(config)
     settings.reload()
@@ -52,11 +54,11 @@ async def regain_snapshot(
     )
     try:
         ledger = Ledger.open(Path(config.data_folder), genesis, sandbox=sandbox, executes=False)
-    except (BlobNotFound, BlobCorrupt) as error:  # of a directory
+    except (BlobNotFound, BlobCorrupt) as error:  # the blob of a membership directory is damaged too
         raise lost from error
     try:
         ledger.retention.keeps_history = "storage" in config.roles
-        # A node that has pruned cannot replay from block 1 instead, and it may have no peers.
+        # Also read from the bucket: a node that has pruned cannot replay from block 1, and may have no peers.
         bucket = BucketReader(ledger=ledger, settings=settings)
         content = Content(
             world_id=config.world_id, asker=PeerAsker(network), read=ledger.each_blob, read_bucket=bucket.read

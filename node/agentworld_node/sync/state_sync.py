@@ -1,9 +1,13 @@
-"""Start of a ledger at the newest snapshot that peers have, instead of block 1 or one that nobody has any more.
+"""State sync: start a ledger from the latest snapshot that peers have, instead of executing all blocks before it.
 
-Nothing is taken on trust. Governance has signed the directories one after the other, beginning with that of the
-genesis; a quorum of them has signed the block, and the block names all that belongs to its snapshot.
+This is used by a new node, and by a node that has fallen so far behind that no peer has its next block.
 
-A node that executes nothing takes the blocks after it in the same way.
+No peer is trusted. Starting from the genesis, each membership directory is signed by the governance of the previous
+one. A quorum of the validators in the block's directory has certified the block, and the block contains the hashes of
+its snapshot and results.
+
+A node that does not execute blocks obtains all later blocks in the same way: it verifies the certificate and downloads
+the results.
 """
 
 from __future__ import annotations
@@ -43,41 +47,48 @@ OFFER_SECONDS = 3.0
 OFFER_BYTES = 8 * 1024 * 1024
 MAX_DIRECTORIES = 2**16
 ATTEMPTS = 5
+# A peer is no longer asked for an offer after this many retryable failures, or after one other failure.
 MAX_PEER_FAILURES = 2
+# The failure counts are reset after this time. Before that, a peer that had no snapshot is unlikely to have one.
 ASK_AGAIN_SECONDS = 10.0
 
 
 @message(38, "snapshot_offer")
 class SnapshotOffer:
-    """The newest block of a node that has a snapshot, with what it takes to check its certificate."""
+    """A node's latest block that has a snapshot, with the membership directories needed to verify its certificate."""
 
     bundle: BlockBundle
-    directories: Annotated[tuple[Hash, ...], items_up_to(MAX_DIRECTORIES)]  #: content ids from epoch 2 on, in order
+    #: content ids of the membership directories from epoch 2 on, in order
+    directories: Annotated[tuple[Hash, ...], items_up_to(MAX_DIRECTORIES)]
 
 
 @dataclass(eq=False, kw_only=True)
 class SnapshotStart:
-    """The start of this node's ledger at a snapshot, and what other nodes need for theirs."""
+    """Starts this node's ledger from a snapshot of a peer or the bucket, and offers its own snapshot to peers."""
 
     ledger: Ledger
     content: Content
     sandbox: Sandbox | None
 
     def __post_init__(self) -> None:
-        self._forget_at = 0.0  # until then the world grows little, and who had no snapshot to offer still has none
-        self._useless = Counter[str]()  # these peers count 2, and those that have failed to answer once 1
+        self._forget_at = 0.0
+        self._useless = Counter[str]()  # failed requests for an offer, by peer id
         self._proving = asyncio.Lock()
-        self._chunks: frozenset[str] = frozenset()  # of the last snapshot that was stored; the next one shares most
+        # The chunk ids of the last stored snapshot. The next snapshot shares most of them, so we skip rereading those.
+        self._chunks: frozenset[str] = frozenset()
 
     def start(self) -> None:
-        """Offers the newest snapshot of this node to others."""
+        """Start answering the requests of peers for this node's latest snapshot."""
         self.content.asker.network.serve(GET_SNAPSHOT, self._serve)
 
     async def begin(self) -> bool:
-        """Lets the ledger begin at a snapshot; False when no peer has a whole one, or the world is still short.
+        """Start the ledger from the latest snapshot that a peer offers, and return whether that succeeded.
 
-        Executing less than two intervals of blocks takes no longer, and gives the node the whole history. One that has
-        blocks begins again behind them, and never does so while it keeps the history, which would then have a gap.
+        Returns False if no peer has a complete snapshot, or if the world is shorter than two snapshot intervals.
+        Executing such a short history is just as fast, and gives the node all blocks.
+
+        A ledger that already has blocks skips ahead to the snapshot. A storage node never does so, because its history
+        would have a gap.
         """
         lowest = 2 * self.ledger.genesis.parameters.snapshot_interval
         if self.ledger.height > 0:
@@ -105,7 +116,10 @@ class SnapshotStart:
         return False
 
     async def refill(self) -> bool:
-        """Fetches what has been lost of the newest snapshot that the log names and a peer has; False when none has."""
+        """Fetch the missing blobs of a snapshot of one of the ledger's own blocks, trying the latest snapshot first.
+
+        Returns whether a snapshot is complete again.
+        """
         for block in self.ledger.snapshot_blocks():
             try:
                 await self._store_snapshot(block)
@@ -119,14 +133,22 @@ class SnapshotStart:
         return False
 
     async def directories(self, content_ids: Sequence[str]) -> list[Directory]:
-        """Returns all directories from epoch 1 on, or raises a typed error; the content ids are from epoch 2 on."""
+        """Fetch and verify membership directories, and return all of them from epoch 1 on.
+
+        ``content_ids`` identify the directories from epoch 2 on. Raises an AgentWorldError if one of them is
+        unavailable or is not signed by the governance of its predecessor.
+        """
         async with self._proving:
             return await self._directories(content_ids)
 
     async def _offers(self, lowest: int) -> list[tuple[BlockBundle, list[Directory]]]:
-        """Returns proven blocks from a height on that have a snapshot, the newest first, with all directories."""
+        """Ask the connected peers for snapshots at height ``lowest`` or above, and return the valid offers, latest
+        first.
+
+        Each offer is the verified block of the snapshot, with all membership directories.
+        """
         question = encode(GetBlocks(self.ledger.genesis.world_id, lowest, 1))
-        # All are asked, because any of them may be behind the others.
+        # Ask all peers instead of only the best one, because any of them may be behind the others.
         peers = [
             peer_id for peer_id in self.content.asker.network.connected() if self._useless[peer_id] < MAX_PEER_FAILURES
         ]
@@ -142,17 +164,18 @@ class SnapshotStart:
             if isinstance(answer, tuple):
                 found[answer[0].block.height] = answer
             elif isinstance(answer, AgentWorldError):
-                # Who is busy is asked once more: to execute the world from block 1 on takes far longer.
+                # A busy peer gets a second chance, because executing the world from block 1 would take far longer.
                 self._useless[peer_id] += 1 if answer.retryable else MAX_PEER_FAILURES
             else:
                 raise answer
         return [found[height] for height in sorted(found, reverse=True) if height >= lowest]
 
     async def _take(self, _peer_id: str, answer: bytes) -> tuple[BlockBundle, list[Directory]]:
-        """Proves what a peer offers, before anything large is fetched."""
+        """Decode and verify a peer's snapshot offer, before any large blobs are fetched for it."""
         return await self._proven(await asyncio.to_thread(decode, SnapshotOffer, answer, limit=OFFER_BYTES))
 
     async def _proven(self, offer: SnapshotOffer) -> tuple[BlockBundle, list[Directory]]:
+        """Verify an offer's membership directories and commit certificate, and return its block and directories."""
         block = offer.bundle.block
         directories = await self.directories(offer.directories)
         if not 1 <= block.directory_epoch <= len(directories):
@@ -163,7 +186,10 @@ class SnapshotStart:
         return offer.bundle, directories
 
     async def begin_in_bucket(self, source: BucketSource) -> bool:
-        """Lets the ledger begin at the newest snapshot in the bucket of the world; False while that is still short."""
+        """Start the ledger from the latest snapshot in the bucket, and return whether that succeeded.
+
+        Returns False if the bucket holds fewer than two snapshot intervals of blocks.
+        """
         tip, interval = await source.tip(), self.ledger.genesis.parameters.snapshot_interval
         height = 0 if tip is None else tip.height - tip.height % interval
         if height < 2 * interval:
@@ -173,6 +199,9 @@ class SnapshotStart:
         return await self._begin_at(*await self._proven(offer))
 
     async def _begin_at(self, bundle: BlockBundle, directories: Sequence[Directory]) -> bool:
+        """Download a verified block's snapshot and start the ledger from it; False if the ledger is already that
+        far.
+        """
         await self._store_results(bundle)
         await self._store_snapshot(bundle.block)
         chain = await asyncio.to_thread(self._restore, bundle, directories)
@@ -182,9 +211,10 @@ class SnapshotStart:
         return True
 
     async def add(self, bundle: BlockBundle) -> None:
-        """Commits the next block of a ledger that executes nothing, with all that others have computed.
+        """Verify and commit the next block on a node that does not execute blocks, downloading its results from peers.
 
-        Does nothing when this node has the height already: a part of another peer's answer may have been committed.
+        Does nothing if the ledger already has this height, which happens if part of another peer's response was
+        committed first.
         """
         if bundle.block.height <= self.ledger.height:
             return
@@ -197,12 +227,15 @@ class SnapshotStart:
         await self.ledger.add(bundle, links)
 
     async def _store_results(self, bundle: BlockBundle) -> None:
-        """Stores what the ledger needs before it takes a block: its directory, and what its execution gave."""
+        """Store the blobs that the ledger needs to commit a block: its results, and a membership directory it
+        carries.
+        """
         if bundle.batch.directory is not None:
             await self.ledger.store_blobs([encode(bundle.batch.directory)])
         await self.content.store([link.blob_hash for link in result_refs(bundle.block)], self.ledger)
 
     async def _store_snapshot(self, block: WorldBlock) -> None:
+        """Fetch and store the missing parts of a block's snapshot, if the block has one."""
         if block.snapshot_ref is not None:
             await self.content.store([block.snapshot_ref], self.ledger)
             manifest = await asyncio.to_thread(load_manifest, block.snapshot_ref, self.ledger.blob)
@@ -212,11 +245,11 @@ class SnapshotStart:
             self._chunks = chunks
 
     async def _directories(self, content_ids: Sequence[str]) -> list[Directory]:
-        """Checks that the governance of each directory has signed the next one."""
+        """Load the chain of membership directories, verifying that each is signed by the previous one's governance."""
         found = [self.ledger.genesis.directory]
         for blob_id in content_ids:
             is_here = not self.ledger.missing_or_corrupt([blob_id])
-            # One at a time: before it is checked, nothing bounds what a peer may name.
+            # Fetch and verify one at a time. Otherwise a peer could make us download any amount of unverified data.
             data = self.ledger.blob(blob_id) if is_here else (await self.content.fetch([blob_id]))[blob_id]
             directory = decode(Directory, data, limit=MAX_BLOB_BYTES)
             check_next_directory(found[-1], directory)
@@ -226,6 +259,7 @@ class SnapshotStart:
         return found
 
     def _restore(self, bundle: BlockBundle, directories: Sequence[Directory]) -> ChainState:
+        """Build the chain state from a stored snapshot, and load its modules into the sandbox in advance."""
         chain = chain_from_snapshot(
             self.ledger.genesis, bundle, directories=directories, fetch=self.ledger.blob, sandbox=self.sandbox
         )
@@ -238,6 +272,9 @@ class SnapshotStart:
         return await asyncio.to_thread(self._offer, question.from_height)
 
     def _offer(self, lowest: int) -> bytes:
+        """Return the encoded offer of this node's latest snapshot, or raise NotFound if it is below height
+        ``lowest``.
+        """
         chain = self.ledger.chain
         height = chain.height - chain.height % chain.parameters.snapshot_interval
         bundle = self.ledger.bundle(height) if height >= max(lowest, self.ledger.first_height) else None
