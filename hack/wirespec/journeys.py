@@ -52,7 +52,7 @@ JOURNEYS: dict[str, tuple[Journey, ...]] = {
     "omissions": (Journey(GOSSIP, "`aw.<world>.consensus.omissions`", omissions.NOTICE_LIMIT),),
     "vote": (Journey(GOSSIP, "`aw.<world>.consensus.vote`", validator.VOTE_LIMIT),),
     "head": (
-        Journey(GOSSIP, "`aw.<world>.head`", block_sync.HEAD_LIMIT),
+        Journey(GOSSIP, "`aw.<world>.head`", block_sync.MAX_HEAD_BYTES),
         Journey(HTTP, "`GET /v1/head`"),
     ),
     "directory": (
@@ -87,13 +87,13 @@ JOURNEYS: dict[str, tuple[Journey, ...]] = {
     "tree_leaf": (Journey(BLOB, "`state_root` and digests of tree_inner, in proofs", MAX_NODE_BYTES),),
     "tree_inner": (Journey(BLOB, "`state_root` and digests of tree_inner, in proofs", MAX_NODE_BYTES),),
     "equivocation": (
-        Journey(GOSSIP, "`aw.<world>.consensus.evidence`", evidence.PROOF_LIMIT),
+        Journey(GOSSIP, "`aw.<world>.consensus.evidence`", evidence.MAX_PROOF_BYTES),
         Journey(HTTP, "`GET /v1/evidence/{hash}`"),
         Journey(ROW, "`statements` of `world.sqlite`", RECORD_LIMIT),
     ),
     "evidence": (Journey(HTTP, "`GET /v1/evidence`"),),
     "writer_transfer": (Journey(HTTP, "`POST /control/v1/writer`", MAX_BODY_BYTES),),
-    "log_start": (Journey(DHT, "where the directories are", peer_discovery.EPOCHS_LIMIT),),
+    "log_start": (Journey(DHT, "where the directories are", peer_discovery.MAX_MEMBERSHIP_RECORD_BYTES),),
     "stored_vote": (Journey(ROW, "`signed` of `votes.sqlite`, before the vote is sent", RECORD_LIMIT),),
 }
 """The ways of each message, but for the requests between nodes."""

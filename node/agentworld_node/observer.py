@@ -45,8 +45,8 @@ from agentworld_node.ledger.data_dir import wrong_genesis_error
 from agentworld_node.network.interface import Network, Peer, ProtocolUnavailable, RequestFailed, parse_peer
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from agentworld_node.node import Node
-from agentworld_node.sync.blobs import Content
-from agentworld_node.sync.peer_requests import PeerAsker
+from agentworld_node.sync.blobs import BlobExchange
+from agentworld_node.sync.peer_requests import PeerRequester
 from agentworld_sandbox import WasmSandbox
 
 __all__ = ["Observer", "Origin", "SyncReport", "observe"]
@@ -108,7 +108,7 @@ class Origin:
         If no peer provides it in time, raises an error that names the likely cause, such as a wrong world, hash or
         address.
         """
-        content = Content(world_id=self.world_id, asker=PeerAsker(network))
+        content = BlobExchange(world_id=self.world_id, requester=PeerRequester(network))
         loop = asyncio.get_running_loop()
         deadline = loop.time() + GENESIS_TIMEOUT_SECONDS
         while True:
@@ -193,16 +193,16 @@ class Observer:
             if sync.conflict is not None:
                 raise sync.conflict
             progress = sync.heads["drained"], ledger.height
-            is_caught_up = sync.in_touch and ledger.height >= sync.network_height
+            is_caught_up = sync.has_peer_contact and ledger.height >= sync.network_height
             has_new_head = progress[0] > self._reported["drained"] or ledger.height == 0
             if is_caught_up and has_new_head and ledger.height > height:
                 return self._report()
             # A block that no peer has is fatal only in replay mode. Other observers skip ahead to a snapshot.
-            if is_caught_up or sync.gone <= ledger.height or not self.node.executes_all:
+            if is_caught_up or sync.unavailable_height <= ledger.height or not self.node.executes_all:
                 blocks_available_at = loop.time()
             elif loop.time() - blocks_available_at > STALL_SECONDS:
                 remedy = "name a peer that stores all blocks, or leave out --replay"
-                raise NotFound(f"no peer has block {sync.gone}", remedy=remedy)
+                raise NotFound(f"no peer has block {sync.unavailable_height}", remedy=remedy)
             if progress != last_progress:
                 last_progress, last_progress_at = progress, loop.time()
             elif loop.time() - last_progress_at > STALL_SECONDS:

@@ -50,7 +50,7 @@ class StatusReporter:
         signer = node.keyring.signer_at(chain.next_height)
         writer, term = node.writer()
         reason = node.not_ready()
-        missing = node.healer.missing + node.pruner.unavailable_blocks
+        missing = node.blob_repairer.missing + node.pruner.unavailable_blocks
         # A problem with the bucket that the world was restored from matters only while data is still missing.
         restore_problem = node.restore_bucket.problem if missing or sync.lost_blocks else ""
         return NodeStatus(
@@ -98,7 +98,7 @@ class StatusReporter:
             members=_members(node),
             storage_state=_storage_state(node),
             storage_used_percent=int(100 * used_ratio(node)),
-            storage_checked=node.healer.is_whole,
+            storage_checked=node.blob_repairer.is_intact,
             storage_missing=missing,
             bucket_complete=node.bucket.is_complete,
             bucket_problem=node.bucket.pruning_problem or node.bucket.problem or restore_problem,
@@ -142,7 +142,7 @@ class StatusReporter:
 def _sync_state(node: Node, *, is_ready: bool) -> str:
     if is_ready:
         return IN_SYNC
-    return LAGGING if node.sync.in_touch else SYNCING
+    return LAGGING if node.sync.has_peer_contact else SYNCING
 
 
 def _storage_state(node: Node) -> str:
@@ -164,7 +164,7 @@ def used_ratio(node: Node) -> float:
 
 def _members(node: Node) -> tuple[MemberSeen, ...]:
     offsets = node.clocks.offsets_ms()
-    members = node.sync.presence.members(but=node.config.node_id)
+    members = node.sync.presence.members(exclude=node.config.node_id)
     return tuple(dataclasses.replace(member, clock_offset_ms=offsets.get(member.node_id)) for member in members)
 
 

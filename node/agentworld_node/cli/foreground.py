@@ -75,7 +75,7 @@ async def _run(path: Path, roles: str | None, log_level: str, drain_seconds: flo
     from agentworld_node.api.server import http_server
     from agentworld_node.api.startup_server import StartupServer
     from agentworld_node.node import Node
-    from agentworld_node.sync.snapshot_recovery import regain_snapshot
+    from agentworld_node.sync.snapshot_recovery import recover_snapshot
     from agentworld_node.util.lazy_sandbox import LazySandbox
 
     tune_garbage_collector()
@@ -86,7 +86,7 @@ async def _run(path: Path, roles: str | None, log_level: str, drain_seconds: flo
             node = Node(settings, sandbox=sandbox, startup=progress)
         except HistoryMissing as error:
             progress.report("fetching a snapshot from peers or the bucket")
-            await regain_snapshot(settings, error, sandbox=sandbox)
+            await recover_snapshot(settings, error, sandbox=sandbox)
             node = Node(settings, sandbox=sandbox, startup=progress)
         tune_garbage_collector()
         loop = asyncio.get_running_loop()

@@ -28,7 +28,7 @@ from agentworld_core.errors import AgentWorldError, HashMismatch, MalformedEncod
 from agentworld_core.messages import ProposalBody
 from agentworld_node.consensus.legacy_parts import LegacyPartExchange
 from agentworld_node.metrics import Metrics
-from agentworld_node.sync.blobs import Content
+from agentworld_node.sync.blobs import BlobExchange
 from agentworld_node.util.aio import Spawner
 
 log = logging.getLogger(__name__)
@@ -53,7 +53,7 @@ class OfferExchange:
     the encoded full proposal, as if that peer had gossiped it.
     """
 
-    content: Content
+    content: BlobExchange
     metrics: Metrics
     is_member: Callable[[str], bool]
     deliver: Callable[[str, bytes], object]
@@ -62,14 +62,14 @@ class OfferExchange:
         self._batches = OfferedBatches()
         self._spawner = Spawner()
         self._legacy = LegacyPartExchange(
-            self.content.world_id, self.content.asker.network, self._batches, self.metrics
+            self.content.world_id, self.content.requester.network, self._batches, self.metrics
         )
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
         """Start to serve batches to peers. Fetches run as tasks in ``tasks``."""
         self._spawner.open(tasks)
         self._legacy.start()
-        self.content.undecided = self._read_batch
+        self.content.read_proposal_batch = self._read_batch
 
     def create_offer(self, body: ProposalBody, *, size: int) -> bytes | None:
         """Return the encoded compact form of a proposal, and start to serve its batch to peers.
@@ -91,7 +91,7 @@ class OfferExchange:
         A batch that this node already has is delivered immediately. Raises HashMismatch if the peer is banned for
         sending invalid batches.
         """
-        asker = self.content.asker
+        asker = self.content.requester
         if asker.scores.is_banned(peer_id, BATCH_SUBJECT, monotonic_ms()):
             raise HashMismatch("is by a peer whose batches were wrong", field="offer", value=peer_id)
         batch = self._batches.served.get(offer.block.action_root)
@@ -126,13 +126,13 @@ class OfferExchange:
                 raise
 
         try:
-            supplier_id, batch = await self.content.asker.ask(
+            supplier_id, batch = await self.content.requester.request(
                 BATCH_SUBJECT,
                 encode(request),
                 parse_response,
                 peers=fetch.members,
-                likely=fetch.offers,
-                lacking=fetch.lacking,
+                preferred=fetch.offers,
+                not_found=fetch.lacking,
                 seconds=BATCH_TIMEOUT_SECONDS,
                 send=partial(self._legacy.request, fetch.offers),
             )

@@ -19,7 +19,7 @@ from agentworld_core.ids import protocol
 from agentworld_node.metrics import Metrics
 from agentworld_node.network.interface import Network, ProtocolUnavailable
 from agentworld_node.sync.blobs import GET_CONTENT
-from agentworld_node.sync.peer_requests import question_of
+from agentworld_node.sync.peer_requests import decode_request
 
 GET_PART = protocol("get_part")
 MAX_REQUEST_BYTES = 256
@@ -83,7 +83,7 @@ class LegacyPartExchange:
         return encode(Contents((batch,), ()))
 
     async def _serve(self, _peer_id: str, payload: bytes) -> bytes:
-        request = question_of(GetPart, payload, world_id=self.world_id, limit=MAX_REQUEST_BYTES)
+        request = decode_request(GetPart, payload, world_id=self.world_id, limit=MAX_REQUEST_BYTES)
         for batch in self.batches.served.values():
             if request.part in batch.parts:
                 start = batch.parts.index(request.part) * PART_BYTES

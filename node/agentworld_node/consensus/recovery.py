@@ -27,7 +27,7 @@ from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.waiver import has_waiver, remove_waiver
 from agentworld_node.network.interface import Network, ProtocolUnavailable
 from agentworld_node.sync.block_sync import Synchronizer
-from agentworld_node.sync.peer_requests import question_of
+from agentworld_node.sync.peer_requests import decode_request
 from agentworld_node.util.aio import Spawner
 
 log = logging.getLogger(__name__)
@@ -108,7 +108,7 @@ class VoteReportExchange:
         return self.blocker()
 
     async def _serve(self, peer_id: str, payload: bytes) -> bytes:
-        request = question_of(GetVotes, payload, world_id=self.ledger.genesis.world_id, limit=MAX_REQUEST_BYTES)
+        request = decode_request(GetVotes, payload, world_id=self.ledger.genesis.world_id, limit=MAX_REQUEST_BYTES)
         head = self.ledger.certificate(self.ledger.height)
         report = self.engine.vote_report(request.validator_id, head, self.buffered_messages())
         # The peer's last votes before its crash may still be in the inbox, and the report would omit them. A validator
@@ -181,7 +181,7 @@ class VoteReportExchange:
         except ProtocolUnavailable:
             # The peer runs an older release. Its height is the best estimate of the heights at which it may hold this
             # validator's votes.
-            if not (self._is_member(peer_id) and self.sync.in_touch and self.sync.behind() is None):
+            if not (self._is_member(peer_id) and self.sync.has_peer_contact and self.sync.behind() is None):
                 raise
             height = self.sync.network_height + 1
             report = VoteReport(height=height, has_voted_before=height > 1, votes=(), proposals=())
@@ -189,7 +189,7 @@ class VoteReportExchange:
         report = decode(VoteReport, response, limit=REPORT_BYTES)
         # Catch up to the peer's height first. Until then, this node may not know the membership directories under which
         # it signed the reported votes.
-        self.sync.notice(peer_id, report.height - 1)
+        self.sync.record_claim(peer_id, report.height - 1)
         if not await self.ledger.wait_height(report.height - 1, seconds=CATCH_UP_TIMEOUT_SECONDS):
             return None
         verify_report(report, own_id, self._directory_at)

@@ -41,11 +41,11 @@ from agentworld_node.metrics import Metrics
 from agentworld_node.network.interface import Network
 from agentworld_node.storage.audit_log import AuditLog
 from agentworld_node.sync.signed_set import (
-    ANSWER_LIMIT,
+    MAX_RESPONSE_BYTES,
+    LegacySetProtocol,
     RefusedMessages,
     SignedSet,
     SignedSetExchange,
-    WholeSet,
     publish,
 )
 from agentworld_node.util.aio import sleep_aligned
@@ -71,10 +71,10 @@ class SharedRevocations(SignedSet[Revocation]):
 
     gossip = "membership.revoke"
     request = "compare_revocations"
-    whole = WholeSet[Revocation](
+    legacy_protocol = LegacySetProtocol[Revocation](
         "get_revocations",
         lambda world_id, items: encode(Revocations(world_id, items)),
-        lambda answer: decode(Revocations, answer, limit=ANSWER_LIMIT).statements,
+        lambda answer: decode(Revocations, answer, limit=MAX_RESPONSE_BYTES).statements,
     )
 
     ledger: Ledger
@@ -151,7 +151,7 @@ class MembershipRole:
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
         """Subscribe to directory and revocation gossip, serve revocations to peers, and start the rebroadcast task."""
-        self.exchange.start(tasks, asks=False)  # RevocationComparer decides when to sync with a peer
+        self.exchange.start(tasks, periodic=False)  # RevocationComparer decides when to sync with a peer
         self.network.subscribe(self._directory_topic, self._on_directory)
         tasks.create_task(self._repeat_forever(), name="repeat-membership")
 

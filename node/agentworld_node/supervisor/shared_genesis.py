@@ -32,7 +32,7 @@ from agentworld_node.network.interface import MIB, Network, Peer
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from agentworld_node.supervisor.fleet import bind_address
 from agentworld_node.supervisor.world_dir import WorldDir
-from agentworld_node.sync.block_sync import BLOCKS_PER_REQUEST, BYTES_PER_ANSWER, GET_BLOCKS
+from agentworld_node.sync.block_sync import BLOCKS_PER_REQUEST, BYTES_PER_RESPONSE, GET_BLOCKS
 from agentworld_node.sync.clocks import measure_offset, serve_time
 from agentworld_node.sync.genesis_check import FOUNDING
 
@@ -138,7 +138,7 @@ class GenesisExchange:
         for peer_id in self._network.connected()[:PEERS_ASKED_FOR_VOTES]:
             try:
                 response = await self._network.request(peer_id, GET_BLOCKS, request, timeout=VOTES_TIMEOUT_SECONDS)
-                bundles = decode(Blocks, response, limit=2 * BYTES_PER_ANSWER).bundles
+                bundles = decode(Blocks, response, limit=2 * BYTES_PER_RESPONSE).bundles
             except AgentWorldError:
                 continue  # This peer is still founding the world, or has pruned these blocks.
             if (votes := verify_early_votes(genesis, bundles)).blocks:

@@ -55,9 +55,9 @@ from agentworld_node.ledger.blocks import decode_receipts, result_refs
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.network.interface import Peer, PeerUnavailable
 from agentworld_node.storage.errors import BucketUnavailable
-from agentworld_node.sync.blobs import GET_CONTENT, Content
-from agentworld_node.sync.block_sync import BLOCKS_PER_REQUEST, BYTES_PER_ANSWER, GET_BLOCKS
-from agentworld_node.sync.peer_requests import question_of
+from agentworld_node.sync.blobs import GET_CONTENT, BlobExchange
+from agentworld_node.sync.block_sync import BLOCKS_PER_REQUEST, BYTES_PER_RESPONSE, GET_BLOCKS
+from agentworld_node.sync.peer_requests import decode_request
 
 log = logging.getLogger(__name__)
 
@@ -66,19 +66,19 @@ T = TypeVar("T")
 GET_RECEIPT = protocol("get_receipt")
 RETRY_SECONDS = 10.0
 # The limit on client requests that are proxied concurrently. Each may hold a blob of up to 64 MiB in memory.
-CLIENTS_AT_ONCE = 8
+MAX_CONCURRENT_CLIENT_REQUESTS = 8
 
 
 @dataclass(eq=False, kw_only=True)
-class History:
+class HistoryFetcher:
     """Backfills the blocks below the ledger's first height, and fetches such blocks on behalf of clients.
 
     ``listed_peers`` returns the peers that are configured in the node's peers file.
     """
 
     ledger: Ledger
-    content: Content
-    listed: Callable[[], Iterable[Peer]] = tuple
+    content: BlobExchange
+    listed_peers: Callable[[], Iterable[Peer]] = tuple
     bucket: Bucket | None = None
     pruned: PrunedHistory | None = None
     lowest_needed: Callable[[], int] = lambda: 1
@@ -86,16 +86,16 @@ class History:
     retry_seconds: float = RETRY_SECONDS
 
     def __post_init__(self) -> None:
-        self._at_once = BLOCKS_PER_REQUEST
+        self._batch_size = BLOCKS_PER_REQUEST
         # Whether the last snapshot interval of blocks is on disk, or the backfill has fetched as much as it can for
         # now.
-        self._has_recent = False
-        self._begun = asyncio.Event()  # set whenever the ledger starts from a snapshot or from block 1
-        self._for_clients = asyncio.Semaphore(CLIENTS_AT_ONCE)
+        self._has_recent_blocks = False
+        self._ledger_started = asyncio.Event()  # set whenever the ledger starts from a snapshot or from block 1
+        self._client_slots = asyncio.Semaphore(MAX_CONCURRENT_CLIENT_REQUESTS)
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
         """Start serving receipts to peers, and run the backfill in the task group."""
-        self.content.asker.network.serve(GET_RECEIPT, self._serve_receipt)
+        self.content.requester.network.serve(GET_RECEIPT, self._serve_receipt)
         tasks.create_task(self._run(), name="history")
 
     def missing(self) -> str | None:
@@ -103,7 +103,7 @@ class History:
 
         Clients may ask for the receipts of actions that other nodes have just committed, so they need these blocks.
         """
-        if self._has_recent or self.ledger.first_height == 1:
+        if self._has_recent_blocks or self.ledger.first_height == 1:
             return None
         return f"fetching the blocks before {self.ledger.first_height}"
 
@@ -114,40 +114,40 @@ class History:
 
         Raises NotFound if no peer has them either.
         """
-        async with self._for_clients:
-            return await self._before(start, limit)
+        async with self._client_slots:
+            return await self._fetch_blocks(start, limit)
 
     async def block_events(self, height: int) -> dict[str, Any]:
         """Fetch a block below the ledger's first height, and return its JSON document with events and receipts.
 
         The result has the same format as that of ``Ledger.lazy_block_events``.
         """
-        async with self._for_clients:
-            (bundle,) = await self._before(height, 1)
+        async with self._client_slots:
+            (bundle,) = await self._fetch_blocks(height, 1)
             root = bundle.block.receipts_root
-            blobs = await self._fetch([root, *(segment.content_hash for segment in bundle.block.segments)])
+            blobs = await self._fetch_blobs([root, *(segment.content_hash for segment in bundle.block.segments)])
 
-        def shown() -> dict[str, Any]:
+        def build_document() -> dict[str, Any]:
             receipts = decode_receipts(blobs[root])
             return lazy_events_document(bundle, iter_events(bundle.block.segments, blobs.__getitem__), receipts)
 
-        return await asyncio.to_thread(shown)
+        return await asyncio.to_thread(build_document)
 
     async def journals(self, start: int, *, limit: int) -> list[tuple[WorldBlock, Iterator[WorldEvent]]]:
         """Fetch between one and ``limit`` blocks below the ledger's first height, each paired with its events."""
-        async with self._for_clients:
-            blocks = [bundle.block for bundle in await self._before(start, limit)]
-            blobs = await self._fetch(segment.content_hash for block in blocks for segment in block.segments)
+        async with self._client_slots:
+            blocks = [bundle.block for bundle in await self._fetch_blocks(start, limit)]
+            blobs = await self._fetch_blobs(segment.content_hash for block in blocks for segment in block.segments)
         return [(block, iter_events(block.segments, blobs.__getitem__)) for block in blocks]
 
     async def snapshot(self, reference: str) -> dict[str, bytes]:
         """Fetch the snapshot whose manifest has the content id ``reference``; return manifest and chunks by content
         id.
         """
-        async with self._for_clients:
-            blobs = await self._fetch([reference])
+        async with self._client_slots:
+            blobs = await self._fetch_blobs([reference])
             chunks = load_manifest(reference, blobs.__getitem__).chunks
-            return blobs | await self._fetch(chunk.content_hash for chunk in chunks)
+            return blobs | await self._fetch_blobs(chunk.content_hash for chunk in chunks)
 
     async def height_of(self, block_hash: str) -> int | None:
         """Return the height of the block with this hash, by fetching it from peers or the bucket; None if not found."""
@@ -162,21 +162,21 @@ class History:
         Returns None if no peer has such a receipt. Raises Busy if a peer that may have it has not answered.
         """
 
-        async def take(_peer_id: str, answer: bytes) -> Receipt:
-            found = decode(Receipt, answer)
-            if not 0 < found.height < self.ledger.first_height:
-                raise NotFound("is of a block that this node has", field="height", value=found.height)
-            (bundle,) = await self._before(found.height, 1)
+        async def verify_receipt(_peer_id: str, response: bytes) -> Receipt:
+            receipt = decode(Receipt, response)
+            if not 0 < receipt.height < self.ledger.first_height:
+                raise NotFound("is of a block that this node has", field="height", value=receipt.height)
+            (bundle,) = await self._fetch_blocks(receipt.height, 1)
             root = bundle.block.receipts_root
-            listed = decode_receipts((await self._fetch([root]))[root])
-            if found.action_id != action_id or found not in listed:
+            block_receipts = decode_receipts((await self._fetch_blobs([root]))[root])
+            if receipt.action_id != action_id or receipt not in block_receipts:
                 raise StateMismatch("is not in the block that it names", field="action_id", value=action_id)
-            return found
+            return receipt
 
-        question = encode(GetContents(self.ledger.genesis.world_id, (action_id,), None))
+        request = encode(GetContents(self.ledger.genesis.world_id, (action_id,), None))
         try:
-            async with self._for_clients:
-                return await self.content.asker.ask(GET_RECEIPT, question, take)
+            async with self._client_slots:
+                return await self.content.requester.request(GET_RECEIPT, request, verify_receipt)
         except AgentWorldError as error:
             # A storage node that has every block that is not pruned does not wait for unresponsive peers: it reports
             # that there is no receipt.
@@ -187,25 +187,25 @@ class History:
 
     async def _serve_receipt(self, _peer_id: str, payload: bytes) -> bytes:
         """Answer a peer's request with the receipt of the first requested action id, or raise NotFound."""
-        question = question_of(
+        request = decode_request(
             GetContents, payload, world_id=self.ledger.genesis.world_id, limit=MAX_BLOB_REQUEST_BYTES
         )
-        found = next(filter(None, map(self.ledger.receipt, question.ids[:1])), None)
-        if found is None:
+        receipt = next(filter(None, map(self.ledger.receipt, request.ids[:1])), None)
+        if receipt is None:
             raise NotFound("this node has no such receipt", field="ids")
-        return encode(found)
+        return encode(receipt)
 
     async def blob(self, content_hash: str) -> bytes:
         """Fetch the blob with this content id from peers or the bucket, without storing it."""
-        async with self._for_clients:
-            return (await self._fetch([content_hash]))[content_hash]
+        async with self._client_slots:
+            return (await self._fetch_blobs([content_hash]))[content_hash]
 
     def _older_blocks_are_pruned(self) -> bool:
         """Return whether this node has pruned blocks, and has every later block on disk."""
         pruned_height = 0 if self.pruned is None else self.pruned.height
         return pruned_height > 0 and pruned_height == self.ledger.first_height - 1
 
-    async def _fetch(self, content_ids: Iterable[str]) -> dict[str, bytes]:
+    async def _fetch_blobs(self, content_ids: Iterable[str]) -> dict[str, bytes]:
         """Fetch blobs of old blocks by content id: from the bucket first if this node has pruned, then from peers."""
         if self.pruned is None or not self.pruned.height:
             return await self.content.fetch(content_ids)
@@ -222,40 +222,40 @@ class History:
             # The only node of a world has no peer to wait for, so a blob that the bucket does not have is missing.
             raise NotFound("is neither here nor in the bucket", field="content_id", value=missing[0]) from error
 
-    async def _before(self, start: int, limit: int) -> tuple[BlockBundle, ...]:
+    async def _fetch_blocks(self, start: int, limit: int) -> tuple[BlockBundle, ...]:
         """Fetch between one and ``limit`` verified blocks from height ``start`` on, below the ledger's first height.
 
         Pruned blocks are requested from the bucket first, and all other blocks from peers first.
         """
         count = min(limit, self.ledger.first_height - start)
         if self.pruned is None or start > self.pruned.height:
-            return await self._from_peers(start, count)
+            return await self._fetch_blocks_from_peers(start, count)
         try:
             return await self.pruned.blocks(start, limit=count)
         except BucketUnavailable as error:
-            return await _try_peers(self._from_peers(start, count), error)
+            return await _try_peers(self._fetch_blocks_from_peers(start, count), error)
 
-    async def _from_peers(self, start: int, count: int) -> tuple[BlockBundle, ...]:
+    async def _fetch_blocks_from_peers(self, start: int, count: int) -> tuple[BlockBundle, ...]:
         """Fetch up to ``count`` verified blocks from peers, and fall back to the bucket if no peer delivers them."""
 
-        async def take(_peer_id: str, answer: bytes) -> tuple[BlockBundle, ...]:
-            return await asyncio.to_thread(self._certified, answer, start, count)
+        async def parse_response(_peer_id: str, response: bytes) -> tuple[BlockBundle, ...]:
+            return await asyncio.to_thread(self._decode_blocks, response, start, count)
 
-        question = encode(GetBlocks(self.ledger.genesis.world_id, start, count))
+        request = encode(GetBlocks(self.ledger.genesis.world_id, start, count))
         try:
-            return await self.content.asker.ask(GET_BLOCKS, question, take)
+            return await self.content.requester.request(GET_BLOCKS, request, parse_response)
         except AgentWorldError:
             if self.bucket is None:
                 raise
-            found = await self.bucket.ask(lambda source: source.blocks(start, limit=count))
-            if not found:
+            bundles = await self.bucket.request(lambda source: source.blocks(start, limit=count))
+            if not bundles:
                 raise
-            return await asyncio.to_thread(self._checked, found, start, count)
+            return await asyncio.to_thread(self._verify_blocks, bundles, start, count)
 
-    def _certified(self, answer: bytes, start: int, count: int) -> tuple[BlockBundle, ...]:
-        return self._checked(decode(Blocks, answer, limit=2 * BYTES_PER_ANSWER).bundles, start, count)
+    def _decode_blocks(self, response: bytes, start: int, count: int) -> tuple[BlockBundle, ...]:
+        return self._verify_blocks(decode(Blocks, response, limit=2 * BYTES_PER_RESPONSE).bundles, start, count)
 
-    def _checked(self, bundles: tuple[BlockBundle, ...], start: int, count: int) -> tuple[BlockBundle, ...]:
+    def _verify_blocks(self, bundles: tuple[BlockBundle, ...], start: int, count: int) -> tuple[BlockBundle, ...]:
         """Return the blocks after verifying that they have the requested heights and valid commit certificates."""
         if not bundles:
             raise NotFound("has no such block", field="height", value=start)
@@ -276,27 +276,33 @@ class History:
         delete the blocks too. Nodes of the first release do not answer this request: they have the blocks, but cannot
         serve their events.
         """
-        wanted = {one for one in map(self.ledger.block_hash, (first, last)) if one is not None}
+        block_hashes = {
+            block_hash for block_hash in map(self.ledger.block_hash, (first, last)) if block_hash is not None
+        }
         members = self.ledger.directory_at(self.ledger.chain.next_height).members
-        storing = {member.peer_id for member in members if "storage" in member.roles}
-        if self.content.asker.network.peer_id in storing:
+        storage_peer_ids = {member.peer_id for member in members if "storage" in member.roles}
+        if self.content.requester.network.peer_id in storage_peer_ids:
             # The membership directory still lists this node as a storage node, so other nodes rely on it. Two such
             # nodes could each find the blocks on the other, and then both delete them.
             return False
-        storing |= {peer.peer_id for peer in self.listed() if peer.stores}
-        question = GetContents(self.ledger.genesis.world_id, tuple(sorted(wanted)), None)
+        storage_peer_ids |= {peer.peer_id for peer in self.listed_peers() if peer.stores}
+        request = GetContents(self.ledger.genesis.world_id, tuple(sorted(block_hashes)), None)
 
-        async def take(peer_id: str, answer: bytes) -> None:
-            missing = wanted - check_contents(question, decode(Contents, answer, limit=MAX_BLOB_RESPONSE_BYTES)).keys()
+        async def verify_response(peer_id: str, response: bytes) -> None:
+            missing = (
+                block_hashes - check_contents(request, decode(Contents, response, limit=MAX_BLOB_RESPONSE_BYTES)).keys()
+            )
             if missing:
                 # A node that has pruned the first block reads from its bucket only if it has none of the requested
                 # blobs on disk, so ask for that block alone.
-                again = GetContents(question.world_id, tuple(missing), None)
-                await self.content.asker.ask(GET_CONTENT, encode(again), partial(_check_answer, again), peers=[peer_id])
+                second_request = GetContents(request.world_id, tuple(missing), None)
+                await self.content.requester.request(
+                    GET_CONTENT, encode(second_request), partial(_require_blob, second_request), peers=[peer_id]
+                )
 
-        peers = [peer_id for peer_id in self.content.asker.network.connected() if peer_id in storing]
+        peers = [peer_id for peer_id in self.content.requester.network.connected() if peer_id in storage_peer_ids]
         try:
-            await self.content.asker.ask(GET_CONTENT, encode(question), take, peers=peers)
+            await self.content.requester.request(GET_CONTENT, encode(request), verify_response, peers=peers)
         except AgentWorldError as error:
             log.info("the blocks from %d on stay: no node with the role storage gives them: %s", first, error)
             return False
@@ -305,19 +311,19 @@ class History:
     def committed(self, bundle: BlockBundle) -> None:
         """Handle a committed block, and restart the backfill if the ledger has just started from this block."""
         if bundle.block.height == self.ledger.start_height:
-            self._has_recent = False
-            self._begun.set()
+            self._has_recent_blocks = False
+            self._ledger_started.set()
 
     async def _run(self) -> None:
         while True:
-            self._begun.clear()
+            self._ledger_started.clear()
             await self.complete()
             # A storage node rechecks periodically, because it must backfill if pruning is disabled while it runs.
             with suppress(TimeoutError):
-                async with asyncio.timeout(self.retry_seconds if self._waits_for_history() else None):
-                    await self._begun.wait()
+                async with asyncio.timeout(self.retry_seconds if self._must_recheck() else None):
+                    await self._ledger_started.wait()
 
-    def _waits_for_history(self) -> bool:
+    def _must_recheck(self) -> bool:
         return self.ledger.retention.keeps_history and self.bucket is not None
 
     async def complete(self) -> None:
@@ -327,53 +333,53 @@ class History:
         """
         while not await self.ledger.wait_height(1, seconds=self.retry_seconds):
             pass
-        while self.ledger.first_height > (wanted := self._wanted()):
-            began = asyncio.get_running_loop().time()
+        while self.ledger.first_height > (target_height := self._target_height()):
+            started_at = asyncio.get_running_loop().time()
             try:
                 if self.ledger.write_problem:
                     raise Busy(str(self.ledger.write_problem))
-                await self._extend(wanted)
+                await self._backfill_batch(target_height)
             except AgentWorldError as error:
                 if self.ledger.failure is not None:
                     raise
                 log.info("the blocks before %d have to wait: %s", self.ledger.first_height, error)
-                self._has_recent = True
+                self._has_recent_blocks = True
                 await asyncio.sleep(self.retry_seconds)
-            if self._has_recent:
+            if self._has_recent_blocks:
                 # New blocks take priority over old ones. Sleep as long as this round took, so that the backfill uses at
                 # most half of the time.
-                await asyncio.sleep(asyncio.get_running_loop().time() - began)
-        self._has_recent = True
+                await asyncio.sleep(asyncio.get_running_loop().time() - started_at)
+        self._has_recent_blocks = True
 
-    def _wanted(self) -> int:
+    def _target_height(self) -> int:
         """Return the lowest height that the ledger must retain now, and update ``_has_recent_blocks``."""
         height, interval = self.ledger.height, self.ledger.genesis.parameters.snapshot_interval
         if self.ledger.first_height <= height - interval:
-            self._has_recent = True
+            self._has_recent_blocks = True
         if self.ledger.retention.keeps_history:
             return self.lowest_needed()
         return max(1, height - self.ledger.retention.snapshots * interval)
 
-    async def _extend(self, lowest: int) -> None:
+    async def _backfill_batch(self, lowest: int) -> None:
         """Fetch and store one batch of blocks directly below the ledger's first height, down to ``lowest`` at most.
 
         Raises an AgentWorldError if neither a peer nor the bucket delivers them.
         """
         end = self.ledger.first_height
-        start = max(lowest, end - self._at_once)
-        bundles = await self._before(start, end - start)
+        start = max(lowest, end - self._batch_size)
+        bundles = await self._fetch_blocks(start, end - start)
         if len(bundles) < end - start:
             # The response reached its size limit before the block that links to our first one, so we cannot use it.
             # Retry with a batch of the size that did fit, and increase the size only slowly.
-            self._at_once = len(bundles)
+            self._batch_size = len(bundles)
             return
-        await asyncio.to_thread(self._check_links, bundles)
+        await asyncio.to_thread(self._verify_hash_chain, bundles)
         links = [link.blob_hash for bundle in bundles for link in result_refs(bundle.block)]
         await self.content.store(links, self.ledger)
         await self.ledger.add_history(bundles)
-        self._at_once = min(BLOCKS_PER_REQUEST, self._at_once + 1)
+        self._batch_size = min(BLOCKS_PER_REQUEST, self._batch_size + 1)
 
-    def _check_links(self, bundles: tuple[BlockBundle, ...]) -> None:
+    def _verify_hash_chain(self, bundles: tuple[BlockBundle, ...]) -> None:
         """Raise HashMismatch unless the blocks form a hash chain that ends at the parent of the ledger's first
         block.
         """
@@ -385,10 +391,10 @@ class History:
             following = bundle.block
 
 
-async def _check_answer(question: GetContents, _peer_id: str, answer: bytes) -> None:
+async def _require_blob(request: GetContents, _peer_id: str, response: bytes) -> None:
     """Raise NotFound unless the response contains the single blob that was requested."""
-    if not check_contents(question, decode(Contents, answer, limit=MAX_BLOB_RESPONSE_BYTES)):
-        raise NotFound("does not have the block", field="ids", value=question.ids[0])
+    if not check_contents(request, decode(Contents, response, limit=MAX_BLOB_RESPONSE_BYTES)):
+        raise NotFound("does not have the block", field="ids", value=request.ids[0])
 
 
 async def _try_peers(request: Awaitable[T], bucket_error: BucketUnavailable) -> T:

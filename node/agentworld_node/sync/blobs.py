@@ -29,22 +29,22 @@ from agentworld_core.errors import AgentWorldError, HashMismatch, NotFound
 from agentworld_core.hashing import content_id
 from agentworld_core.ids import protocol
 from agentworld_node.ledger.ledger import Ledger
-from agentworld_node.sync.peer_requests import PeerAsker, question_of
+from agentworld_node.sync.peer_requests import PeerRequester, decode_request
 
 GET_CONTENT = protocol("get_content")
 # The number of concurrent requests of one fetch. They go to different peers if several are connected.
-AT_ONCE = 4
+MAX_CONCURRENT_REQUESTS = 4
 # This many snapshot chunks fill one response, so splitting the ids into smaller requests gains nothing.
-FULL_ANSWER = 16
+MIN_IDS_PER_REQUEST = 16
 # This many pieces of a large blob fill one response.
-PIECE_ANSWER = MAX_RESPONSE_DATA_BYTES // PIECE_BYTES
+PIECES_PER_REQUEST = MAX_RESPONSE_DATA_BYTES // PIECE_BYTES
 # The limit on responses that are built concurrently. Each reads whole blobs, which can be up to 64 MiB in size.
-SERVED_AT_ONCE = 4
-KEEP_SECONDS = 10.0
+MAX_CONCURRENT_READS = 4
+PIECE_CACHE_SECONDS = 10.0
 
 
 @dataclass(eq=False, kw_only=True)
-class Content:
+class BlobExchange:
     """Serves this node's blobs to peers, and fetches blobs from peers or the bucket.
 
     ``read`` returns this node's own blobs for the given content ids, with None for each missing blob. ``read_bucket``
@@ -52,23 +52,25 @@ class Content:
     """
 
     world_id: str
-    asker: PeerAsker
+    requester: PeerRequester
     read: Callable[[Sequence[str]], Iterable[bytes | None]] = lambda ids: [None] * len(ids)
     read_bucket: Callable[[Sequence[str]], Awaitable[dict[str, bytes]]] | None = None
     read_pruned: Callable[[Sequence[str]], Awaitable[dict[str, bytes]]] | None = None
     """Returns some of the blobs that a peer has requested from the history that this node has pruned to the bucket."""
-    undecided: Callable[[str], bytes | None] = lambda _content_id: None
+    read_proposal_batch: Callable[[str], bytes | None] = lambda _content_id: None
     """Returns the action batch of a proposal that is not committed yet from memory, or None for any other id."""
 
     def __post_init__(self) -> None:
-        self._cut: tuple[str, Pieces] | None = None  # The id and the pieces of the large blob that was requested last.
-        self._cutting = asyncio.Lock()
-        self._reading = asyncio.Semaphore(SERVED_AT_ONCE)
-        self._forgetting: asyncio.TimerHandle | None = None
+        self._piece_cache: tuple[str, Pieces] | None = (
+            None  # The id and the pieces of the large blob that was requested last.
+        )
+        self._piece_cache_lock = asyncio.Lock()
+        self._read_slots = asyncio.Semaphore(MAX_CONCURRENT_READS)
+        self._piece_cache_timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
         """Start answering the blob requests of peers."""
-        self.asker.network.serve(GET_CONTENT, self._serve)
+        self.requester.network.serve(GET_CONTENT, self._serve)
 
     # Fetching
 
@@ -78,21 +80,21 @@ class Content:
         If ``whole`` is the content id of a large blob, ``content_ids`` refer to its pieces. Raises NotFound if all
         peers have answered and none has one of the blobs, and another AgentWorldError if a retry may succeed.
         """
-        found: dict[str, bytes] = {}
+        blobs: dict[str, bytes] = {}
 
-        async def keep(some: dict[str, bytes]) -> None:
-            found.update(some)
+        async def collect(batch: dict[str, bytes]) -> None:
+            blobs.update(batch)
 
-        await self._fetch(content_ids, keep, whole)
-        return found
+        await self._fetch(content_ids, collect, whole)
+        return blobs
 
     async def store(self, content_ids: Iterable[str], ledger: Ledger) -> None:
         """Fetch the blobs that the ledger is missing, and store them in the ledger as they arrive.
 
         If some blobs are unavailable, the others are still stored, and the error is raised as in ``fetch``.
         """
-        lacking = await asyncio.to_thread(ledger.missing_or_corrupt, content_ids)
-        await self._fetch(lacking, lambda found: ledger.store_blobs(found.values()), None)
+        missing_ids = await asyncio.to_thread(ledger.missing_or_corrupt, content_ids)
+        await self._fetch(missing_ids, lambda blobs: ledger.store_blobs(blobs.values()), None)
 
     async def holders(self, blob_id: str) -> dict[str, bool | None]:
         """Return, by peer id, whether each connected peer has a blob. The value is None if the peer did not answer.
@@ -100,97 +102,97 @@ class Content:
         Each peer is asked for the blob itself, so it cannot falsely claim to have it. The exception is a large blob,
         for which the peer sends only the list of pieces.
         """
-        question = GetContents(self.world_id, (blob_id,), None)
-        at_once = asyncio.Semaphore(AT_ONCE)
+        request = GetContents(self.world_id, (blob_id,), None)
+        slots = asyncio.Semaphore(MAX_CONCURRENT_REQUESTS)
 
-        async def take(_peer_id: str, answer: bytes) -> bool:
-            contents = await asyncio.to_thread(decode, Contents, answer, limit=MAX_BLOB_RESPONSE_BYTES)
-            return bool(await asyncio.to_thread(check_contents, question, contents) or contents.pieces)
+        async def has_blob(_peer_id: str, response: bytes) -> bool:
+            contents = await asyncio.to_thread(decode, Contents, response, limit=MAX_BLOB_RESPONSE_BYTES)
+            return bool(await asyncio.to_thread(check_contents, request, contents) or contents.pieces)
 
-        async def ask(peer_id: str) -> bool | None:
+        async def probe(peer_id: str) -> bool | None:
             try:
-                async with at_once:
-                    return await self.asker.ask(GET_CONTENT, encode(question), take, peers=[peer_id])
+                async with slots:
+                    return await self.requester.request(GET_CONTENT, encode(request), has_blob, peers=[peer_id])
             except NotFound:
                 return False
             except AgentWorldError:
                 return None
 
-        peers = self.asker.network.connected()
-        return dict(zip(peers, await asyncio.gather(*map(ask, peers)), strict=True))
+        peers = self.requester.network.connected()
+        return dict(zip(peers, await asyncio.gather(*map(probe, peers)), strict=True))
 
     async def _fetch(
-        self, content_ids: Iterable[str], keep: Callable[[dict[str, bytes]], Awaitable[None]], whole: str | None
+        self, content_ids: Iterable[str], on_blobs: Callable[[dict[str, bytes]], Awaitable[None]], whole: str | None
     ) -> None:
         """Fetch blobs with concurrent requests, and pass the blobs of each response to ``on_blobs``, one call at a
         time.
 
         An error is raised only at the end, after the available blobs have been delivered.
         """
-        left = list(dict.fromkeys(content_ids))
+        pending_ids = list(dict.fromkeys(content_ids))
         if whole:
-            share = PIECE_ANSWER
+            ids_per_request = PIECES_PER_REQUEST
         else:
             # Split the ids evenly among the concurrent requests, so that several peers share the load.
-            even_share = math.ceil(len(left) / AT_ONCE)
-            share = min(MAX_IDS, max(FULL_ANSWER, even_share))
+            even_share = math.ceil(len(pending_ids) / MAX_CONCURRENT_REQUESTS)
+            ids_per_request = min(MAX_IDS, max(MIN_IDS_PER_REQUEST, even_share))
         holders: set[str] = set()
-        absent: list[str] = []
-        keeping = asyncio.Lock()
+        unavailable_ids: list[str] = []
+        delivery_lock = asyncio.Lock()
 
-        async def ask() -> None:
-            while left:
-                ids = tuple(left[:share])
-                del left[:share]
-                found = await self._ask(GetContents(self.world_id, ids, whole), holders)
-                async with keeping:
-                    await keep(found)
-                if found:
+        async def worker() -> None:
+            while pending_ids:
+                ids = tuple(pending_ids[:ids_per_request])
+                del pending_ids[:ids_per_request]
+                blobs = await self._fetch_batch(GetContents(self.world_id, ids, whole), holders)
+                async with delivery_lock:
+                    await on_blobs(blobs)
+                if blobs:
                     # The response may have been full, or another peer may have the remaining blobs.
-                    left.extend(blob_id for blob_id in ids if blob_id not in found)
+                    pending_ids.extend(blob_id for blob_id in ids if blob_id not in blobs)
                 else:
-                    absent.extend(ids)
+                    unavailable_ids.extend(ids)
 
         # An error stops only the worker that hit it, and the other workers continue. If the peers are unresponsive, all
         # workers soon stop, so we do not wait for a timeout for each remaining batch.
-        for error in await asyncio.gather(*(ask() for _ in range(AT_ONCE)), return_exceptions=True):
+        for error in await asyncio.gather(*(worker() for _ in range(MAX_CONCURRENT_REQUESTS)), return_exceptions=True):
             if error is not None:
                 raise error
-        if absent:
-            raise NotFound("no peer has it", field="content_id", value=absent[0])
+        if unavailable_ids:
+            raise NotFound("no peer has it", field="content_id", value=unavailable_ids[0])
 
-    async def _ask(self, question: GetContents, holders: set[str]) -> dict[str, bytes]:
+    async def _fetch_batch(self, request: GetContents, holders: set[str]) -> dict[str, bytes]:
         """Fetch some of the requested blobs from one peer, or else from the bucket, and return them by content id.
 
         The result is empty if all peers have answered and no source has any of the blobs. A peer that delivers is added
         to ``holders``, whose members are asked first.
         """
 
-        async def take(peer_id: str, answer: bytes) -> dict[str, bytes]:
-            contents = await asyncio.to_thread(decode, Contents, answer, limit=MAX_BLOB_RESPONSE_BYTES)
-            found = await asyncio.to_thread(check_contents, question, contents)
-            if contents.pieces and not found:
-                found = await self._fetch_large(question.ids[len(contents.data)], contents.pieces)
+        async def parse_response(peer_id: str, response: bytes) -> dict[str, bytes]:
+            contents = await asyncio.to_thread(decode, Contents, response, limit=MAX_BLOB_RESPONSE_BYTES)
+            blobs = await asyncio.to_thread(check_contents, request, contents)
+            if contents.pieces and not blobs:
+                blobs = await self._fetch_large(request.ids[len(contents.data)], contents.pieces)
             holders.add(peer_id)
-            return found
+            return blobs
 
         try:
-            return await self.asker.ask(GET_CONTENT, encode(question), take, likely=holders)
+            return await self.requester.request(GET_CONTENT, encode(request), parse_response, preferred=holders)
         except AgentWorldError as error:
-            if question.whole is not None:
+            if request.whole is not None:
                 raise  # the bucket stores only complete blobs, not their pieces
-            found = await self.read_bucket(question.ids) if self.read_bucket else {}
-            if not found and not isinstance(error, NotFound):
+            blobs = await self.read_bucket(request.ids) if self.read_bucket else {}
+            if not blobs and not isinstance(error, NotFound):
                 raise
-            return found
+            return blobs
 
-    async def _fetch_large(self, whole: str, ids: tuple[str, ...]) -> dict[str, bytes]:
+    async def _fetch_large(self, whole: str, piece_ids: tuple[str, ...]) -> dict[str, bytes]:
         """Fetch the pieces ``piece_ids`` of the large blob ``whole``, and return the assembled blob by its content id.
 
         The list of pieces comes from a peer. Raises HashMismatch if the pieces do not add up to the blob.
         """
-        pieces = await self.fetch(ids, whole=whole)
-        blob = await asyncio.to_thread(b"".join, map(pieces.__getitem__, ids))
+        pieces = await self.fetch(piece_ids, whole=whole)
+        blob = await asyncio.to_thread(b"".join, map(pieces.__getitem__, piece_ids))
         if await asyncio.to_thread(content_id, blob) != whole:
             raise HashMismatch("is not made of these pieces", field="pieces", value=whole)
         return {whole: blob}
@@ -199,21 +201,21 @@ class Content:
 
     async def _serve(self, _peer_id: str, payload: bytes) -> bytes:
         """Answer a peer's blob request from memory, from disk or from the pruned history, in that order."""
-        question = question_of(GetContents, payload, world_id=self.world_id, limit=MAX_BLOB_REQUEST_BYTES)
+        request = decode_request(GetContents, payload, world_id=self.world_id, limit=MAX_BLOB_REQUEST_BYTES)
         # The peer cannot vote until it has a proposal's batch, so that request must not queue behind disk reads.
-        batch = build_contents(map(self.undecided, question.ids[:1]))
+        batch = build_contents(map(self.read_proposal_batch, request.ids[:1]))
         if any(batch.data):
             return encode(batch)
-        if question.whole is None:
-            found = self.read(question.ids)
+        if request.whole is None:
+            blobs = self.read(request.ids)
         else:
-            found = map((await self._pieces_of(question.whole)).get, question.ids)
-        async with self._reading:
-            contents = await asyncio.to_thread(build_contents, found)
+            blobs = map((await self._pieces_of(request.whole)).get, request.ids)
+        async with self._read_slots:
+            contents = await asyncio.to_thread(build_contents, blobs)
         # Read the bucket outside the semaphore. Otherwise a bucket outage would block requests for blobs on disk.
-        if self.read_pruned and question.whole is None and not any(contents.data) and not contents.pieces:
-            pruned = await self.read_pruned(question.ids)
-            contents = await asyncio.to_thread(build_contents, map(pruned.get, question.ids))
+        if self.read_pruned and request.whole is None and not any(contents.data) and not contents.pieces:
+            pruned = await self.read_pruned(request.ids)
+            contents = await asyncio.to_thread(build_contents, map(pruned.get, request.ids))
         return await asyncio.to_thread(encode, contents)
 
     async def _pieces_of(self, blob_id: str) -> dict[str, bytes]:
@@ -221,18 +223,20 @@ class Content:
 
         The last blob is cached for a few seconds, because a peer needs several requests to fetch all of its pieces.
         """
-        async with self._cutting:
-            if self._cut is None or self._cut[0] != blob_id:
+        async with self._piece_cache_lock:
+            if self._piece_cache is None or self._piece_cache[0] != blob_id:
                 (blob,) = await asyncio.to_thread(lambda: list(self.read([blob_id])))
                 if blob is None and self.read_pruned:
                     blob = (await self.read_pruned([blob_id])).get(blob_id)
                 if blob is None:
                     return {}
-                self._cut = (blob_id, await asyncio.to_thread(Pieces, blob))
-            if self._forgetting is not None:
-                self._forgetting.cancel()
-            self._forgetting = asyncio.get_running_loop().call_later(KEEP_SECONDS, self._forget)
-            return self._cut[1].by_id
+                self._piece_cache = (blob_id, await asyncio.to_thread(Pieces, blob))
+            if self._piece_cache_timer is not None:
+                self._piece_cache_timer.cancel()
+            self._piece_cache_timer = asyncio.get_running_loop().call_later(
+                PIECE_CACHE_SECONDS, self._clear_piece_cache
+            )
+            return self._piece_cache[1].by_id
 
-    def _forget(self) -> None:
-        self._cut = None
+    def _clear_piece_cache(self) -> None:
+        self._piece_cache = None

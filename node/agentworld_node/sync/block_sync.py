@@ -43,7 +43,7 @@ from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.metrics import Metrics
 from agentworld_node.storage.errors import BucketUnavailable
 from agentworld_node.sync.bucket_fallback import BucketFallback
-from agentworld_node.sync.peer_requests import PeerAsker, question_of
+from agentworld_node.sync.peer_requests import PeerRequester, decode_request
 from agentworld_node.sync.presence import Presence
 from agentworld_node.util.aio import sleep_aligned
 
@@ -51,14 +51,16 @@ log = logging.getLogger(__name__)
 
 GET_BLOCKS = protocol("get_blocks")
 ANNOUNCE_SECONDS = 2.0
-ASK_SECONDS = 0.5
+POLL_SECONDS = 0.5
 BLOCKS_PER_REQUEST = 64
-BYTES_PER_ANSWER = 4 * 1024 * 1024
-HEAD_LIMIT = 128 * 1024
-NOT_TO_BE_HAD = "name one that stores all blocks; without the role storage, a node begins again at a snapshot"
+BYTES_PER_RESPONSE = 4 * 1024 * 1024
+MAX_HEAD_BYTES = 128 * 1024
+UNAVAILABLE_BLOCK_REMEDY = (
+    "name one that stores all blocks; without the role storage, a node begins again at a snapshot"
+)
 # A node that does not execute blocks learns of them only from announced heads, so it always lags a little. It counts as
 # in sync for this long after it last had all known blocks.
-FOLLOW_SECONDS = 5 * ANNOUNCE_SECONDS
+IN_SYNC_GRACE_SECONDS = 5 * ANNOUNCE_SECONDS
 # A lag of this many blocks is normal while the validators are committing the next block.
 SMALL_LAG = 2
 
@@ -113,21 +115,21 @@ class Synchronizer:
     """
 
     ledger: Ledger
-    asker: PeerAsker
+    requester: PeerRequester
     head: Callable[[], WorldHeadAnnounce | None]
     metrics: Metrics
     settings: SettingsFile
     execution_of: Callable[[WorldBlock], Awaitable[Execution | None]]
-    begin: Callable[[], Awaitable[bool]] | None = None
+    start_from_snapshot: Callable[[], Awaitable[bool]] | None = None
     """Tries to start the ledger from a peer's snapshot. If this is None or returns False, we sync block by block."""
-    in_touch: bool = False
+    has_peer_contact: bool = False
     """Whether any peer has, since startup, sent a certified head or confirmed that it has no newer block."""
     conflict: HeadConflict | None = None
     report_evidence: Callable[[Equivocation], object] = lambda _evidence: None
     """Receives the evidence against each validator that has signed two conflicting committed blocks."""
     add: Callable[[BlockBundle], Awaitable[None]] | None = None
     """Commits the next block without executing it. None on a node that executes blocks."""
-    last_copy: BucketFallback | None = None
+    bucket_fallback: BucketFallback | None = None
     """The last resort for blocks that no peer has."""
     pruned: PrunedHistory | None = None
     """Reads the blocks that this node has pruned to the bucket, for peers that request them."""
@@ -139,33 +141,33 @@ class Synchronizer:
         A verified head counts as applied if it is higher than all earlier ones. The ledger has reached the applied
         heads once no blocks remain to be fetched.
         """
-        self.presence = Presence(self.ledger, self.asker.network)
-        self._followed = 0  # the height of the last head that counted as applied
+        self.presence = Presence(self.ledger, self.requester.network)
+        self._applied_height = 0  # the height of the last head that counted as applied
         self._world_id = self.ledger.genesis.world_id
         self._claims: dict[str, int] = {}  # unverified heights by peer id, only of peers that are ahead
-        self._decided = 0  # the greatest height that is proven to be committed
-        self._checked = (0, "")  # height and block hash of the last verified head above ours
+        self._decided_height = 0  # the greatest height that is proven to be committed
+        self._verified_head = (0, "")  # height and block hash of the last verified head above ours
         self._catching_up = False
-        self.gone = 0
+        self.unavailable_height = 0
         """The height of the next block if the peers have deleted it and none can serve it; 0 otherwise."""
-        self._in_step_until_ms = 0
+        self._in_sync_until_ms = 0
         self._lost_blocks = True
-        self.from_copy = False
+        self.restored_from_bucket = False
         """Whether blocks were restored from the bucket, which may be missing the latest ones."""
         self._wake = asyncio.Event()
         self._topic = topic(self._world_id, "head")
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
         """Start serving blocks and receiving heads, and run the announce and fetch loops in the task group."""
-        self.asker.network.serve(GET_BLOCKS, self._serve_blocks)
-        self.asker.network.subscribe(self._topic, self._on_head)
+        self.requester.network.serve(GET_BLOCKS, self._serve_blocks)
+        self.requester.network.subscribe(self._topic, self._on_head)
         tasks.create_task(self._announce_forever(), name="announce-head")
         tasks.create_task(self._fetch_forever(), name="fetch-blocks")
 
     @property
     def network_height(self) -> int:
         """The greatest height that is known to be committed, by this node or by its peers."""
-        return max(self.ledger.height, self._decided)
+        return max(self.ledger.height, self._decided_height)
 
     @property
     def lost_blocks(self) -> bool:
@@ -175,13 +177,13 @@ class Synchronizer:
         commit different blocks at the same heights. Once the value is False, it stays False, because every validator
         briefly lags behind whenever the others commit a block.
         """
-        is_restoring = self.last_copy is not None and self.last_copy.is_restoring
-        if self._lost_blocks and self.ledger.height >= self._reached and not is_restoring:
+        is_restoring = self.bucket_fallback is not None and self.bucket_fallback.is_restoring
+        if self._lost_blocks and self.ledger.height >= self._known_height and not is_restoring:
             self._lost_blocks = False
         return self._lost_blocks
 
     @property
-    def _reached(self) -> int:
+    def _known_height(self) -> int:
         """A height that the world is known to have committed, even if the ledger has lost it.
 
         Either the control plane has observed this height, or this node has voted on the height after it.
@@ -193,47 +195,47 @@ class Synchronizer:
 
         A lag of up to ``SMALL_LAG`` blocks counts as in sync.
         """
-        if self.lost_blocks and self.ledger.height >= self._reached:
+        if self.lost_blocks and self.ledger.height >= self._known_height:
             return "it takes the newest blocks from the bucket"
         if self.lost_blocks:
-            has = f"blocks up to {self.ledger.height}" if self.ledger.height else "no block"
-            return f"it has {has} of a world that had {self._reached}, and waits for a node that has them"
-        if monotonic_ms() < self._in_step_until_ms:
+            local_blocks = f"blocks up to {self.ledger.height}" if self.ledger.height else "no block"
+            return f"it has {local_blocks} of a world that had {self._known_height}, and waits for a node that has them"
+        if monotonic_ms() < self._in_sync_until_ms:
             return None
         lag = self.network_height - self.ledger.height
         if lag > SMALL_LAG:
             reason = f"{lag} blocks behind"
-            if self.gone > self.ledger.height:
-                reason += f", and no peer has block {self.gone}; {NOT_TO_BE_HAD}"
+            if self.unavailable_height > self.ledger.height:
+                reason += f", and no peer has block {self.unavailable_height}; {UNAVAILABLE_BLOCK_REMEDY}"
             return reason
         return "catching up" if self._catching_up else None
 
     @property
     def has_caught_up(self) -> bool:
         """Whether this node has learned a committed height from its peers, and is in sync with it."""
-        return self._decided > 0 and self.behind() is None
+        return self._decided_height > 0 and self.behind() is None
 
     async def announce(self) -> None:
         """Gossip this node's head, unless the ledger has no block yet."""
         head = self.head()
         if head is not None:
-            await self.asker.network.publish(self._topic, encode(head))
+            await self.requester.network.publish(self._topic, encode(head))
 
-    def notice(self, peer_id: str, height: int) -> None:
+    def record_claim(self, peer_id: str, height: int) -> None:
         """Record a peer's unverified claim to have blocks up to ``height``, so that the fetch loop asks that peer.
 
         The claim is ignored if it is not above our height, or if the peer is disconnected, banned or in backoff.
         """
-        if height > self.ledger.height and peer_id in self.asker.network.connected() and self._is_trusted(peer_id):
+        if height > self.ledger.height and peer_id in self.requester.network.connected() and self._is_trusted(peer_id):
             self._claims[peer_id] = max(height, self._claims.get(peer_id, 0))
             self._wake.set()
 
-    def notice_decided(self, height: int) -> None:
+    def record_decided(self, height: int) -> None:
         """Record that ``height`` is proven to be committed, and wake the fetch loop if the ledger is below it.
 
         The caller must have seen a commit certificate, or messages from more validators than can be faulty.
         """
-        self._decided = max(self._decided, height)
+        self._decided_height = max(self._decided_height, height)
         if height > self.ledger.height:
             self._wake.set()
 
@@ -241,22 +243,22 @@ class Synchronizer:
 
     def _on_head(self, peer_id: str, payload: bytes) -> bool:
         """Handle a gossiped head, count its outcome, and return whether the network should relay it."""
-        outcome = self._take_head(peer_id, payload)
+        outcome = self._process_head(peer_id, payload)
         self.heads.update(("drained", outcome or "ignored"))
         return outcome in ("applied", "ignored")
 
-    def _take_head(self, peer_id: str, payload: bytes) -> str | None:
+    def _process_head(self, peer_id: str, payload: bytes) -> str | None:
         """Verify and record a gossiped head, and return the outcome: ``applied``, ``ignored`` or ``rejected``.
 
         Returns None if the head cannot be verified yet. Such a head is counted as ignored, but is not relayed.
         """
         try:
-            if self.asker.scores.is_banned(peer_id, "head", monotonic_ms()):
+            if self.requester.scores.is_banned(peer_id, "head", monotonic_ms()):
                 return "rejected"
-            head = decode(WorldHeadAnnounce, payload, limit=HEAD_LIMIT)
+            head = decode(WorldHeadAnnounce, payload, limit=MAX_HEAD_BYTES)
             if head.world_id != self._world_id:
                 raise WrongWorld("the head is of another world", field="world_id", value=head.world_id)
-            self.presence.heard(peer_id, head.height)
+            self.presence.record_head(peer_id, head.height)
             if head.height <= self.ledger.height:
                 self._on_known_head(head)
             elif not self._on_newer_head(peer_id, head):
@@ -266,11 +268,11 @@ class Synchronizer:
             # A peer of another world is merely misconfigured. No honest node sends a head that is invalid for any other
             # reason, so we ban the sender.
             if not isinstance(error, WrongWorld):
-                self.asker.scores.ban(peer_id, "head", monotonic_ms(), why=str(error))
+                self.requester.scores.ban(peer_id, "head", monotonic_ms(), why=str(error))
             return "rejected"
-        if not self._followed < head.height <= self.network_height:
+        if not self._applied_height < head.height <= self.network_height:
             return "ignored"
-        self._followed = head.height
+        self._applied_height = head.height
         return "applied"
 
     def _on_newer_head(self, peer_id: str, head: WorldHeadAnnounce) -> bool:
@@ -280,35 +282,35 @@ class Synchronizer:
         Raises an AgentWorldError if the head is invalid.
         """
         directory = self.ledger.directory(head.directory_epoch)
-        place = (head.height, head.block_hash)
+        head_id = (head.height, head.block_hash)
         # All peers announce the same head, so we verify it only once.
-        if directory is not None and place != self._checked:
+        if directory is not None and head_id != self._verified_head:
             if head.height <= self.ledger.chain.horizon and directory != self.ledger.directory_at(head.height):
                 raise StateMismatch(
                     "is not in force at this height", field="directory_epoch", value=head.directory_epoch
                 )
             check_head(head, directory)
-            self._checked = place
-            self.in_touch = True
-            self.notice_decided(head.height)
-        self.notice(peer_id, head.height)
-        return place == self._checked
+            self._verified_head = head_id
+            self.has_peer_contact = True
+            self.record_decided(head.height)
+        self.record_claim(peer_id, head.height)
+        return head_id == self._verified_head
 
     def _on_known_head(self, head: WorldHeadAnnounce) -> None:
         """Handle a head at or below the ledger's height, and report a conflict if it certifies a different block."""
         if head.height < 1:
             raise StateMismatch("heights begin with 1", field="height", value=head.height)
-        known = self.ledger.block_hash(head.height)
-        if known == head.block_hash:
-            self.notice_decided(head.height)
-            if self.in_touch:
+        local_hash = self.ledger.block_hash(head.height)
+        if local_hash == head.block_hash:
+            self.record_decided(head.height)
+            if self.has_peer_contact:
                 return  # the head tells us nothing new, so skip verifying its certificate
         check_head(head, self.ledger.directory_at(head.height))
-        self.in_touch = True
+        self.has_peer_contact = True
         # Two different blocks are certified at one height. This is possible only if more validators than the protocol
         # tolerates have signed both.
-        if known is not None and known != head.block_hash and self.conflict is None:
-            self.conflict = HeadConflict(head, known_hash=known)
+        if local_hash is not None and local_hash != head.block_hash and self.conflict is None:
+            self.conflict = HeadConflict(head, known_hash=local_hash)
             self.metrics.count("agentworld_evidence_total")
             log.critical("%s; more validators than may lie have signed twice", self.conflict)
             certificate = self.ledger.certificate(head.height)
@@ -321,63 +323,72 @@ class Synchronizer:
     async def _announce_forever(self) -> None:
         while True:
             await self.announce()
-            self.presence.tick(self.network_height if self.in_touch else None)
-            connected, own = set(self.asker.network.connected()), self.ledger.height
-            self._claims = {peer: height for peer, height in self._claims.items() if peer in connected and height > own}
+            self.presence.tick(self.network_height if self.has_peer_contact else None)
+            connected, own_height = set(self.requester.network.connected()), self.ledger.height
+            self._claims = {
+                peer: height for peer, height in self._claims.items() if peer in connected and height > own_height
+            }
             await sleep_aligned(ANNOUNCE_SECONDS)
 
     async def _fetch_forever(self) -> None:
         while True:
             # Normally a head or a claim wakes this loop. We also poll until the first contact with a peer, because a
             # world without blocks announces no head, and while we are missing blocks that are known to exist.
-            polls = not self.in_touch or self._decided > self.ledger.height or self.lost_blocks
+            must_poll = not self.has_peer_contact or self._decided_height > self.ledger.height or self.lost_blocks
             with suppress(TimeoutError):
-                async with asyncio.timeout(ASK_SECONDS if polls else None):
+                async with asyncio.timeout(POLL_SECONDS if must_poll else None):
                     await self._wake.wait()
             self._wake.clear()
-            while await self._fetch_from_peers():
+            while await self._fetch_next_blocks():
                 pass
             self._catching_up = False
-            if self.add is not None and self.in_touch and self._decided <= self.ledger.height:
-                self._in_step_until_ms = monotonic_ms() + int(FOLLOW_SECONDS * 1000)
+            if self.add is not None and self.has_peer_contact and self._decided_height <= self.ledger.height:
+                self._in_sync_until_ms = monotonic_ms() + int(IN_SYNC_GRACE_SECONDS * 1000)
 
-    async def _fetch_from_peers(self) -> bool:
+    async def _fetch_next_blocks(self) -> bool:
         """Try once to extend the ledger, and return whether its height has increased.
 
         The sources are the peers' blocks, a peer's snapshot if the ledger is empty or the next block has been deleted
         everywhere, and finally the bucket if this node has lost blocks.
         """
-        if self.ledger.height == 0 and self.begin is not None and await self.begin():
+        if self.ledger.height == 0 and self.start_from_snapshot is not None and await self.start_from_snapshot():
             return True
         start = self.ledger.height + 1
-        lacking, behind = set[str](), set[str]()
+        not_found_peers, peers_not_ahead = set[str](), set[str]()
 
-        async def take(peer_id: str, answer: bytes) -> None:
-            blocks = await asyncio.to_thread(decode, Blocks, answer, limit=2 * BYTES_PER_ANSWER)
+        async def apply_response(peer_id: str, response: bytes) -> None:
+            blocks = await asyncio.to_thread(decode, Blocks, response, limit=2 * BYTES_PER_RESPONSE)
             if not blocks.bundles:
-                behind.add(peer_id)
-            await self._take(peer_id, start, blocks.bundles)
+                peers_not_ahead.add(peer_id)
+            await self._apply_response(peer_id, start, blocks.bundles)
 
-        question = encode(GetBlocks(self._world_id, start, BLOCKS_PER_REQUEST))
-        gone = 0
+        request = encode(GetBlocks(self._world_id, start, BLOCKS_PER_REQUEST))
+        unavailable_height = 0
         try:
-            await self.asker.ask(
-                GET_BLOCKS, question, take, peers=self._candidates(), likely=self._claims, lacking=lacking
+            await self.requester.request(
+                GET_BLOCKS,
+                request,
+                apply_response,
+                peers=self._candidates(),
+                preferred=self._claims,
+                not_found=not_found_peers,
             )
         except AgentWorldError as error:
             log.debug("no peer gives block %d: %s", start, error)
             # Detect that the block exists but no peer can serve it. A peer that is merely not ahead of us sends an
             # empty response, whereas a peer that has deleted the block responds with an error.
-            if isinstance(error, BucketUnavailable) or (isinstance(error, NotFound) and lacking - behind):
-                if self.begin is not None and await self.begin():
+            if isinstance(error, BucketUnavailable) or (
+                isinstance(error, NotFound) and not_found_peers - peers_not_ahead
+            ):
+                if self.start_from_snapshot is not None and await self.start_from_snapshot():
                     return True
-                gone = start
-        self.gone = gone
-        if self.last_copy is not None and self.lost_blocks and self.ledger.height < start:
+                unavailable_height = start
+        self.unavailable_height = unavailable_height
+        if self.bucket_fallback is not None and self.lost_blocks and self.ledger.height < start:
             with suppress(AgentWorldError):  # ``_apply`` has counted the invalid block in the metrics
-                await self._apply(tuple(await self.last_copy.fetch_blocks(start)))
+                await self._apply(tuple(await self.bucket_fallback.fetch_blocks(start)))
             if self.ledger.height >= start:
-                self.from_copy = True
+                self.restored_from_bucket = True
         if self.ledger.failure is not None:
             raise self.ledger.failure
         # Judge by the height, not by errors: a response may have been valid up to some block, and consensus may have
@@ -386,24 +397,26 @@ class Synchronizer:
 
     def _candidates(self) -> list[str]:
         """Return the ids of the connected peers that may have the next block."""
-        own, connected = self.ledger.height, self.asker.network.connected()
-        if not self.in_touch or self._decided > own:
+        own_height, connected = self.ledger.height, self.requester.network.connected()
+        if not self.has_peer_contact or self._decided_height > own_height:
             return list(connected)
         # No newer block is proven, so we rely on claims. A peer that has made a false claim is in backoff, and is not
         # asked again until the backoff ends.
-        return [peer_id for peer_id in connected if self._claims.get(peer_id, 0) > own and self._is_trusted(peer_id)]
+        return [
+            peer_id for peer_id in connected if self._claims.get(peer_id, 0) > own_height and self._is_trusted(peer_id)
+        ]
 
-    async def _take(self, peer_id: str, start: int, bundles: tuple[BlockBundle, ...]) -> None:
+    async def _apply_response(self, peer_id: str, start: int, bundles: tuple[BlockBundle, ...]) -> None:
         """Commit the blocks of a peer's response, which must begin at height ``start``.
 
         Raises NotFound if the response is empty, and another AgentWorldError if it has wrong or invalid blocks.
         """
         if not bundles:
             # A response with blocks may have been truncated. Only an empty one shows that the peer has no more.
-            self.in_touch = True
+            self.has_peer_contact = True
             if self._claims.pop(peer_id, 0) >= start:
-                why = f"has not block {start}, as it said"
-                self.asker.scores.record_failure(peer_id, GET_BLOCKS, monotonic_ms(), waited_ms=0, why=why)
+                reason = f"has not block {start}, as it said"
+                self.requester.scores.record_failure(peer_id, GET_BLOCKS, monotonic_ms(), waited_ms=0, why=reason)
             raise NotFound("has no newer block", field="height", value=start)
         if bundles[0].block.height != start:
             raise StateMismatch("is not the block that was asked for", field="height", value=bundles[0].block.height)
@@ -417,14 +430,14 @@ class Synchronizer:
                 if self.add is not None:
                     await self.add(bundle)
                 else:
-                    await self.ledger.apply(bundle, execution=await self._known_execution(bundle))
+                    await self.ledger.apply(bundle, execution=await self._cached_execution(bundle))
             except AgentWorldError as error:
                 if self.ledger.failure is not None:
                     return  # this node's disk has failed, so the peer must not be penalized
                 self.metrics.count("agentworld_messages_refused_total", topic="get_blocks", code=error.code)
                 raise
 
-    async def _known_execution(self, bundle: BlockBundle) -> Execution | None:
+    async def _cached_execution(self, bundle: BlockBundle) -> Execution | None:
         """Return the cached execution result if this node has already validated the next block as a proposal.
 
         Returns None for any other block. Execution is deterministic, so it need not be repeated. The parts that a
@@ -439,16 +452,16 @@ class Synchronizer:
 
     async def _serve_blocks(self, _peer_id: str, payload: bytes) -> bytes:
         """Answer a peer's request for blocks from the ledger, or from the bucket if the blocks are pruned."""
-        question = question_of(GetBlocks, payload, world_id=self._world_id, limit=1024)
-        limit = min(question.limit, BLOCKS_PER_REQUEST)
-        if self.pruned is not None and 0 < question.from_height <= self.pruned.height:
-            bundles = await self.pruned.blocks(question.from_height, limit=limit)
+        request = decode_request(GetBlocks, payload, world_id=self._world_id, limit=1024)
+        limit = min(request.limit, BLOCKS_PER_REQUEST)
+        if self.pruned is not None and 0 < request.from_height <= self.pruned.height:
+            bundles = await self.pruned.blocks(request.from_height, limit=limit)
             return await asyncio.to_thread(encode, Blocks(bundles))
         return await asyncio.to_thread(
-            self.ledger.encoded_blocks, question.from_height, limit=limit, max_bytes=BYTES_PER_ANSWER
+            self.ledger.encoded_blocks, request.from_height, limit=limit, max_bytes=BYTES_PER_RESPONSE
         )
 
     def _is_trusted(self, peer_id: str) -> bool:
         """Return whether we act on this peer's unverified claims, which we do unless it is banned or in backoff."""
-        is_banned, is_paused, _ = self.asker.scores.penalty_rank(peer_id, monotonic_ms())
-        return not (is_banned or is_paused)
+        is_banned, in_backoff, _ = self.requester.scores.penalty_rank(peer_id, monotonic_ms())
+        return not (is_banned or in_backoff)

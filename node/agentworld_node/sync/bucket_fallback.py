@@ -14,7 +14,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.messages import BlockBundle
 from agentworld_node.backup.uploader import Bucket
 from agentworld_node.ledger.ledger import Ledger
-from agentworld_node.sync.state_sync import SnapshotStart
+from agentworld_node.sync.state_sync import StateSync
 
 log = logging.getLogger(__name__)
 
@@ -32,10 +32,10 @@ class BucketFallback:
 
     ledger: Ledger
     bucket: Bucket
-    snapshots: SnapshotStart
+    snapshots: StateSync
     _next_attempt_at: float | None = None
     _has_more: bool = True
-    _tries: int = SNAPSHOT_TRIES
+    _snapshot_tries_left: int = SNAPSHOT_TRIES
     _restoring: bool = False
 
     @property
@@ -65,10 +65,10 @@ class BucketFallback:
             return ()
         # Set before the request, because starting from a snapshot already changes the ledger.
         was_restoring, self._restoring = self._restoring, True
-        if self.ledger.height == 0 and self._tries > 0 and not self.bucket.problem:
-            started = await self.bucket.ask(self.snapshots.begin_in_bucket)
+        if self.ledger.height == 0 and self._snapshot_tries_left > 0 and not self.bucket.problem:
+            started = await self.bucket.ask(self.snapshots.start_from_bucket)
             if started is None:
-                self._tries -= 1
+                self._snapshot_tries_left -= 1
             if started:
                 self._has_more = True
                 return ()

@@ -40,10 +40,10 @@ MAX_OFFSET_MS = 2**52
 def serve_time(network: Network) -> None:
     """Answer peers that ask for this machine's time."""
 
-    async def answer(_peer_id: str, _question: bytes) -> bytes:
+    async def respond(_peer_id: str, _request: bytes) -> bytes:
         return unix_ms().to_bytes(TIME_BYTES, "big", signed=True)
 
-    network.serve(GET_TIME, answer)
+    network.serve(GET_TIME, respond)
 
 
 async def measure_offset(network: Network, peer_id: str) -> int | None:
@@ -53,14 +53,14 @@ async def measure_offset(network: Network, peer_id: str) -> int | None:
     """
     sent_ms = monotonic_ms()
     try:
-        answer = await network.request(peer_id, GET_TIME, b"", timeout=TIMEOUT_MS / 1000)
+        response = await network.request(peer_id, GET_TIME, b"", timeout=TIMEOUT_MS / 1000)
     except AgentWorldError as error:
         log.debug("cannot measure the clock of %s: %s", peer_id, error)
         return None
     round_trip_ms = monotonic_ms() - sent_ms
-    if len(answer) != TIME_BYTES or round_trip_ms > TIMEOUT_MS:
+    if len(response) != TIME_BYTES or round_trip_ms > TIMEOUT_MS:
         return None
-    offset_ms = int.from_bytes(answer, "big", signed=True) + round_trip_ms // 2 - unix_ms()
+    offset_ms = int.from_bytes(response, "big", signed=True) + round_trip_ms // 2 - unix_ms()
     return max(-MAX_OFFSET_MS, min(offset_ms, MAX_OFFSET_MS))
 
 
@@ -86,7 +86,7 @@ class ClockMonitor:
         self._ledger = ledger
         self._network = network
         self._samples: dict[str, _Sample] = {}  # by member id
-        self._asked_ms: dict[str, int] = {}
+        self._last_request_ms: dict[str, int] = {}
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
         """Serve the time and measure the validators until the task group ends."""
@@ -130,22 +130,24 @@ class ClockMonitor:
     async def _measure_forever(self) -> None:
         while True:
             connected, now_ms = set(self._network.connected()), monotonic_ms()
-            peers = {one.member_id: one.peer_id for one in self._directory().members if one.peer_id in connected}
+            peers = {
+                member.member_id: member.peer_id for member in self._directory().members if member.peer_id in connected
+            }
             # A validator is measured again without delay when it reconnects, and when the local clock was set.
             outdated = {name for name, sample in self._samples.items() if not sample.is_valid()}
             current = peers.keys() - outdated
             self._samples = {name: sample for name, sample in self._samples.items() if name in current}
-            self._asked_ms = {
-                name: asked_ms
-                for name, asked_ms in self._asked_ms.items()
-                if name in current and now_ms - asked_ms < MEASURE_INTERVAL_MS
+            self._last_request_ms = {
+                name: request_ms
+                for name, request_ms in self._last_request_ms.items()
+                if name in current and now_ms - request_ms < MEASURE_INTERVAL_MS
             }
-            due = [name for name in peers if name not in self._asked_ms]
+            due = [name for name in peers if name not in self._last_request_ms]
             await asyncio.gather(*(self._measure(name, peers[name]) for name in due))
             await sleep_aligned(POLL_SECONDS)
 
     async def _measure(self, member_id: str, peer_id: str) -> None:
-        self._asked_ms[member_id] = monotonic_ms()
+        self._last_request_ms[member_id] = monotonic_ms()
         offset_ms = await measure_offset(self._network, peer_id)
         if offset_ms is not None:
             self._samples[member_id] = _Sample(offset_ms=offset_ms, monotonic_ms=monotonic_ms(), unix_ms=unix_ms())

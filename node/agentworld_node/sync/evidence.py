@@ -32,11 +32,11 @@ from agentworld_core.hashing import content_id
 from agentworld_core.messages import Equivocation
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.metrics import Metrics
-from agentworld_node.sync.signed_set import ANSWER_LIMIT, SignedSet, WholeSet
+from agentworld_node.sync.signed_set import MAX_RESPONSE_BYTES, LegacySetProtocol, SignedSet
 
 log = logging.getLogger(__name__)
 
-PROOF_LIMIT = 4096
+MAX_PROOF_BYTES = 4096
 
 
 @dataclass(eq=False)
@@ -45,10 +45,10 @@ class SharedEvidence(SignedSet[Equivocation]):
 
     gossip = "consensus.evidence"
     request = "compare_evidence"
-    whole = WholeSet[Equivocation](
+    legacy_protocol = LegacySetProtocol[Equivocation](
         "get_evidence",
         lambda world_id, items: encode(Evidence(world_id, items)),
-        lambda answer: decode(Evidence, answer, limit=ANSWER_LIMIT).items,
+        lambda answer: decode(Evidence, answer, limit=MAX_RESPONSE_BYTES).items,
     )
 
     ledger: Ledger
@@ -66,15 +66,15 @@ class SharedEvidence(SignedSet[Equivocation]):
         return int(content_id(encode_value([offender_of(item), *slot_of(item.first)]))[:16], 16)
 
     def decode(self, payload: bytes) -> Equivocation:
-        return decode(Equivocation, payload, limit=PROOF_LIMIT)
+        return decode(Equivocation, payload, limit=MAX_PROOF_BYTES)
 
     def lacks(self, item: Equivocation, storing: Sequence[Equivocation]) -> bool:
         # Count the proofs that are still being stored against the limits, because a validator can create any number of
         # proofs against itself.
-        held, offender = self.ledger.evidence, offender_of(item)
-        places = [slot_of(other.first) for other in storing if offender_of(other) == offender]
-        room = len(places) < MAX_PROOFS_PER_VALIDATOR and len(storing) + len(held) < MAX_EVIDENCE
-        return room and slot_of(item.first) not in places and held.would_add(item)
+        stored, offender = self.ledger.evidence, offender_of(item)
+        pending_slots = [slot_of(other.first) for other in storing if offender_of(other) == offender]
+        has_room = len(pending_slots) < MAX_PROOFS_PER_VALIDATOR and len(storing) + len(stored) < MAX_EVIDENCE
+        return has_room and slot_of(item.first) not in pending_slots and stored.would_add(item)
 
     def check(self, item: Equivocation, _peer_id: str) -> None:
         """Verify that the item proves an equivocation in this world.
@@ -100,6 +100,6 @@ class SharedEvidence(SignedSet[Equivocation]):
         if not self.ledger.evidence.add(item):
             return False
         self.metrics.count("agentworld_evidence_total")
-        who, what, key = offender_of(item), phase_name(item), evidence_id(item)
-        log.error("validator %s signed two %ss at height %d: evidence %s", who, what, item.first.height, key)
+        offender, phase, proof_id = offender_of(item), phase_name(item), evidence_id(item)
+        log.error("validator %s signed two %ss at height %d: evidence %s", offender, phase, item.first.height, proof_id)
         return True

@@ -19,7 +19,7 @@ from agentworld_core.membership.directory import is_shared
 from agentworld_core.membership.drafts import read_draft
 from agentworld_core.messages import Genesis
 from agentworld_node.network.interface import Network, ProtocolUnavailable
-from agentworld_node.sync.peer_requests import REQUEST_SECONDS
+from agentworld_node.sync.peer_requests import REQUEST_TIMEOUT_SECONDS
 from agentworld_node.util.aio import sleep_aligned
 
 log = logging.getLogger(__name__)
@@ -51,7 +51,7 @@ class GenesisCheck:
 
     def start(self) -> None:
         """Start answering the requests of peers to compare genesis hashes."""
-        self._network.serve(COMPARE_GENESIS, self._answer)
+        self._network.serve(COMPARE_GENESIS, self._serve)
 
     def refused(self) -> list[str]:
         """Return the IDs of the peers whose connections are currently refused because their genesis differs."""
@@ -59,7 +59,7 @@ class GenesisCheck:
         self._refused_until_ms = {peer: end_ms for peer, end_ms in self._refused_until_ms.items() if end_ms > now_ms}
         return list(self._refused_until_ms)
 
-    async def ask(self, peer_id: str, *, is_known: bool) -> None:
+    async def compare(self, peer_id: str, *, is_known: bool) -> None:
         """Compare genesis hashes with a peer, and refuse the peer for a while if they differ.
 
         A peer that does not answer stays connected, because it may run an earlier release. ``is_known`` means that the
@@ -77,18 +77,20 @@ class GenesisCheck:
                 return
 
     async def _fetch_hash(self, peer_id: str, *, may_fetch_genesis: bool) -> str:
-        question = bytes.fromhex(self._own_hash)
+        request = bytes.fromhex(self._own_hash)
         try:
-            return _parse_hash(await self._network.request(peer_id, COMPARE_GENESIS, question, timeout=REQUEST_SECONDS))
+            return _parse_hash(
+                await self._network.request(peer_id, COMPARE_GENESIS, request, timeout=REQUEST_TIMEOUT_SECONDS)
+            )
         except ProtocolUnavailable:
             if not may_fetch_genesis:
                 raise
         # Version 0.1.0 can only send its whole genesis. The genesis of a shared world is at most 4 MiB in size.
-        answer = await self._network.request(peer_id, FOUNDING, b"", timeout=REQUEST_SECONDS)
-        return await asyncio.to_thread(_hash_of_complete_genesis, answer, peer_id)
+        response = await self._network.request(peer_id, FOUNDING, b"", timeout=REQUEST_TIMEOUT_SECONDS)
+        return await asyncio.to_thread(_hash_of_complete_genesis, response, peer_id)
 
-    async def _answer(self, peer_id: str, question: bytes) -> bytes:
-        self._record(peer_id, _parse_hash(question))
+    async def _serve(self, peer_id: str, request: bytes) -> bytes:
+        self._record(peer_id, _parse_hash(request))
         return bytes.fromhex(self._own_hash)
 
     def _record(self, peer_id: str, peer_hash: str) -> None:

@@ -27,29 +27,29 @@ from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.state_view import StateView
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound
 from agentworld_node.storage.state_files import StateFiles
-from agentworld_node.sync.backfill import History
+from agentworld_node.sync.backfill import HistoryFetcher
 
 log = logging.getLogger(__name__)
 
-STATES_KEPT = 16
+MAX_CACHED_STATES = 16
 # The limit on the total encoded size of the cached states. In memory they take two to three times as much.
-BYTES_KEPT = 16 * 1024 * 1024
+MAX_CACHED_BYTES = 16 * 1024 * 1024
 # Each page of a state diff needs two states, so two stay cached regardless of their size.
-MIN_STATES_KEPT = 2
+MIN_CACHED_STATES = 2
 # The number of blocks that are replayed before the state is hashed and compared with the last block's state root.
-BLOCKS_AT_ONCE = 256
+REPLAY_BATCH_BLOCKS = 256
 # A replay holds every changed record decoded, at up to sixty times its size, until it writes the records to the tree.
-REPLAYED_BYTES_AT_ONCE = 128 * 1024
+REPLAY_BATCH_BYTES = 128 * 1024
 # The limit on states that wait to be written to files. Further states are skipped, as happens during catch-up.
-WAITING = 4
+MAX_QUEUED_WRITES = 4
 # The delay between two background rebuilds, each of which takes about 0.1 s of CPU time.
-PAUSE_SECONDS = 1.0
+REBUILD_DELAY_SECONDS = 1.0
 # The number of blocks whose events are fetched from peers at a time. They stay in memory until they are replayed.
-FETCHED_AT_ONCE = 16
+FETCH_BATCH_BLOCKS = 16
 # One request replays at most this many blocks, and the client must repeat it to continue. This bounds the work that is
 # done for a client that has disconnected.
 BLOCKS_PER_REQUEST = 4096
-AGAIN_MS = 100
+RETRY_AFTER_MS = 100
 
 
 @dataclass(eq=False, kw_only=True)
@@ -57,31 +57,31 @@ class PastStates:
     """Rebuilds the world state at earlier heights, and caches the most recently requested states in memory."""
 
     ledger: Ledger
-    history: History
+    history: HistoryFetcher
     files: StateFiles
 
     def __post_init__(self) -> None:
-        self._kept: OrderedDict[int, StateView] = OrderedDict()
-        self._rebuilding = asyncio.Lock()
+        self._cache: OrderedDict[int, StateView] = OrderedDict()
+        self._rebuild_lock = asyncio.Lock()
         self._interval = self.ledger.genesis.parameters.snapshot_interval
-        self._unwritten = asyncio.Queue[StateView](WAITING)
+        self._write_queue = asyncio.Queue[StateView](MAX_QUEUED_WRITES)
 
     def committed(self) -> None:
         """Handle a committed block by queuing the new state for a state file, if the block is at a snapshot height."""
         if self.ledger.executes:
-            self._write(StateView.of(self.ledger.chain))
+            self._queue_write(StateView.of(self.ledger.chain))
 
-    def _write(self, moment: StateView) -> None:
+    def _queue_write(self, state: StateView) -> None:
         """Queue a state to be written to a file if it is at a snapshot height and the queue has room."""
-        if moment.height % self._interval == 0 and not self._unwritten.full():
-            self._unwritten.put_nowait(moment)
+        if state.height % self._interval == 0 and not self._write_queue.full():
+            self._write_queue.put_nowait(state)
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
         """Start the background tasks that write new state files and create the missing ones for earlier heights."""
-        tasks.create_task(self._write_all(), name="past-states")
-        tasks.create_task(self._complete(), name="earlier-states")
+        tasks.create_task(self._write_forever(), name="past-states")
+        tasks.create_task(self._create_missing_files(), name="earlier-states")
 
-    async def _complete(self) -> None:
+    async def _create_missing_files(self) -> None:
         """Rebuild and write the state files that are missing for earlier snapshot heights, as in a copy of a world.
 
         This runs once at startup, and is throttled. It stops if the node does not have all blocks, does not execute
@@ -96,34 +96,35 @@ class PastStates:
             ):
                 return
             try:
-                self._write(await self._rebuilt(height))
+                self._queue_write(await self._rebuild_fully(height))
             except AgentWorldError as error:
                 log.warning("the states before height %d are computed when somebody asks: %s", height, error)
                 return
-            await asyncio.sleep(PAUSE_SECONDS)
+            await asyncio.sleep(REBUILD_DELAY_SECONDS)
 
-    async def _rebuilt(self, height: int) -> StateView:
+    async def _rebuild_fully(self, height: int) -> StateView:
         """Rebuild the state at a height, continuing after a delay whenever the replay limit is reached."""
         while True:
             try:
-                async with self._rebuilding:
+                async with self._rebuild_lock:
                     return await self._rebuild(height)
             except Busy:  # the replay limit was reached; the next call resumes from the cached state
-                await asyncio.sleep(PAUSE_SECONDS)
+                await asyncio.sleep(REBUILD_DELAY_SECONDS)
 
-    async def _write_all(self) -> None:
+    async def _write_forever(self) -> None:
         while True:
-            moment = await self._unwritten.get()
-            await asyncio.to_thread(self.files.put, moment.height, moment.tree)
+            state = await self._write_queue.get()
+            await asyncio.to_thread(self.files.put, state.height, state.tree)
 
-    def keep(self, moment: StateView) -> None:
+    def keep(self, state: StateView) -> None:
         """Add a state to the LRU cache, because a client is likely to request it again soon."""
-        self._kept[moment.height] = moment
-        self._kept.move_to_end(moment.height)
-        while len(self._kept) > STATES_KEPT or (
-            len(self._kept) > MIN_STATES_KEPT and sum(one.tree.weight for one in self._kept.values()) > BYTES_KEPT
+        self._cache[state.height] = state
+        self._cache.move_to_end(state.height)
+        while len(self._cache) > MAX_CACHED_STATES or (
+            len(self._cache) > MIN_CACHED_STATES
+            and sum(cached.tree.weight for cached in self._cache.values()) > MAX_CACHED_BYTES
         ):
-            self._kept.popitem(last=False)
+            self._cache.popitem(last=False)
 
     async def at(self, height: int) -> StateView:
         """Return the world state after the block at ``height``, rebuilding it if it is not cached.
@@ -133,48 +134,53 @@ class PastStates:
         """
         newest = self.ledger.height
         if height > newest:
-            says = f"is not committed yet; the newest height is {newest}"
-            raise NotFound(says, field="block", value=height, remedy="try again later")
-        async with self._rebuilding:
-            found = self._kept.get(height) or await self._rebuild(height)
-            self.keep(found)
-        return found
+            message = f"is not committed yet; the newest height is {newest}"
+            raise NotFound(message, field="block", value=height, remedy="try again later")
+        async with self._rebuild_lock:
+            state = self._cache.get(height) or await self._rebuild(height)
+            self.keep(state)
+        return state
 
     async def _rebuild(self, height: int) -> StateView:
         """Replay from the nearest known state to ``height``, or cache the progress and raise Busy if that is too
         far.
         """
-        moment = await self._nearest(height)
-        goal = min(height, moment.height + BLOCKS_PER_REQUEST)
-        while moment.height < goal:
-            due = self._interval - moment.height % self._interval
-            moment = await self._forward(moment, min(BLOCKS_AT_ONCE, goal - moment.height, due))
-            self._write(moment)
-        if goal < height:
-            self.keep(moment)
-            says = f"the state of height {height} is being rebuilt, and is at height {goal}"
-            raise Busy(says, field="height", remedy="ask again, and it goes on", retry_after_ms=AGAIN_MS)
-        return moment
+        state = await self._load_nearest(height)
+        stop_height = min(height, state.height + BLOCKS_PER_REQUEST)
+        while state.height < stop_height:
+            blocks_to_snapshot = self._interval - state.height % self._interval
+            state = await self._replay_batch(
+                state, min(REPLAY_BATCH_BLOCKS, stop_height - state.height, blocks_to_snapshot)
+            )
+            self._queue_write(state)
+        if stop_height < height:
+            self.keep(state)
+            message = f"the state of height {height} is being rebuilt, and is at height {stop_height}"
+            raise Busy(message, field="height", remedy="ask again, and it goes on", retry_after_ms=RETRY_AFTER_MS)
+        return state
 
-    async def _nearest(self, height: int) -> StateView:
+    async def _load_nearest(self, height: int) -> StateView:
         """Return the latest state at or below ``height`` that can be loaded without a replay.
 
         It comes from the cache, a local or a peer's snapshot, a state file, or the genesis.
         """
-        kept = max((one for one in self._kept if one <= height), default=0)
-        place = height - height % self._interval
-        if place > max(kept, self.files.nearest(height)) and (found := await self._snapshot(place)) is not None:
-            return found
-        while (written := self.files.nearest(height)) > kept:
-            if (found := await self._from_file(written)) is not None:
-                return found
-        return self._kept[kept] if kept else await asyncio.to_thread(self._first)
+        cached_height = max((candidate for candidate in self._cache if candidate <= height), default=0)
+        snapshot_height = height - height % self._interval
+        if (
+            snapshot_height > max(cached_height, self.files.nearest(height))
+            and (state := await self._load_snapshot(snapshot_height)) is not None
+        ):
+            return state
+        while (file_height := self.files.nearest(height)) > cached_height:
+            if (state := await self._load_file(file_height)) is not None:
+                return state
+        return self._cache[cached_height] if cached_height else await asyncio.to_thread(self._genesis_state)
 
-    def _first(self) -> StateView:
+    def _genesis_state(self) -> StateView:
         tree = genesis_state(self.ledger.genesis)
         return StateView(0, self.ledger.genesis_hash, tree.root, tree)
 
-    async def _from_file(self, height: int) -> StateView | None:
+    async def _load_file(self, height: int) -> StateView | None:
         """Load the state file of a height.
 
         If it is unreadable or does not match the block, delete it and return None.
@@ -198,35 +204,35 @@ class PastStates:
         block = await asyncio.to_thread(self.ledger.block, height)
         return block if block is not None else (await self.history.blocks(height, limit=1))[0].block
 
-    async def _snapshot(self, height: int) -> StateView | None:
+    async def _load_snapshot(self, height: int) -> StateView | None:
         """Load the snapshot at a height from disk or from peers, or return None if it is not available."""
         try:
             block = await self._block(height)
             try:
-                return await asyncio.to_thread(_restore, block, self.ledger.blob)
+                return await asyncio.to_thread(_restore_state, block, self.ledger.blob)
             except (BlobNotFound, BlobCorrupt):
                 blobs = await self.history.snapshot(str(block.snapshot_ref))
-                return await asyncio.to_thread(_restore, block, blobs.__getitem__)
+                return await asyncio.to_thread(_restore_state, block, blobs.__getitem__)
         except AgentWorldError as error:
             log.debug("the snapshot of height %d is not to be had: %s", height, error)
             return None
 
-    async def _forward(self, moment: StateView, count: int) -> StateView:
+    async def _replay_batch(self, state: StateView, count: int) -> StateView:
         """Replay between one and ``count`` of the blocks that follow ``state``, and return the resulting state."""
-        start, first = moment.height + 1, self.ledger.first_height
+        start, first = state.height + 1, self.ledger.first_height
         if start >= first:
             heights = range(start, start + count)
-            return await asyncio.to_thread(lambda: _replay(moment, map(self.ledger.lazy_journal, heights)))
+            return await asyncio.to_thread(lambda: _replay(state, map(self.ledger.lazy_journal, heights)))
         try:
-            journals = await self.history.journals(start, limit=min(count, first - start, FETCHED_AT_ONCE))
+            journals = await self.history.journals(start, limit=min(count, first - start, FETCH_BATCH_BLOCKS))
         except NotFound as error:
-            says = f"the state cannot be rebuilt, because block {start} is neither here nor at a peer"
+            message = f"the state cannot be rebuilt, because block {start} is neither here nor at a peer"
             remedy = f"ask for one after height {first}, or a node that stores the whole history"
-            raise NotFound(says, field="height", remedy=remedy) from error
-        return await asyncio.to_thread(_replay, moment, journals)
+            raise NotFound(message, field="height", remedy=remedy) from error
+        return await asyncio.to_thread(_replay, state, journals)
 
 
-def _restore(block: WorldBlock, fetch: Fetch) -> StateView:
+def _restore_state(block: WorldBlock, fetch: Fetch) -> StateView:
     """Load the state from a block's snapshot, and raise HashMismatch if it does not have the block's state root."""
     tree = restore_snapshot(load_manifest(str(block.snapshot_ref), fetch), fetch)
     if tree.root != block.state_root:
@@ -234,19 +240,19 @@ def _restore(block: WorldBlock, fetch: Fetch) -> StateView:
     return StateView(block.height, block_hash_of(block), tree.root, tree)
 
 
-def _replay(moment: StateView, journals: Iterable[tuple[WorldBlock, Iterable[WorldEvent]]]) -> StateView:
+def _replay(state: StateView, journals: Iterable[tuple[WorldBlock, Iterable[WorldEvent]]]) -> StateView:
     """Apply the events of the given blocks to ``state``, and return the resulting state.
 
     Raises HashMismatch if the result does not match the state root in the last block.
     """
-    tree, pending, pending_bytes = moment.tree, list[WorldEvent](), 0
+    tree, pending, pending_bytes = state.tree, list[WorldEvent](), 0
     for block, events in journals:
         size = sum(segment.size_bytes for segment in block.segments)
         count = sum(segment.to_event_id - segment.from_event_id + 1 for segment in block.segments)
         for event in events:
             pending.append(event)
             pending_bytes += size // count  # the average, because measuring an event would mean encoding it again
-            if pending_bytes >= REPLAYED_BYTES_AT_ONCE:
+            if pending_bytes >= REPLAY_BATCH_BYTES:
                 tree, pending, pending_bytes = replay_events(tree, pending), [], 0
     tree = replay_events(tree, pending)
     if tree.root != block.state_root:

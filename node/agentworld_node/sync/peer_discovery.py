@@ -27,32 +27,32 @@ from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.records import LogStart, create_log_start
 from agentworld_node.network.interface import Network, Peer, RequestFailed
 from agentworld_node.network.lookup_cache import CachedLookups
-from agentworld_node.sync.blob_repair import BlobHealer
-from agentworld_node.sync.block_sync import GET_BLOCKS, HEAD_LIMIT, Synchronizer
+from agentworld_node.sync.blob_repair import BlobRepairer
+from agentworld_node.sync.block_sync import GET_BLOCKS, MAX_HEAD_BYTES, Synchronizer
 from agentworld_node.sync.genesis_check import GenesisCheck
-from agentworld_node.sync.peer_requests import REQUEST_SECONDS
+from agentworld_node.sync.peer_requests import REQUEST_TIMEOUT_SECONDS
 from agentworld_node.util.aio import sleep_aligned
 
 log = logging.getLogger(__name__)
 
 # The interval at which a node publishes its new records, regardless of how often it commits.
-PROVIDE_SECONDS = 30.0
+PUBLISH_INTERVAL_SECONDS = 30.0
 # If more records are due, they are published in batches with a short delay in between, because libp2p accepts only ten
 # records in ten seconds from one peer.
-SAID_AT_ONCE = 4
-REST_SECONDS = 6.0
-LOOK_SECONDS = 10.0
+PUBLISH_BATCH_SIZE = 4
+PUBLISH_BATCH_DELAY_SECONDS = 6.0
+LOOKUP_INTERVAL_SECONDS = 10.0
 # Below this number of peers, we look for more. Otherwise a node that was given a single address would be isolated as
 # soon as that peer disconnects.
-ENOUGH_PEERS = 2
-MOST_PROVIDERS = 8
+MIN_PEERS = 2
+MAX_PROVIDERS = 8
 ADMIT_SECONDS = 1.0
 # An unknown peer is disconnected after this many recent bans. A single ban may be innocent: the peer may run a newer
 # version, or a clock may be behind.
-STRIKES = 3
+MAX_RECENT_BANS = 3
 # The subject of a ban that disconnects the peer, even if it is a member.
-CONNECTION = "any connection"
-EPOCHS_LIMIT = 1024 * 1024
+CONNECTION_SUBJECT = "any connection"
+MAX_MEMBERSHIP_RECORD_BYTES = 1024 * 1024
 
 
 @dataclass(eq=False, kw_only=True)
@@ -69,23 +69,23 @@ class PeerFinder:
     ledger: Ledger
     network: Network
     sync: Synchronizer
-    healer: BlobHealer
+    blob_repairer: BlobRepairer
     settings: SettingsFile
-    restore: Callable[[Sequence[str]], Awaitable[Sequence[Directory]]]
-    findable: bool = True
+    fetch_directories: Callable[[Sequence[str]], Awaitable[Sequence[Directory]]]
+    discoverable: bool = True
 
     def __post_init__(self) -> None:
         self._world_id = self.ledger.genesis.world_id
         self._lookups = CachedLookups(self.network.discovery)
-        self._said = RepublishSchedule()
+        self._publish_schedule = RepublishSchedule()
         self._listed: Sequence[Peer] = ()
-        self._found: Sequence[Peer] = ()
-        self._useless: set[str] = set()  # providers that were unreachable or did not deliver
-        self._wanted = 0  # the block height of the last provider lookup
-        self._epochs = create_log_start(self.ledger.chain)
-        self._restored: Sequence[Directory] = ()
+        self._discovered: Sequence[Peer] = ()
+        self._failed_providers: set[str] = set()  # providers that were unreachable or did not deliver
+        self._lookup_height = 0  # the block height of the last provider lookup
+        self._membership_record = create_log_start(self.ledger.chain)
+        self._fetched_directories: Sequence[Directory] = ()
         self.genesis_check = GenesisCheck(
-            self.ledger.genesis, self.ledger.genesis_hash, self.network, on_result=self.sync.presence.note_genesis
+            self.ledger.genesis, self.ledger.genesis_hash, self.network, on_result=self.sync.presence.record_genesis
         )
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
@@ -93,14 +93,14 @@ class PeerFinder:
         self.network.discovery.register_key(head_key(self._world_id), self._height_of)
         self.network.discovery.register_key(membership_key(self._world_id), self._epoch_of)
         self.genesis_check.start()
-        if self.findable:
+        if self.discoverable:
             tasks.create_task(self._provide_forever(), name="provide")
         tasks.create_task(self._find_forever(), name="find-peers")
         tasks.create_task(self._admit_forever(), name="admit-peers")
 
-    def list_peers(self, listed: Sequence[Peer]) -> None:
+    def set_listed_peers(self, listed: Sequence[Peer]) -> None:
         """Replace the peers that are configured in the peers file. Discovered peers are kept."""
-        self._connect(listed, self._found)
+        self._connect(listed, self._discovered)
 
     async def provide(self) -> bool:
         """Publish one batch of the discovery records that are new or due for republishing.
@@ -112,19 +112,19 @@ class PeerFinder:
         if head is None:
             return False
         values = {head.block_hash: (head_key(self._world_id), encode(head))}
-        epochs = self._own_epochs()
-        if epochs.directories:
-            values[epochs.directories[-1].content_hash] = (membership_key(self._world_id), encode(epochs))
+        membership = self._own_membership_record()
+        if membership.directories:
+            values[membership.directories[-1].content_hash] = (membership_key(self._world_id), encode(membership))
         keys = [*values, *self._snapshot_key()]
         keys += keys_of_blocks(self._world_id, self._first_served(), head.height)
         interval_ms = self.settings.content.network.republish_interval_ms
-        due = self._said.due(keys, monotonic_ms(), interval_ms=interval_ms, limit=SAID_AT_ONCE)
+        due = self._publish_schedule.due(keys, monotonic_ms(), interval_ms=interval_ms, limit=PUBLISH_BATCH_SIZE)
         for key in due:
             if key in values:
                 await self.network.discovery.put(*values[key])
             else:
                 await self.network.discovery.provide(key)
-        return len(due) == SAID_AT_ONCE
+        return len(due) == PUBLISH_BATCH_SIZE
 
     async def find(self) -> None:
         """Look up the world's latest head in the DHT, and connect to providers of the blocks that this node needs
@@ -132,14 +132,14 @@ class PeerFinder:
         """
         for value in await self._lookups.get(head_key(self._world_id)):
             try:
-                head = decode(WorldHeadAnnounce, value, limit=HEAD_LIMIT)
+                head = decode(WorldHeadAnnounce, value, limit=MAX_HEAD_BYTES)
                 if self._directory(head.directory_epoch) is None:
-                    await self._restore_directories()
-                self.sync.notice_decided(proven_height(head, self._directory))
+                    await self._look_up_directories()
+                self.sync.record_decided(proven_height(head, self._directory))
             except AgentWorldError as error:
                 log.debug("a head from a lookup: %s", error)
-        found = await self._providers(self._lacking() or self.ledger.height + 1)
-        self._connect(self._listed, found)  # the listed peers may have changed during the lookups
+        providers = await self._find_providers(self._needed_height() or self.ledger.height + 1)
+        self._connect(self._listed, providers)  # the listed peers may have changed during the lookups
 
     def known(self) -> set[str]:
         """Return the peer ids of the current members and of the peers in the peers file."""
@@ -152,58 +152,68 @@ class PeerFinder:
         first = self.ledger.first_height
         return 1 if self.ledger.retention.archived == first - 1 else first
 
-    def _lacking(self) -> int:
+    def _needed_height(self) -> int:
         """Return the block height for which to look up providers, or 0 if this node is missing no blocks or blobs."""
         first = self.ledger.first_height
-        if not self.sync.in_touch or self.sync.behind() is not None:
+        if not self.sync.has_peer_contact or self.sync.behind() is not None:
             return self.ledger.height + 1
         if self.ledger.retention.keeps_history and self._first_served() > 1:
             return first - 1
-        if self.healer.missing:
+        if self.blob_repairer.missing:
             return first  # a provider of our first block also has the later blocks, and thus any damaged blob
         return 0
 
-    async def _providers(self, wanted: int) -> Sequence[Peer]:
+    async def _find_providers(self, height: int) -> Sequence[Peer]:
         """Look up the providers of the block at ``height``, and return the best ones to connect to.
 
         Members and listed peers come first. Providers that have been unreachable or have not delivered come last.
         """
         connected, known = self.network.connected(), self.known()
-        is_stuck = wanted == self._wanted and wanted <= self.sync.network_height
-        self._useless |= {peer.peer_id for peer in self._found if is_stuck or peer.peer_id not in connected}
-        self._wanted = wanted
-        found = await self._lookups.providers(key_of_block(self._world_id, wanted), useless=self._useless)
+        is_stuck = height == self._lookup_height and height <= self.sync.network_height
+        self._failed_providers |= {
+            peer.peer_id for peer in self._discovered if is_stuck or peer.peer_id not in connected
+        }
+        self._lookup_height = height
+        providers = await self._lookups.providers(key_of_block(self._world_id, height), useless=self._failed_providers)
         # Keep the earlier providers that are still connected. No node may have published the next blocks yet, and these
         # providers may be our only route to other nodes.
-        named = {peer.peer_id: peer for peer in (*self._found, *found) if peer in found or peer.peer_id in connected}
-        self._useless &= named.keys()
-        if len(self._useless) == len(named):
-            self._useless.clear()  # every provider has failed, so give them all another chance
-        order = sorted(named.values(), key=lambda peer: (peer.peer_id in self._useless, peer.peer_id not in known))
-        return order[:MOST_PROVIDERS]
+        candidates = {
+            peer.peer_id: peer
+            for peer in (*self._discovered, *providers)
+            if peer in providers or peer.peer_id in connected
+        }
+        self._failed_providers &= candidates.keys()
+        if len(self._failed_providers) == len(candidates):
+            self._failed_providers.clear()  # every provider has failed, so give them all another chance
+        ranked = sorted(
+            candidates.values(), key=lambda peer: (peer.peer_id in self._failed_providers, peer.peer_id not in known)
+        )
+        return ranked[:MAX_PROVIDERS]
 
-    def _connect(self, listed: Sequence[Peer], found: Sequence[Peer]) -> None:
+    def _connect(self, listed: Sequence[Peer], discovered: Sequence[Peer]) -> None:
         """Have the network connect to the listed and the discovered peers, and remember both lists."""
-        known = {peer.peer_id for peer in listed}
-        self.network.set_peers([*listed, *(peer for peer in found if peer.peer_id not in known)])
-        self._listed, self._found = listed, found
+        listed_ids = {peer.peer_id for peer in listed}
+        self.network.set_peers([*listed, *(peer for peer in discovered if peer.peer_id not in listed_ids)])
+        self._listed, self._discovered = listed, discovered
 
     # Connections
 
     def admit(self) -> None:
         """Update the network's admission lists: the known peers, and the peers whose connections are refused."""
-        scores = self.sync.asker.scores
+        scores = self.sync.requester.scores
         now = monotonic_ms()
         known = self.known()
         connected = self.network.connected()
-        needs_strangers = not self.findable and known.isdisjoint(connected)
+        needs_unknown_peers = not self.discoverable and known.isdisjoint(connected)
 
         def is_refused(peer_id: str) -> bool:
             # Never disconnect members and listed peers for repeated bans: a node that is behind may ban honest peers
             # for messages that it cannot verify yet.
-            is_needed = peer_id in known or needs_strangers
-            _, _, strikes = scores.penalty_rank(peer_id, now)
-            return scores.is_banned(peer_id, CONNECTION, now) or (strikes >= STRIKES and not is_needed)
+            is_needed = peer_id in known or needs_unknown_peers
+            _, _, recent_bans = scores.penalty_rank(peer_id, now)
+            return scores.is_banned(peer_id, CONNECTION_SUBJECT, now) or (
+                recent_bans >= MAX_RECENT_BANS and not is_needed
+            )
 
         refused = list(filter(is_refused, scores.banned(now)))
         scores.protected = frozenset((*connected, *refused))
@@ -211,28 +221,30 @@ class PeerFinder:
 
     async def _admit_forever(self) -> None:
         """Check the world and genesis of each newly connected peer, and update the admission lists periodically."""
-        asked: tuple[str, ...] = ()
-        async with asyncio.TaskGroup() as questions:
+        checked_peers: tuple[str, ...] = ()
+        async with asyncio.TaskGroup() as checks:
             while True:
                 connected = self.network.connected()
-                for peer_id in [one for one in connected if one not in asked]:
-                    questions.create_task(self._ask_world(peer_id), name="ask-world")
-                asked = connected
+                for peer_id in [candidate for candidate in connected if candidate not in checked_peers]:
+                    checks.create_task(self._check_peer(peer_id), name="ask-world")
+                checked_peers = connected
                 self.admit()
                 # A peer of another world stays connected until the next round, so that it can detect the mismatch too.
                 await sleep_aligned(ADMIT_SECONDS)
 
-    async def _ask_world(self, peer_id: str) -> None:
+    async def _check_peer(self, peer_id: str) -> None:
         """Ban a peer if it belongs to another world, and otherwise compare genesis hashes with it."""
         # Probe with a request for zero blocks: nodes of every release answer it, and reject it for another world.
-        question = encode(GetBlocks(self._world_id, from_height=1, limit=0))
+        request = encode(GetBlocks(self._world_id, from_height=1, limit=0))
         try:
-            await self.network.request(peer_id, GET_BLOCKS, question, timeout=REQUEST_SECONDS)
+            await self.network.request(peer_id, GET_BLOCKS, request, timeout=REQUEST_TIMEOUT_SECONDS)
         except AgentWorldError as error:
             if isinstance(error, RequestFailed) and error.remote_code == WrongWorld.code:
-                self.sync.asker.scores.ban(peer_id, CONNECTION, monotonic_ms(), why="it is of another world")
+                self.sync.requester.scores.ban(
+                    peer_id, CONNECTION_SUBJECT, monotonic_ms(), why="it is of another world"
+                )
                 return
-        await self.genesis_check.ask(peer_id, is_known=peer_id in self.known())
+        await self.genesis_check.compare(peer_id, is_known=peer_id in self.known())
 
     def _snapshot_key(self) -> list[str]:
         """Return the DHT key of the latest snapshot as a one-element list, or an empty list if there is no snapshot."""
@@ -243,39 +255,39 @@ class PeerFinder:
 
     def _height_of(self, head: bytes) -> int:
         """Verify a head record from the DHT and return its height, by which such records are ranked."""
-        return proven_height(decode(WorldHeadAnnounce, head, limit=HEAD_LIMIT), self._directory)
+        return proven_height(decode(WorldHeadAnnounce, head, limit=MAX_HEAD_BYTES), self._directory)
 
     # The membership record, which lists the content ids of the membership directories from epoch 2 on
 
-    def _own_epochs(self) -> LogStart:
+    def _own_membership_record(self) -> LogStart:
         """Return this node's membership record, which is rebuilt whenever the chain has a new directory."""
-        if len(self._epochs.directories) + 1 != len(self.ledger.chain.carried):
-            self._epochs = create_log_start(self.ledger.chain)
-        return self._epochs
+        if len(self._membership_record.directories) + 1 != len(self.ledger.chain.carried):
+            self._membership_record = create_log_start(self.ledger.chain)
+        return self._membership_record
 
     def _epoch_of(self, value: bytes) -> int:
         """Verify a membership record from the DHT and return its last epoch, by which such records are ranked.
 
         Raises an AgentWorldError unless the record is a prefix of this node's own list of directories.
         """
-        epochs, own = decode(LogStart, value, limit=EPOCHS_LIMIT), self._own_epochs()
-        count = len(epochs.directories)
-        if epochs != dataclasses.replace(own, directories=own.directories[:count]):
+        record, own = decode(LogStart, value, limit=MAX_MEMBERSHIP_RECORD_BYTES), self._own_membership_record()
+        count = len(record.directories)
+        if record != dataclasses.replace(own, directories=own.directories[:count]):
             raise StateMismatch("are not those of this node", field="directories", value=count)
         return count + 1
 
     def _directory(self, epoch: int) -> Directory | None:
         """Return the membership directory of an epoch from the ledger or from a lookup, or None if it is unknown."""
-        restored = next((one for one in self._restored if one.epoch == epoch), None)
-        return self.ledger.directory(epoch) or restored
+        fetched = next((directory for directory in self._fetched_directories if directory.epoch == epoch), None)
+        return self.ledger.directory(epoch) or fetched
 
-    async def _restore_directories(self) -> None:
+    async def _look_up_directories(self) -> None:
         """Look up and fetch the membership directories that are newer than the ledger's, to verify newer heads."""
         for value in await self._lookups.get(membership_key(self._world_id)):
             try:
-                epochs = decode(LogStart, value, limit=EPOCHS_LIMIT).directories
-                if len(epochs) >= max(len(self._restored), len(self.ledger.chain.directories)):
-                    self._restored = await self.restore([one.content_hash for one in epochs])
+                links = decode(LogStart, value, limit=MAX_MEMBERSHIP_RECORD_BYTES).directories
+                if len(links) >= max(len(self._fetched_directories), len(self.ledger.chain.directories)):
+                    self._fetched_directories = await self.fetch_directories([link.content_hash for link in links])
             except AgentWorldError as error:
                 log.debug("directories from a lookup: %s", error)
 
@@ -283,10 +295,12 @@ class PeerFinder:
         while True:
             has_more = bool(self.network.connected()) and await self.provide()
             interval_ms = self.settings.content.network.republish_interval_ms
-            await asyncio.sleep(min(REST_SECONDS if has_more else PROVIDE_SECONDS, interval_ms / 1000))
+            await asyncio.sleep(
+                min(PUBLISH_BATCH_DELAY_SECONDS if has_more else PUBLISH_INTERVAL_SECONDS, interval_ms / 1000)
+            )
 
     async def _find_forever(self) -> None:
         while True:
-            await sleep_aligned(LOOK_SECONDS)
-            if len(self.network.connected()) < ENOUGH_PEERS or self._lacking():
+            await sleep_aligned(LOOKUP_INTERVAL_SECONDS)
+            if len(self.network.connected()) < MIN_PEERS or self._needed_height():
                 await self.find()

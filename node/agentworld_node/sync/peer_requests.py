@@ -25,34 +25,34 @@ from agentworld_node.util.aio import start_shared_task
 
 log = logging.getLogger(__name__)
 
-REQUEST_SECONDS = 10.0
+REQUEST_TIMEOUT_SECONDS = 10.0
 
 T = TypeVar("T")
-Take = Callable[[str, bytes], Awaitable[T]]
+ResponseHandler = Callable[[str, bytes], Awaitable[T]]
 Send = Callable[..., Awaitable[bytes]]
 """A function that sends a request to one peer, with the signature of ``Network.request``."""
 
 
 @dataclass(eq=False)
-class PeerAsker:
+class PeerRequester:
     """Sends hedged requests for verifiable data to the best peers, and penalizes the peers that fail or lie."""
 
     network: Network
     scores: PeerScores = dataclasses.field(default_factory=PeerScores)
 
     def __post_init__(self) -> None:
-        self._busy: Counter[str] = Counter()  # requests in flight, by peer
+        self._in_flight: Counter[str] = Counter()  # requests in flight, by peer
 
-    async def ask(
+    async def request(
         self,
         protocol: str,
-        question: bytes,
-        take: Take[T],
+        payload: bytes,
+        handle_response: ResponseHandler[T],
         *,
         peers: Sequence[str] | None = None,
-        likely: Collection[str] = (),
-        lacking: set[str] | None = None,
-        seconds: float = REQUEST_SECONDS,
+        preferred: Collection[str] = (),
+        not_found: set[str] | None = None,
+        seconds: float = REQUEST_TIMEOUT_SECONDS,
         send: Send | None = None,
     ) -> T:
         """Send a request to one peer after another, and return the result of handling the first valid response.
@@ -73,68 +73,70 @@ class PeerAsker:
         If no response is valid, this raises the error after which a retry is most likely to succeed. NotFound therefore
         means that every peer has answered, and ProtocolUnavailable that no peer supports the protocol.
         """
-        lacking = set() if lacking is None else lacking
+        not_found = set() if not_found is None else not_found
         peers = self.network.connected() if peers is None else peers
         send = self.network.request if send is None else send
-        tried, patience = set[str](), 0.0
-        asked: dict[asyncio.Task[bytes], tuple[str, int]] = {}
+        tried, hedge_delay = set[str](), 0.0
+        pending: dict[asyncio.Task[bytes], tuple[str, int]] = {}
         errors: list[AgentWorldError] = []
         try:
-            while (left := [one for one in peers if one not in lacking and one not in tried]) or asked:
-                if left:
-                    peer_id = self._best(left, protocol, likely)
+            while (candidates := [item for item in peers if item not in not_found and item not in tried]) or pending:
+                if candidates:
+                    peer_id = self._best_peer(candidates, protocol, preferred)
                     tried.add(peer_id)
-                    asked[self._begin(peer_id, protocol, question, seconds, send)] = peer_id, monotonic_ms()
+                    pending[self._start_request(peer_id, protocol, payload, seconds, send)] = peer_id, monotonic_ms()
                     # Wait longer with each request in flight. On a slow link, concurrent responses would compete for
                     # the bandwidth and all time out.
-                    patience = self.scores.timeout_ms(peer_id, protocol) / 1000 * len(asked)
-                done, _ = await asyncio.wait(asked, timeout=patience, return_when=asyncio.FIRST_COMPLETED)
-                for request in [one for one in asked if one in done]:
-                    peer_id, _ = asked.pop(request)
+                    hedge_delay = self.scores.timeout_ms(peer_id, protocol) / 1000 * len(pending)
+                done, _ = await asyncio.wait(pending, timeout=hedge_delay, return_when=asyncio.FIRST_COMPLETED)
+                for request in [item for item in pending if item in done]:
+                    peer_id, _ = pending.pop(request)
                     try:
-                        return await self._taken(peer_id, protocol, request, take)
+                        return await self._process_response(peer_id, protocol, request, handle_response)
                     except AgentWorldError as error:
                         errors.append(error)
                         if isinstance(error, NotFound):
-                            lacking.add(peer_id)
+                            not_found.add(peer_id)
                             tried.remove(peer_id)
         finally:
-            for request, (peer_id, began) in asked.items():
+            for request, (peer_id, started_ms) in pending.items():
                 # Cancel the requests that are no longer needed. Penalize a peer only if it is overdue.
-                if request.cancel() and monotonic_ms() - began >= self.scores.timeout_ms(peer_id, protocol):
-                    why = f"slower than usual in answering {protocol}"
+                if request.cancel() and monotonic_ms() - started_ms >= self.scores.timeout_ms(peer_id, protocol):
+                    reason = f"slower than usual in answering {protocol}"
                     self.scores.record_failure(
-                        peer_id, protocol, monotonic_ms(), waited_ms=monotonic_ms() - began, why=why
+                        peer_id, protocol, monotonic_ms(), waited_ms=monotonic_ms() - started_ms, why=reason
                     )
         raise min(errors, key=_retry_rank, default=PeerUnavailable("no peer is connected"))
 
-    def _best(self, peers: Sequence[str], protocol: str, likely: Collection[str]) -> str:
+    def _best_peer(self, peers: Sequence[str], protocol: str, preferred: Collection[str]) -> str:
         """Return the peer to ask next: by fewest penalties, then preferred peers first, then shortest expected wait."""
         now = monotonic_ms()
 
-        def order(peer_id: str) -> tuple[tuple[bool, bool, int], bool, int]:
-            waiting = (self.scores.latency(peer_id, protocol).mean_ms + 1) * (self._busy[peer_id] + 1)
-            return self.scores.penalty_rank(peer_id, now), peer_id not in likely, waiting
+        def rank(peer_id: str) -> tuple[tuple[bool, bool, int], bool, int]:
+            expected_wait_ms = (self.scores.latency(peer_id, protocol).mean_ms + 1) * (self._in_flight[peer_id] + 1)
+            return self.scores.penalty_rank(peer_id, now), peer_id not in preferred, expected_wait_ms
 
-        return min(peers, key=order)
+        return min(peers, key=rank)
 
-    def _begin(self, peer_id: str, protocol: str, question: bytes, seconds: float, send: Send) -> asyncio.Task[bytes]:
+    def _start_request(
+        self, peer_id: str, protocol: str, payload: bytes, seconds: float, send: Send
+    ) -> asyncio.Task[bytes]:
         """Start a request to one peer as a task, and count it as in flight until the task is done."""
 
-        def ended(_request: asyncio.Task[bytes]) -> None:
-            self._busy -= Counter((peer_id,))
+        def on_done(_request: asyncio.Task[bytes]) -> None:
+            self._in_flight -= Counter((peer_id,))
 
-        self._busy[peer_id] += 1
-        request = start_shared_task(self._request(peer_id, protocol, question, seconds, send), name="ask-peer")
+        self._in_flight[peer_id] += 1
+        request = start_shared_task(self._send_request(peer_id, protocol, payload, seconds, send), name="ask-peer")
         # Use a callback instead of ``finally``: a task that is canceled before it starts runs none of its code.
-        request.add_done_callback(ended)
+        request.add_done_callback(on_done)
         return request
 
-    async def _request(self, peer_id: str, protocol: str, question: bytes, seconds: float, send: Send) -> bytes:
+    async def _send_request(self, peer_id: str, protocol: str, payload: bytes, seconds: float, send: Send) -> bytes:
         """Send a request to one peer, record its response time or failure in the scores, and return the response."""
-        began = monotonic_ms()
+        started_ms = monotonic_ms()
         try:
-            answer = await send(peer_id, protocol, question, timeout=seconds)
+            response = await send(peer_id, protocol, payload, timeout=seconds)
         except ProtocolUnavailable:
             raise
         except AgentWorldError as error:
@@ -144,43 +146,51 @@ class PeerAsker:
                 # The peer itself works. Backing off from it for its bucket's outage would delay the sync of new blocks.
                 raise BucketUnavailable(error.message) from error
             self.scores.record_failure(
-                peer_id, protocol, monotonic_ms(), waited_ms=monotonic_ms() - began, why=str(error)
+                peer_id, protocol, monotonic_ms(), waited_ms=monotonic_ms() - started_ms, why=str(error)
             )
             raise
-        self.scores.record_response(peer_id, protocol, took_ms=monotonic_ms() - began)
-        return answer
+        self.scores.record_response(peer_id, protocol, took_ms=monotonic_ms() - started_ms)
+        return response
 
-    async def _taken(self, peer_id: str, protocol: str, request: asyncio.Task[bytes], take: Take[T]) -> T:
+    async def _process_response(
+        self, peer_id: str, protocol: str, request: asyncio.Task[bytes], handle_response: ResponseHandler[T]
+    ) -> T:
         """Pass the response of a finished request to ``handle_response``, and ban the peer if it is invalid."""
-        answer = request.result()
+        response = request.result()
         try:
-            return await take(peer_id, answer)
+            return await handle_response(peer_id, response)
         except AgentWorldError as error:
             if error.retryable or isinstance(error, NotFound | RequestFailed):
                 raise  # not proof of a lie: the handler's own requests to other peers can fail too
-            known = self.scores.is_banned(peer_id, protocol, monotonic_ms())
-            log.log(logging.DEBUG if known else logging.WARNING, "%s answers %s wrongly: %s", peer_id, protocol, error)
+            already_banned = self.scores.is_banned(peer_id, protocol, monotonic_ms())
+            log.log(
+                logging.DEBUG if already_banned else logging.WARNING,
+                "%s answers %s wrongly: %s",
+                peer_id,
+                protocol,
+                error,
+            )
             self.scores.ban(peer_id, protocol, monotonic_ms(), why=str(error))
             raise
 
 
-class _Question(Protocol):
+class _WorldRequest(Protocol):
     @property
     def world_id(self) -> str: ...
 
 
-Q = TypeVar("Q", bound=_Question)
+RequestT = TypeVar("Q", bound=_WorldRequest)
 
 
-def question_of(kind: type[Q], payload: bytes, *, world_id: str, limit: int) -> Q:
+def decode_request(kind: type[RequestT], payload: bytes, *, world_id: str, limit: int) -> RequestT:
     """Decode a peer's request of at most ``limit`` bytes as the message type ``kind``.
 
     Raises WrongWorld if the request is for another world, and another AgentWorldError if it is malformed.
     """
-    question = decode(kind, payload, limit=limit)
-    if question.world_id != world_id:
-        raise WrongWorld("this node serves another world", field="world_id", value=question.world_id)
-    return question
+    request = decode(kind, payload, limit=limit)
+    if request.world_id != world_id:
+        raise WrongWorld("this node serves another world", field="world_id", value=request.world_id)
+    return request
 
 
 def _retry_rank(error: AgentWorldError) -> tuple[bool, bool, bool]:

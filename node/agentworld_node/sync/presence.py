@@ -11,9 +11,9 @@ from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.network.interface import Network
 
 # A member counts as alive for this long after its last head. That tolerates the loss of two announcements in a row.
-HEARD_MS = 7000
+LIVENESS_TIMEOUT_MS = 7000
 # A member is in sync if it has reached the height that the world had this many announcement intervals ago.
-_TICKS = 4
+_MAX_LAG_TICKS = 4
 
 
 class Presence:
@@ -26,21 +26,21 @@ class Presence:
         self._ledger = ledger
         self._network = network
         # By peer ID: the height of its last head, the time of receipt, and whether the peer was connected then.
-        self._heard: dict[str, tuple[int, int, bool]] = {}
+        self._last_heads: dict[str, tuple[int, int, bool]] = {}
         self._other_genesis: dict[str, str] = {}  # by peer ID, for members only
-        self._began_at = ledger.height
-        self._heights = deque[int](maxlen=_TICKS)
+        self._startup_height = ledger.height
+        self._heights = deque[int](maxlen=_MAX_LAG_TICKS)
 
-    def heard(self, peer_id: str, height: int) -> None:
+    def record_head(self, peer_id: str, height: int) -> None:
         """Record the head height that a peer has announced, if the peer is a member or is connected.
 
         Connected peers are recorded too, because the next block may make them members.
         """
         is_connected = peer_id in self._network.connected()
         if is_connected or any(member.peer_id == peer_id for member in self._members()):
-            self._heard[peer_id] = (height, monotonic_ms(), is_connected)
+            self._last_heads[peer_id] = (height, monotonic_ms(), is_connected)
 
-    def note_genesis(self, peer_id: str, other_hash: str) -> None:
+    def record_genesis(self, peer_id: str, other_hash: str) -> None:
         """Record that a member's genesis hash differs from this node's, or clear that record if the hash is empty."""
         self._other_genesis.pop(peer_id, None)
         if other_hash and any(member.peer_id == peer_id for member in self._members()):
@@ -53,35 +53,37 @@ class Presence:
         """
         if height is not None:
             self._heights.append(height)
-        kept = {*self._network.connected(), *(member.peer_id for member in self._members())}
-        self._heard = {peer_id: said for peer_id, said in self._heard.items() if peer_id in kept}
+        relevant_peers = {*self._network.connected(), *(member.peer_id for member in self._members())}
+        self._last_heads = {
+            peer_id: last_head for peer_id, last_head in self._last_heads.items() if peer_id in relevant_peers
+        }
 
-    def members(self, *, but: str) -> tuple[MemberSeen, ...]:
+    def members(self, *, exclude: str) -> tuple[MemberSeen, ...]:
         """Return the sync status of each member of the active membership directory, except the member id
         ``exclude``.
         """
-        return tuple(self._seen(member) for member in self._members() if member.member_id != but)
+        return tuple(self._status_of(member) for member in self._members() if member.member_id != exclude)
 
     def _members(self) -> tuple[Member, ...]:
         return self._ledger.chain.directory_at(self._ledger.chain.next_height).members
 
-    def _seen(self, member: Member) -> MemberSeen:
+    def _status_of(self, member: Member) -> MemberSeen:
         """Return a member's status. It is in sync if it is alive, up to date, has an unrevoked key and our genesis."""
         is_connected = member.peer_id in self._network.connected()
-        needed = self._heights[0] if self._heights else self._began_at
-        if (said := self._heard.get(member.peer_id)) is None:
-            height, is_there = 0, is_connected  # a node without blocks announces no head
+        required_height = self._heights[0] if self._heights else self._startup_height
+        if (last_head := self._last_heads.get(member.peer_id)) is None:
+            height, is_alive = 0, is_connected  # a node without blocks announces no head
         else:
-            height, heard_ms, was_connected = said
+            height, received_ms, was_connected = last_head
             # A closed connection shows immediately that the member is gone, without waiting for the timeout.
-            is_there = monotonic_ms() - heard_ms < HEARD_MS and (is_connected or not was_connected)
+            is_alive = monotonic_ms() - received_ms < LIVENESS_TIMEOUT_MS and (is_connected or not was_connected)
         has_key = any(key.key_id not in self._ledger.revocations for key in member.keys)
         other_hash = self._other_genesis.get(member.peer_id, "")
-        in_step = is_there and has_key and height >= needed and not other_hash
+        in_sync = is_alive and has_key and height >= required_height and not other_hash
         return MemberSeen(
             node_id=member.member_id,
             height=height,
             connected=is_connected,
-            in_step=in_step,
+            in_step=in_sync,
             other_genesis_hash=other_hash,
         )

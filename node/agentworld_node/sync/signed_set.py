@@ -50,13 +50,13 @@ from agentworld_node.util.aio import Spawner, sleep_aligned, start_shared_task
 log = logging.getLogger(__name__)
 
 RECONCILE_SECONDS = 15.0
-ALONE_SECONDS = 1.0
-REQUEST_SECONDS = 5.0
-MAX_QUESTIONS = 32
-ANSWER_LIMIT = 8 * 1024 * 1024
-REPORTED_REFUSALS = 16
+NO_PEERS_RETRY_SECONDS = 1.0
+REQUEST_TIMEOUT_SECONDS = 5.0
+MAX_SKETCH_REQUESTS = 32
+MAX_RESPONSE_BYTES = 8 * 1024 * 1024
+MAX_LOGGED_REFUSALS = 16
 # The rate at which a peer may send messages that we refuse but that may be valid, before we ban the peer.
-DOUBTFUL = RateLimit(per_second=8, burst=256)
+TOLERATED_REFUSALS = RateLimit(per_second=8, burst=256)
 
 Item = TypeVar("Item")
 
@@ -76,7 +76,7 @@ class SetComparison:
 
 
 @dataclass(frozen=True)
-class WholeSet(Generic[Item]):
+class LegacySetProtocol(Generic[Item]):
     """The protocol for reconciling a set with older nodes that do not support sketches.
 
     The request carries a digest. If it differs from the peer's own, the peer responds with its entire set. ``request``
@@ -97,7 +97,7 @@ class SignedSet(ABC, Generic[Item]):
 
     gossip: str
     request: str
-    whole: WholeSet[Item] | None = None
+    legacy_protocol: LegacySetProtocol[Item] | None = None
 
     @property
     @abstractmethod
@@ -141,29 +141,29 @@ class RefusedMessages:
     def __init__(self, metrics: Metrics, scores: PeerScores) -> None:
         self._metrics = metrics
         self._scores = scores
-        self._doubtful = RateLimiter(DOUBTFUL)
-        self._reported = 0
+        self._tolerance = RateLimiter(TOLERATED_REFUSALS)
+        self._ban_count = 0
 
-    def is_banned(self, where: str, peer_id: str) -> bool:
+    def is_banned(self, subject: str, peer_id: str) -> bool:
         """Return whether the peer is banned for this topic or protocol, so that its messages must be dropped unread."""
-        return self._scores.is_banned(peer_id, where, monotonic_ms())
+        return self._scores.is_banned(peer_id, subject, monotonic_ms())
 
-    def add(self, where: str, peer_id: str, error: AgentWorldError) -> None:
+    def add(self, subject: str, peer_id: str, error: AgentWorldError) -> None:
         """Record that a peer's message on the topic or protocol ``subject`` was refused, and ban the peer if warranted.
 
         Only the first few bans are logged as warnings, so that a peer cannot flood the log.
         """
-        self._metrics.count("agentworld_messages_refused_total", topic=where, code=error.code)
+        self._metrics.count("agentworld_messages_refused_total", topic=subject, code=error.code)
         # Some refusals do not prove dishonesty: a message may be outdated or early, this node may be several epochs
         # behind and not know the signing key, and clocks may differ. We tolerate those up to a rate limit. No honest
         # node relays a malformed or wrongly signed message, so that leads to an immediate ban.
-        doubtful = isinstance(error, WrongWorld | StateMismatch | Unauthorized) or error.reason == EXPIRED
-        dishonest = not doubtful or not self._doubtful.take(peer_id, now_ms=monotonic_ms())
-        if dishonest:
-            self._scores.ban(peer_id, where, monotonic_ms(), why=str(error))
-            self._reported += 1
-        loud = dishonest and self._reported <= REPORTED_REFUSALS
-        log.log(logging.WARNING if loud else logging.DEBUG, "%s from %s refused: %s", where, peer_id, error)
+        may_be_honest = isinstance(error, WrongWorld | StateMismatch | Unauthorized) or error.reason == EXPIRED
+        must_ban = not may_be_honest or not self._tolerance.take(peer_id, now_ms=monotonic_ms())
+        if must_ban:
+            self._scores.ban(peer_id, subject, monotonic_ms(), why=str(error))
+            self._ban_count += 1
+        is_warning = must_ban and self._ban_count <= MAX_LOGGED_REFUSALS
+        log.log(logging.WARNING if is_warning else logging.DEBUG, "%s from %s refused: %s", subject, peer_id, error)
 
 
 class SignedSetExchange(Generic[Item]):
@@ -180,22 +180,22 @@ class SignedSetExchange(Generic[Item]):
         self._sketch: tuple[str, list[int]] = ("", [])
         self._spawner = Spawner()
 
-    def start(self, tasks: asyncio.TaskGroup, *, asks: bool = True) -> None:
+    def start(self, tasks: asyncio.TaskGroup, *, periodic: bool = True) -> None:
         """Start receiving gossip and answering requests, and reconcile periodically with each peer in turn.
 
         Pass ``periodic=False`` if the caller schedules the calls of ``reconcile`` itself.
         """
         self._spawner.open(tasks)
         self._network.serve(self._protocol, self._serve)
-        if self._items.whole is not None:
-            self._network.serve(protocol(self._items.whole.request), self._serve_whole)
+        if self._items.legacy_protocol is not None:
+            self._network.serve(protocol(self._items.legacy_protocol.request), self._serve_legacy)
         self._network.subscribe(self._topic, self._on_gossip)
-        if asks:
+        if periodic:
             tasks.create_task(self._reconcile_forever(), name=f"reconcile-{self._items.gossip}")
 
     def take(self, item: Item) -> None:
         """Store and gossip a verified item in the background, unless the set does not need it."""
-        if self._lacks(item):
+        if self._needs(item):
             self._spawner.spawn(self.keep(item), name=f"keep-{self._items.gossip}")
 
     async def keep(self, item: Item) -> None:
@@ -206,7 +206,7 @@ class SignedSetExchange(Generic[Item]):
         """
         label = self._items.label(item)
         if label not in self._storing:
-            if not self._lacks(item):
+            if not self._needs(item):
                 return
             self._storing[label] = (
                 item,
@@ -227,7 +227,7 @@ class SignedSetExchange(Generic[Item]):
         if added:
             await self.publish(item)
 
-    def _lacks(self, item: Item) -> bool:
+    def _needs(self, item: Item) -> bool:
         return self._items.lacks(item, [other for other, _ in self._storing.values()])
 
     def _on_gossip(self, peer_id: str, payload: bytes) -> bool:
@@ -236,7 +236,7 @@ class SignedSetExchange(Generic[Item]):
             return False
         try:
             item = self._items.decode(payload)
-            if not self._lacks(item):
+            if not self._needs(item):
                 # Relay only the exact item that we have. An item that is merely equivalent has not been verified.
                 return item in self._items.items()
             self._items.check(item, peer_id)
@@ -253,7 +253,7 @@ class SignedSetExchange(Generic[Item]):
             peers = self._network.connected()
             if peers:
                 await self.reconcile(peers[number % len(peers)])
-            await sleep_aligned(RECONCILE_SECONDS if peers else ALONE_SECONDS)
+            await sleep_aligned(RECONCILE_SECONDS if peers else NO_PEERS_RETRY_SECONDS)
 
     async def reconcile(self, peer_id: str) -> SetComparison | None:
         """Compare the set with a peer's, and fetch, verify and store the items that only the peer has.
@@ -262,76 +262,82 @@ class SignedSetExchange(Generic[Item]):
         """
         try:
             try:
-                missing = await self._missing(peer_id)
+                missing = await self._find_missing_labels(peer_id)
             except ProtocolUnavailable:
-                if self._items.whole is None:
+                if self._items.legacy_protocol is None:
                     raise
-                return await self._reconcile_whole(peer_id, self._items.whole)
+                return await self._reconcile_legacy(peer_id, self._items.legacy_protocol)
             if missing is None:
                 return SetComparison(in_sync=True)
             merged = refused = 0
             for start in range(0, len(missing), MAX_WANTED):
-                answer = await self._ask(peer_id, wanted=missing[start : start + MAX_WANTED])
-                if answer is None:
+                response = await self._request(peer_id, wanted=missing[start : start + MAX_WANTED])
+                if response is None:
                     continue
-                for payload in answer.items:
+                for payload in response.items:
                     # Process the items sequentially: one item can revoke the key that has signed the next one.
-                    kept = await self._keep_fetched(peer_id, payload)
-                    if kept is True:
+                    accepted = await self._accept_fetched(peer_id, payload)
+                    if accepted is True:
                         merged += 1
-                    elif kept is False:
+                    elif accepted is False:
                         refused += 1
         except AgentWorldError as error:
             log.debug("%s of %s: %s", self._items.request, peer_id, error)
             return None
         return SetComparison(in_sync=False, missing=len(missing), merged=merged, refused=refused)
 
-    async def _reconcile_whole(self, peer_id: str, whole: WholeSet[Item]) -> SetComparison:
+    async def _reconcile_legacy(self, peer_id: str, legacy: LegacySetProtocol[Item]) -> SetComparison:
         """Reconcile with a peer that does not support sketches, by fetching its entire set if the digests differ.
 
         This is needed during a rolling upgrade: an upgraded node must be able to vote before its peers are upgraded.
         """
         digest = self._items.digest.encode()
-        answer = await self._network.request(peer_id, protocol(whole.request), digest, timeout=REQUEST_SECONDS)
-        if not answer:
+        response = await self._network.request(
+            peer_id, protocol(legacy.request), digest, timeout=REQUEST_TIMEOUT_SECONDS
+        )
+        if not response:
             return SetComparison(in_sync=True)
-        missing = [item for item in whole.decode(answer) if self._lacks(item)]
-        kept = [await self._keep_fetched(peer_id, encode(item)) for item in missing]
-        return SetComparison(in_sync=False, missing=len(missing), merged=kept.count(True), refused=kept.count(False))
+        missing = [item for item in legacy.decode(response) if self._needs(item)]
+        results = [await self._accept_fetched(peer_id, encode(item)) for item in missing]
+        return SetComparison(
+            in_sync=False, missing=len(missing), merged=results.count(True), refused=results.count(False)
+        )
 
-    async def _missing(self, peer_id: str) -> list[int] | None:
+    async def _find_missing_labels(self, peer_id: str) -> list[int] | None:
         """Return the labels of the items that only the peer has, or None if the digests of both sets are equal.
 
         This requests more cells of the peer's sketch until the difference can be decoded, and raises MalformedEncoding
         if it still cannot after ``MAX_SKETCH_REQUESTS`` requests.
         """
-        digest, theirs = "", list[int]()
-        for _ in range(MAX_QUESTIONS):
-            answer = await self._ask(peer_id, known=len(theirs))
-            if answer is None:
+        digest, peer_cells = "", list[int]()
+        for _ in range(MAX_SKETCH_REQUESTS):
+            response = await self._request(peer_id, known=len(peer_cells))
+            if response is None:
                 return None
             # The peer's set has changed. Cells of different sets cannot be combined, so start over.
-            if theirs and answer.digest != digest:
-                theirs = []
+            if peer_cells and response.digest != digest:
+                peer_cells = []
                 continue
-            digest = answer.digest
-            theirs += unpack_integers(answer.cells, CELL_BYTES)
-            ours = self._cells(len(theirs))
-            found = decode_sketch([one ^ other for one, other in zip(theirs, ours, strict=False)])
-            if found is not None:
-                return sorted(found.difference(map(self._items.label, self._items.items())))
+            digest = response.digest
+            peer_cells += unpack_integers(response.cells, CELL_BYTES)
+            own_cells = self._cells(len(peer_cells))
+            differing_labels = decode_sketch(
+                [peer_cell ^ own_cell for peer_cell, own_cell in zip(peer_cells, own_cells, strict=False)]
+            )
+            if differing_labels is not None:
+                return sorted(differing_labels.difference(map(self._items.label, self._items.items())))
         raise MalformedEncoding("its set cannot be compared", field="cells")
 
-    async def _ask(self, peer_id: str, *, known: int = 0, wanted: Sequence[int] = ()) -> SetDifference | None:
+    async def _request(self, peer_id: str, *, known: int = 0, wanted: Sequence[int] = ()) -> SetDifference | None:
         """Request the ``wanted`` items, or else the sketch cells after the first ``known``; None if the sets are
         equal.
         """
         labels = b"".join(label.to_bytes(LABEL_BYTES, "big") for label in wanted)
-        question = encode(CompareSet(digest=self._items.digest, known_cells=known, wanted=labels))
-        answer = await self._network.request(peer_id, self._protocol, question, timeout=REQUEST_SECONDS)
-        return decode(SetDifference, answer, limit=ANSWER_LIMIT) if answer else None
+        request = encode(CompareSet(digest=self._items.digest, known_cells=known, wanted=labels))
+        response = await self._network.request(peer_id, self._protocol, request, timeout=REQUEST_TIMEOUT_SECONDS)
+        return decode(SetDifference, response, limit=MAX_RESPONSE_BYTES) if response else None
 
-    async def _keep_fetched(self, peer_id: str, payload: bytes) -> bool | None:
+    async def _accept_fetched(self, peer_id: str, payload: bytes) -> bool | None:
         """Verify and store an item that was fetched from a peer.
 
         Returns True if the item was accepted, False if it is invalid, and None if the set did not need it.
@@ -341,7 +347,7 @@ class SignedSetExchange(Generic[Item]):
             if storing := self._storing.get(self._items.label(item)):
                 await asyncio.shield(storing[1])  # another source delivered it; wait until it is durable
                 return None
-            if not self._lacks(item):
+            if not self._needs(item):
                 return None
             self._items.check(item, peer_id)
         except AgentWorldError as error:
@@ -350,33 +356,33 @@ class SignedSetExchange(Generic[Item]):
         await self.keep(item)
         return True
 
-    async def _serve(self, _peer_id: str, question: bytes) -> bytes:
+    async def _serve(self, _peer_id: str, payload: bytes) -> bytes:
         """Answer with the requested items, with more sketch cells, or with an empty response if the digests match."""
-        asked = decode(CompareSet, question)
+        request = decode(CompareSet, payload)
         digest = self._items.digest
-        if asked.wanted:
-            wanted = set(unpack_integers(asked.wanted, LABEL_BYTES))
+        if request.wanted:
+            wanted = set(unpack_integers(request.wanted, LABEL_BYTES))
             items = tuple(encode(item) for item in self._items.items() if self._items.label(item) in wanted)
             return encode(SetDifference(digest=digest, cells=b"", items=items))
-        if asked.digest == digest:
+        if request.digest == digest:
             return b""
-        size = next_size(asked.known_cells)
+        size = next_size(request.known_cells)
         return encode(
-            SetDifference(digest=digest, cells=cells_to_bytes(self._cells(size)[asked.known_cells :]), items=())
+            SetDifference(digest=digest, cells=cells_to_bytes(self._cells(size)[request.known_cells :]), items=())
         )
 
-    async def _serve_whole(self, _peer_id: str, digest: bytes) -> bytes:
-        if self._items.whole is None or digest == self._items.digest.encode():
+    async def _serve_legacy(self, _peer_id: str, digest: bytes) -> bytes:
+        if self._items.legacy_protocol is None or digest == self._items.digest.encode():
             return b""
-        return self._items.whole.encode(self._world_id, tuple(self._items.items()))
+        return self._items.legacy_protocol.encode(self._world_id, tuple(self._items.items()))
 
     def _cells(self, size: int) -> list[int]:
         """Return the first ``size`` cells of this node's sketch, which is cached until the set changes or it is too
         short.
         """
         digest = self._items.digest
-        known, cells = self._sketch
-        if known != digest or len(cells) < size:
+        cached_digest, cells = self._sketch
+        if cached_digest != digest or len(cells) < size:
             cells = sketch(map(self._items.label, self._items.items()), 2 * size)
             self._sketch = (digest, cells)
         return cells[:size]

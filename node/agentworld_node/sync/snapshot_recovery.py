@@ -20,30 +20,30 @@ from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.network.interface import Network
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound, HistoryMissing
-from agentworld_node.sync.blobs import Content
-from agentworld_node.sync.peer_requests import PeerAsker
-from agentworld_node.sync.state_sync import SnapshotStart
+from agentworld_node.sync.blobs import BlobExchange
+from agentworld_node.sync.peer_requests import PeerRequester
+from agentworld_node.sync.state_sync import StateSync
 
 log = logging.getLogger(__name__)
 
-PATIENCE_SECONDS = 60.0
-ASK_AGAIN_SECONDS = 1.0
+TIMEOUT_SECONDS = 60.0
+RETRY_SECONDS = 1.0
 
 
-async def regain_snapshot(
+async def recover_snapshot(
     config: NodeConfig,
-    lost: HistoryMissing,
+    open_error: HistoryMissing,
     *,
     sandbox: Sandbox | None = None,
     network: Network | None = None,
-    patience_seconds: float = PATIENCE_SECONDS,
+    timeout_seconds: float = TIMEOUT_SECONDS,
 ) -> None:
     """Fetch a snapshot from peers or the bucket into the data directory, so that the ledger can be opened again.
 
     ``open_error`` is the error with which opening the ledger failed. It is raised again if no snapshot can be fetched
     within the timeout. If ``network`` is given, it must not be started yet; this function starts and stops it.
     """
-    log.warning("%s. Peers are asked for one", lost.message)
+    log.warning("%s. Peers are asked for one", open_error.message)
     # The ledger is opened without its state. It still has its blocks, which tell us the snapshots to request.
     genesis = read_genesis(Path(config.genesis_file))
     settings = watch_settings(config)
@@ -55,27 +55,27 @@ async def regain_snapshot(
     try:
         ledger = Ledger.open(Path(config.data_folder), genesis, sandbox=sandbox, executes=False)
     except (BlobNotFound, BlobCorrupt) as error:  # the blob of a membership directory is damaged too
-        raise lost from error
+        raise open_error from error
     try:
         ledger.retention.keeps_history = "storage" in config.roles
         # Also read from the bucket: a node that has pruned cannot replay from block 1, and may have no peers.
         bucket = BucketReader(ledger=ledger, settings=settings)
-        content = Content(
-            world_id=config.world_id, asker=PeerAsker(network), read=ledger.each_blob, read_bucket=bucket.read
+        content = BlobExchange(
+            world_id=config.world_id, requester=PeerRequester(network), read=ledger.each_blob, read_bucket=bucket.read
         )
-        snapshots = SnapshotStart(ledger=ledger, content=content, sandbox=sandbox)
+        snapshots = StateSync(ledger=ledger, content=content, sandbox=sandbox)
         await network.start()
         if config.peers_file:
             network.set_peers(read_peers(Path(config.peers_file), own=network.peer_id))
         clock = asyncio.get_running_loop().time
-        until = clock() + patience_seconds
-        while not (await snapshots.refill() or await snapshots.begin()):
-            if clock() >= until:
+        deadline = clock() + timeout_seconds
+        while not (await snapshots.repair_snapshot() or await snapshots.start_from_peers()):
+            if clock() >= deadline:
                 if ledger.retention.keeps_history:
-                    also = "without the role storage it also takes a newer one, behind a gap in its history"
-                    lost.remedy = f"{lost.remedy}; {also}"
-                raise lost
-            await asyncio.sleep(ASK_AGAIN_SECONDS)
+                    hint = "without the role storage it also takes a newer one, behind a gap in its history"
+                    open_error.remedy = f"{open_error.remedy}; {hint}"
+                raise open_error
+            await asyncio.sleep(RETRY_SECONDS)
     finally:
         await network.stop()
         await ledger.wait_until_idle()

@@ -37,20 +37,20 @@ from agentworld_node.ledger.blocks import result_refs
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.records import create_log_start
 from agentworld_node.storage.errors import BucketUnavailable
-from agentworld_node.sync.blobs import Content
-from agentworld_node.sync.peer_requests import question_of
+from agentworld_node.sync.blobs import BlobExchange
+from agentworld_node.sync.peer_requests import decode_request
 
 log = logging.getLogger(__name__)
 
 GET_SNAPSHOT = protocol("get_snapshot")
-OFFER_SECONDS = 3.0
-OFFER_BYTES = 8 * 1024 * 1024
+OFFER_TIMEOUT_SECONDS = 3.0
+MAX_OFFER_BYTES = 8 * 1024 * 1024
 MAX_DIRECTORIES = 2**16
-ATTEMPTS = 5
+MAX_ATTEMPTS = 5
 # A peer is no longer asked for an offer after this many retryable failures, or after one other failure.
 MAX_PEER_FAILURES = 2
 # The failure counts are reset after this time. Before that, a peer that had no snapshot is unlikely to have one.
-ASK_AGAIN_SECONDS = 10.0
+FAILURE_RESET_SECONDS = 10.0
 
 
 @message(38, "snapshot_offer")
@@ -63,25 +63,25 @@ class SnapshotOffer:
 
 
 @dataclass(eq=False, kw_only=True)
-class SnapshotStart:
+class StateSync:
     """Starts this node's ledger from a snapshot of a peer or the bucket, and offers its own snapshot to peers."""
 
     ledger: Ledger
-    content: Content
+    content: BlobExchange
     sandbox: Sandbox | None
 
     def __post_init__(self) -> None:
-        self._forget_at = 0.0
-        self._useless = Counter[str]()  # failed requests for an offer, by peer id
-        self._proving = asyncio.Lock()
+        self._reset_failures_at = 0.0
+        self._failures = Counter[str]()  # failed requests for an offer, by peer id
+        self._directories_lock = asyncio.Lock()
         # The chunk ids of the last stored snapshot. The next snapshot shares most of them, so we skip rereading those.
-        self._chunks: frozenset[str] = frozenset()
+        self._last_chunk_ids: frozenset[str] = frozenset()
 
     def start(self) -> None:
         """Start answering the requests of peers for this node's latest snapshot."""
-        self.content.asker.network.serve(GET_SNAPSHOT, self._serve)
+        self.content.requester.network.serve(GET_SNAPSHOT, self._serve)
 
-    async def begin(self) -> bool:
+    async def start_from_peers(self) -> bool:
         """Start the ledger from the latest snapshot that a peer offers, and return whether that succeeded.
 
         Returns False if no peer has a complete snapshot, or if the world is shorter than two snapshot intervals.
@@ -96,15 +96,15 @@ class SnapshotStart:
                 return False
             lowest = max(lowest, self.ledger.height + 2)
         now = asyncio.get_running_loop().time()
-        if now >= self._forget_at:
-            self._useless.clear()
-            self._forget_at = now + ASK_AGAIN_SECONDS
-        for _ in range(ATTEMPTS):
-            offers = await self._offers(lowest)
-            may_succeed_later = any(0 < failures < MAX_PEER_FAILURES for failures in self._useless.values())
+        if now >= self._reset_failures_at:
+            self._failures.clear()
+            self._reset_failures_at = now + FAILURE_RESET_SECONDS
+        for _ in range(MAX_ATTEMPTS):
+            offers = await self._collect_offers(lowest)
+            may_succeed_later = any(0 < failures < MAX_PEER_FAILURES for failures in self._failures.values())
             for bundle, directories in offers:
                 try:
-                    return await self._begin_at(bundle, directories)
+                    return await self._start_from(bundle, directories)
                 except AgentWorldError as error:
                     if self.ledger.failure is not None:
                         raise
@@ -115,7 +115,7 @@ class SnapshotStart:
                 return False
         return False
 
-    async def refill(self) -> bool:
+    async def repair_snapshot(self) -> bool:
         """Fetch the missing blobs of a snapshot of one of the ledger's own blocks, trying the latest snapshot first.
 
         Returns whether a snapshot is complete again.
@@ -138,43 +138,47 @@ class SnapshotStart:
         ``content_ids`` identify the directories from epoch 2 on. Raises an AgentWorldError if one of them is
         unavailable or is not signed by the governance of its predecessor.
         """
-        async with self._proving:
-            return await self._directories(content_ids)
+        async with self._directories_lock:
+            return await self._load_directories(content_ids)
 
-    async def _offers(self, lowest: int) -> list[tuple[BlockBundle, list[Directory]]]:
+    async def _collect_offers(self, lowest: int) -> list[tuple[BlockBundle, list[Directory]]]:
         """Ask the connected peers for snapshots at height ``lowest`` or above, and return the valid offers, latest
         first.
 
         Each offer is the verified block of the snapshot, with all membership directories.
         """
-        question = encode(GetBlocks(self.ledger.genesis.world_id, lowest, 1))
+        request = encode(GetBlocks(self.ledger.genesis.world_id, lowest, 1))
         # Ask all peers instead of only the best one, because any of them may be behind the others.
         peers = [
-            peer_id for peer_id in self.content.asker.network.connected() if self._useless[peer_id] < MAX_PEER_FAILURES
+            peer_id
+            for peer_id in self.content.requester.network.connected()
+            if self._failures[peer_id] < MAX_PEER_FAILURES
         ]
-        answers = await asyncio.gather(
+        results = await asyncio.gather(
             *(
-                self.content.asker.ask(GET_SNAPSHOT, question, self._take, peers=[peer_id], seconds=OFFER_SECONDS)
+                self.content.requester.request(
+                    GET_SNAPSHOT, request, self._parse_offer, peers=[peer_id], seconds=OFFER_TIMEOUT_SECONDS
+                )
                 for peer_id in peers
             ),
             return_exceptions=True,
         )
-        found = {}
-        for peer_id, answer in zip(peers, answers, strict=True):
-            if isinstance(answer, tuple):
-                found[answer[0].block.height] = answer
-            elif isinstance(answer, AgentWorldError):
+        offers_by_height = {}
+        for peer_id, result in zip(peers, results, strict=True):
+            if isinstance(result, tuple):
+                offers_by_height[result[0].block.height] = result
+            elif isinstance(result, AgentWorldError):
                 # A busy peer gets a second chance, because executing the world from block 1 would take far longer.
-                self._useless[peer_id] += 1 if answer.retryable else MAX_PEER_FAILURES
+                self._failures[peer_id] += 1 if result.retryable else MAX_PEER_FAILURES
             else:
-                raise answer
-        return [found[height] for height in sorted(found, reverse=True) if height >= lowest]
+                raise result
+        return [offers_by_height[height] for height in sorted(offers_by_height, reverse=True) if height >= lowest]
 
-    async def _take(self, _peer_id: str, answer: bytes) -> tuple[BlockBundle, list[Directory]]:
+    async def _parse_offer(self, _peer_id: str, response: bytes) -> tuple[BlockBundle, list[Directory]]:
         """Decode and verify a peer's snapshot offer, before any large blobs are fetched for it."""
-        return await self._proven(await asyncio.to_thread(decode, SnapshotOffer, answer, limit=OFFER_BYTES))
+        return await self._verify_offer(await asyncio.to_thread(decode, SnapshotOffer, response, limit=MAX_OFFER_BYTES))
 
-    async def _proven(self, offer: SnapshotOffer) -> tuple[BlockBundle, list[Directory]]:
+    async def _verify_offer(self, offer: SnapshotOffer) -> tuple[BlockBundle, list[Directory]]:
         """Verify an offer's membership directories and commit certificate, and return its block and directories."""
         block = offer.bundle.block
         directories = await self.directories(offer.directories)
@@ -185,7 +189,7 @@ class SnapshotStart:
             raise StateMismatch("the block has no snapshot", field="snapshot_ref", value=block.height)
         return offer.bundle, directories
 
-    async def begin_in_bucket(self, source: BucketSource) -> bool:
+    async def start_from_bucket(self, source: BucketSource) -> bool:
         """Start the ledger from the latest snapshot in the bucket, and return whether that succeeded.
 
         Returns False if the bucket holds fewer than two snapshot intervals of blocks.
@@ -194,17 +198,17 @@ class SnapshotStart:
         height = 0 if tip is None else tip.height - tip.height % interval
         if height < 2 * interval:
             return False
-        signed = (await source.directories())[1:]
-        offer = SnapshotOffer(await source.block(height), tuple(content_id(encode(item)) for item in signed))
-        return await self._begin_at(*await self._proven(offer))
+        later_directories = (await source.directories())[1:]
+        offer = SnapshotOffer(await source.block(height), tuple(content_id(encode(item)) for item in later_directories))
+        return await self._start_from(*await self._verify_offer(offer))
 
-    async def _begin_at(self, bundle: BlockBundle, directories: Sequence[Directory]) -> bool:
+    async def _start_from(self, bundle: BlockBundle, directories: Sequence[Directory]) -> bool:
         """Download a verified block's snapshot and start the ledger from it; False if the ledger is already that
         far.
         """
         await self._store_results(bundle)
         await self._store_snapshot(bundle.block)
-        chain = await asyncio.to_thread(self._restore, bundle, directories)
+        chain = await asyncio.to_thread(self._restore_chain, bundle, directories)
         if not await self.ledger.begin_at(chain, bundle):
             return False
         log.info("the ledger begins at height %d, with a snapshot", bundle.block.height)
@@ -240,25 +244,29 @@ class SnapshotStart:
             await self.content.store([block.snapshot_ref], self.ledger)
             manifest = await asyncio.to_thread(load_manifest, block.snapshot_ref, self.ledger.blob)
             chunks = frozenset(chunk.content_hash for chunk in manifest.chunks)
-            new = (one for one in chunks if one not in self._chunks or not self.ledger.has_blob(one))
-            await self.content.store(new, self.ledger)
-            self._chunks = chunks
+            ids_to_check = (
+                chunk_id
+                for chunk_id in chunks
+                if chunk_id not in self._last_chunk_ids or not self.ledger.has_blob(chunk_id)
+            )
+            await self.content.store(ids_to_check, self.ledger)
+            self._last_chunk_ids = chunks
 
-    async def _directories(self, content_ids: Sequence[str]) -> list[Directory]:
+    async def _load_directories(self, content_ids: Sequence[str]) -> list[Directory]:
         """Load the chain of membership directories, verifying that each is signed by the previous one's governance."""
-        found = [self.ledger.genesis.directory]
+        directories = [self.ledger.genesis.directory]
         for blob_id in content_ids:
-            is_here = not self.ledger.missing_or_corrupt([blob_id])
+            is_stored = not self.ledger.missing_or_corrupt([blob_id])
             # Fetch and verify one at a time. Otherwise a peer could make us download any amount of unverified data.
-            data = self.ledger.blob(blob_id) if is_here else (await self.content.fetch([blob_id]))[blob_id]
+            data = self.ledger.blob(blob_id) if is_stored else (await self.content.fetch([blob_id]))[blob_id]
             directory = decode(Directory, data, limit=MAX_BLOB_BYTES)
-            check_next_directory(found[-1], directory)
-            if not is_here:
+            check_next_directory(directories[-1], directory)
+            if not is_stored:
                 await self.ledger.store_blobs([data])
-            found.append(directory)
-        return found
+            directories.append(directory)
+        return directories
 
-    def _restore(self, bundle: BlockBundle, directories: Sequence[Directory]) -> ChainState:
+    def _restore_chain(self, bundle: BlockBundle, directories: Sequence[Directory]) -> ChainState:
         """Build the chain state from a stored snapshot, and load its modules into the sandbox in advance."""
         chain = chain_from_snapshot(
             self.ledger.genesis, bundle, directories=directories, fetch=self.ledger.blob, sandbox=self.sandbox
@@ -268,10 +276,10 @@ class SnapshotStart:
         return chain
 
     async def _serve(self, _peer_id: str, payload: bytes) -> bytes:
-        question = question_of(GetBlocks, payload, world_id=self.ledger.genesis.world_id, limit=1024)
-        return await asyncio.to_thread(self._offer, question.from_height)
+        request = decode_request(GetBlocks, payload, world_id=self.ledger.genesis.world_id, limit=1024)
+        return await asyncio.to_thread(self._encode_offer, request.from_height)
 
-    def _offer(self, lowest: int) -> bytes:
+    def _encode_offer(self, lowest: int) -> bytes:
         """Return the encoded offer of this node's latest snapshot, or raise NotFound if it is below height
         ``lowest``.
         """

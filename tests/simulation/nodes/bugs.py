@@ -229,8 +229,8 @@ def take_blocks_unchecked(patch: pytest.MonkeyPatch) -> None:
 
 def ask_nobody(patch: pytest.MonkeyPatch) -> None:
     """Fetches blocks only from who said so lately."""
-    patch.setattr(Synchronizer, "notice_decided", lambda _self, _height: None)
-    patch.setattr(Synchronizer, "notice", lambda _self, _peer, _height: None)
+    patch.setattr(Synchronizer, "record_decided", lambda _self, _height: None)
+    patch.setattr(Synchronizer, "record_claim", lambda _self, _peer, _height: None)
 
 
 def believe_the_dht(patch: pytest.MonkeyPatch) -> None:

@@ -214,7 +214,9 @@ class Machine:
             return
         if node.alerts is not None:
             world.alerts.watch(self, node.alerts)
-        node.peer_finder.list_peers([Peer(peer_id(other)) for other in world.material.names if other != self.name])
+        node.peer_finder.set_listed_peers(
+            [Peer(peer_id(other)) for other in world.material.names if other != self.name]
+        )
         self.node = node
         world.note(self.name, "starts", f"at height {node.ledger.height}")
         world.check_recovered(self, node.ledger)

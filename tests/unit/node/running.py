@@ -93,7 +93,7 @@ class MemoryWorld:
             network = self.network(name)
             config = self.material.config(name, **changes)
             node = Node(config, network=network, sandbox=self.sandbox_of(name))
-            node.peer_finder.list_peers(self.peers_of(name))
+            node.peer_finder.set_listed_peers(self.peers_of(name))
             self.nodes[name] = running = RunningNode(node, network)
             started.append(running)
         for running in started:

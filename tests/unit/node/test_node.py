@@ -142,7 +142,7 @@ class TestReadiness:
             await world.start("v1", "v2")
             await eventually(lambda: node.node.not_ready() is None)
             assert await get(node.url, "/readyz") == (200, "ok\n")
-            node.node.sync.notice_decided(9)
+            node.node.sync.record_decided(9)
             assert await get(node.url, "/readyz") == (503, "9 blocks behind\n")
 
     async def test_a_node_that_leaves_serves_on_until_those_who_send_it_work_know(self, node: RunningNode) -> None:

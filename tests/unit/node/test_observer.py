@@ -121,7 +121,7 @@ class TestFromOutside:
         async with self.observing(alone, replay=True) as observer:
             assert (await observer.sync()).head["height"] == 7
             assert observer.node.ledger.start_height == 1
-            assert not observer.node.peer_finder.findable, "nobody may be able to reach it"
+            assert not observer.node.peer_finder.discoverable, "nobody may be able to reach it"
 
     @pytest.mark.slow
     async def test_replay_waits_a_while_for_a_peer_with_the_blocks_and_then_says_that_none_has_them(

@@ -44,7 +44,7 @@ async def test_it_has_all_blocks_and_all_that_belongs_to_them(alone: MemoryWorld
     for step in range(7):
         await alone.commit("v0", [someone.act("agent.move", {"to": [step, 0]})])
     await whole(store, first.height)
-    assert store.node.peer_finder.findable, "it is the one that has what others look for"
+    assert store.node.peer_finder.discoverable, "it is the one that has what others look for"
     ledger = store.node.ledger
     assert ledger.chain.state_root == first.node.ledger.chain.state_root
     assert ledger.chain.tree.root == Tree.empty().root, "it has executed nothing"

@@ -64,7 +64,7 @@ def test_malformed_lists_of_items_are_refused() -> None:
 async def test_a_past_state_is_rebuilt_without_holding_its_records_decoded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(past_states, "REPLAYED_BYTES_AT_ONCE", 4096)
+    monkeypatch.setattr(past_states, "REPLAY_BATCH_BYTES", 4096)
     chain, data = Chain(), [[]] * 2000
     chain.commit(register("ada"))
     first = StateView.of(chain.state)

@@ -122,11 +122,11 @@ class TestPastStates:
         assert error_of(await http.get("/v1/state?height=-1")) == (400, "invalid_field", "height")
 
     async def test_memory_has_a_bound(self, http: Http, node: RunningNode, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr(past_states, "BYTES_KEPT", 1)
+        monkeypatch.setattr(past_states, "MAX_CACHED_BYTES", 1)
         await walk(http, 4)
         for height in (1, 2, 3):
             assert (await http.get(f"/v1/state/agent/ada?height={height}"))[0] == 200
-        assert list(node.node.past_states._kept) == [2, 3]
+        assert list(node.node.past_states._cache) == [2, 3]
 
     async def test_a_gateway_asks_its_peers_for_blocks_that_it_has_no_more(self, alone: MemoryWorld) -> None:
         (first,) = await alone.start("v0")
@@ -139,7 +139,7 @@ class TestPastStates:
         async with aiohttp.ClientSession() as session:
             found = await Http(session, gateway.url).get("/v1/state?height=5")
             assert (found[0], found[1]["state_root"]) == (200, block.state_root)
-            gateway.node.past_states._kept.clear()
+            gateway.node.past_states._cache.clear()
             await first.stop()
             status, body = await Http(session, gateway.url).get("/v1/state?height=5")
         assert status in (404, 503), body

@@ -23,8 +23,8 @@ from agentworld_node.backup import index, pruned_history, pruning, uploader
 from agentworld_node.maintenance.check import check
 from agentworld_node.storage.errors import HistoryMissing
 from agentworld_node.sync import bucket_fallback
-from agentworld_node.sync.backfill import History
-from agentworld_node.sync.snapshot_recovery import regain_snapshot
+from agentworld_node.sync.backfill import HistoryFetcher
+from agentworld_node.sync.snapshot_recovery import recover_snapshot
 from tests.unit.node.backup.test_uploader import SPEC, write_key
 from tests.unit.node.material import agent, registrations
 from tests.unit.node.running import MemoryWorld, RunningNode, eventually, get
@@ -114,13 +114,13 @@ def store(monkeypatch: pytest.MonkeyPatch) -> MemoryStore:
     ):
         for name in names:
             monkeypatch.setattr(module, name, 0.05)
-    initialize = History.__post_init__
+    initialize = HistoryFetcher.__post_init__
 
-    def retry_soon(history: History) -> None:
+    def retry_soon(history: HistoryFetcher) -> None:
         initialize(history)
         history.retry_seconds = 0.05
 
-    monkeypatch.setattr(History, "__post_init__", retry_soon)
+    monkeypatch.setattr(HistoryFetcher, "__post_init__", retry_soon)
     return store
 
 
@@ -323,13 +323,13 @@ async def test_a_storage_node_does_not_fetch_pruned_history(
 ) -> None:
     await pruned.grow(13)
     await pruned.uploaded()
-    fetched, extend = list[int](), History._extend
+    fetched, extend = list[int](), HistoryFetcher._backfill_batch
 
-    async def record(history: History, lowest: int) -> None:
+    async def record(history: HistoryFetcher, lowest: int) -> None:
         fetched.append(lowest)
         await extend(history, lowest)
 
-    monkeypatch.setattr(History, "_extend", record)
+    monkeypatch.setattr(HistoryFetcher, "_backfill_batch", record)
     name = "g0" if how == "join" else "v0"
     if how != "join":
         await pruned.validator.stop()
@@ -372,7 +372,7 @@ async def test_the_only_node_gets_a_lost_snapshot_from_the_bucket(pruned: Prunin
     lose_blob(material.node_folder("v0") / "data", str(pruned.bundles[8].block.snapshot_ref))
     with pytest.raises(HistoryMissing) as lost:
         await pruned.start("v0")
-    await regain_snapshot(material.config("v0"), lost.value, network=pruned.world.network("v0"), patience_seconds=5)
+    await recover_snapshot(material.config("v0"), lost.value, network=pruned.world.network("v0"), timeout_seconds=5)
     await pruned.start("v0")
     await pruned.grow(11)
 

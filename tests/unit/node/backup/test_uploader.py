@@ -179,7 +179,7 @@ async def test_new_blocks_go_to_the_bucket_before_the_old_ones_are_back(
 ) -> None:
     monkeypatch.setattr(bucket_fallback, "RETRY_DELAY_SECONDS", 0.05)
     held = asyncio.Event()
-    monkeypatch.setattr(backfill.History, "complete", lambda _: held.wait())
+    monkeypatch.setattr(backfill.HistoryFetcher, "complete", lambda _: held.wait())
     await filling.stop()
     shutil.rmtree(alone.material.node_folder("v0") / "data")
     alone.material.write_settings({"reached": 7})

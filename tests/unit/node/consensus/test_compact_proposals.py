@@ -28,8 +28,8 @@ from agentworld_node.consensus.compact_proposals import OfferExchange
 from agentworld_node.consensus.legacy_parts import GET_PART, GetPart, Part
 from agentworld_node.metrics import Metrics
 from agentworld_node.network.interface import Peer, RequestFailed, RequestHandler
-from agentworld_node.sync.blobs import GET_CONTENT, SERVED_AT_ONCE, Content
-from agentworld_node.sync.peer_requests import PeerAsker
+from agentworld_node.sync.blobs import GET_CONTENT, MAX_CONCURRENT_READS, BlobExchange
+from agentworld_node.sync.peer_requests import PeerRequester
 from tests.memory_network import MemoryHub, MemoryNetwork
 from tests.unit.core.consensus.bench import R, proposal
 from tests.unit.core.membership.worlds import WORLD
@@ -59,7 +59,7 @@ class Exchange:
         self.whole: list[tuple[str, bytes]] = []
         self.asked: list[str] = []
         network = self.networks["me"]
-        self.content = Content(world_id=WORLD, asker=PeerAsker(network))
+        self.content = BlobExchange(world_id=WORLD, requester=PeerRequester(network))
         self.content.start()
         self.exchange = OfferExchange(
             content=self.content,
@@ -134,8 +134,8 @@ class TestExchange:
         it.exchange.receive_offer("pb", offer)
         assert it.whole == [("pa", DATA), ("pb", DATA)], "what is known is not fetched again"
         assert it.outcomes() == {"fetched": 4}
-        for _ in range(SERVED_AT_ONCE):
-            await it.content._reading.acquire()  # the history is being read, as much of it as may be
+        for _ in range(MAX_CONCURRENT_READS):
+            await it.content._read_slots.acquire()  # the history is being read, as much of it as may be
         question = GetContents(WORLD, (offer.block.action_root, "a" * 64), None)
         assert await it.ask(GET_CONTENT, question) == encode(Contents((DATA,), ()))
         assert it.outcomes() == {"fetched": 4, "served": 4}
@@ -183,7 +183,7 @@ class TestExchange:
     def test_what_is_small_or_cannot_be_offered_is_sent_whole(self, monkeypatch: pytest.MonkeyPatch) -> None:
         network = MemoryHub().network("me")
         exchange = OfferExchange(
-            content=Content(world_id=WORLD, asker=PeerAsker(network)),
+            content=BlobExchange(world_id=WORLD, requester=PeerRequester(network)),
             metrics=Metrics(),
             is_member=lambda _peer_id: True,
             deliver=lambda _peer_id, _data: None,
@@ -303,7 +303,7 @@ async def test_one_that_gives_no_whole_batches_holds_up_its_own_rounds_at_most(
     leaseless = dataclasses.replace(PARAMETERS, leaseless=True)
     async with memory_world(Material(tmp_path, parameters=leaseless)) as world:
         odd = world.nodes["v3"]
-        odd.node.content.undecided = lambda _content_id: None
+        odd.node.content.read_proposal_batch = lambda _content_id: None
         if gives == "nothing":
             odd.network.serve(GET_PART, refusing)
         builder = agent("builder")

@@ -22,7 +22,7 @@ from agentworld_node.ledger.records import REVOCATION
 from agentworld_node.membership import service as membership_module
 from agentworld_node.membership.service import SharedRevocations
 from agentworld_node.storage.world_file import WorldFile
-from agentworld_node.sync.signed_set import DOUBTFUL, SetComparison
+from agentworld_node.sync.signed_set import TOLERATED_REFUSALS, SetComparison
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.membership.worlds import signed, signer, statement, successor
 from tests.unit.node.rig import ME, rig
@@ -344,7 +344,7 @@ class TestRevocations:
             assert it.keyring.revocations.key_ids == {LEAKED}
             refused = it.refused("membership.revoke")
             assert refused["invalid_signature"] < 100
-            assert refused["unauthorized"] < 10 * DOUBTFUL.burst, "the others are dropped unread"
+            assert refused["unauthorized"] < 10 * TOLERATED_REFUSALS.burst, "the others are dropped unread"
 
     @pytest.mark.parametrize("payload", [b"", b"garbage", encode(NEXT)])
     async def test_what_proves_nothing_is_refused(self, tmp_path: Path, payload: bytes) -> None:

@@ -17,10 +17,10 @@ from agentworld_core.errors import Busy, NotFound
 from agentworld_core.messages import BlockBundle, Blocks, GetBlocks
 from agentworld_node.maintenance.check import check
 from agentworld_node.network.interface import Peer
-from agentworld_node.sync.backfill import GET_RECEIPT, History
-from agentworld_node.sync.blobs import GET_CONTENT, Content
+from agentworld_node.sync.backfill import GET_RECEIPT, HistoryFetcher
+from agentworld_node.sync.blobs import GET_CONTENT, BlobExchange
 from agentworld_node.sync.block_sync import GET_BLOCKS
-from agentworld_node.sync.peer_requests import PeerAsker
+from agentworld_node.sync.peer_requests import PeerRequester
 from tests.effort import few_of
 from tests.unit.core.ledger.chains import Chain, make_certificate, with_fields
 from tests.unit.node.conftest import ALONE
@@ -40,10 +40,10 @@ def chain() -> Chain:
     return long_chain()
 
 
-def history(it: Rig) -> History:
-    asker = PeerAsker(it.network)
-    content = Content(world_id="aurora", asker=asker, read=it.ledger.each_blob)
-    return History(ledger=it.ledger, content=content, retry_seconds=0.01)
+def history(it: Rig) -> HistoryFetcher:
+    asker = PeerRequester(it.network)
+    content = BlobExchange(world_id="aurora", requester=asker, read=it.ledger.each_blob)
+    return HistoryFetcher(ledger=it.ledger, content=content, retry_seconds=0.01)
 
 
 class Archivist:
@@ -58,7 +58,9 @@ class Archivist:
     async def join(self, it: Rig, name: str) -> Archivist:
         network = await it.peer(name)
         network.serve(GET_BLOCKS, self.answer)
-        Content(world_id="aurora", asker=PeerAsker(network), read=lambda ids: map(self.chain.blobs.get, ids)).start()
+        BlobExchange(
+            world_id="aurora", requester=PeerRequester(network), read=lambda ids: map(self.chain.blobs.get, ids)
+        ).start()
         return self
 
     async def answer(self, _peer: str, payload: bytes) -> bytes:
@@ -125,7 +127,7 @@ async def test_a_changed_history_is_refused(
         liar.change = change
         role = history(it)
         completing = asyncio.create_task(role.complete())
-        await eventually(lambda: role.content.asker.scores.score("peer-a").bans)
+        await eventually(lambda: role.content.requester.scores.score("peer-a").bans)
         assert it.ledger.first_height == FIRST
         await Archivist(chain).join(it, "peer-b")
         await asyncio.wait_for(completing, PATIENCE)
@@ -199,7 +201,7 @@ async def test_a_node_that_others_count_on_removes_nothing(alone: MemoryWorld) -
     await alone.height(2)
     stores = Peer(other.network.peer_id, (), stores=True)
     for asking, sure in ((first, False), (other, True)):
-        asking.node.history.listed = lambda: [stores]
+        asking.node.history.listed_peers = lambda: [stores]
         assert await asking.node.history.is_stored_elsewhere(1, 2) is sure
 
 
@@ -342,4 +344,4 @@ async def test_a_validator_that_is_an_observer_too_keeps_the_only_copy_and_can_b
         await alone.commit("v0", [someone.act("agent.move", {"to": [first.height, 0]})])
         await first.node.ledger.wait_until_idle()
     assert first.node.ledger.first_height == 1
-    assert first.node.peer_finder.findable
+    assert first.node.peer_finder.discoverable

@@ -11,8 +11,8 @@ from agentworld_node.ledger.blocks import snapshot_blobs
 from agentworld_node.network.interface import Peer
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound
 from agentworld_node.sync import blob_repair, peer_discovery
-from agentworld_node.sync.blobs import Content
-from agentworld_node.sync.peer_requests import PeerAsker
+from agentworld_node.sync.blobs import BlobExchange
+from agentworld_node.sync.peer_requests import PeerRequester
 from tests.unit.node.material import peer_id, registrations
 from tests.unit.node.running import MemoryWorld, eventually
 from tests.unit.node.sync.test_state_sync import grow
@@ -77,7 +77,7 @@ async def test_a_blob_that_no_connected_peer_has_comes_from_a_provider_of_the_fi
     kept = {lost: ledgers[0].blob(lost)}
     far = alone.hub.network("far")
     far.set_peers([Peer(peer_id("v0"))])
-    Content(world_id="aurora", asker=PeerAsker(far), read=lambda ids: map(kept.get, ids)).start()
+    BlobExchange(world_id="aurora", requester=PeerRequester(far), read=lambda ids: map(kept.get, ids)).start()
     await far.start()
     await far.discovery.provide("block 1")
     for ledger in ledgers:
@@ -91,8 +91,8 @@ async def test_a_blob_that_no_connected_peer_has_comes_from_a_provider_of_the_fi
 
 async def test_what_the_check_of_the_disk_has_healed_first_is_no_trouble(alone: MemoryWorld, block: WorldBlock) -> None:
     running = alone.nodes["g0"]
-    running.node.healer._note(block.journal_ref)
-    running.node.healer._damaged.clear()
+    running.node.blob_repairer._enqueue(block.journal_ref)
+    running.node.blob_repairer._damaged.clear()
     await asyncio.sleep(1)
     assert not running.task.done()
 
@@ -103,7 +103,7 @@ async def test_what_a_stranger_asks_for_is_not_looked_for_elsewhere(alone: Memor
     with pytest.raises(BlobNotFound):
         node.ledger.blob("a" * 64)
     assert block.height == 1
-    assert not node.healer._damaged
+    assert not node.blob_repairer._damaged
 
 
 @pytest.mark.slow
@@ -130,7 +130,7 @@ async def test_a_node_that_has_lost_its_blobs_is_whole_again(
     (again,) = await alone.start("g0")
     ledger = again.node.ledger
     await alone.height(7)
-    await eventually(lambda: ledger.first_height <= 3 and again.node.healer.is_whole, what="the whole folder")
+    await eventually(lambda: ledger.first_height <= 3 and again.node.blob_repairer.is_intact, what="the whole folder")
     assert ledger.unreadable(range(ledger.first_height, 8)) == []
     assert ledger.block_events(3) == events
     async with again.client() as client:

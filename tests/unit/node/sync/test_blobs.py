@@ -20,8 +20,8 @@ from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.network.interface import Peer, ProtocolUnavailable, RequestFailed, RequestHandler
 from agentworld_node.storage.world_file import WorldFile
 from agentworld_node.sync import blobs as content_module
-from agentworld_node.sync.blobs import GET_CONTENT, PIECE_ANSWER, Content
-from agentworld_node.sync.peer_requests import PeerAsker
+from agentworld_node.sync.blobs import GET_CONTENT, PIECES_PER_REQUEST, BlobExchange
+from agentworld_node.sync.peer_requests import PeerRequester
 from tests.memory_network import MemoryHub, MemoryNetwork
 from tests.unit.node.material import make_genesis, registrations
 from tests.unit.node.running import PATIENCE, MemoryWorld, eventually
@@ -43,11 +43,11 @@ class Peers:
         self.networks: dict[str, MemoryNetwork] = {}
         self.answered: dict[str, int] = {}
 
-    async def add(self, name: str, *blobs: bytes) -> Content:
+    async def add(self, name: str, *blobs: bytes) -> BlobExchange:
         network = self.networks[name] = self.hub.network(name)
         network.set_peers([Peer("me")] if name != "me" else [])
         store = {content_id(blob): blob for blob in blobs}
-        made = Content(world_id=WORLD, asker=PeerAsker(network), read=lambda ids: map(store.get, ids))
+        made = BlobExchange(world_id=WORLD, requester=PeerRequester(network), read=lambda ids: map(store.get, ids))
         made.start()
         self.change(name, lambda answer: answer)
         await network.start()
@@ -113,7 +113,7 @@ class TestFetching:
         assert block is not None
         network = alone.network("g0")
         await network.start()
-        me = Content(world_id=WORLD, asker=PeerAsker(network))
+        me = BlobExchange(world_id=WORLD, requester=PeerRequester(network))
         ids = [block.prev_block_hash, block.action_root, block.journal_ref, block.receipts_root]
         found = await me.fetch(ids)
         assert decode(Genesis, found[ids[0]]) == alone.material.genesis
@@ -130,7 +130,7 @@ class TestWrongPeers:
         it.change("a", lambda answer: Contents(tuple(data[:-1] + b"!" for data in answer.data), answer.pieces))
         assert await me.fetch(by_id(blobs)) == by_id(blobs)
         now = int(asyncio.get_running_loop().time() * 1000)
-        assert [me.asker.scores.is_banned(name, GET_CONTENT, now) for name in "abc"] == [True, False, False]
+        assert [me.requester.scores.is_banned(name, GET_CONTENT, now) for name in "abc"] == [True, False, False]
 
     async def test_a_wrong_list_of_pieces_is_the_fault_of_who_gave_it(self, it: Peers) -> None:
         """The liar serves every piece of its list, and honest peers have none of them."""
@@ -149,10 +149,10 @@ class TestWrongPeers:
         with pytest.raises(HashMismatch):
             await me.fetch([content_id(LARGE)])
         await it.add("b", LARGE)
-        me.asker.scores._peers.clear()
+        me.requester.scores._peers.clear()
         assert await me.fetch([content_id(LARGE)]) == by_id([LARGE])
         now = int(asyncio.get_running_loop().time() * 1000)
-        assert [me.asker.scores.is_banned(name, GET_CONTENT, now) for name in "ab"] == [True, False]
+        assert [me.requester.scores.is_banned(name, GET_CONTENT, now) for name in "ab"] == [True, False]
 
     async def test_who_stalls_or_goes_away_holds_up_nobody_for_long(self, it: Peers) -> None:
         me = await it.add("me")
@@ -202,7 +202,7 @@ class TestWrongPeers:
         it.networks["b"].serve(GET_CONTENT, serve)
         fetching = asyncio.create_task(me.fetch([content_id(blob)]))
         await stalled.wait()
-        await eventually(lambda: meanwhile == 17 - PIECE_ANSWER)
+        await eventually(lambda: meanwhile == 17 - PIECES_PER_REQUEST)
         assert await fetching == by_id([blob])
 
 
@@ -241,7 +241,7 @@ class TestStoring:
             await me.store(by_id(blobs), ledger)
         assert caught.value.retryable
         assert len(ledger.missing_or_corrupt(by_id(blobs))) == 5000 - 8 * MAX_IDS
-        assert asked == 8 + content_module.AT_ONCE
+        assert asked == 8 + content_module.MAX_CONCURRENT_REQUESTS
 
     async def test_no_more_than_some_answers_are_in_memory(
         self, it: Peers, ledger: Ledger, monkeypatch: pytest.MonkeyPatch
@@ -275,7 +275,7 @@ class TestServing:
         honest.read = store.get_each
         assert await me.holders(ids[3]) == {"a": False, "b": True}
         assert await me.fetch(ids) == by_id(CHUNKS)
-        assert me.asker.scores.banned(monotonic_ms()) == []
+        assert me.requester.scores.banned(monotonic_ms()) == []
         store.close()
 
     async def test_a_question_that_is_wrong_is_refused_with_the_reason(self, it: Peers) -> None:
@@ -287,17 +287,17 @@ class TestServing:
             (encode(GetContents("mars", (), None)), "wrong_world"),
         ):
             with pytest.raises(RequestFailed) as caught:
-                await peer.asker.network.request("me", GET_CONTENT, question, timeout=PATIENCE)
+                await peer.requester.network.request("me", GET_CONTENT, question, timeout=PATIENCE)
             assert caught.value.remote_code == code
         question = encode(GetContents(WORLD, (), None))
-        nothing = await peer.asker.network.request("me", GET_CONTENT, question, timeout=PATIENCE)
+        nothing = await peer.requester.network.request("me", GET_CONTENT, question, timeout=PATIENCE)
         assert decode(Contents, nothing) == Contents((), ())
 
     async def test_a_large_blob_is_in_memory_only_while_it_is_asked_for(
         self, it: Peers, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(content_module, "KEEP_SECONDS", 0)
+        monkeypatch.setattr(content_module, "PIECE_CACHE_SECONDS", 0)
         me = await it.add("me")
         other = await it.add("a", LARGE)
         await me.fetch([content_id(LARGE)])
-        await eventually(lambda: other._cut is None)
+        await eventually(lambda: other._piece_cache is None)

@@ -25,7 +25,7 @@ from agentworld_node.storage.errors import StorageFailed
 from agentworld_node.storage.world_file import WorldFile
 from agentworld_node.sync import block_sync as sync_module
 from agentworld_node.sync.block_sync import GET_BLOCKS, Synchronizer
-from agentworld_node.sync.peer_requests import PeerAsker
+from agentworld_node.sync.peer_requests import PeerRequester
 from tests.effort import few_of
 from tests.memory_network import MemoryNetwork
 from tests.unit.core.ledger.chains import Chain, make_certificate, make_head, resign
@@ -56,7 +56,7 @@ def start(
 ) -> Synchronizer:
     role = Synchronizer(
         ledger=it.ledger,
-        asker=PeerAsker(it.network),
+        requester=PeerRequester(it.network),
         head=lambda: own,
         metrics=it.metrics,
         settings=settings_of(),
@@ -94,12 +94,12 @@ class TestCatchingUp:
         async with rig(tmp_path) as it:
             server = Server(await it.peer("peer-a"), chain.bundles)
             role = start(it)
-            assert not role.in_touch
+            assert not role.has_peer_contact
             await server.announce()
             await eventually(lambda: role.behind() is not None)
             await eventually(lambda: it.ledger.height == 150)
             await eventually(lambda: role.behind() is None)
-            assert role.in_touch
+            assert role.has_peer_contact
             assert it.ledger.chain.state_root == chain.state.state_root
             assert server.asked[:3] == [1, 65, 129]
 
@@ -135,7 +135,7 @@ class TestCatchingUp:
         async with rig(tmp_path) as it:
             server = Server(await it.peer("peer-a"), [])
             role = start(it)
-            await eventually(lambda: role.in_touch)
+            await eventually(lambda: role.has_peer_contact)
             assert (server.asked, role.behind(), role.network_height) == ([1], None, 0)
 
     @pytest.mark.slow
@@ -144,7 +144,7 @@ class TestCatchingUp:
         async with rig(tmp_path) as it:
             Server(await it.peer("peer-a"), chain.bundles)
             role = start(it)
-            await eventually(lambda: role.in_touch)
+            await eventually(lambda: role.has_peer_contact)
             assert it.ledger.height == 100
 
     async def test_heads_from_beyond_a_change_of_the_directory_are_followed_as_well(self, tmp_path: Path) -> None:
@@ -341,13 +341,13 @@ class TestHeads:
         async with rig(tmp_path, Chain(chain.genesis)) as it:
             await it.apply(*chain.bundles[:2])
             role = start(it)
-            role.notice_decided(8)
+            role.record_decided(8)
 
             def verdict(head: WorldHeadAnnounce, **changes: Any) -> tuple[bool, bool]:
                 """Whether it is relayed, and whether its author is banned."""
                 author = f"peer-{role.heads['drained']}"
                 relayed = role._on_head(author, encode(dataclasses.replace(head, **changes)))
-                return relayed, role.asker.scores.is_banned(author, "head", monotonic_ms())
+                return relayed, role.requester.scores.is_banned(author, "head", monotonic_ms())
 
             wrong = {"block_hash": "0" * 64}
             assert [verdict(heads[height]) for height in (1, 2, 5, 5, 8, 9)] == [(True, False)] * 6
@@ -371,7 +371,7 @@ class TestLiars:
             role = start(it)
             liar, honest = Server(await it.peer("peer-l"), []), Server(await it.peer("peer-h"), chain.bundles)
             await honest.announce()
-            await eventually(lambda: role.in_touch)
+            await eventually(lambda: role.has_peer_contact)
             for epoch in (1, 7):
                 await liar.announce(self.forged(chain, height=2**63, directory_epoch=epoch))
             await eventually(lambda: it.refused("head").get("state_mismatch") == 1)
@@ -410,8 +410,8 @@ class TestLiars:
             role = start(it)
             peer = await it.peer("peer-a")
             peer.serve(GET_BLOCKS, lambda _peer, _payload: asyncio.Event().wait())  # type: ignore[arg-type,return-value]
-            role.notice("peer-a", 10)
-            role.notice("peer-nobody", 10)
+            role.record_claim("peer-a", 10)
+            role.record_claim("peer-nobody", 10)
             assert role._claims == {"peer-a": 10}
             await peer.stop()
             await eventually(lambda: not role._claims)
@@ -446,8 +446,8 @@ class TestLiars:
         async with rig(tmp_path) as it:
             server = Server(await it.peer("peer-a"), chain.bundles)
             role = start(it)
-            await eventually(lambda: role.in_touch)
-            role.notice_decided(5)
+            await eventually(lambda: role.has_peer_contact)
+            role.record_decided(5)
             await eventually(lambda: it.ledger.height == 5)
             assert server.asked
 
@@ -461,7 +461,7 @@ async def test_a_role_that_is_cancelled_at_the_moment_in_which_it_has_something_
     async with rig(tmp_path) as it:
         role = Synchronizer(
             ledger=it.ledger,
-            asker=PeerAsker(it.network),
+            requester=PeerRequester(it.network),
             head=lambda: None,
             metrics=it.metrics,
             settings=settings_of(),

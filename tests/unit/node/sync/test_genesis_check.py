@@ -80,7 +80,7 @@ async def test_a_node_of_the_previous_release_is_checked_by_its_whole_genesis(
     for network in (older, own):
         await network.start()
     check = GenesisCheck(genesis, genesis_hash(genesis), own, on_result=lambda *_: None)
-    await check.ask(older.peer_id, is_known=True)
+    await check.compare(older.peer_id, is_known=True)
     assert check.refused() == ([older.peer_id] if is_refused else [])
     for network in (older, own):
         await network.stop()

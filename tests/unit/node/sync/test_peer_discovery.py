@@ -18,12 +18,12 @@ from agentworld_core.peer_scores import MAX_SCORED_PEERS
 from agentworld_node.ledger.records import LogStart, StoredDirectory, create_log_start
 from agentworld_node.network.interface import Peer
 from agentworld_node.sync import peer_discovery
-from agentworld_node.sync.blob_repair import BlobHealer
-from agentworld_node.sync.blobs import Content
+from agentworld_node.sync.blob_repair import BlobRepairer
+from agentworld_node.sync.blobs import BlobExchange
 from agentworld_node.sync.block_sync import GET_BLOCKS, Synchronizer
 from agentworld_node.sync.peer_discovery import PeerFinder
-from agentworld_node.sync.peer_requests import PeerAsker, question_of
-from agentworld_node.sync.state_sync import SnapshotStart
+from agentworld_node.sync.peer_requests import PeerRequester, decode_request
+from agentworld_node.sync.state_sync import StateSync
 from tests.memory_network import MemoryNetwork
 from tests.unit.core.ledger.chains import Chain, make_head
 from tests.unit.core.membership.worlds import successor
@@ -44,21 +44,21 @@ async def at_block_1() -> bool:
 def make_finder(it: Rig, *, own: WorldHeadAnnounce | None = None) -> PeerFinder:
     sync = Synchronizer(
         ledger=it.ledger,
-        asker=PeerAsker(it.network),
+        requester=PeerRequester(it.network),
         head=lambda: own,
         metrics=it.metrics,
         settings=settings_of(),
         execution_of=lambda _block: at_block_1(),  # type: ignore[arg-type, return-value]
     )
-    content = Content(world_id="aurora", asker=sync.asker, read=it.ledger.each_blob)
-    snapshots = SnapshotStart(ledger=it.ledger, content=content, sandbox=None)
+    content = BlobExchange(world_id="aurora", requester=sync.requester, read=it.ledger.each_blob)
+    snapshots = StateSync(ledger=it.ledger, content=content, sandbox=None)
     return PeerFinder(
         ledger=it.ledger,
         network=it.network,
         sync=sync,
         settings=settings_of(),
-        healer=BlobHealer(ledger=it.ledger, content=content),
-        restore=snapshots.directories,
+        blob_repairer=BlobRepairer(ledger=it.ledger, content=content),
+        fetch_directories=snapshots.directories,
     )
 
 
@@ -76,11 +76,11 @@ async def test_node_that_lacks_blocks_learns_the_height_and_connects_with_who_ha
         await far.discovery.put(HEAD, encode(make_head(chain.bundles[0])))
         await far.discovery.provide(key_of_block("aurora", 1))
         finder = make_finder(it)
-        finder.list_peers([Peer("peer-a")])
+        finder.set_listed_peers([Peer("peer-a")])
         await finder.find()
         assert finder.sync.network_height == 1
         assert it.network.connected() == ("far", "peer-a")
-        finder.list_peers([])
+        finder.set_listed_peers([])
         assert "far" in it.network.connected()
         monkeypatch.setattr(
             peer_discovery, "key_of_block", lambda _world_id, _height: "blocks that nobody provides yet"
@@ -91,7 +91,7 @@ async def test_node_that_lacks_blocks_learns_the_height_and_connects_with_who_ha
 
 
 async def test_node_with_a_single_peer_looks_for_others(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(peer_discovery, "LOOK_SECONDS", 0.01)
+    monkeypatch.setattr(peer_discovery, "LOOKUP_INTERVAL_SECONDS", 0.01)
     async with rig(tmp_path, Chain()) as it:
         await it.peer("peer-a")
         far = it.hub.network("far")
@@ -99,7 +99,7 @@ async def test_node_with_a_single_peer_looks_for_others(tmp_path: Path, monkeypa
         await far.start()
         await far.discovery.provide(key_of_block("aurora", 1))
         finder = make_finder(it)
-        finder.sync.in_touch = True
+        finder.sync.has_peer_contact = True
         finder.start(it.tasks)
         await eventually(lambda: it.network.connected() == ("far", "peer-a"))
         await far.stop()
@@ -110,10 +110,10 @@ async def test_peers_that_are_listed_during_a_look_stay_listed(tmp_path: Path, m
         for name in ("peer-a", "peer-b"):
             await it.hub.network(name).start()
         finder = make_finder(it)
-        finder.list_peers([Peer("peer-a")])
+        finder.set_listed_peers([Peer("peer-a")])
 
         async def providers(_key: str) -> list[Peer]:
-            finder.list_peers([Peer("peer-b")])
+            finder.set_listed_peers([Peer("peer-b")])
             return []
 
         monkeypatch.setattr(it.network.discovery, "providers", providers)
@@ -127,7 +127,7 @@ async def test_providers_that_do_not_help_give_their_place_to_others(
 ) -> None:
     """They are not where they say, or are there and do not have the block."""
     async with rig(tmp_path, Chain()) as it:
-        liars = [f"liar-{number}" for number in range(peer_discovery.MOST_PROVIDERS)]
+        liars = [f"liar-{number}" for number in range(peer_discovery.MAX_PROVIDERS)]
         for name in (*(liars if is_there else ()), "far", "peer-b"):
             await it.hub.network(name).start()
 
@@ -136,7 +136,7 @@ async def test_providers_that_do_not_help_give_their_place_to_others(
 
         monkeypatch.setattr(it.network.discovery, "providers", providers)
         finder = make_finder(it)
-        finder.sync.notice_decided(1)
+        finder.sync.record_decided(1)
         await finder.find()
         assert "far" not in it.network.connected()
         assert "peer-b" in it.network.connected(), "members come first"
@@ -153,7 +153,7 @@ class TestWhoGetsAConnection:
         monkeypatch.setattr(peer_discovery, "ADMIT_SECONDS", 0.01)
 
         async def of_another_world(_peer_id: str, question: bytes) -> bytes:
-            question_of(GetBlocks, question, world_id="borealis", limit=1024)
+            decode_request(GetBlocks, question, world_id="borealis", limit=1024)
             raise AssertionError("the question is about this world")
 
         async with rig(tmp_path, Chain()) as it:
@@ -163,7 +163,7 @@ class TestWhoGetsAConnection:
             finder = make_finder(it)
             finder.start(it.tasks)
             await eventually(lambda: it.network.connected() == ("silent",))
-            (ban,) = finder.sync.asker.scores.score("peer-a").bans.values()
+            (ban,) = finder.sync.requester.scores.score("peer-a").bans.values()
             assert ban.why == "it is of another world"
             monkeypatch.setattr(peer_discovery, "monotonic_ms", lambda: ban.until_ms + 1)
             await eventually(lambda: "peer-a" in it.network.connected())
@@ -172,23 +172,23 @@ class TestWhoGetsAConnection:
     async def test_only_strangers_lose_it_for_wrong_messages(self, tmp_path: Path, findable: bool) -> None:
         async with rig(tmp_path, Chain()) as it:
             finder = make_finder(it)
-            finder.findable = findable
+            finder.discoverable = findable
             for name in ("peer-a", "listed", "stranger"):
                 await it.peer(name)
-            finder.list_peers([Peer("listed")])
+            finder.set_listed_peers([Peer("listed")])
             for strikes in (1, 2, 3):
                 for name in ("peer-a", "listed", "stranger"):
-                    finder.sync.asker.scores.ban(name, "head", monotonic_ms(), why="is forged")
+                    finder.sync.requester.scores.ban(name, "head", monotonic_ms(), why="is forged")
                 finder.admit()
                 assert it.network.connected() == ("listed", "peer-a", "stranger")[: 2 if strikes == 3 else 3]
 
     async def test_an_observer_keeps_strangers_while_it_is_connected_with_nobody_else(self, tmp_path: Path) -> None:
         async with rig(tmp_path, Chain()) as it:
             finder = make_finder(it)
-            finder.findable = False
+            finder.discoverable = False
             await it.peer("stranger")
             for _ in range(3):
-                finder.sync.asker.scores.ban("stranger", "head", monotonic_ms(), why="is forged")
+                finder.sync.requester.scores.ban("stranger", "head", monotonic_ms(), why="is forged")
             finder.admit()
             assert it.network.connected() == ("stranger",)
             await it.peer("peer-a")
@@ -198,7 +198,7 @@ class TestWhoGetsAConnection:
     async def test_invented_authors_do_not_make_up_for_what_a_connected_peer_did(self, tmp_path: Path) -> None:
         async with rig(tmp_path, Chain()) as it:
             finder = make_finder(it)
-            scores = finder.sync.asker.scores
+            scores = finder.sync.requester.scores
             await it.peer("stranger")
             finder.admit()
             for strikes in (1, 2, 3):
@@ -216,7 +216,7 @@ class TestWhoGetsAConnection:
 async def test_node_with_all_peers_finds_others_that_have_the_blocks_before_its_first_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(peer_discovery, "LOOK_SECONDS", 0.01)
+    monkeypatch.setattr(peer_discovery, "LOOKUP_INTERVAL_SECONDS", 0.01)
     monkeypatch.setattr(peer_discovery, "key_of_block", lambda _world_id, height: f"block {height}")
     chain = long_chain()
     async with rig(tmp_path, Chain(chain.genesis)) as it:
@@ -228,7 +228,7 @@ async def test_node_with_all_peers_finds_others_that_have_the_blocks_before_its_
         await far.start()
         await far.discovery.provide("block 8")
         finder = make_finder(it)
-        finder.sync.in_touch = True
+        finder.sync.has_peer_contact = True
         finder.start(it.tasks)
         await eventually(lambda: "far" in it.network.connected())
         await far.stop()
@@ -265,8 +265,8 @@ async def test_node_with_many_blocks_says_them_all_without_long_rests(
     chain = Chain()
     chain.commit(register("ada"))
     keys = [f"blocks {number}" for number in range(9)]
-    monkeypatch.setattr(peer_discovery, "REST_SECONDS", 0.01)
-    monkeypatch.setattr(peer_discovery, "PROVIDE_SECONDS", 3600)
+    monkeypatch.setattr(peer_discovery, "PUBLISH_BATCH_DELAY_SECONDS", 0.01)
+    monkeypatch.setattr(peer_discovery, "PUBLISH_INTERVAL_SECONDS", 3600)
     monkeypatch.setattr(peer_discovery, "keys_of_blocks", lambda _world_id, _first, _last: keys)
     async with rig(tmp_path, Chain()) as it:
         await it.peer("peer-a")
@@ -286,7 +286,7 @@ class Epochs:
         )
 
     async def say(self, peer: MemoryNetwork, head: WorldHeadAnnounce) -> None:
-        Content(world_id="aurora", asker=PeerAsker(peer), read=self._read).start()
+        BlobExchange(world_id="aurora", requester=PeerRequester(peer), read=self._read).start()
         for key, value in ((HEAD, encode(head)), (MEMBERSHIP, self.value)):
             peer.discovery.register_key(key, len)
             await peer.discovery.put(key, value)

@@ -11,7 +11,7 @@ from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.errors import AgentWorldError, HashMismatch, NotAvailable, NotFound, TimedOut
 from agentworld_core.peer_scores import PeerScore
 from agentworld_node.network.interface import Peer, PeerUnavailable, ProtocolUnavailable, RequestFailed
-from agentworld_node.sync.peer_requests import PeerAsker
+from agentworld_node.sync.peer_requests import PeerRequester
 from tests.memory_network import MemoryHub, MemoryNetwork
 
 ASK = "ask"
@@ -23,7 +23,7 @@ class Peers:
     def __init__(self) -> None:
         self.hub = MemoryHub()
         self.network = self.hub.network("me")
-        self.asker = PeerAsker(self.network)
+        self.requester = PeerRequester(self.network)
         self.asked: list[str] = []
         self._others: list[MemoryNetwork] = []
 
@@ -46,7 +46,7 @@ class Peers:
     async def ask(self, **options: object) -> tuple[str, float]:
         """Asks, and returns who gave the right answer, and after how many seconds."""
         began = asyncio.get_running_loop().time()
-        giver = await self.asker.ask(ASK, b"?", take, **options)  # type: ignore[arg-type]
+        giver = await self.requester.request(ASK, b"?", take, **options)  # type: ignore[arg-type]
         return giver, asyncio.get_running_loop().time() - began
 
     async def close(self) -> None:
@@ -87,7 +87,7 @@ class TestOnePeerAfterTheOther:
         assert (giver, it.asked) == ("b", ["a", "b"])
         assert seconds < 0.1
         is_lie = answer == b"wrong"
-        assert it.asker.scores.is_banned("a", ASK, monotonic_ms()) == is_lie
+        assert it.requester.scores.is_banned("a", ASK, monotonic_ms()) == is_lie
 
     async def test_who_was_of_no_use_is_asked_last_and_who_should_have_it_first(self, it: Peers) -> None:
         await it.add("a", b"wrong")
@@ -96,7 +96,7 @@ class TestOnePeerAfterTheOther:
         await it.add("d", b"right")
         assert (await it.ask())[0] == "c"
         it.asked.clear()
-        assert (await it.ask(likely=["d"]))[0] == "d"
+        assert (await it.ask(preferred=["d"]))[0] == "d"
         with pytest.raises(RequestFailed, match="broken"):
             await it.ask(peers=["a", "b"])
         assert it.asked == ["d", "b", "a"]
@@ -126,7 +126,7 @@ class TestOnePeerAfterTheOther:
         await old.start()
         with pytest.raises(ProtocolUnavailable):
             await it.ask()
-        assert it.asker.scores.score("old") == PeerScore()
+        assert it.requester.scores.score("old") == PeerScore()
         await old.stop()
 
 
@@ -146,7 +146,7 @@ class TestSlowPeers:
         assert (await it.ask())[0] == "a"
         await it.add("b", b"right", seconds=0.02)
         await it.add("a2", b"right", seconds=3)
-        it.asker.scores.record_response("a2", ASK, took_ms=1)  # it was the fastest until now
+        it.requester.scores.record_response("a2", ASK, took_ms=1)  # it was the fastest until now
         giver, seconds = await it.ask()
         assert (giver, it.asked[-2:]) == ("a", ["a2", "a"])
         assert seconds < 0.3
@@ -174,5 +174,5 @@ class TestSlowPeers:
         asking.cancel()
         await asyncio.wait([asking])
         await asyncio.sleep(0)
-        assert not it.asker._busy
+        assert not it.requester._in_flight
         assert not it.network._calls

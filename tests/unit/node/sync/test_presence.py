@@ -11,7 +11,7 @@ import pytest
 
 from agentworld_client.status import MemberSeen, NodeStatus
 from agentworld_node.sync.block_sync import ANNOUNCE_SECONDS
-from agentworld_node.sync.presence import HEARD_MS, Presence
+from agentworld_node.sync.presence import LIVENESS_TIMEOUT_MS, Presence
 from tests.unit.core.membership.worlds import signer, statement
 from tests.unit.node.material import PARAMETERS, Material, peer_id, registrations
 from tests.unit.node.rig import Rig, rig
@@ -25,15 +25,15 @@ async def it(tmp_path: Path) -> AsyncIterator[Rig]:
 
 
 def in_step(presence: Presence) -> list[str]:
-    return [member.node_id for member in presence.members(but="d") if member.in_step]
+    return [member.node_id for member in presence.members(exclude="d") if member.in_step]
 
 
 async def test_who_falls_behind_is_not_in_step_however_fast_the_world_is(it: Rig) -> None:
     presence = Presence(it.ledger, it.network)
     for height in range(100, 1000, 100):
         presence.tick(height)
-        presence.heard("peer-a", height - 50)
-        presence.heard("peer-b", min(height, 300))
+        presence.record_head("peer-a", height - 50)
+        presence.record_head("peer-b", min(height, 300))
         await asyncio.sleep(ANNOUNCE_SECONDS)
     assert in_step(presence) == ["a"]
 
@@ -43,13 +43,13 @@ async def test_who_is_connected_and_silent_or_without_blocks_or_keys_is_not_in_s
     for name in "abc":
         await it.peer(f"peer-{name}")
     presence.tick(5)
-    presence.heard("peer-a", 5)
-    presence.heard("peer-b", 5)
+    presence.record_head("peer-a", 5)
+    presence.record_head("peer-b", 5)
     assert in_step(presence) == ["a", "b"]
     it.ledger.revocations.add(statement(signer("b").key_id, "gov"))
     assert in_step(presence) == ["a"]
-    await asyncio.sleep(HEARD_MS / 1000 + 0.1)
-    assert presence.members(but="d")[0] == MemberSeen(node_id="a", height=5, connected=True, in_step=False)
+    await asyncio.sleep(LIVENESS_TIMEOUT_MS / 1000 + 0.1)
+    assert presence.members(exclude="d")[0] == MemberSeen(node_id="a", height=5, connected=True, in_step=False)
 
 
 async def test_the_status_follows_the_members_from_before_the_first_block_on(tmp_path: Path) -> None:

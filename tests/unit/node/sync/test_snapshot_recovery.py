@@ -10,7 +10,7 @@ import pytest
 from agentworld_node.ledger.blocks import snapshot_blobs
 from agentworld_node.network.interface import Network
 from agentworld_node.storage.errors import HistoryMissing
-from agentworld_node.sync.snapshot_recovery import regain_snapshot
+from agentworld_node.sync.snapshot_recovery import recover_snapshot
 from tests.unit.node.ledger.test_window import is_stored_elsewhere
 from tests.unit.node.maintenance.folders import files_below
 from tests.unit.node.material import registrations
@@ -50,7 +50,7 @@ async def test_it_goes_on_with_that_of_its_log_or_begins_again_at_a_newer_one(
         await alone.commit("v0", [someone.act("agent.move", {"to": [1, alone.nodes["v0"].height]})])
     config = alone.material.config("g0", roles=("gateway",))
     votes = files_below(Path(config.data_folder) / "votes")
-    await regain_snapshot(config, lost, network=alone.network("g0"))
+    await recover_snapshot(config, lost, network=alone.network("g0"))
     assert files_below(Path(config.data_folder) / "votes") == votes
     (late,) = await alone.start("g0", roles=("gateway",))
     first = alone.nodes["v0"].node.ledger
@@ -74,7 +74,7 @@ async def test_it_speaks_libp2p_as_the_world_says(
     for says in (True, False):
         alone.material.write_settings({"network": {"libp2p": says}})
         with pytest.raises(HistoryMissing):
-            await regain_snapshot(alone.material.config("g0", roles=("gateway",)), lost, patience_seconds=0)
+            await recover_snapshot(alone.material.config("g0", roles=("gateway",)), lost, timeout_seconds=0)
     assert spoken == [True, False]
 
 
@@ -86,7 +86,7 @@ async def test_without_peers_it_says_what_to_do_and_leaves_the_folder_as_it_is(
     await alone.nodes["v0"].stop()
     log = files_below(Path(config.data_folder) / "log")
     with pytest.raises(HistoryMissing) as caught:
-        await regain_snapshot(config, lost, network=alone.network("g0"), patience_seconds=0)
+        await recover_snapshot(config, lost, network=alone.network("g0"), timeout_seconds=0)
     assert "keep the folder, and start the node while its peers run" in str(caught.value)
     assert f"store repair --node-data {config.data_folder}" in str(caught.value)
     assert files_below(Path(config.data_folder) / "log") == log

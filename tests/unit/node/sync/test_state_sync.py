@@ -19,9 +19,9 @@ from agentworld_core.signing import add_signature
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.records import create_log_start
-from agentworld_node.sync.blobs import GET_CONTENT, Content
-from agentworld_node.sync.peer_requests import PeerAsker
-from agentworld_node.sync.state_sync import GET_SNAPSHOT, SnapshotOffer, SnapshotStart
+from agentworld_node.sync.blobs import GET_CONTENT, BlobExchange
+from agentworld_node.sync.peer_requests import PeerRequester
+from agentworld_node.sync.state_sync import GET_SNAPSHOT, SnapshotOffer, StateSync
 from tests.effort import few_of
 from tests.unit.core.ledger.chains import Chain, make_certificate
 from tests.unit.core.membership.worlds import signer, successor
@@ -39,10 +39,10 @@ def chain() -> Chain:
     return long_chain()
 
 
-def joining(it: Rig, *, sandbox: Sandbox | None = None) -> SnapshotStart:
-    asker = PeerAsker(it.network)
-    content = Content(world_id="aurora", asker=asker, read=it.ledger.each_blob)
-    return SnapshotStart(ledger=it.ledger, content=content, sandbox=sandbox)
+def joining(it: Rig, *, sandbox: Sandbox | None = None) -> StateSync:
+    asker = PeerRequester(it.network)
+    content = BlobExchange(world_id="aurora", requester=asker, read=it.ledger.each_blob)
+    return StateSync(ledger=it.ledger, content=content, sandbox=sandbox)
 
 
 class Provider:
@@ -75,7 +75,9 @@ class Provider:
         return self
 
     def serve(self, read: Callable[[str], bytes | None]) -> None:
-        Content(world_id="aurora", asker=PeerAsker(self.network), read=lambda names: map(read, names)).start()
+        BlobExchange(
+            world_id="aurora", requester=PeerRequester(self.network), read=lambda names: map(read, names)
+        ).start()
 
     def read(self, name: str) -> bytes | None:
         self.served += 1
@@ -88,7 +90,7 @@ async def test_the_newest_snapshot_is_taken(tmp_path: Path, chain: Chain) -> Non
         newest = await Provider(chain, 12).join(it, "peer-b")
         await Provider(chain, 6).join(it, "peer-c")
         assert newest.served == 0
-        assert await joining(it).begin()
+        assert await joining(it).start_from_peers()
         assert (it.ledger.first_height, it.ledger.height) == (12, 12)
         await it.ledger.apply(chain.bundles[12])
         assert it.ledger.chain == chain.state
@@ -96,10 +98,10 @@ async def test_the_newest_snapshot_is_taken(tmp_path: Path, chain: Chain) -> Non
 
 async def test_a_world_that_is_short_or_has_older_nodes_begins_with_block_1(tmp_path: Path, chain: Chain) -> None:
     async with rig(tmp_path, Chain(chain.genesis)) as it:
-        assert not await joining(it).begin()
+        assert not await joining(it).start_from_peers()
         await it.peer("peer-old")
         await Provider(chain, 3).join(it, "peer-a")
-        assert not await joining(it).begin()
+        assert not await joining(it).start_from_peers()
         assert it.ledger.height == 0
 
 
@@ -115,7 +117,7 @@ async def test_a_busy_peer_is_asked_once_more(tmp_path: Path, chain: Chain) -> N
             return encode(busy.offer)
 
         busy.network.serve(GET_SNAPSHOT, answer)
-        assert await joining(it).begin()
+        assert await joining(it).start_from_peers()
         assert (it.ledger.height, len(asked)) == (12, 2)
 
 
@@ -128,7 +130,7 @@ async def test_a_blob_that_a_crash_has_torn_is_fetched_again(tmp_path: Path, cha
     flip_blob(tmp_path, needed_blobs(chain, 2 if torn == "directory" else 12)[torn])
     async with rig(tmp_path, Chain(chain.genesis)) as it:
         await source.join(it, "peer-a")
-        assert await joining(it).begin()
+        assert await joining(it).start_from_peers()
         assert (it.ledger.height, source.served) == (12, 1)
 
 
@@ -144,10 +146,10 @@ async def test_swapped_chunks_are_taken_from_another_peer(tmp_path: Path, chain:
         liar.network.serve(GET_CONTENT, swap)
         honest = await Provider(chain, 12).join(it, "peer-b")
         role = joining(it)
-        assert await role.begin()
+        assert await role.start_from_peers()
         assert it.ledger.height == 12
         assert honest.served > 0
-        assert not swapped or role.content.asker.scores.score("peer-a").bans
+        assert not swapped or role.content.requester.scores.score("peer-a").bans
 
 
 async def test_chunks_under_other_ids_do_not_pass(tmp_path: Path, chain: Chain) -> None:
@@ -156,7 +158,7 @@ async def test_chunks_under_other_ids_do_not_pass(tmp_path: Path, chain: Chain) 
         liar = await Provider(chain, 12).join(it, "peer-a")
         for name in liar.chunks:
             liar.blobs[name] = b"other bytes"
-        assert not await joining(it).begin()
+        assert not await joining(it).start_from_peers()
         assert it.ledger.height == 0
 
 
@@ -176,13 +178,13 @@ async def test_a_peer_goes_away_in_the_middle(tmp_path: Path, chain: Chain, othe
 
         first.serve(leave)
         second.serve(leave if others else second.read)
-        assert await joining(it).begin() is others
+        assert await joining(it).start_from_peers() is others
         assert len(asked) > 1
         if not others:
             assert it.ledger.height == 0
             it.hub.heal()
             first.serve(first.read)
-            assert await joining(it).begin()
+            assert await joining(it).start_from_peers()
             assert first.served == len(first.chunks), "all else is here already"
         assert it.ledger.height == 12
 
@@ -217,12 +219,12 @@ async def test_what_is_not_proven_costs_little_and_the_peer_its_word(
         liar = await Provider(chain, 12).join(it, "peer-a")
         liar.offer = change(liar.offer, liar)
         role = joining(it)
-        assert not await role.begin()
+        assert not await role.start_from_peers()
         assert it.ledger.height == 0
         assert liar.served <= 1
-        assert GET_SNAPSHOT in role.content.asker.scores.score("peer-a").bans
+        assert GET_SNAPSHOT in role.content.requester.scores.score("peer-a").bans
         await Provider(chain, 9).join(it, "peer-b")
-        assert await role.begin()
+        assert await role.start_from_peers()
         assert it.ledger.height == 9
 
 
