@@ -1,6 +1,6 @@
 """Copy the readable parts of a damaged world database into a new one.
 
-The blobs are copied first, straight from the ``content`` table, and each one is stored under its recomputed hash. The
+The blobs are copied straight from the ``content`` table, and each one is stored under its recomputed hash. The
 index rows of blocks and receipts are copied if they are intact, and are otherwise derived from the blocks. The node
 later fetches any lost blocks and blobs from its peers.
 """
