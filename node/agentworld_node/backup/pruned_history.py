@@ -30,7 +30,7 @@ from agentworld_node.storage.errors import BucketUnavailable
 
 log = logging.getLogger(__name__)
 
-# A peer waits 10 s for an answer. A shorter deadline here gets it our error message instead of its own timeout.
+# A peer waits 10 s for a response. With a shorter deadline here, it gets our error message instead of a timeout.
 READ_SECONDS = 8.0
 # After a failed connection, requests fail immediately for this long, so that they do not pile up.
 OUTAGE_SECONDS = 5.0
@@ -46,7 +46,7 @@ RESTORE_OBJECTS = "restore the bucket's objects from a copy, or point objectStor
 
 @dataclass(eq=False, kw_only=True)
 class PrunedHistory:
-    """The blocks below the ledger's first one that exist only in the bucket."""
+    """Reads and verifies the blocks that this node has pruned from its disk, which exist only in the bucket."""
 
     ledger: Ledger
     bucket: BucketReader
@@ -69,9 +69,10 @@ class PrunedHistory:
         return self.ledger.retention.archived
 
     async def blocks(self, start: int, *, limit: int) -> tuple[BlockBundle, ...]:
-        """Return at least one verified block from ``start`` on, up to ``limit`` blocks or about 4 MiB.
+        """Download and verify pruned blocks from height ``start`` on: at least one, at most ``limit`` or about 4 MiB.
 
-        Raises BucketUnavailable, or Busy if too many reads are pending.
+        Raises BucketUnavailable if the bucket fails or the first block is damaged, and Busy if too many reads are
+        pending.
         """
         end = min(start + max(1, limit), self.height + 1)
         stop_at = time.monotonic() + READ_SECONDS / 4
@@ -94,7 +95,11 @@ class PrunedHistory:
         return tuple(bundles)
 
     async def blobs(self, blob_ids: Sequence[str]) -> dict[str, bytes]:
-        """Return the first few of these blobs that the bucket has, up to about 4 MiB; raises as ``blocks`` does."""
+        """Download the first few of these blobs that the bucket has, up to about 4 MiB, and return them by content id.
+
+        The result is empty if this node has pruned nothing. Raises BucketUnavailable if the bucket fails or a blob of a
+        recently served block is damaged, and Busy if too many reads are pending.
+        """
         blobs = dict[str, bytes]()
         if not self.height:
             return blobs
@@ -112,7 +117,11 @@ class PrunedHistory:
         return blobs
 
     async def check(self, source: BucketSource, height: int) -> BlockBundle:
-        """Read a pruned block with its events and receipts, and record or clear its damage."""
+        """Verify that a pruned block and its events and receipts are intact in the bucket, and return the block.
+
+        On success, the height is removed from ``damage``. Otherwise it is recorded there, and BucketUnavailable is
+        raised.
+        """
         (bundle,) = await self._read_blocks(source, height, 1)
         try:
             for link in result_refs(bundle.block):
@@ -144,6 +153,7 @@ class PrunedHistory:
             check_standalone(bundle, self.ledger.directory_at(height))
 
     def _record_damage(self, height: int, cause: AgentWorldError) -> BucketUnavailable:
+        """Record that the pruned block at ``height`` is missing or corrupt, and return the error to raise."""
         detail = f"{cause.field}: {cause.message}" if cause.field else cause.message
         message = f"pruned block {height} is missing or corrupt in the bucket ({detail})"
         error = BucketUnavailable(message, field=FIELD, remedy=RESTORE_OBJECTS)
@@ -162,7 +172,7 @@ class PrunedHistory:
 
     @contextlib.asynccontextmanager
     async def _reading(self) -> AsyncIterator[BucketSource]:
-        """Provide the bucket for one request, within the limits on concurrency and time."""
+        """Provide access to the bucket for one request, enforcing the concurrency limit and the read timeout."""
         spec = self.required_spec()
         if time.monotonic() < self._retry_at:
             raise BucketUnavailable(self._outage)
@@ -195,6 +205,7 @@ class PrunedHistory:
         return self._source[1]
 
     def _record_outage(self, cause: str) -> BucketUnavailable:
+        """Record a bucket outage, so that reads fail immediately for a few seconds, and return the error to raise."""
         self._outage = f"blocks 1 to {self.height} are pruned and cannot be read now: {cause}"
         self._retry_at = time.monotonic() + OUTAGE_SECONDS
         return BucketUnavailable(self._outage)

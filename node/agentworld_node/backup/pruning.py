@@ -65,12 +65,12 @@ class Pruner:
     bucket: Bucket
     pruned: PrunedHistory
     is_intact: bool = False
-    """True if the last check found the pruned blocks in the bucket."""
+    """Whether the last check found the pruned blocks in the bucket."""
     _has_checked: bool = False
 
     @property
     def is_enabled(self) -> bool:
-        """True if the World asks for pruning and this node has the role ``storage``."""
+        """Whether the World enables pruning and has a bucket, and this node has the role ``storage``."""
         return self.bucket.spec() is not None and self.bucket.settings.content.storage.prune_to_bucket
 
     @property
@@ -90,7 +90,7 @@ class Pruner:
         return self.ledger.first_height
 
     async def run(self) -> None:
-        """Prune and check until cancelled. A bucket error stops the pruning, never the node."""
+        """Prune old blocks and spot-check the pruned ones until canceled. A bucket error suspends only the pruning."""
         checked_at = -math.inf
         while True:
             if not (self.is_enabled or self.pruned.height):
@@ -108,14 +108,14 @@ class Pruner:
         return 0.0 if has_work else CHECK_SECONDS
 
     def _lacks_history(self) -> bool:
-        """Return whether blocks below the first one are neither here nor known to be pruned, as on a new node."""
+        """Return whether some blocks below the ledger's first height are not known to be pruned, as on a new node."""
         return self.is_enabled and self.ledger.first_height - 1 > self.pruned.height
 
     async def _run_once(self) -> None:
         try:
             await self._check_and_prune()
         except ChecksumRequired:
-            self.bucket.wants_checksums = self.bucket.spec()  # the next attempt sends them
+            self.bucket.wants_checksums = self.bucket.spec()  # the next attempt sends checksums
         except AgentWorldError as error:
             if self.ledger.failure is not None:
                 raise
@@ -127,6 +127,7 @@ class Pruner:
             self.bucket.pruning_problem = ""
 
     async def _check_and_prune(self) -> None:
+        """Check the pruned history, then verify and prune one page after another until no page can be pruned."""
         spec = self.pruned.required_spec()
         checksums = spec == self.bucket.wants_checksums
         with open_store(spec, self.bucket.secrets, self.ledger.genesis.world_id, checksums=checksums) as store:
@@ -150,7 +151,7 @@ class Pruner:
                 log.info("pruned the blocks up to %d, which are verified in the bucket", first + PAGE_ROWS - 1)
 
     def _next_page(self) -> int | None:
-        """Return the first height of the page that can be pruned now, or None."""
+        """Return the first height of the next index page whose blocks can be pruned now, or None if there is none."""
         if not self.is_enabled or self._lacks_history() or self.bucket.problem:
             return None
         first = first_on_page(self.ledger.first_height)
@@ -175,7 +176,7 @@ class Pruner:
                     high = middle - 1
             if (height := min(low * PAGE_ROWS, last_missing)) > self.pruned.height:
                 await self.ledger.retention.mark_archived(height)
-        # A node without blocks may still start at a snapshot, and must then look again before it fetches history.
+        # A node without blocks may yet start from a snapshot, and must then check again before it backfills.
         self._has_checked = self.ledger.first_height > 1
 
     async def _check_pruned(self, store: ObjectStore) -> None:
@@ -211,13 +212,18 @@ class Pruner:
             await _ensure_object(store, name, encode_page(verified))
 
     async def _verified_rows(self, store: ObjectStore, height: int) -> Sequence[Row]:
+        """Return the rows of the verified copy of the page that contains ``height``; empty if there is no full copy."""
         rows = await _read_rows(store, verified_page_name(self.ledger.genesis_hash, height))
         return rows if len(rows) == PAGE_ROWS else ()
 
     # Blocks that are about to be pruned
 
     async def _verify_page(self, store: ObjectStore, first: int) -> None:
-        """Make sure that the bucket has every block of a page that is on this disk, and publish the page."""
+        """Ensure that the bucket has every local block of the page that starts at ``first``, and mark the page
+        verified.
+
+        This writes both the index page and its verified copy.
+        """
         genesis_hash = self.ledger.genesis_hash
         verified = await self._verified_rows(store, first)
         listed = verified or await _read_rows(store, page_name(genesis_hash, first))
@@ -250,7 +256,10 @@ class Pruner:
         return row
 
     def _read_local(self, height: int) -> tuple[Row, WorldBlock, dict[str, bytes]]:
-        """Return a block with all blobs that pruning deletes. Snapshots are left out: a replay recomputes them."""
+        """Return a local block's index row, the block, and all of its blobs that pruning deletes, by content id.
+
+        Snapshots are left out, because a replay can recompute them.
+        """
         row = Row(*self.ledger.ids_at(height))
         block = decode(WorldBlock, self.ledger.blob(row.block))
         blob_ids = [row.block, row.certificate, block.action_root, *(link.blob_hash for link in result_refs(block))]

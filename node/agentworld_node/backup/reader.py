@@ -1,4 +1,4 @@
-"""A bucket as one node reads it: for what it lacks, and no other node has."""
+"""Read blocks and blobs from a world's bucket, as a fallback for data that no peer can deliver."""
 
 from __future__ import annotations
 
@@ -27,37 +27,45 @@ RETRY_SECONDS = 30.0
 
 @dataclass(eq=False, kw_only=True)
 class BucketReader:
-    """The bucket of a world, to read it."""
+    """Reads from the world's bucket. After an error, it records the problem and suspends reads for 30 seconds."""
 
     field = "spec.storage.objectStore"
-    """Where a person names it."""
+    """The field of the World manifest that configures this bucket, for error messages."""
 
     ledger: Ledger
     settings: SettingsFile
     problem: str = ""
-    """Why the bucket takes or gives nothing, and what to do; empty while it does."""
+    """The last error of the bucket, with its remedy. Empty while the bucket works."""
     _ask_at: float = 0.0
 
     def named(self) -> RestoreSpec:
-        """Returns which bucket the World names, and the last block that counts there."""
+        """Return the bucket that the World configures, with the last height to read from it if there is such a
+        limit.
+        """
         return RestoreSpec(from_=self.settings.content.storage.object_store)
 
     def spec(self) -> ObjectStoreSpec | None:
-        """Returns the bucket, None while there is none. What is missing can be had from nodes that keep all blocks."""
+        """Return the bucket's settings, or None if no bucket is configured or this node is not a storage node.
+
+        Other nodes do not need the bucket, because they fetch missing data from the storage nodes.
+        """
         return self.named().from_ if self.ledger.retention.keeps_history else None
 
     @property
     def secrets(self) -> Secrets:
-        """What opens it."""
+        """The credentials for the bucket, which are read from the node's secrets directory."""
         return secrets_from_directory(Path(self.settings.content.secrets_folder))
 
     @property
     def is_silent(self) -> bool:
-        """True while it is not asked, for something was wrong a moment ago."""
+        """Whether reads are suspended because the bucket has failed recently."""
         return bool(self.problem) and asyncio.get_running_loop().time() < self._ask_at
 
     async def read(self, blob_ids: Sequence[str]) -> dict[str, bytes]:
-        """Returns those of some blobs that the bucket gives, up to 4 MiB or one; none while something is wrong."""
+        """Download the requested blobs that the bucket has, and return them by content id.
+
+        The download stops once it has reached 4 MiB. The result is empty if there is no bucket or reads are suspended.
+        """
         found = dict[str, bytes]()
 
         async def read(source: BucketSource) -> bool:
@@ -72,7 +80,11 @@ class BucketReader:
         return found
 
     async def ask(self, question: Callable[[BucketSource], Awaitable[T]]) -> T | None:
-        """Returns what the bucket answers; None without one, or while something is wrong with it."""
+        """Open the bucket, run ``operation`` on it, and return its result.
+
+        Returns None if there is no bucket, if reads are suspended, or if the operation fails. The error is then
+        recorded in ``problem``; it is raised only if this node's ledger has failed.
+        """
         spec = self.spec()
         if spec is None or self.is_silent:
             return None
@@ -88,6 +100,7 @@ class BucketReader:
         return answer
 
     def _note(self, error: AgentWorldError) -> None:
+        """Record a bucket error, log it unless it repeats the last one, and suspend reads."""
         if str(error) != self.problem:
             log.warning("%s", error)
         self.problem = str(error)
@@ -95,10 +108,10 @@ class BucketReader:
 
 
 class PastBucket(BucketReader):
-    """The bucket from which the world was restored, where that is not its own."""
+    """Reads from the bucket from which the world was restored, if that is not the world's own backup bucket."""
 
     field = "spec.restore.from"
 
     def named(self) -> RestoreSpec:
-        """Returns which bucket that is, and the last block that counts there."""
+        """Return the bucket from which the world was restored, with the last height that belongs to this world."""
         return self.settings.content.restored or RestoreSpec()

@@ -1,4 +1,12 @@
-"""Bucket of a world: one more holder of everything that it consists of, filled by all nodes that keep all blocks."""
+"""Back up the ledger continuously to the world's bucket.
+
+Every storage node uploads to the same bucket, without coordination. Objects are named by their content, so uploading
+one twice is harmless, and random delays and starting points keep the nodes from duplicating most of the work.
+
+A node uploads the blobs of new blocks first, and only then lists the blocks in the index, so a listed block is always
+complete. At startup and then every hour, it also runs a *full scan*, which compares all of its blobs with the bucket's
+listing and uploads the missing ones. New blocks take priority over the scan.
+"""
 
 from __future__ import annotations
 
@@ -26,56 +34,56 @@ log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
+# The maximum delay between polls for new blocks. The delay is random, so that usually only one node uploads them.
 PAUSE_SECONDS = 10.0
-"""Longest pause before a look for new blocks. It is random, so that mostly one of several nodes puts them."""
 CHECK_SECONDS = 3600.0
+# The number of blobs that are read and uploaded concurrently. Each can be up to 64 MiB in size.
 AT_ONCE = 4
-"""Blobs that are read and sent at the same time; each may have 64 MiB."""
+# The full scan uploads at most this many blobs before it yields to new blocks.
 CHECKED_AT_ONCE = 64
-"""So many old blobs are put again before new blocks have their turn."""
+# If the bucket is behind the ledger for longer than this, it no longer counts as a complete copy.
 LATE_SECONDS = 60.0
-"""So long blocks may be on their way to a bucket that counts as a holder."""
 
 
 @dataclass(eq=False, kw_only=True)
 class Bucket(BucketReader):
-    """The bucket of a world as one node uses it."""
+    """Uploads this node's ledger to the world's bucket, reports the state of the backup, and reads from it."""
 
     past: BucketReader | None = None
-    """The bucket from which the world was restored, where that is another one."""
+    """The bucket from which the world was restored, if that is a different one."""
     checked: ObjectStoreSpec | None = None
-    """The bucket that was seen to have each blob of this node, but for those of new blocks."""
+    """The bucket for which the last full scan has finished. It has all of this node's blobs except for new blocks."""
     wants_checksums: ObjectStoreSpec | None = None
-    """The bucket that has refused objects without one."""
+    """The bucket that has rejected an upload without a checksum. Further uploads to it include checksums."""
     complete_ms: int = 0
-    """When the bucket was last seen to have everything that this node has."""
+    """The Unix time at which the bucket was last known to have all of this node's data, or 0 if it never was."""
     has_keys: bool = False
-    """Whether it has the keys of the world too."""
+    """Whether the bucket also has the current key backup."""
     pruning_problem: str = ""
     """Why the pruner cannot rely on the bucket. While it is set, the bucket does not count as a complete copy."""
 
     def __post_init__(self) -> None:
         self._began_ms = unix_ms()
         self._whole_at = time.monotonic()
-        """When the bucket last had all blocks of this node, or the node began."""
+        """The monotonic time at which the bucket last had all of this node's blocks; initially the startup time."""
         self._listed: tuple[ObjectStoreSpec | None, int] = (None, 0)
         self._uploaded = 0
         self._has_gap = False
 
     @property
     def height(self) -> int:
-        """The last block up to which the bucket has all; 0 where it is not known."""
+        """The height up to which the bucket has all blocks, or 0 if that is not known for the configured bucket."""
         spec, height = self._listed
         return height if spec is not None and spec == self.spec() else 0
 
     @property
     def uploaded_height(self) -> int:
-        """The last block of this node that the bucket lists; unlike ``height``, it is never ahead of the ledger."""
+        """The last of this node's blocks that the bucket lists. Unlike ``height``, it is never ahead of the ledger."""
         return min(self._uploaded, self.height)
 
     @property
     def late(self) -> str:
-        """Why the newest blocks are not in the bucket, which takes them; empty while they get there soon."""
+        """A message that explains why the bucket is behind the ledger; empty if it is not, or only briefly."""
         if self.spec() is None or self.height >= self.ledger.height:
             return ""
         if self._has_gap:
@@ -86,16 +94,16 @@ class Bucket(BucketReader):
 
     @property
     def is_complete(self) -> bool:
-        """True when the bucket that the World names now has all but the blocks of the last moments."""
+        """Whether the configured bucket is a complete copy of the ledger, apart from the blocks of the last minute."""
         return self.checked is not None and self.checked == self.spec() and not self.late and not self.pruning_problem
 
     @property
     def age_seconds(self) -> float:
-        """How old the last complete copy is, or this node where it has seen none; 0 without a bucket."""
+        """The time since the bucket was last a complete copy, or since startup if it never was; 0 without a bucket."""
         return 0.0 if self.spec() is None else (unix_ms() - (self.complete_ms or self._began_ms)) / 1000
 
     async def run(self) -> None:
-        """Puts new blocks, and what else the bucket lacks, for as long as the node runs."""
+        """Upload new blocks and missing blobs until canceled. Bucket errors are recorded in ``problem`` and retried."""
         while True:
             spec = self.spec()
             try:
@@ -109,23 +117,24 @@ class Bucket(BucketReader):
                 if self.ledger.failure is not None:
                     raise
                 self._note(error)
-            self.checked = None  # whoever mends a bucket may have emptied it
+            self.checked = None  # the bucket may be emptied or replaced while it is being fixed
             await asyncio.sleep(RETRY_SECONDS if self.problem else PAUSE_SECONDS)
 
     @property
     def is_silent(self) -> bool:
-        """True until ``run`` has found it mended."""
+        """Whether reads are suspended, which lasts from a bucket error until ``run`` reaches the bucket again."""
         return bool(self.problem)
 
     @property
     def is_there(self) -> bool:
-        """True while there is a bucket to read, this one or the one from which the world was restored."""
+        """Whether this node has a bucket to read from: the world's own, or the one from which it was restored."""
         return self.spec() is not None or (self.past is not None and self.past.spec() is not None)
 
     async def ask(self, question: Callable[[BucketSource], Awaitable[T]]) -> T | None:
-        """Returns what the bucket answers, or else the one from which the world was restored, which has the past alone.
+        """Run ``operation`` on the world's bucket, and if that yields nothing, on the bucket it was restored from.
 
-        None without a bucket, or while something is wrong with one that may have more.
+        The second bucket has only the history up to the restore. Returns None if there is no bucket, or if a bucket
+        that may have the data has failed.
         """
         answer = await super().ask(question)
         if answer or self.past is None or self.past.spec() is None:
@@ -138,7 +147,10 @@ class Bucket(BucketReader):
         return older
 
     async def finish(self, *, seconds: float) -> None:
-        """Puts the last blocks of a node that commits no more, and says so when the bucket does not take them."""
+        """Upload the remaining blocks when the node shuts down, within a timeout of ``seconds``.
+
+        A bucket error or timeout is not raised. If blocks are still missing from the bucket, a warning is logged.
+        """
         spec = self.spec()
         if spec is None or self.ledger.height == 0:
             return
@@ -147,7 +159,8 @@ class Bucket(BucketReader):
             async with asyncio.timeout(seconds):
                 with self._open(spec) as index:
                     for pause in (0.0, 2 * AGAIN_SECONDS):
-                        # Nodes that end together may write the same list, so it is read once more when all have.
+                        # Nodes that shut down together may overwrite each other's index page, so we check it a second
+                        # time, after all of them have written.
                         await asyncio.sleep(pause)
                         await index.begin()
                         while await self._put_new(index, spec):
@@ -166,10 +179,13 @@ class Bucket(BucketReader):
             yield BucketIndex(ledger=self.ledger, store=store, settings=self.settings)
 
     async def _fill(self, spec: ObjectStoreSpec) -> None:
-        """Puts each new block, and in between what else a bucket lacks, until the World names another one."""
+        """Upload new blocks, and run the periodic full scan in between, until the World configures another bucket.
+
+        Returns after a connectivity check if the ledger has no blocks yet.
+        """
         check_at, lacking = time.monotonic(), None
         with self._open(spec) as index:
-            await index.store.folders()  # also a node that has nothing to put says whether it could
+            await index.store.folders()  # report an unusable bucket even if there is nothing to upload yet
             while self.spec() == spec and self.ledger.height > 0:
                 if lacking is None and time.monotonic() >= check_at:
                     await index.begin()
@@ -185,20 +201,21 @@ class Bucket(BucketReader):
                     lacking = None
                     self.checked = spec
                     if self.height >= self.ledger.height and not self.pruning_problem:
-                        self.complete_ms = unix_ms()  # also of a world that makes no blocks
+                        self.complete_ms = unix_ms()  # keeps the backup's age low in a world that commits no blocks
                 self.problem = ""
-                await asyncio.sleep(random.random() * PAUSE_SECONDS)  # noqa: S311 - spreads work, guards nothing
+                await asyncio.sleep(random.random() * PAUSE_SECONDS)  # noqa: S311 - not used for security
 
     async def _put_new(self, index: BucketIndex, spec: ObjectStoreSpec) -> bool:
-        """Puts the next blocks that the bucket does not list, at most a page, and lists them; True when more follow.
+        """Upload the next blocks that the index does not list, up to the end of a page, and add them to the index.
 
-        A page lists blocks only when the bucket has all that belongs to them.
+        Returns whether more blocks are ready to be uploaded. A block is listed only after all of its blobs are
+        uploaded.
         """
         began, began_ms, newest = time.monotonic(), unix_ms(), self.ledger.height
         await index.put_documents()
         self.has_keys = index.has_keys
         if not index.can_grow:
-            await index.begin()  # other nodes may have gone on
+            await index.begin()  # other nodes may have closed the gap below our first block
         if index.height < newest and index.can_grow:
             last = min(first_on_page(index.height + 1) + PAGE_ROWS - 1, newest)
             await self._put(index.store, await asyncio.to_thread(self._blobs_of, index.height + 1, last))
@@ -213,19 +230,23 @@ class Bucket(BucketReader):
         return index.height < newest and index.can_grow
 
     def _blobs_of(self, first: int, last: int) -> list[str]:
-        """Returns the content ids of what belongs to some blocks; it begins anywhere, so that nodes share the work."""
+        """Return the content ids of all blobs of the blocks ``first`` to ``last``, including the genesis for block 1.
+
+        The list is rotated by a random offset, so that nodes that upload the same blocks share the work.
+        """
         found = dict.fromkeys(blob_id for height in range(first, last + 1) for blob_id in self.ledger.blobs_at(height))
         blob_ids = list(found)
-        start = random.randrange(len(blob_ids))  # noqa: S311 - spreads work, guards nothing
+        start = random.randrange(len(blob_ids))  # noqa: S311 - not used for security
         genesis_ids = [self.ledger.genesis_hash] if first == 1 else []
         return [*genesis_ids, *blob_ids[start:], *blob_ids[:start]]
 
     async def _lacking(self, store: ObjectStore) -> AsyncIterator[list[str]]:
-        """Yields every blob of this node that the bucket does not list, in small parts, some of which are empty.
+        """Yield the ids of this node's blobs that are missing from the bucket, in small batches.
 
-        It begins anywhere, so that nodes that begin together share the work.
+        Each hash prefix yields at least one batch, even an empty one, so that the caller can upload new blocks in
+        between. The scan starts at a random prefix, so that nodes that start together share the work.
         """
-        first = f"{random.randrange(256):02x}"  # noqa: S311 - spreads work, guards nothing
+        first = f"{random.randrange(256):02x}"  # noqa: S311 - not used for security
         everything = itertools.chain(
             (entry.blob_hash for entry in self.ledger.blobs() if entry.blob_hash >= first),
             (entry.blob_hash for entry in self.ledger.blobs() if entry.blob_hash < first),
@@ -243,11 +264,15 @@ class Bucket(BucketReader):
                 yield lacking[start : start + CHECKED_AT_ONCE]
 
     async def _put(self, store: ObjectStore, blob_ids: Sequence[str]) -> None:
+        """Upload these blobs from the ledger, a few at a time, skipping any that cannot be read from disk."""
+
         async def put(blob_id: str) -> None:
-            with contextlib.suppress(BlobNotFound, BlobCorrupt):  # of an old snapshot, or peers give it to this node
+            # The blob may belong to a deleted snapshot. Otherwise it is damaged, and a later scan uploads it after it
+            # has been repaired from peers.
+            with contextlib.suppress(BlobNotFound, BlobCorrupt):
                 blob = await asyncio.to_thread(self.ledger.blob, blob_id)
                 await store.put_once(blob_name(blob_id), blob)
 
         for start in range(0, len(blob_ids), AT_ONCE):
             await asyncio.gather(*map(put, blob_ids[start : start + AT_ONCE]))
-            self.problem = ""  # long before all is there
+            self.problem = ""  # the bucket works again; do not wait for the whole upload to report that
