@@ -105,7 +105,7 @@ class StatusReporter:
             bucket_keys=node.bucket.has_keys,
             bucket_complete_ms=node.bucket.complete_ms,
             bucket_height=node.bucket.height,
-            bucket_late=node.bucket.late,
+            bucket_late=node.bucket.lag_reason,
             state_bytes=state_size(chain.tree),
             state_limit_bytes=state_limit(chain.tree),
             open_proposals=self._open_proposals.read(chain.tree),

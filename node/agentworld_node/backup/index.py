@@ -25,10 +25,10 @@ from agentworld_core.planning.node_config import SealedKeys
 from agentworld_node.config_files import SettingsFile
 from agentworld_node.ledger.ledger import Ledger
 
-AGAIN_SECONDS = 0.5
+READ_BACK_DELAY_SECONDS = 0.5
 
 
-class OtherHistory(NotAvailable):
+class DivergentHistory(NotAvailable):
     """The bucket holds different blocks of this world, because two copies of the world have run independently."""
 
 
@@ -43,29 +43,29 @@ class BucketIndex:
     """The height up to which the index is known to list all of this node's blocks."""
     tip: int = 0
     """The last height that the index listed when it was loaded. It may be above the ledger's height."""
-    _put: set[str] = dataclasses.field(default_factory=set)
+    _uploaded_documents: set[str] = dataclasses.field(default_factory=set)
 
-    async def begin(self) -> None:
+    async def load(self) -> None:
         """Read from the bucket how many blocks the index lists, and update ``tip`` and ``height``.
 
         Raises DivergentHistory if the listed blocks differ from this node's blocks.
         """
-        genesis_hash, full = self.ledger.genesis_hash, 0
+        genesis_hash, rows_in_full_pages = self.ledger.genesis_hash, 0
         pages = await self.store.sizes(f"{genesis_hash}/blocks")
-        while (size := pages.get(page_name(genesis_hash, full + 1), 0)) == PAGE_ROWS * ROW_BYTES:
-            full += PAGE_ROWS
-        self.tip = full + size // ROW_BYTES
+        while (size := pages.get(page_name(genesis_hash, rows_in_full_pages + 1), 0)) == PAGE_ROWS * ROW_BYTES:
+            rows_in_full_pages += PAGE_ROWS
+        self.tip = rows_in_full_pages + size // ROW_BYTES
         self.height = min(self.tip, self.ledger.height)
         if self.height:
             # Blocks form a hash chain, so if the last page that we share matches, all earlier pages match too.
-            await self._page(self.height, self.ledger.height)
+            await self._read_and_compare_page(self.height, self.ledger.height)
 
     @property
-    def can_grow(self) -> bool:
+    def can_append(self) -> bool:
         """Whether this node can append to the index: it has the last listed block, or block 1 if the index is empty."""
         return self.ledger.first_height <= max(1, self.height)
 
-    async def note(self, newest: int) -> None:
+    async def append_through(self, newest: int) -> None:
         """Extend the index to the height ``newest``, and wait until reading it back confirms the new rows.
 
         The caller must have uploaded the blobs of these blocks. If the index has lost rows that this node cannot
@@ -73,48 +73,48 @@ class BucketIndex:
         """
         while self.height < newest:
             first = first_on_page(self.height + 1)
-            there, ours = await self._page(first, newest)
-            listed = first + len(there) - 1
-            if listed >= min(first + PAGE_ROWS - 1, newest):
+            remote_rows, local_rows = await self._read_and_compare_page(first, newest)
+            last_listed = first + len(remote_rows) - 1
+            if last_listed >= min(first + PAGE_ROWS - 1, newest):
                 self.height = min(first + PAGE_ROWS - 1, newest)
-            elif listed + 1 in ours:
-                rows = [*there, *(row for height, row in ours.items() if height > listed)]
+            elif last_listed + 1 in local_rows:
+                rows = [*remote_rows, *(row for height, row in local_rows.items() if height > last_listed)]
                 await self.store.put(page_name(self.ledger.genesis_hash, first), encode_page(rows))
                 # Another node may write the same page concurrently, so read it back after a random delay.
-                await asyncio.sleep(random.uniform(0.2, 1) * AGAIN_SECONDS)  # noqa: S311 - not used for security
+                await asyncio.sleep(random.uniform(0.2, 1) * READ_BACK_DELAY_SECONDS)  # noqa: S311 - not used for security
             else:  # the page has lost rows for blocks that this node does not have
-                await self.begin()
+                await self.load()
                 return
 
-    async def put_documents(self) -> None:
+    async def upload_documents(self) -> None:
         """Upload the membership directories, key revocations and key backup that are not in the bucket yet."""
         for name, data in self._documents():
-            if name not in self._put:
+            if name not in self._uploaded_documents:
                 await self.store.put_once(f"{self.ledger.genesis_hash}/{name}", data)
-                self._put.add(name)
+                self._uploaded_documents.add(name)
 
-    async def _page(self, height: int, newest: int) -> tuple[Sequence[Row], Mapping[int, Row]]:
+    async def _read_and_compare_page(self, height: int, newest: int) -> tuple[Sequence[Row], Mapping[int, Row]]:
         """Read the index page that contains ``height``, and verify it against this node's blocks.
 
         Returns the rows in the bucket, and this node's rows for the same page by height, up to ``newest``. Raises
         DivergentHistory if they name different blocks.
         """
         first, name = first_on_page(height), page_name(self.ledger.genesis_hash, height)
-        there = read_page(await self.store.get(name, limit=PAGE_ROWS * ROW_BYTES), name)
-        ours = await asyncio.to_thread(self._rows, first, min(first + PAGE_ROWS - 1, newest))
-        for number, row in enumerate(there, first):
-            if number in ours and ours[number].block != row.block:
-                says = f"the bucket has other blocks of this world, from height {number} on"
+        remote_rows = read_page(await self.store.get(name, limit=PAGE_ROWS * ROW_BYTES), name)
+        local_rows = await asyncio.to_thread(self._local_rows, first, min(first + PAGE_ROWS - 1, newest))
+        for row_height, row in enumerate(remote_rows, first):
+            if row_height in local_rows and local_rows[row_height].block != row.block:
+                message = f"the bucket has other blocks of this world, from height {row_height} on"
                 remedy = "let no second copy of the world run, and name another prefix for the blocks of this one"
-                raise OtherHistory(says, field="spec.storage.objectStore", remedy=remedy)
-        return there, ours
+                raise DivergentHistory(message, field="spec.storage.objectStore", remedy=remedy)
+        return remote_rows, local_rows
 
     @property
     def has_keys(self) -> bool:
         """Whether the bucket has the current key backup, which the control plane provides in the node's settings."""
-        return _sealed_name(self.settings.content.sealed) in self._put
+        return _key_backup_name(self.settings.content.sealed) in self._uploaded_documents
 
-    def _rows(self, first: int, last: int) -> Mapping[int, Row]:
+    def _local_rows(self, first: int, last: int) -> Mapping[int, Row]:
         heights = range(max(first, self.ledger.first_height), last + 1)
         return {height: Row(*self.ledger.ids_at(height)) for height in heights}
 
@@ -128,8 +128,8 @@ class BucketIndex:
         for statement in self.ledger.revocations.statements:
             yield f"revocations/{statement.key_id}", encode(statement)
         if (sealed := self.settings.content.sealed).name:
-            yield _sealed_name(sealed), base64.b64decode(sealed.data)
+            yield _key_backup_name(sealed), base64.b64decode(sealed.data)
 
 
-def _sealed_name(sealed: SealedKeys) -> str:
+def _key_backup_name(sealed: SealedKeys) -> str:
     return f"keys/{sealed.name}.age"

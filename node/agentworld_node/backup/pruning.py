@@ -41,7 +41,7 @@ from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.ledger.validate import check_committed
 from agentworld_core.messages import CommitCertificate, WorldBlock
 from agentworld_node.backup.pruned_history import FIELD, RESTORE_OBJECTS, PrunedHistory
-from agentworld_node.backup.uploader import Bucket
+from agentworld_node.backup.uploader import BucketUploader
 from agentworld_node.ledger.blocks import result_refs
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.errors import BucketUnavailable
@@ -62,7 +62,7 @@ class Pruner:
     """Prunes a storage node's ledger, and keeps checking that the bucket still has the pruned blocks."""
 
     ledger: Ledger
-    bucket: Bucket
+    bucket: BucketUploader
     pruned: PrunedHistory
     is_intact: bool = False
     """Whether the last check found the pruned blocks in the bucket."""
@@ -104,10 +104,10 @@ class Pruner:
     def _check_interval(self) -> float:
         if self.bucket.pruning_problem:
             return RETRY_SECONDS
-        has_work = bool(self.pruned.damage) or self._lacks_history() or self._next_page() is not None
+        has_work = bool(self.pruned.damage) or self._is_missing_history() or self._next_page() is not None
         return 0.0 if has_work else CHECK_SECONDS
 
-    def _lacks_history(self) -> bool:
+    def _is_missing_history(self) -> bool:
         """Return whether some blocks below the ledger's first height are not known to be pruned, as on a new node."""
         return self.is_enabled and self.ledger.first_height - 1 > self.pruned.height
 
@@ -115,7 +115,7 @@ class Pruner:
         try:
             await self._check_and_prune()
         except ChecksumRequired:
-            self.bucket.wants_checksums = self.bucket.spec()  # the next attempt sends checksums
+            self.bucket.checksum_required_spec = self.bucket.spec()  # the next attempt sends checksums
         except AgentWorldError as error:
             if self.ledger.failure is not None:
                 raise
@@ -129,7 +129,7 @@ class Pruner:
     async def _check_and_prune(self) -> None:
         """Check the pruned history, then verify and prune one page after another until no page can be pruned."""
         spec = self.pruned.required_spec()
-        checksums = spec == self.bucket.wants_checksums
+        checksums = spec == self.bucket.checksum_required_spec
         with open_store(spec, self.bucket.secrets, self.ledger.genesis.world_id, checksums=checksums) as store:
             while True:
                 try:
@@ -152,7 +152,7 @@ class Pruner:
 
     def _next_page(self) -> int | None:
         """Return the first height of the next index page whose blocks can be pruned now, or None if there is none."""
-        if not self.is_enabled or self._lacks_history() or self.bucket.problem:
+        if not self.is_enabled or self._is_missing_history() or self.bucket.problem:
             return None
         first = first_on_page(self.ledger.first_height)
         # The node restarts from its snapshots, and the uploader appends to the last block that it has uploaded.
@@ -163,7 +163,7 @@ class Pruner:
 
     async def _adopt_pruned_pages(self, store: ObjectStore) -> None:
         """Record which blocks other nodes have verified and pruned, so that a new node does not fetch them."""
-        if self._lacks_history():
+        if self._is_missing_history():
             last_missing = self.ledger.first_height - 1
             # Pages are verified in order, so a binary search finds the last one.
             low = self.pruned.height // PAGE_ROWS
@@ -195,7 +195,7 @@ class Pruner:
             bundle = await self.pruned.check(source, height)
             successor = await asyncio.to_thread(self.ledger.block, height + 1)
             if successor is not None and successor.prev_block_hash != block_hash_of(bundle.block):
-                raise _other_history(height)
+                raise _divergent_history_error(height)
 
     async def _repair_index(self, store: ObjectStore, height: int) -> None:
         """Restore the index page of a pruned block from its verified copy, if the page is incomplete or corrupt."""
@@ -246,7 +246,7 @@ class Pruner:
         """Make sure that the bucket has all blobs of a block, and return the index row that refers to them."""
         row, block, blobs = await asyncio.to_thread(self._read_local, height)
         if listed is not None and listed.block != row.block:
-            raise _other_history(height)
+            raise _divergent_history_error(height)
         if listed is not None and listed != row and await self._is_valid_certificate(store, listed, block):
             # Another node has uploaded this block with the votes that it had collected.
             del blobs[row.certificate]
@@ -302,6 +302,6 @@ async def _has_object(store: ObjectStore, name: str, data: bytes) -> bool:
         return False
 
 
-def _other_history(height: int) -> BucketUnavailable:
+def _divergent_history_error(height: int) -> BucketUnavailable:
     message = f"the bucket has a different block at height {height} than this node"
     return BucketUnavailable(message, field=FIELD, remedy="point objectStore at the bucket of this copy of the world")

@@ -36,9 +36,9 @@ class BucketReader:
     settings: SettingsFile
     problem: str = ""
     """The last error of the bucket, with its remedy. Empty while the bucket works."""
-    _ask_at: float = 0.0
+    _retry_at: float = 0.0
 
-    def named(self) -> RestoreSpec:
+    def configured_source(self) -> RestoreSpec:
         """Return the bucket that the World configures, with the last height to read from it if there is such a
         limit.
         """
@@ -49,7 +49,7 @@ class BucketReader:
 
         Other nodes do not need the bucket, because they fetch missing data from the storage nodes.
         """
-        return self.named().from_ if self.ledger.retention.keeps_history else None
+        return self.configured_source().from_ if self.ledger.retention.keeps_history else None
 
     @property
     def secrets(self) -> Secrets:
@@ -57,61 +57,63 @@ class BucketReader:
         return secrets_from_directory(Path(self.settings.content.secrets_folder))
 
     @property
-    def is_silent(self) -> bool:
+    def is_suspended(self) -> bool:
         """Whether reads are suspended because the bucket has failed recently."""
-        return bool(self.problem) and asyncio.get_running_loop().time() < self._ask_at
+        return bool(self.problem) and asyncio.get_running_loop().time() < self._retry_at
 
     async def read(self, blob_ids: Sequence[str]) -> dict[str, bytes]:
         """Download the requested blobs that the bucket has, and return them by content id.
 
         The download stops once it has reached 4 MiB. The result is empty if there is no bucket or reads are suspended.
         """
-        found = dict[str, bytes]()
+        blobs = dict[str, bytes]()
 
-        async def read(source: BucketSource) -> bool:
+        async def download(source: BucketSource) -> bool:
             for blob_id in blob_ids:
-                if sum(map(len, found.values())) >= MAX_RESPONSE_DATA_BYTES:
+                if sum(map(len, blobs.values())) >= MAX_RESPONSE_DATA_BYTES:
                     break
                 with contextlib.suppress(NotFound):
-                    found[blob_id] = await source.blob(blob_id)
-            return bool(found)
+                    blobs[blob_id] = await source.blob(blob_id)
+            return bool(blobs)
 
-        await self.ask(read)
-        return found
+        await self.request(download)
+        return blobs
 
-    async def ask(self, question: Callable[[BucketSource], Awaitable[T]]) -> T | None:
+    async def request(self, operation: Callable[[BucketSource], Awaitable[T]]) -> T | None:
         """Open the bucket, run ``operation`` on it, and return its result.
 
         Returns None if there is no bucket, if reads are suspended, or if the operation fails. The error is then
         recorded in ``problem``; it is raised only if this node's ledger has failed.
         """
         spec = self.spec()
-        if spec is None or self.is_silent:
+        if spec is None or self.is_suspended:
             return None
         try:
             with open_store(spec, self.secrets, self.ledger.genesis.world_id, field=self.field) as store:
-                answer = await question(BucketSource(store, self.ledger.genesis_hash, up_to=self.named().height))
+                result = await operation(
+                    BucketSource(store, self.ledger.genesis_hash, up_to=self.configured_source().height)
+                )
         except AgentWorldError as error:
             if self.ledger.failure is not None:
                 raise
-            self._note(error)
+            self._record_error(error)
             return None
         self.problem = ""
-        return answer
+        return result
 
-    def _note(self, error: AgentWorldError) -> None:
+    def _record_error(self, error: AgentWorldError) -> None:
         """Record a bucket error, log it unless it repeats the last one, and suspend reads."""
         if str(error) != self.problem:
             log.warning("%s", error)
         self.problem = str(error)
-        self._ask_at = asyncio.get_running_loop().time() + RETRY_SECONDS
+        self._retry_at = asyncio.get_running_loop().time() + RETRY_SECONDS
 
 
-class PastBucket(BucketReader):
+class RestoreBucket(BucketReader):
     """Reads from the bucket from which the world was restored, if that is not the world's own backup bucket."""
 
     field = "spec.restore.from"
 
-    def named(self) -> RestoreSpec:
+    def configured_source(self) -> RestoreSpec:
         """Return the bucket from which the world was restored, with the last height that belongs to this world."""
         return self.settings.content.restored or RestoreSpec()

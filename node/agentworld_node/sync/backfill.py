@@ -50,7 +50,7 @@ from agentworld_core.messages import (
     WorldEvent,
 )
 from agentworld_node.backup.pruned_history import READ_SECONDS, PrunedHistory
-from agentworld_node.backup.uploader import Bucket
+from agentworld_node.backup.uploader import BucketUploader
 from agentworld_node.ledger.blocks import decode_receipts, result_refs
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.network.interface import Peer, PeerUnavailable
@@ -79,7 +79,7 @@ class HistoryFetcher:
     ledger: Ledger
     content: BlobExchange
     listed_peers: Callable[[], Iterable[Peer]] = tuple
-    bucket: Bucket | None = None
+    bucket: BucketUploader | None = None
     pruned: PrunedHistory | None = None
     lowest_needed: Callable[[], int] = lambda: 1
     """Returns the lowest height that a storage node must have on disk."""

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.messages import BlockBundle
-from agentworld_node.backup.uploader import Bucket
+from agentworld_node.backup.uploader import BucketUploader
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.sync.state_sync import StateSync
 
@@ -31,7 +31,7 @@ class BucketFallback:
     """Source of blocks for a node that knows of committed blocks which no peer can deliver."""
 
     ledger: Ledger
-    bucket: Bucket
+    bucket: BucketUploader
     snapshots: StateSync
     _next_attempt_at: float | None = None
     _has_more: bool = True
@@ -41,7 +41,7 @@ class BucketFallback:
     @property
     def may_help(self) -> bool:
         """Whether a bucket is configured and may still hold blocks that the node is missing."""
-        return self._has_more and self.bucket.is_there
+        return self._has_more and self.bucket.is_configured
 
     @property
     def is_restoring(self) -> bool:
@@ -50,7 +50,7 @@ class BucketFallback:
         Validators must not commit blocks meanwhile, because the new blocks would conflict with the blocks that are
         still in the bucket.
         """
-        return self._restoring and self.bucket.is_there
+        return self._restoring and self.bucket.is_configured
 
     async def fetch_blocks(self, first_height: int) -> Sequence[BlockBundle]:
         """Return the next blocks from ``first_height`` on.
@@ -66,13 +66,13 @@ class BucketFallback:
         # Set before the request, because starting from a snapshot already changes the ledger.
         was_restoring, self._restoring = self._restoring, True
         if self.ledger.height == 0 and self._snapshot_tries_left > 0 and not self.bucket.problem:
-            started = await self.bucket.ask(self.snapshots.start_from_bucket)
+            started = await self.bucket.request(self.snapshots.start_from_bucket)
             if started is None:
                 self._snapshot_tries_left -= 1
             if started:
                 self._has_more = True
                 return ()
-        blocks = await self.bucket.ask(lambda source: source.blocks(first_height))
+        blocks = await self.bucket.request(lambda source: source.blocks(first_height))
         self._has_more = bool(blocks)
         if blocks is None:
             # The bucket did not answer, so it may still hold blocks. If we reported the restore as finished,

@@ -18,7 +18,7 @@ from agentworld_core.manifests.world_spec import StorageSpec
 from agentworld_node.backup import index
 from agentworld_node.backup.pruned_history import PrunedHistory
 from agentworld_node.backup.pruning import Pruner
-from agentworld_node.backup.uploader import Bucket
+from agentworld_node.backup.uploader import BucketUploader
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.filesystem import FileSystem
 from tests.integration.storage.victim import Countdown
@@ -32,10 +32,10 @@ def create_pruner(folder: Path, ledger: Ledger, monkeypatch: pytest.MonkeyPatch)
     """Return a pruner whose bucket is a directory."""
     use_small_pages(monkeypatch)
     monkeypatch.setattr("obstore.store.S3Store", lambda *_, **__: LocalStore(folder / "bucket", mkdir=True))
-    monkeypatch.setattr("agentworld_node.backup.uploader.AGAIN_SECONDS", 0.0)
-    monkeypatch.setattr(index, "AGAIN_SECONDS", 0.0)
+    monkeypatch.setattr("agentworld_node.backup.uploader.READ_BACK_DELAY_SECONDS", 0.0)
+    monkeypatch.setattr(index, "READ_BACK_DELAY_SECONDS", 0.0)
     settings = settings_of(storage=StorageSpec(object_store=SPEC, prune_to_bucket=True), secrets_folder=str(folder))
-    bucket = Bucket(ledger=ledger, settings=settings)
+    bucket = BucketUploader(ledger=ledger, settings=settings)
     return Pruner(ledger=ledger, bucket=bucket, pruned=PrunedHistory(ledger=ledger, bucket=bucket))
 
 

@@ -18,7 +18,7 @@ from agentworld_core.errors import InvalidField, NotFound, TooLarge
 from agentworld_core.hashing import content_id
 from agentworld_core.planning.node_config import SealedKeys
 from agentworld_node.backup import index as bucket_index
-from agentworld_node.backup.index import BucketIndex, OtherHistory
+from agentworld_node.backup.index import BucketIndex, DivergentHistory
 from tests.unit.node.material import settings_of
 
 pytestmark = pytest.mark.real_time  # the store has threads of its own
@@ -30,7 +30,7 @@ GENESIS = "ab" * 32
 def _small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (layout, bucket_index, bucket_source):
         monkeypatch.setattr(module, "PAGE_ROWS", 4)
-    monkeypatch.setattr(bucket_index, "AGAIN_SECONDS", 0.01)
+    monkeypatch.setattr(bucket_index, "READ_BACK_DELAY_SECONDS", 0.01)
 
 
 @pytest.fixture
@@ -60,21 +60,21 @@ async def noted(store: ObjectStore) -> int:
 
 async def test_all_blocks_are_listed(store: ObjectStore) -> None:
     index = node(store, 10)
-    await index.begin()
-    await index.note(10)
+    await index.load()
+    await index.append_through(10)
     assert (index.height, await noted(store)) == (10, 10)
 
 
 async def test_a_node_that_is_behind_takes_nothing_back(store: ObjectStore) -> None:
-    await node(store, 10).note(10)
+    await node(store, 10).append_through(10)
     behind = node(store, 7)
-    await behind.begin()
-    await behind.note(7)
+    await behind.load()
+    await behind.append_through(7)
     assert (behind.height, behind.tip, await noted(store)) == (7, 10, 10)
 
 
 async def test_a_write_that_crossed_another_is_made_again(store: ObjectStore) -> None:
-    await node(store, 6).note(6)
+    await node(store, 6).append_through(6)
     name, put = page_name(GENESIS, 6), store.put
     older = await store.get(name)
     assert older is not None
@@ -86,51 +86,51 @@ async def test_a_write_that_crossed_another_is_made_again(store: ObjectStore) ->
             await put(name, older)  # of a node that had read the page before
 
     store.put = put_and_lose  # type: ignore[method-assign]
-    await node(store, 7).note(7)
+    await node(store, 7).append_through(7)
     assert await noted(store) == 7
 
 
 @pytest.mark.parametrize(("first", "height"), [(10, 11), (8, 14), (9, 9), (2, 22)])
 async def test_a_node_without_the_old_blocks_lists_new_ones(store: ObjectStore, first: int, height: int) -> None:
-    await node(store, 10).note(10)
+    await node(store, 10).append_through(10)
     index = node(store, height, first=first)
-    await index.begin()
-    assert index.can_grow
-    await index.note(height)
+    await index.load()
+    assert index.can_append
+    await index.append_through(height)
     assert (index.height, await noted(store)) == (height, max(10, height))
-    with pytest.raises(OtherHistory):
-        await node(store, height, first=first, history="other").begin()
+    with pytest.raises(DivergentHistory):
+        await node(store, height, first=first, history="other").load()
 
 
 @pytest.mark.parametrize("there", [0, 10])
 async def test_no_block_is_listed_behind_a_gap(store: ObjectStore, there: int) -> None:
-    await node(store, there).note(there)
+    await node(store, there).append_through(there)
     index = node(store, 14, first=11)
-    await index.begin()
-    assert (index.can_grow, index.height) == (False, there)
+    await index.load()
+    assert (index.can_append, index.height) == (False, there)
 
 
 async def test_a_page_that_was_removed_is_a_gap(store: ObjectStore) -> None:
-    await node(store, 10).note(10)
+    await node(store, 10).append_through(10)
     index = node(store, 14, first=10)
-    await index.begin()
+    await index.load()
     await store._store.delete_async(page_name(GENESIS, 10))
-    await index.note(14)
-    assert (index.can_grow, index.height) == (False, 8)
+    await index.append_through(14)
+    assert (index.can_append, index.height) == (False, 8)
 
 
 @pytest.mark.parametrize("height", [3, 9, 14])
 async def test_two_histories_do_not_mix(store: ObjectStore, height: int) -> None:
-    await node(store, 10).note(10)
-    with pytest.raises(OtherHistory, match="has other blocks of this world, from height"):
-        await node(store, height, history="other").begin()
+    await node(store, 10).append_through(10)
+    with pytest.raises(DivergentHistory, match="has other blocks of this world, from height"):
+        await node(store, height, history="other").load()
     assert await noted(store) == 10
 
 
 async def test_the_bucket_has_keys_once_they_were_put(store: ObjectStore) -> None:
     index = node(store, 1, sealed=SealedKeys(name="1-ab", data="YWJj"))
     assert not index.has_keys
-    await index.put_documents()
+    await index.upload_documents()
     assert index.has_keys
     assert await store.get(f"{GENESIS}/keys/1-ab.age") == b"abc"
 
@@ -138,7 +138,7 @@ async def test_the_bucket_has_keys_once_they_were_put(store: ObjectStore) -> Non
 async def test_of_several_worlds_a_person_names_one(store: ObjectStore) -> None:
     with pytest.raises(NotFound, match="there is no such world in the bucket"):
         await find_genesis(store)
-    await node(store, 1).note(1)
+    await node(store, 1).append_through(1)
     assert await find_genesis(store) == GENESIS
     await store.put(f"{'cd' * 32}/blocks/000000000001", b"")
     with pytest.raises(InvalidField, match=f"say which: {GENESIS}, {'cd' * 32}"):

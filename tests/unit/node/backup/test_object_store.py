@@ -24,7 +24,7 @@ from agentworld_client.bucket.object_store import open_store, secrets_from_direc
 from agentworld_core.errors import NotAvailable, TooLarge
 from agentworld_core.manifests.delivery_spec import SecretName
 from agentworld_core.manifests.world_spec import ObjectStoreSpec, StorageSpec
-from agentworld_node.backup.uploader import Bucket
+from agentworld_node.backup.uploader import BucketUploader
 from tests.unit.node.material import settings_of
 from tests.unit.node.running import eventually
 
@@ -154,7 +154,7 @@ async def test_a_bucket_with_object_lock_gets_the_checksums_that_it_wants(store:
         ids_at=lambda _height: (blob_id, blob_id),
     )
     storage = StorageSpec(object_store=spec(store.url))
-    bucket = Bucket(ledger=ledger, settings=settings_of(storage=storage, secrets_folder=str(secrets)))
+    bucket = BucketUploader(ledger=ledger, settings=settings_of(storage=storage, secrets_folder=str(secrets)))
     filling = asyncio.create_task(bucket.run())
     await eventually(lambda: bucket.is_complete, what="the whole bucket")
     filling.cancel()

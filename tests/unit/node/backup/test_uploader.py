@@ -37,7 +37,7 @@ def store(monkeypatch: pytest.MonkeyPatch) -> MemoryStore:
     """The bucket, in memory."""
     store = MemoryStore()
     monkeypatch.setattr("obstore.store.S3Store", lambda *_, **__: store)
-    monkeypatch.setattr(uploader, "PAUSE_SECONDS", 0.05)
+    monkeypatch.setattr(uploader, "MAX_POLL_SECONDS", 0.05)
     monkeypatch.setattr(uploader, "RETRY_SECONDS", 0.05)
     return store
 
@@ -87,7 +87,7 @@ async def test_a_bucket_gets_what_there_is_and_then_each_new_block(
 
 @pytest.fixture
 def comparing_always(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(uploader, "CHECK_SECONDS", 0.0)
+    monkeypatch.setattr(uploader, "SCAN_INTERVAL_SECONDS", 0.0)
 
 
 @pytest.mark.slow
@@ -191,14 +191,14 @@ async def test_new_blocks_go_to_the_bucket_before_the_old_ones_are_back(
     await eventually(lambda: copy.height == ledger.height, what="the new block in the bucket")
     assert ledger.first_height > 1
     assert store_knows(store, ledger.block_hash(ledger.height))
-    assert copy.late == ""
+    assert copy.lag_reason == ""
 
     another = dataclasses.replace(SPEC, prefix="another")
     use(again, tmp_path, another, sealed=SealedKeys(name="1-ab", data="YWJj"))
     for item in obstore.list(store).collect():
         store.delete(item["path"])  # with no turn for the node, which would take what is left for the other bucket
     says = "no block is in the bucket yet: nodes have to fetch the older ones first"
-    await eventually(lambda: copy.late == says, what="what is missing is said")
+    await eventually(lambda: copy.lag_reason == says, what="what is missing is said")
     assert not copy.is_complete
     await eventually(lambda: copy.has_keys, what="new keys in the bucket, all the same")
 
@@ -208,7 +208,7 @@ async def test_a_node_that_ends_puts_its_last_blocks(
     alone: MemoryWorld, store: MemoryStore, filling: RunningNode, tmp_path: Path
 ) -> None:
     use(filling, tmp_path, None)
-    await eventually(lambda: filling.node.bucket.checked is None, what="it leaves the bucket alone")
+    await eventually(lambda: filling.node.bucket.scanned_spec is None, what="it leaves the bucket alone")
     await grow(alone, "v0", 10)
     last = filling.node.ledger.block_hash(10)
     use(filling, tmp_path)
@@ -240,9 +240,9 @@ async def test_blocks_that_do_not_get_there_are_missing_after_a_minute(
     await grow(alone, "v0", 8)
     copy = filling.node.bucket
     assert (copy.height, copy.is_complete) == (7, True)
-    monkeypatch.setattr(uploader, "LATE_SECONDS", 0.0)
+    monkeypatch.setattr(uploader, "MAX_LAG_SECONDS", 0.0)
     assert not copy.is_complete
-    assert "the newest blocks are not in the bucket yet" in copy.late
+    assert "the newest blocks are not in the bucket yet" in copy.lag_reason
 
 
 @pytest.mark.slow
