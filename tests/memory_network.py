@@ -96,8 +96,8 @@ class MemoryDiscovery:
         self.provided: set[str] = set()
         self.heard_by: int | None = None
 
-    def register_key(self, key: str, number_of: ValueValidator) -> None:
-        self._kept[key] = number_of
+    def register_key(self, key: str, validator: ValueValidator) -> None:
+        self._kept[key] = validator
 
     async def provide(self, key: str) -> None:
         self.provided.add(key)
@@ -117,12 +117,12 @@ class MemoryDiscovery:
 
     def take(self, key: str, value: bytes) -> None:
         """Keeps a value that proves itself, unless a newer one is known."""
-        number_of = self._kept.get(key)
-        if number_of is None:
+        validator = self._kept.get(key)
+        if validator is None:
             return
         with suppress(AgentWorldError):
-            if key not in self.values or number_of(value) >= number_of(self.values[key]):
-                number_of(value)
+            if key not in self.values or validator(value) >= validator(self.values[key]):
+                validator(value)
                 self.values[key] = value
 
 

@@ -113,11 +113,11 @@ def test_a_queue_of_alerts_keeps_the_newest_letter_about_each_subject(tmp_path: 
         written.executescript((RELEASE.parent / "alerts.sql").read_text())
     for _ in range(2):
         with AlertQueue.open(path) as queue:
-            now, dead, waiting = queue.counters(), queue.letters(), queue.due("webhook-2", now_ms=2**50, limit=9)
+            now, dead, waiting = queue.counters(), queue.dead_letters(), queue.due("webhook-2", now_ms=2**50, limit=9)
             assert [(letter.alert.code, letter.alert.resolved) for letter in dead + waiting] == [
                 ("double_vote", False),
                 ("world_stalled", True),
                 ("disk_full", False),
             ]
             assert now.accepted == now.delivered + now.waiting + now.dead + now.dropped == 8
-            assert [item["alert"]["code"] for item in queue.note(OPEN_ALERTS_NOTE)] == ["disk_full", "double_vote"]
+            assert [item["alert"]["code"] for item in queue.read_note(OPEN_ALERTS_NOTE)] == ["disk_full", "double_vote"]

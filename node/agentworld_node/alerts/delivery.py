@@ -63,10 +63,11 @@ class AlertDelivery:
         self.counters = self.queue.counters()
         # Treat the restored alerts as just seen. Otherwise this node's downtime would count as time without the
         # problem, and could resolve them.
-        restored = [_restore_open_alert(item, unix_ms()) for item in self.queue.note(OPEN_ALERTS_NOTE) or ()]
+        restored = [_restore_open_alert(item, unix_ms()) for item in self.queue.read_note(OPEN_ALERTS_NOTE) or ()]
         self.open = {item.alert.subject: item for item in restored}
         self._sink_slots: dict[str, SinkSlot] = {
-            name: (position, address) for name, (position, address) in (self.queue.note(SINK_NAMES_NOTE) or {}).items()
+            name: (position, address)
+            for name, (position, address) in (self.queue.read_note(SINK_NAMES_NOTE) or {}).items()
         }
         self._spawner = Spawner()
         self._queue_lock = threading.Lock()
@@ -239,13 +240,13 @@ class AlertDelivery:
         sink = self.sinks().get(name)
         if sink is None:
             reason = "the World has no such sink any more"
-            await self._update_with_retry(self.queue.failed, letter, reason, due_ms=None, now_ms=unix_ms())
+            await self._update_with_retry(self.queue.mark_failed, letter, reason, due_ms=None, now_ms=unix_ms())
             return True
         try:
             await sink.send(letter.alert)
         except SinkFailed as error:
             return await self._handle_failure(name, letter, error)
-        await self._update_with_retry(self.queue.delivered, letter)
+        await self._update_with_retry(self.queue.mark_delivered, letter)
         if self._sink_failures.pop(name, None) is not None:
             log.info("the sink %s takes alerts again", name)
         return True
@@ -268,7 +269,7 @@ class AlertDelivery:
         self._sink_failures[name] = failure
         now_ms, attempts = unix_ms(), letter.attempts + 1
         due_ms = now_ms + retry_delay_ms(attempts, spec, jitter=self.jitter()) if attempts < spec.max_attempts else None
-        await self._update_with_retry(self.queue.failed, letter, error.message, due_ms=due_ms, now_ms=now_ms)
+        await self._update_with_retry(self.queue.mark_failed, letter, error.message, due_ms=due_ms, now_ms=now_ms)
         return not error.sink_unavailable
 
 

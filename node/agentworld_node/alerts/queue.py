@@ -148,7 +148,7 @@ class AlertQueue(SqliteFile):
     def _damage_error(self, reason: str) -> QueueDamaged:
         return QueueDamaged(f"the queue of alerts cannot be read: {reason}", field="alerts", value=self._path)
 
-    def note(self, name: str) -> Any:
+    def read_note(self, name: str) -> Any:
         """Return the JSON value that is stored under a name, or None if there is none."""
         rows = self._rows("SELECT value FROM notes WHERE name = ?", name)
         return json.loads(rows[0][0]) if rows else None
@@ -221,13 +221,13 @@ class AlertQueue(SqliteFile):
         with self._transaction() as connection:
             connection.execute(query, (now_ms, max_delay_ms))
 
-    def delivered(self, letter: Letter) -> None:
+    def mark_delivered(self, letter: Letter) -> None:
         """Delete a letter that its sink has accepted, and count it as delivered."""
         with self._transaction() as connection:
             deleted = connection.execute("DELETE FROM letters WHERE number = ?", (letter.number,)).rowcount
             _add_to_counters(connection, {"delivered": deleted})
 
-    def failed(self, letter: Letter, error: str, *, due_ms: int | None, now_ms: int) -> None:
+    def mark_failed(self, letter: Letter, error: str, *, due_ms: int | None, now_ms: int) -> None:
         """Record a failed attempt and schedule the next one for ``due_ms``. If that is None, make it a dead letter."""
         reason, died_ms = ("", 0) if due_ms is not None else (RETRY_LIMIT, now_ms)
         with self._transaction() as connection:
@@ -290,7 +290,7 @@ class AlertQueue(SqliteFile):
             _add_to_counters(connection, {"dropped_by_request": deleted})
         return deleted
 
-    def letters(self, *, after: int = 0, limit: int = 64) -> list[Letter]:
+    def dead_letters(self, *, after: int = 0, limit: int = 64) -> list[Letter]:
         """Return up to ``limit`` dead letters whose number is greater than ``after``, in ascending order."""
         query = f"{_SELECT_LETTERS} WHERE reason <> '' AND number > ? ORDER BY number LIMIT ?"
         return [_parse_letter(row) for row in self._rows(query, after, limit)]

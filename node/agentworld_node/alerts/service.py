@@ -59,8 +59,8 @@ class AlertService:
 
     def __post_init__(self) -> None:
         queue = self.delivery.queue
-        self.record = RedeliveryRecord(**(queue.note(REDELIVERY_NOTE) or {}))
-        self._advice = _restore_advice(queue.note(ADVICE_NOTE))
+        self.record = RedeliveryRecord(**(queue.read_note(REDELIVERY_NOTE) or {}))
+        self._advice = _restore_advice(queue.read_note(ADVICE_NOTE))
         self.lease = create_lease_loop(
             self.lease_config,
             name="replay",
@@ -88,7 +88,7 @@ class AlertService:
 
     async def dead_letters(self, *, after: int, limit: int) -> list[Letter]:
         """Return up to ``limit`` dead letters whose number is greater than ``after``, in ascending order."""
-        return await asyncio.to_thread(self.delivery.queue.letters, after=after, limit=limit)
+        return await asyncio.to_thread(self.delivery.queue.dead_letters, after=after, limit=limit)
 
     def state(self) -> AlertsState:
         """Return the delivery and redelivery status for the node's status report."""

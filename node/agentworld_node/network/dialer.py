@@ -102,7 +102,7 @@ class Dialer:
         self.set_peers(())
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    def changed(self, peer_id: str) -> None:
+    def connection_changed(self, peer_id: str) -> None:
         """Wake the task that dials a peer, after a connection with that peer has opened or closed."""
         for target in self._targets.values():
             if target.peer_id == peer_id:

@@ -74,7 +74,7 @@ class EnvelopeCodec:
         # Start at the current time. Peers remember sequence numbers, so a restarted node must not reuse them.
         self._sequence_numbers = itertools.count(time.time_ns())
 
-    def make(self, topic: str, payload: bytes) -> bytes:
+    def seal(self, topic: str, payload: bytes) -> bytes:
         """Return the encoded and signed envelope for a new message from this node."""
         number = next(self._sequence_numbers).to_bytes(8, "big")
         unsigned = _encode({_AUTHOR: self._own_author, _PAYLOAD: payload, _NUMBER: number, _TOPIC: topic.encode()})

@@ -46,7 +46,7 @@ class Host(Network, Protocol):
     def create_dialer(self, dial: Dial, connected: Container[str]) -> Dialer:
         """Create a dialer for one transport (TLS or libp2p), whose connected peer ids are in ``connected``."""
 
-    def changed(self, peer_id: str, dialer: Dialer) -> None:
+    def connection_changed(self, peer_id: str, dialer: Dialer) -> None:
         """Update the set of connected peers after a connection opened or closed on the transport of ``dialer``."""
 
     def receive_signed(self, data: bytes, *, sender: str, trust_sender: bool) -> None:

@@ -168,12 +168,12 @@ class Stream(asyncio.Protocol):
                     return
                 if message.kind not in self.accepted_kinds:
                     raise FrameError(f"an unexpected {message.kind.name}")
-                self.take(message)
+                self.handle_message(message)
         except FrameError as error:
             self._counters.add("malformed")
             self.abort(str(error))
 
-    def take(self, message: Message) -> None:
+    def handle_message(self, message: Message) -> None:
         """Handle an incoming request, response, cancellation or ping. Raise FrameError on a protocol violation."""
         kind, number = message.kind, message.number
         if kind is Kind.REQUEST:

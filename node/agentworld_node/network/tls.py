@@ -154,7 +154,7 @@ class TlsStream(Stream):
             if self._setup_bytes > 2 * _MAX_NAME_LIST_BYTES:
                 self.abort("it sends more than its topics")
 
-    def take(self, message: Message) -> None:
+    def handle_message(self, message: Message) -> None:
         if message.kind is Kind.TOPICS:
             self.topics = parse_name_list(message.body)
             if not self.setup_done.is_set():
@@ -171,7 +171,7 @@ class TlsStream(Stream):
                 raise FrameError(f"a message of {len(payload)} bytes")
             self._network.inbox.deliver(topic, self.peer_id, payload)
         else:
-            super().take(message)
+            super().handle_message(message)
 
     def send_names(self, kind: Kind, names: Collection[str]) -> None:
         """Send the peer this node's current list of topics (Kind.TOPICS) or neighbors (Kind.NEIGHBORS)."""
@@ -183,7 +183,7 @@ class TlsStream(Stream):
     def close(self) -> None:
         super().close()
         self.setup_done.set()
-        self._network.closed(self)
+        self._network.stream_closed(self)
 
 
 def parse_name_list(body: bytes) -> frozenset[str]:
@@ -274,7 +274,7 @@ class TlsNetwork:
             # All peers get the message directly from this node, so it is not relayed and needs no signature.
             self._broadcast(Kind.GOSSIP, topic, encode_request(topic, payload), self.streams.values())
         else:
-            message = self.envelopes.make(topic, payload)
+            message = self.envelopes.seal(topic, payload)
             self._broadcast(Kind.SIGNED, topic, message, self.streams.values())
             if self.libp2p is not None and not self.libp2p.forward(message, sender=self.peer_id):
                 self.counts.add("dropped_outbound")
@@ -324,7 +324,7 @@ class TlsNetwork:
                 if peer_id in self.streams:
                     self.streams[peer_id].close()
                 if self.libp2p is not None:
-                    self.libp2p.closed(peer_id)
+                    self.libp2p.disconnect(peer_id)
             self._update_dialers()
 
     def connected(self) -> tuple[str, ...]:
@@ -391,9 +391,9 @@ class TlsNetwork:
     def create_dialer(self, dial: Dial, connected: Container[str]) -> Dialer:
         return Dialer(self.peer_id, dial, connected=connected, reachable=self.connected, counters=self.counts)
 
-    def changed(self, peer_id: str, dialer: Dialer) -> None:
+    def connection_changed(self, peer_id: str, dialer: Dialer) -> None:
         self._connected = tuple(sorted({*self.streams, *(self.libp2p.streams if self.libp2p else ())}))
-        dialer.changed(peer_id)
+        dialer.connection_changed(peer_id)
         self._announce_neighbors()
 
     def _update_dialers(self) -> None:
@@ -483,14 +483,14 @@ class TlsNetwork:
         if existing is not None:
             self.counts.add("connections_closed")
             existing.abort("the peer has a newer one")
-        self.changed(peer_id, self._dialer)
+        self.connection_changed(peer_id, self._dialer)
 
-    def closed(self, stream: TlsStream) -> None:
+    def stream_closed(self, stream: TlsStream) -> None:
         """Unregister a closed stream, unless it was never registered or has already been replaced."""
         if self.streams.get(stream.peer_id) is stream:
             del self.streams[stream.peer_id]
             self.counts.add("connections_closed")
-            self.changed(stream.peer_id, self._dialer)
+            self.connection_changed(stream.peer_id, self._dialer)
 
     async def _dial(self, ip: str, port: int, peer_id: str, host_name: str = "") -> str:
         """Open a TLS stream to an address and return the authenticated peer id."""

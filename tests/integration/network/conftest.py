@@ -12,7 +12,7 @@ from tests.integration.network.support import PATIENCE
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """Waits for the answers of lookups: a node goes on without those of slow peers, and then finds less."""
-    for name in ("_ASK_SECONDS", "_DIAL_SECONDS", "_ECHO_SECONDS"):
+    for name in ("_QUERY_TIMEOUT_SECONDS", "_DIAL_TIMEOUT_SECONDS", "_ACK_TIMEOUT_SECONDS"):
         monkeypatch.setattr(kademlia, name, PATIENCE)
     monkeypatch.setattr(lookup, "_QUERY_TIMEOUT_SECONDS", PATIENCE)
     monkeypatch.setattr(tls, "_HANDSHAKE_TIMEOUT_SECONDS", PATIENCE)

@@ -32,8 +32,12 @@ async def obey(network: TlsNetwork, command: dict[str, Any]) -> dict[str, Any]:
         case "connected":
             return {"connected": list(network.connected())}
         case "needless":
-            lean = sys.modules.get("agentworld_node.network.libp2p.lazy_import")
-            return {"imported": sorted(sys.modules.keys() & (lean.LATER if network.libp2p else {"libp2p", "trio"}))}
+            lazy_import = sys.modules.get("agentworld_node.network.libp2p.lazy_import")
+            return {
+                "imported": sorted(
+                    sys.modules.keys() & (lazy_import.DEFERRED_MODULES if network.libp2p else {"libp2p", "trio"})
+                )
+            }
     return {}
 
 

@@ -115,4 +115,4 @@ async def test_what_waits_for_the_thread_of_libp2p_is_bounded_in_messages_and_by
         await one.publish(TOPIC, bytes(size))
         dropped.append(one.counters()["dropped_outbound"])
     assert dropped == [0, 1, 1, 2]
-    await eventually(lambda: one.libp2p.forward(one.envelopes.make(TOPIC, bytes(800)), sender=one.peer_id))
+    await eventually(lambda: one.libp2p.forward(one.envelopes.seal(TOPIC, bytes(800)), sender=one.peer_id))

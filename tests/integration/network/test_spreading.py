@@ -51,7 +51,7 @@ async def test_members_hear_each_other_without_signatures_and_once(
     got = [listen(network) for network in networks]
     # A topic is told over the stream, and what was said before is not for it.
     await publish_until(networks[0], b"warm", lambda: all(got[1:]))
-    monkeypatch.setattr(networks[0].envelopes, "make", lambda *_: pytest.fail("it was signed"))
+    monkeypatch.setattr(networks[0].envelopes, "seal", lambda *_: pytest.fail("it was signed"))
     largest = os.urandom(Limits().publish_bytes)
     for payload in (*(b"%d" % number for number in range(50)), largest):
         await networks[0].publish(TOPIC, payload)
@@ -139,8 +139,8 @@ async def test_an_older_node_out_of_reach_hears_of_it_by_gossip(nets: Group) -> 
 async def test_a_message_that_its_author_has_not_signed_is_not_taken_from_others(nets: Group) -> None:
     one, two, three = await members(nets, 3)
     got = listen(two)
-    forged = one.envelopes.make(TOPIC, b"forged").replace(b"forged", b"change")
-    for message in (forged, b"no message", one.envelopes.make(TOPIC, b"true")):
+    forged = one.envelopes.seal(TOPIC, b"forged").replace(b"forged", b"change")
+    for message in (forged, b"no message", one.envelopes.seal(TOPIC, b"true")):
         three.streams[two.peer_id].send_gossip(Kind.SIGNED, message, lane=TOPIC)
     await eventually(lambda: bool(got))
     assert got == [(one.peer_id, b"true")]

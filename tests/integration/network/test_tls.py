@@ -243,7 +243,7 @@ async def test_a_giver_that_lies_about_its_neighbours_keeps_a_members_word_from_
     await eventually(lambda: len(between.streams) == 2 and bool(liar.streams))
     liar.streams[between.peer_id].send_names(Kind.NEIGHBORS, [far.peer_id])
     await eventually(lambda: between.streams[liar.peer_id].neighbors == {far.peer_id})
-    liar.streams[between.peer_id].send_gossip(Kind.SIGNED, author.envelopes.make(TOPIC, b"vote"), lane=TOPIC)
+    liar.streams[between.peer_id].send_gossip(Kind.SIGNED, author.envelopes.seal(TOPIC, b"vote"), lane=TOPIC)
     await eventually(lambda: got == [(author.peer_id, b"vote")])
 
 

@@ -31,7 +31,7 @@ from agentworld_node.alerts.service import AlertService
 from agentworld_node.config_files import SettingsFile, read_settings
 
 FOUND, AT_ONCE, PLACES = 1000, 20, 60
-WRITES = ("accept", "delivered", "failed", "redeliver")
+WRITES = ("accept", "mark_delivered", "mark_failed", "redeliver")
 MOST_WRITES = 20
 REFUSED = "refused"
 CODES = [f"{REFUSED if number % 100 == 0 else 'code'}_{number}" for number in range(FOUND)]
@@ -59,8 +59,8 @@ class DyingQueue(AlertQueue):
         if is_last:
             self._die(write)
 
-    def delivered(self, letter: Letter) -> None:
-        super().delivered(letter)
+    def mark_delivered(self, letter: Letter) -> None:
+        super().mark_delivered(letter)
         if self.counters().delivered == FOUND:
             os._exit(0)
 
@@ -111,7 +111,7 @@ async def deliver(path: Path, url: str) -> None:
 def all_delivered(path: Path) -> bool:
     """Returns whether nothing is left to do; fails when the counters and the letters say different things."""
     with AlertQueue.open(path) as queue:
-        now, dead = queue.counters(), len(queue.letters(limit=FOUND))
+        now, dead = queue.counters(), len(queue.dead_letters(limit=FOUND))
         waiting = len(queue.due("webhook", now_ms=2**50, limit=FOUND))
     assert (now.waiting, now.dead) == (waiting, dead)
     assert now.accepted == now.delivered + waiting + dead

@@ -73,7 +73,7 @@ class Alerting:
             self._leases[name] = LeaseService(rng, lambda kind, text: self._world.note(name, kind, text))
         return self._leases[name]
 
-    def sinks_of(self, _spec: DeliverySpec, **_options: object) -> dict[str, Sink]:
+    def create_sinks(self, _spec: DeliverySpec, **_options: object) -> dict[str, Sink]:
         """Returns the receiver, for the node that asks."""
         process = PROCESS.get()
         assert process is not None
@@ -117,9 +117,9 @@ class Alerting:
             self._accepted[name] |= {alert.subject: alert.alert_id for alert in found}
 
         def replaying(*known: Any, now_ms: int, **options: Any) -> tuple[int, RedeliveryRecord]:
-            before = {letter.number: letter.reason for letter in queue.letters(limit=10_000)}
+            before = {letter.number: letter.reason for letter in queue.dead_letters(limit=10_000)}
             count, record = redeliver(*known, now_ms=now_ms, **options)
-            left = Counter(letter.reason for letter in queue.letters(limit=10_000))
+            left = Counter(letter.reason for letter in queue.dead_letters(limit=10_000))
             self._check_fair(name, Counter(before.values()) - left, left, now_ms)
             return count, record
 
@@ -136,7 +136,7 @@ class Alerting:
 
         delivery.find, delivery.jitter = finding, rng.random
         queue.accept, queue.redeliver, alerts._redeliver = accepting, replaying, for_a_coordinator  # type: ignore[method-assign,assignment]
-        held = [*queue.letters(limit=10_000), *queue.due("receiver", now_ms=2**62, limit=10_000)]
+        held = [*queue.dead_letters(limit=10_000), *queue.due("receiver", now_ms=2**62, limit=10_000)]
         forgotten = self._missing(name).difference(letter.alert.alert_id for letter in held)
         if forgotten:
             self._world.fail("CONSERVED", f"{name} has forgotten {len(forgotten)} alerts that it had accepted")

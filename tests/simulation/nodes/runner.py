@@ -86,7 +86,7 @@ async def _run(world_of: Callable[[], World], patch: pytest.MonkeyPatch, traceba
     world = tracebacks.world = world_of()
     patch.setattr(lease_loop, "FileLeaseStore", world.alerts.store_at)
     patch.setattr(whole_node, "TASK_LEASE_TIMINGS", TASK_LEASE)
-    patch.setattr(delivery, "create_sinks", world.alerts.sinks_of)
+    patch.setattr(delivery, "create_sinks", world.alerts.create_sinks)
     install_sizes(patch, offers=world.scenario.offers, busy=world.scenario.busy)
     await world.run()
     return world

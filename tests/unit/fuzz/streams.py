@@ -33,7 +33,7 @@ def frame_decoders(payload: bytes) -> Iterator[Taken]:
     yield "frames of a request stream", _frames(body), _take_frames, (FrameError,)
     yield "body of a request", (body, encode_request("/ключ", b"")), _take_request, (FrameError,)
     author, reader = Ed25519Signer(bytes(32)), Ed25519Signer(b"1" * 32)
-    message = EnvelopeCodec(author, payload_bytes=10**6).make("aw.aurora.head", payload)
+    message = EnvelopeCodec(author, payload_bytes=10**6).seal("aw.aurora.head", payload)
     original = Envelope(peer_id_of(author.public_key), "aw.aurora.head", payload)
 
     def take_envelope(data: bytes) -> None:

@@ -176,7 +176,7 @@ class Libp2pAdapter:
 
     # Callbacks from the session
 
-    def opened(self, muxed_conn: IMuxedConn, host: str, is_outbound: bool) -> None:
+    def connection_opened(self, muxed_conn: IMuxedConn, host: str, is_outbound: bool) -> None:
         """Register a new connection, or abort it if the peer is rejected. Its request stream is attached later."""
         peer_id = str(muxed_conn.peer_id)
         if self._stopping.is_set() or self.network.rejects_peer(peer_id, is_outbound=is_outbound):
@@ -195,16 +195,16 @@ class Libp2pAdapter:
             stream.close()
         elif Kind.VALUE in stream.accepted_kinds:
             self.streams[stream.peer_id] = stream
-            self.network.changed(stream.peer_id, self.dialer)
+            self.network.connection_changed(stream.peer_id, self.dialer)
 
-    def closed(self, peer_id: str) -> None:
+    def disconnect(self, peer_id: str) -> None:
         """Unregister the libp2p connection with a peer, and abort it if it is still open."""
         self._hosts.pop(peer_id, None)
         if (muxed_conn := self._connections.pop(peer_id, None)) is not None:
             self._post(lambda session: session.abort(muxed_conn))
         if (stream := self.streams.pop(peer_id, None)) is not None:
             stream.close()
-            self.network.changed(peer_id, self.dialer)
+            self.network.connection_changed(peer_id, self.dialer)
 
     def receive_gossip(self, message: bytes, sender: str) -> None:
         """Pass an envelope from gossipsub to the network for verification, unless its sender is not an admitted
@@ -215,7 +215,7 @@ class Libp2pAdapter:
 
     def _disconnect_all(self) -> None:
         for peer_id in [*self._connections]:
-            self.closed(peer_id)
+            self.disconnect(peer_id)
 
     # The trio thread
 
@@ -413,13 +413,16 @@ class Session:
             self._connections[peer_id] = connection
             host, *_ = cast("Yamux", muxed_conn).get_remote_address() or ("",)
             adapter.bridge.to_asyncio(
-                adapter.opened, muxed_conn, host, getattr(connection, "direction", None) == Direction.OUTBOUND
+                adapter.connection_opened,
+                muxed_conn,
+                host,
+                getattr(connection, "direction", None) == Direction.OUTBOUND,
             )
             self._channels.opened(muxed_conn)
         elif self._connections.get(peer_id) is connection:
             del self._connections[peer_id]
             self._channels.closed(peer_id)
-            adapter.bridge.to_asyncio(adapter.closed, str(peer_id))
+            adapter.bridge.to_asyncio(adapter.disconnect, str(peer_id))
 
     async def _clean_up_forever(self) -> None:
         """Periodically clean up closed connections, stale gossip streams and oversized DHT tables.

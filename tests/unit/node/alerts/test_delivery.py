@@ -162,7 +162,7 @@ async def test_an_alert_that_is_refused_dies_alone(receiver: Receiver) -> None:
     async with delivering(faults, AlertQueue.in_memory()) as delivery:
         faults.codes = ["bad", "good"]
         await eventually(settled(delivery, 2))
-        (letter,) = delivery.queue.letters()
+        (letter,) = delivery.queue.dead_letters()
     assert (letter.alert.code, letter.attempts, letter.reason) == ("bad", 3, "retry_limit_exceeded")
     assert "answered 400" in letter.error
     assert receiver.taken().count("good") == 1
@@ -211,8 +211,8 @@ async def test_while_a_delivery_cannot_be_noted_nothing_is_sent_again(
 
     faults = Faults(receiver.url)
     async with delivering(faults, AlertQueue.in_memory()) as delivery:
-        note = delivery.queue.delivered
-        monkeypatch.setattr(delivery.queue, "delivered", full)
+        note = delivery.queue.mark_delivered
+        monkeypatch.setattr(delivery.queue, "mark_delivered", full)
         faults.codes = ["one"]
         await eventually(settled(delivery, 1))
     assert caplog.text.count("alerts cannot be stored") == 1
@@ -248,7 +248,7 @@ async def test_what_waits_for_a_receiver_reaches_it_when_the_world_names_another
     receiver.answer = {}
     async with delivering(faults, AlertQueue.open(tmp_path / "q")) as delivery:
         await eventually(lambda: (delivery.counters.delivered, delivery.counters.dead) == (1, 1))
-        (letter,) = delivery.queue.letters()
+        (letter,) = delivery.queue.dead_letters()
         assert (letter.sink, letter.error) == ("webhook", "the World has no such sink any more")
         assert [sink.name for sink in delivery.state().sinks] == ["webhook-2"]
         faults.codes = ["one", "two"]

@@ -48,7 +48,7 @@ def test_an_alert_waits_for_each_sink_until_it_is_delivered(queue):
     first, second = queue.due("log", now_ms=5, limit=9)
     assert (first.alert, second.alert) == tuple(alerts(2))
     for letter in (first, second, first):
-        queue.delivered(letter)
+        queue.mark_delivered(letter)
     assert queue.due("log", now_ms=5) == []
     assert len(queue.due("webhook", now_ms=5, limit=9)) == 2
     assert (queue.counters().accepted, queue.counters().delivered, queue.counters().waiting) == (4, 2, 2)
@@ -57,7 +57,7 @@ def test_an_alert_waits_for_each_sink_until_it_is_delivered(queue):
 def test_what_does_not_fit_becomes_a_dead_letter_the_newest_first(queue):
     queue.accept(alerts(3), ["log"], max_waiting=2, now_ms=5)
     assert [letter.alert.code for letter in queue.due("log", now_ms=5, limit=9)] == ["code_0", "code_1"]
-    (letter,) = queue.letters()
+    (letter,) = queue.dead_letters()
     assert (letter.alert.code, letter.reason, letter.attempts) == ("code_2", "capacity_evicted", 0)
     assert conserved(queue)
 
@@ -65,12 +65,12 @@ def test_what_does_not_fit_becomes_a_dead_letter_the_newest_first(queue):
 def test_a_failed_letter_waits_for_its_time_and_dies_after_the_last_attempt(queue):
     queue.accept(alerts(1), ["log"], max_waiting=2, now_ms=5)
     (letter,) = queue.due("log", now_ms=5)
-    queue.failed(letter, "no answer", due_ms=100, now_ms=6)
+    queue.mark_failed(letter, "no answer", due_ms=100, now_ms=6)
     assert queue.due("log", now_ms=99) == []
     assert (queue.due_sinks(now_ms=99), queue.due_sinks(now_ms=100)) == ([], ["log"])
     (letter,) = queue.due("log", now_ms=100)
-    queue.failed(letter, "no answer", due_ms=None, now_ms=101)
-    (dead,) = queue.letters()
+    queue.mark_failed(letter, "no answer", due_ms=None, now_ms=101)
+    (dead,) = queue.dead_letters()
     assert (dead.reason, dead.attempts, dead.error, dead.died_ms) == ("retry_limit_exceeded", 2, "no answer", 101)
     assert queue.due_sinks(now_ms=2**50) == []
     assert conserved(queue)
@@ -79,7 +79,7 @@ def test_a_failed_letter_waits_for_its_time_and_dies_after_the_last_attempt(queu
 def test_what_is_due_late_by_a_wrong_clock_is_due_soon(queue):
     queue.accept(alerts(2), ["log"], max_waiting=2, now_ms=9000)
     failed, new = queue.due("log", now_ms=9000, limit=2)
-    queue.failed(failed, "no answer", due_ms=9500, now_ms=9000)
+    queue.mark_failed(failed, "no answer", due_ms=9500, now_ms=9000)
     queue.clamp_due_times(now_ms=100, max_delay_ms=300)
     assert [letter.number for letter in queue.due("log", now_ms=100, limit=2)] == [new.number], "it has not failed"
     assert queue.due("log", now_ms=399, limit=2) == [new]
@@ -88,10 +88,10 @@ def test_what_is_due_late_by_a_wrong_clock_is_due_soon(queue):
 
 def test_replay_gives_a_letter_all_its_attempts_again(queue):
     queue.accept(alerts(1), ["log"], max_waiting=2, now_ms=5)
-    queue.failed(queue.due("log", now_ms=5)[0], "no answer", due_ms=None, now_ms=6)
+    queue.mark_failed(queue.due("log", now_ms=5)[0], "no answer", due_ms=None, now_ms=6)
     count, record = replay(queue, 5, now_ms=50)
     assert (count, record.last_ms, record.term) == (1, 50, 7)
-    assert queue.note(module.REDELIVERY_NOTE) == vars(record)
+    assert queue.read_note(module.REDELIVERY_NOTE) == vars(record)
     (letter,) = queue.due("log", now_ms=50)
     assert (letter.attempts, letter.replays) == (0, 1)
     assert conserved(queue)
@@ -103,7 +103,7 @@ def test_what_has_cost_most_attempts_is_replayed_first_then_the_oldest_and_what_
     once, thrice, later = queue.due("log", now_ms=5, limit=3)
     for died_ms, letter, attempts in ((2000, once, 1), (1500, thrice, 3), (2500, later, 1)):
         for left in reversed(range(attempts)):
-            queue.failed(letter, "no answer", due_ms=5 if left else None, now_ms=died_ms)
+            queue.mark_failed(letter, "no answer", due_ms=5 if left else None, now_ms=died_ms)
     order = []
     while replay(queue, 1, now_ms=9000 + len(order))[0]:
         order.append(queue.due("log", now_ms=2**50, limit=9)[-1].number)
@@ -112,7 +112,7 @@ def test_what_has_cost_most_attempts_is_replayed_first_then_the_oldest_and_what_
 
 def test_only_dead_letters_can_be_replayed_or_dropped(queue):
     queue.accept(alerts(4), ["log"], max_waiting=1, now_ms=5)
-    (waiting,), dead = queue.due("log", now_ms=5), queue.letters()
+    (waiting,), dead = queue.due("log", now_ms=5), queue.dead_letters()
     assert queue.redeliver_by_number([waiting.number, dead[0].number, 99], sinks=["log"], now_ms=9) == 1
     assert queue.drop([waiting.number, dead[1].number, 99]) == 1
     assert queue.drop([]) == 1
@@ -124,7 +124,7 @@ def test_only_dead_letters_can_be_replayed_or_dropped(queue):
 def test_beyond_the_limit_the_oldest_dead_letter_is_dropped(queue, monkeypatch):
     monkeypatch.setattr(module, "MAX_DEAD_LETTERS", 2)
     queue.accept(alerts(4), ["log"], max_waiting=1, now_ms=5)
-    assert [letter.alert.code for letter in queue.letters()] == ["code_2", "code_3"]
+    assert [letter.alert.code for letter in queue.dead_letters()] == ["code_2", "code_3"]
     assert queue.counters().dropped_for_room == 1
     assert conserved(queue)
 
@@ -134,8 +134,8 @@ def test_the_queue_survives_a_restart(tmp_path):
     with AlertQueue.open(path) as queue:
         queue.accept(alerts(3), ["log"], max_waiting=2, now_ms=5, open_alerts=[1])
     with AlertQueue.open(path) as queue:
-        assert queue.note(module.OPEN_ALERTS_NOTE) == [1]
-        assert queue.note("nothing") is None
+        assert queue.read_note(module.OPEN_ALERTS_NOTE) == [1]
+        assert queue.read_note("nothing") is None
         assert (queue.counters().waiting, queue.counters().dead) == (2, 1)
 
 
@@ -169,9 +169,9 @@ def test_a_sink_that_fails_now_and_then_costs_each_alert_its_own_attempts(queue)
         while letters := queue.due("hook", now_ms=now_ms):
             if fails:
                 due_ms = now_ms + 100 if letters[0].attempts + 1 < 2 else None
-                queue.failed(letters[0], "no answer", due_ms=due_ms, now_ms=now_ms)
+                queue.mark_failed(letters[0], "no answer", due_ms=due_ms, now_ms=now_ms)
                 break
-            queue.delivered(letters[0])
+            queue.mark_delivered(letters[0])
         assert conserved(queue)
         waiting = sorted(queue.due("hook", now_ms=2**50, limit=9), key=lambda letter: letter.number)
         return [(letter.alert.code[5:], letter.attempts) for letter in waiting]
@@ -181,7 +181,7 @@ def test_a_sink_that_fails_now_and_then_costs_each_alert_its_own_attempts(queue)
     assert step(1050, c, fails=False) == [("0", 1)], "a waits for its time, and nobody waits for a"
     assert step(1100, d, fails=True) == [("3", 0)], "a has had its attempts"
     assert step(1200, e + f + g, fails=True) == [("3", 1), ("4", 0), ("5", 0)], "g found no room"
-    dead = [(letter.alert.code[5:], letter.reason) for letter in queue.letters()]
+    dead = [(letter.alert.code[5:], letter.reason) for letter in queue.dead_letters()]
     assert dead == [("0", "retry_limit_exceeded"), ("6", "capacity_evicted")]
 
 
@@ -189,13 +189,13 @@ def test_a_sink_that_is_away_takes_no_room_from_the_others(queue):
     for start in (0, 2):
         queue.accept(alerts(2, start), ["away", "log"], max_waiting=2, now_ms=5)
         for letter in queue.due("log", now_ms=5, limit=9):
-            queue.delivered(letter)
+            queue.mark_delivered(letter)
     queue.accept(alerts(1, 4), ["back"], max_waiting=0, now_ms=6)
     now = queue.counters()
     assert (now.delivered, now.waiting, now.capacity_evicted) == (4, 2, 3)
     assert replay(queue, 9, max_waiting=2)[0] == 1
     assert queue.due_sinks(now_ms=9) == ["away", "back"]
-    assert {letter.sink for letter in queue.letters()} == {"away"}
+    assert {letter.sink for letter in queue.dead_letters()} == {"away"}
     assert conserved(queue)
 
 
@@ -215,8 +215,8 @@ def test_a_newer_alert_takes_the_place_of_what_a_sink_has_not_taken_about_the_sa
     (stalled,), (other,) = alerts(1), alerts(1, 1)
     queue.accept([stalled, other], ["taken", "away"], max_waiting=2, now_ms=5)
     for letter in queue.due("taken", now_ms=5, limit=9):
-        queue.delivered(letter)
-    queue.failed(queue.due("away", now_ms=5)[0], "no answer", due_ms=None if is_dead else 90, now_ms=6)
+        queue.mark_delivered(letter)
+    queue.mark_failed(queue.due("away", now_ms=5)[0], "no answer", due_ms=None if is_dead else 90, now_ms=6)
     over = about(stalled, raised_ms=50, resolved=True, until_ms=40)
     queue.accept([over], ["taken", "away"], max_waiting=2, now_ms=50)
     replay(queue, 9, now_ms=99)
@@ -231,7 +231,7 @@ def test_an_alert_that_arrives_while_a_newer_one_takes_its_place_leaves_the_newe
     queue.accept([alert], ["log"], max_waiting=2, now_ms=5)
     (on_its_way,) = queue.due("log", now_ms=5)
     queue.accept([about(alert, raised_ms=9)], ["log"], max_waiting=2, now_ms=9)
-    queue.delivered(on_its_way)
+    queue.mark_delivered(on_its_way)
     assert [letter.alert.raised_ms for letter in queue.due("log", now_ms=9)] == [9]
     assert conserved(queue)
 
@@ -242,7 +242,7 @@ def test_each_pause_between_replays_of_a_letter_is_twice_as_long_as_the_last(que
     minute, replayed = 60_000, []
     for now in range(24 * 60):
         for letter in queue.due("log", now_ms=now * minute):
-            queue.failed(letter, "too slow", due_ms=None, now_ms=now * minute)
+            queue.mark_failed(letter, "too slow", due_ms=None, now_ms=now * minute)
         replayed += [now] * replay(queue, 9, interval_ms=minute, now_ms=now * minute)[0]
     pauses = [later - earlier for earlier, later in itertools.pairwise(replayed)]
     assert pauses == [3, 5, 9, 17, 33, 65, 129, 241, 241, 241, 241], "the letter dies a minute after each replay"
@@ -252,7 +252,7 @@ def test_each_pause_between_replays_of_a_letter_is_twice_as_long_as_the_last(que
 def test_letters_for_a_sink_that_has_gone_stay_dead(queue):
     queue.accept(alerts(1), ["gone", "log"], max_waiting=0, now_ms=5)
     assert replay(queue, 9, sinks=["log"])[0] == 1
-    (left,) = queue.letters()
+    (left,) = queue.dead_letters()
     assert queue.redeliver_by_number([left.number], sinks=["log"], now_ms=9) == 0
     assert queue.drop([left.number]) == 1
 
@@ -261,10 +261,10 @@ def test_a_sink_that_comes_back_hears_how_things_are_now_of_what_waited_for_it(q
     (stalled,), (full,) = alerts(1), alerts(1, 1)
     queue.accept([stalled, full], ["gone", "log"], max_waiting=9, now_ms=5)
     dead, on_its_way = queue.due("gone", now_ms=5, limit=9)
-    queue.failed(dead, "the World has no such sink any more", due_ms=None, now_ms=6)
+    queue.mark_failed(dead, "the World has no such sink any more", due_ms=None, now_ms=6)
     over, again, new = about(stalled, raised_ms=50, resolved=True), about(full, raised_ms=50), alerts(1, 2)[0]
     queue.accept([over, again, new], ["log"], max_waiting=9, now_ms=50)
-    queue.delivered(on_its_way)
+    queue.mark_delivered(on_its_way)
     replay(queue, 9, sinks=["gone", "log"], now_ms=99)
     assert [letter.alert for letter in queue.due("gone", now_ms=99, limit=9)] == [over, again]
     assert [letter.alert for letter in queue.due("log", now_ms=99, limit=9)] == [over, again, new]

@@ -24,7 +24,7 @@ def envelopes(seed: int) -> EnvelopeCodec:
 @pytest.mark.parametrize("size", [0, 127, 128, 70_000])
 def test_libp2p_reads_the_same_and_each_counts_once(size: int) -> None:
     author, reader = envelopes(0), envelopes(1)
-    data = author.make(TOPIC, bytes(size))
+    data = author.seal(TOPIC, bytes(size))
     message = rpc_pb2.Message.FromString(data)
     assert (message.data, message.topicIDs, message.SerializeToString()) == (bytes(size), [TOPIC], data)
     assert signature_validator(message)
@@ -34,7 +34,7 @@ def test_libp2p_reads_the_same_and_each_counts_once(size: int) -> None:
 
 @pytest.mark.parametrize("field", ["from_id", "data", "seqno", "topicIDs", "signature"])
 def test_a_message_that_lacks_something_is_refused_and_does_not_stand_in_the_way_of_the_true_one(field: str) -> None:
-    data, reader = envelopes(0).make(TOPIC, b"said"), envelopes(1)
+    data, reader = envelopes(0).seal(TOPIC, b"said"), envelopes(1)
     message = rpc_pb2.Message.FromString(data)
     message.ClearField(field)
     with pytest.raises(FrameError):
@@ -44,7 +44,7 @@ def test_a_message_that_lacks_something_is_refused_and_does_not_stand_in_the_way
 
 def test_the_largest_message_fits_with_its_envelope_into_what_a_peer_takes_and_no_larger_one_is_passed_on() -> None:
     most = Limits().publish_bytes
-    assert envelopes(1).open(envelopes(0).make("t" * 256, bytes(most))) is not None
+    assert envelopes(1).open(envelopes(0).seal("t" * 256, bytes(most))) is not None
     assert most + ENVELOPE_OVERHEAD_BYTES + 16 <= MAX_RPC_BYTES
     with pytest.raises(FrameError):
-        envelopes(1).open(envelopes(0).make(TOPIC, bytes(most + ENVELOPE_OVERHEAD_BYTES)), sender=AUTHOR)
+        envelopes(1).open(envelopes(0).seal(TOPIC, bytes(most + ENVELOPE_OVERHEAD_BYTES)), sender=AUTHOR)

@@ -51,8 +51,8 @@ async def test_a_quiet_peer_is_pinged_and_stays_while_it_answers():
 @pytest.mark.slow
 async def test_a_peer_that_is_heard_elsewhere_is_pinged_seldom_and_must_answer_all_the_same():
     wire = Wire()
-    assert await wire.seconds_until(Kind.PING, quiet_seconds=60) == 62
+    assert await wire.seconds_until(Kind.PING, ping_after_seconds=60) == 62
     asking = asyncio.create_task(wire.stream.request("question", b""))
-    assert await wire.seconds_until("end", quiet_seconds=60) == 8
+    assert await wire.seconds_until("end", ping_after_seconds=60) == 8
     with pytest.raises(PeerUnavailable):
         await asking
