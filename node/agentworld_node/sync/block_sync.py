@@ -127,7 +127,7 @@ class Synchronizer:
     conflict: HeadConflict | None = None
     report_evidence: Callable[[Equivocation], object] = lambda _evidence: None
     """Receives the evidence against each validator that has signed two conflicting committed blocks."""
-    add: Callable[[BlockBundle], Awaitable[None]] | None = None
+    commit_unexecuted: Callable[[BlockBundle], Awaitable[None]] | None = None
     """Commits the next block without executing it. None on a node that executes blocks."""
     bucket_fallback: BucketFallback | None = None
     """The last resort for blocks that no peer has."""
@@ -342,7 +342,11 @@ class Synchronizer:
             while await self._fetch_next_blocks():
                 pass
             self._catching_up = False
-            if self.add is not None and self.has_peer_contact and self._decided_height <= self.ledger.height:
+            if (
+                self.commit_unexecuted is not None
+                and self.has_peer_contact
+                and self._decided_height <= self.ledger.height
+            ):
                 self._in_sync_until_ms = monotonic_ms() + int(IN_SYNC_GRACE_SECONDS * 1000)
 
     async def _fetch_next_blocks(self) -> bool:
@@ -427,8 +431,8 @@ class Synchronizer:
         """Verify and commit the blocks in order, and raise an AgentWorldError at the first invalid one."""
         for bundle in bundles:
             try:
-                if self.add is not None:
-                    await self.add(bundle)
+                if self.commit_unexecuted is not None:
+                    await self.commit_unexecuted(bundle)
                 else:
                     await self.ledger.apply(bundle, execution=await self._cached_execution(bundle))
             except AgentWorldError as error:

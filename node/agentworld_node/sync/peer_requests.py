@@ -80,7 +80,7 @@ class PeerRequester:
         pending: dict[asyncio.Task[bytes], tuple[str, int]] = {}
         errors: list[AgentWorldError] = []
         try:
-            while (candidates := [item for item in peers if item not in not_found and item not in tried]) or pending:
+            while (candidates := [peer for peer in peers if peer not in not_found and peer not in tried]) or pending:
                 if candidates:
                     peer_id = self._best_peer(candidates, protocol, preferred)
                     tried.add(peer_id)
@@ -89,7 +89,7 @@ class PeerRequester:
                     # the bandwidth and all time out.
                     hedge_delay = self.scores.timeout_ms(peer_id, protocol) / 1000 * len(pending)
                 done, _ = await asyncio.wait(pending, timeout=hedge_delay, return_when=asyncio.FIRST_COMPLETED)
-                for request in [item for item in pending if item in done]:
+                for request in [task for task in pending if task in done]:
                     peer_id, _ = pending.pop(request)
                     try:
                         return await self._process_response(peer_id, protocol, request, handle_response)
@@ -179,7 +179,7 @@ class _WorldRequest(Protocol):
     def world_id(self) -> str: ...
 
 
-RequestT = TypeVar("Q", bound=_WorldRequest)
+RequestT = TypeVar("RequestT", bound=_WorldRequest)
 
 
 def decode_request(kind: type[RequestT], payload: bytes, *, world_id: str, limit: int) -> RequestT:

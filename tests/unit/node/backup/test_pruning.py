@@ -106,8 +106,8 @@ def store(monkeypatch: pytest.MonkeyPatch) -> MemoryStore:
     monkeypatch.setattr("obstore.store.S3Store", lambda *_, prefix, **__: other if "other" in prefix else store)
     use_small_pages(monkeypatch)
     for module, names in (
-        (uploader, ("PAUSE_SECONDS", "RETRY_SECONDS")),
-        (index, ("AGAIN_SECONDS",)),
+        (uploader, ("MAX_POLL_SECONDS", "RETRY_SECONDS")),
+        (index, ("READ_BACK_DELAY_SECONDS",)),
         (pruning, ("POLL_SECONDS", "RETRY_SECONDS")),
         (pruned_history, ("OUTAGE_SECONDS",)),
         (bucket_fallback, ("RETRY_DELAY_SECONDS",)),
