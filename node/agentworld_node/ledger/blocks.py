@@ -9,6 +9,7 @@ A stored block consists of an index row and these blobs:
 
 from __future__ import annotations
 
+import contextlib
 import logging
 from collections.abc import Sequence
 
@@ -22,6 +23,7 @@ from agentworld_core.ledger.block import Execution
 from agentworld_core.ledger.journal import receipts_blob
 from agentworld_core.ledger.snapshot import load_manifest
 from agentworld_core.messages import ActionBatch, BlockBundle, CommitCertificate, Receipt, ReceiptList, WorldBlock
+from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound
 from agentworld_node.storage.world_file import BlobRef, BlockRow, DirectoryRow, WorldFile
 
 log = logging.getLogger(__name__)
@@ -94,10 +96,29 @@ def put_parts(world: WorldFile, bundle: BlockBundle, results: Sequence[bytes], r
         refusals = sum(not item.ok for item in receipts)
         columns = (block.height, block_hash, batch_hash, certificate_hash, block.term, block.timestamp_ms)
         row = BlockRow(*columns, actions=len(receipts), refusals=refusals)
-        world.put_block(row, receipts)
+        superseded = find_later_successes(world, receipts)
+        world.put_block(row, (item for item in receipts if item.ok or item.action_id not in superseded))
         if block.directory_change is not None and directory is not None:
             change, (directory_id,) = block.directory_change, world.put([encode(directory)])
             world.put_directory(DirectoryRow(change.epoch, directory_id, change.effective_height))
+
+
+def find_later_successes(world: WorldFile, receipts: Sequence[Receipt]) -> set[str]:
+    """Return the ids of the actions that are refused in ``receipts``, but are indexed with a later success.
+
+    A refused action of an unregistered actor keeps its nonce, so it can succeed later. Backfill and repair store the
+    earlier block after the later one, and its refusal must not replace the success in the index.
+    """
+    refused = {item.action_id: (item.height, item.position) for item in receipts if not item.ok}
+    locations = world.locate_actions(refused)
+    later_heights = {location[0] for action_id, location in locations.items() if location > refused[action_id]}
+    succeeded: set[str] = set()
+    for height in later_heights:
+        if (row := world.block_at(height)) is not None:
+            # A damaged or missing blob is reported by the store check. Until its repair, the first receipt is used.
+            with contextlib.suppress(BlobNotFound, BlobCorrupt):
+                succeeded.update(item.action_id for item in read_receipts(world, read_block(world, row)) if item.ok)
+    return succeeded.intersection(refused)
 
 
 def read_receipts(world: WorldFile, block: WorldBlock) -> tuple[Receipt, ...]:

@@ -16,7 +16,15 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ledger.snapshot import load_manifest
 from agentworld_core.messages import WorldBlock
-from agentworld_node.ledger.blocks import BEGUN_AT, FIRST, GENESIS, block_refs, read_block, read_receipts
+from agentworld_node.ledger.blocks import (
+    BEGUN_AT,
+    FIRST,
+    GENESIS,
+    block_refs,
+    find_later_successes,
+    read_block,
+    read_receipts,
+)
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound
 from agentworld_node.storage.world_file import BlobRef, BlockRow, WorldFile
 
@@ -139,8 +147,10 @@ class Inventory:
             locations = self.world.locate_actions(item.action_id for item in receipts)
             # The row of a repeated action points to its earlier execution, so an earlier location is valid too.
             past_end = (row.height, len(receipts))
+            superseded = find_later_successes(self.world, receipts)
             is_indexed = all(
-                locations.get(item.action_id, past_end) <= (row.height, item.position) for item in receipts
+                item.action_id in superseded or locations.get(item.action_id, past_end) <= (row.height, item.position)
+                for item in receipts
             )
         if (change := block.directory_change) is not None:
             directories = {(item.epoch, item.effective_height) for item in self.world.directories()}
