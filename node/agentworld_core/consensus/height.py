@@ -544,7 +544,7 @@ def check_owner(durable: DurableVotes, validator_id: str) -> None:
     signers = {vote.validator_id for vote in durable.votes} | {body.proposal.proposer_id for body in durable.proposals}
     if other_signers := sorted(signers - {validator_id}):
         raise StateMismatch(
-            f"the log holds votes of another validator, and this one is {validator_id}",
+            f"the database holds votes of another validator, and this one is {validator_id}",
             field="validator_id",
             value=other_signers[0],
             remedy="give each validator a data folder of its own",
