@@ -141,8 +141,9 @@ class HistoryFetcher:
         return [(block, iter_events(block.segments, blobs.__getitem__)) for block in blocks]
 
     async def snapshot(self, reference: str) -> dict[str, bytes]:
-        """Fetch the snapshot whose manifest has the content id ``reference``; return manifest and chunks by content
-        id.
+        """Fetch a snapshot from peers or the bucket, and return its manifest and chunks by content id.
+
+        ``reference`` is the content id of the snapshot's manifest.
         """
         async with self._client_slots:
             blobs = await self._fetch_blobs([reference])
@@ -380,9 +381,7 @@ class HistoryFetcher:
         self._batch_size = min(BLOCKS_PER_REQUEST, self._batch_size + 1)
 
     def _verify_hash_chain(self, bundles: tuple[BlockBundle, ...]) -> None:
-        """Raise HashMismatch unless the blocks form a hash chain that ends at the parent of the ledger's first
-        block.
-        """
+        """Raise HashMismatch unless the blocks form a hash chain that leads to the ledger's first block."""
         following = self.ledger.block(self.ledger.first_height)
         for bundle in reversed(bundles):
             if following is None or block_hash_of(bundle.block) != following.prev_block_hash:

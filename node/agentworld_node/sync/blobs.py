@@ -124,10 +124,10 @@ class BlobExchange:
     async def _fetch(
         self, content_ids: Iterable[str], on_blobs: Callable[[dict[str, bytes]], Awaitable[None]], whole: str | None
     ) -> None:
-        """Fetch blobs with concurrent requests, and pass the blobs of each response to ``on_blobs``, one call at a
-        time.
+        """Fetch blobs with concurrent requests, and pass the blobs of each response to ``on_blobs``.
 
-        An error is raised only at the end, after the available blobs have been delivered.
+        The calls of ``on_blobs`` never overlap. An error is raised only at the end, after the available blobs have been
+        delivered.
         """
         pending_ids = list(dict.fromkeys(content_ids))
         if whole:

@@ -142,8 +142,9 @@ class PastStates:
         return state
 
     async def _rebuild(self, height: int) -> StateView:
-        """Replay from the nearest known state to ``height``, or cache the progress and raise Busy if that is too
-        far.
+        """Rebuild the state at ``height`` by replaying events from the nearest known state.
+
+        If that takes more than ``BLOCKS_PER_REQUEST`` blocks, this caches the progress and raises Busy.
         """
         state = await self._load_nearest(height)
         stop_height = min(height, state.height + BLOCKS_PER_REQUEST)

@@ -127,9 +127,7 @@ class PeerFinder:
         return len(due) == PUBLISH_BATCH_SIZE
 
     async def find(self) -> None:
-        """Look up the world's latest head in the DHT, and connect to providers of the blocks that this node needs
-        next.
-        """
+        """Look up the world's latest head in the DHT, and connect to providers of the blocks that we need next."""
         for value in await self._lookups.get(head_key(self._world_id)):
             try:
                 head = decode(WorldHeadAnnounce, value, limit=MAX_HEAD_BYTES)

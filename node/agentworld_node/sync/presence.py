@@ -59,8 +59,9 @@ class Presence:
         }
 
     def members(self, *, exclude: str) -> tuple[MemberSeen, ...]:
-        """Return the sync status of each member of the active membership directory, except the member id
-        ``exclude``.
+        """Return the sync status of each member of the active membership directory.
+
+        ``exclude`` is a member id to leave out, normally that of this node.
         """
         return tuple(self._status_of(member) for member in self._members() if member.member_id != exclude)
 

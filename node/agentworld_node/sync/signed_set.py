@@ -329,8 +329,9 @@ class SignedSetExchange(Generic[Item]):
         raise MalformedEncoding("its set cannot be compared", field="cells")
 
     async def _request(self, peer_id: str, *, known: int = 0, wanted: Sequence[int] = ()) -> SetDifference | None:
-        """Request the ``wanted`` items, or else the sketch cells after the first ``known``; None if the sets are
-        equal.
+        """Request the items with the labels ``wanted``, or else the sketch cells after the first ``known`` cells.
+
+        Returns None if the peer reports that both sets are equal.
         """
         labels = b"".join(label.to_bytes(LABEL_BYTES, "big") for label in wanted)
         request = encode(CompareSet(digest=self._items.digest, known_cells=known, wanted=labels))
@@ -377,8 +378,9 @@ class SignedSetExchange(Generic[Item]):
         return self._items.legacy_protocol.encode(self._world_id, tuple(self._items.items()))
 
     def _cells(self, size: int) -> list[int]:
-        """Return the first ``size`` cells of this node's sketch, which is cached until the set changes or it is too
-        short.
+        """Return the first ``size`` cells of the set reconciliation sketch of this node's items.
+
+        The sketch is cached until the set changes or more cells are needed.
         """
         digest = self._items.digest
         cached_digest, cells = self._sketch

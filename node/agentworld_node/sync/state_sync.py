@@ -142,10 +142,9 @@ class StateSync:
             return await self._load_directories(content_ids)
 
     async def _collect_offers(self, lowest: int) -> list[tuple[BlockBundle, list[Directory]]]:
-        """Ask the connected peers for snapshots at height ``lowest`` or above, and return the valid offers, latest
-        first.
+        """Ask the connected peers for snapshots at height ``lowest`` or above, and return the valid offers.
 
-        Each offer is the verified block of the snapshot, with all membership directories.
+        Each offer is the verified block of a snapshot, with all membership directories. The latest offer comes first.
         """
         request = encode(GetBlocks(self.ledger.genesis.world_id, lowest, 1))
         # Ask all peers instead of only the best one, because any of them may be behind the others.
@@ -203,8 +202,9 @@ class StateSync:
         return await self._start_from(*await self._verify_offer(offer))
 
     async def _start_from(self, bundle: BlockBundle, directories: Sequence[Directory]) -> bool:
-        """Download a verified block's snapshot and start the ledger from it; False if the ledger is already that
-        far.
+        """Download a verified block's snapshot, and start the ledger from it.
+
+        Returns False if the ledger has already reached that height.
         """
         await self._store_results(bundle)
         await self._store_snapshot(bundle.block)
@@ -231,8 +231,9 @@ class StateSync:
         await self.ledger.add(bundle, links)
 
     async def _store_results(self, bundle: BlockBundle) -> None:
-        """Store the blobs that the ledger needs to commit a block: its results, and a membership directory it
-        carries.
+        """Fetch and store a block's events and receipts, and store the membership directory that it may carry.
+
+        The ledger needs these blobs before it can commit the block without executing it.
         """
         if bundle.batch.directory is not None:
             await self.ledger.store_blobs([encode(bundle.batch.directory)])
@@ -280,8 +281,9 @@ class StateSync:
         return await asyncio.to_thread(self._encode_offer, request.from_height)
 
     def _encode_offer(self, lowest: int) -> bytes:
-        """Return the encoded offer of this node's latest snapshot, or raise NotFound if it is below height
-        ``lowest``.
+        """Return the encoded offer of this node's latest snapshot.
+
+        Raises NotFound if this node has no snapshot at height ``lowest`` or above.
         """
         chain = self.ledger.chain
         height = chain.height - chain.height % chain.parameters.snapshot_interval
