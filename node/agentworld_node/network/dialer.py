@@ -122,8 +122,11 @@ class Dialer:
         while True:
             if target.peer_id not in self._connected and target.peer.addresses:
                 is_unreachable = target.peer_id not in self._reachable()
-                self._counters.add("dials", is_unreachable)
-                self._counters.add("dial_failures", not await self._try_addresses(target) and is_unreachable)
+                if is_unreachable:
+                    self._counters.add("dials")
+                is_connected = await self._try_addresses(target)
+                if is_unreachable and not is_connected:
+                    self._counters.add("dial_failures")
             connected_at = now()
             while target.peer_id in self._connected:
                 await target.wait(None)

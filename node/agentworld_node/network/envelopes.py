@@ -78,9 +78,9 @@ class EnvelopeCodec:
         """Return the encoded and signed envelope for a new message from this node."""
         number = next(self._sequence_numbers).to_bytes(8, "big")
         unsigned = _encode({_AUTHOR: self._own_author, _PAYLOAD: payload, _NUMBER: number, _TOPIC: topic.encode()})
-        return unsigned + _encode(
-            {_SIGNATURE: self._identity.sign(_SIGNATURE_PREFIX + unsigned), _KEY: self._own_author[2:]}
-        )
+        signature = self._identity.sign(_SIGNATURE_PREFIX + unsigned)
+        # A peer id is a two-byte multihash header followed by the public key in protobuf.
+        return unsigned + _encode({_SIGNATURE: signature, _KEY: self._own_author[2:]})
 
     def open(self, data: bytes, *, sender: str = "") -> Envelope | None:
         """Decode and verify an envelope. Return None if it is a duplicate or this node's own message.
@@ -92,11 +92,12 @@ class EnvelopeCodec:
         if len(data) > self._payload_bytes + ENVELOPE_OVERHEAD_BYTES:
             raise FrameError(f"a message of {len(data)} bytes")
         fields = _decode(data)
-        author, number, signature = fields.get(_AUTHOR, b""), fields.get(_NUMBER, b""), fields.pop(_SIGNATURE, b"")
+        author, number = fields.get(_AUTHOR, b""), fields.get(_NUMBER, b"")
+        # The signature covers neither itself nor the optional key field, so remove both from the fields.
+        signature = fields.pop(_SIGNATURE, b"")
+        key_field = fields.pop(_KEY, author[2:])
         key = author[len(PEER_PREFIX) :]
-        has_valid_author = (
-            author.startswith(PEER_PREFIX) and len(key) == 32 and fields.pop(_KEY, author[2:]) == author[2:]
-        )
+        has_valid_author = author.startswith(PEER_PREFIX) and len(key) == 32 and key_field == author[2:]
         if not has_valid_author or _TOPIC not in fields or len(number) > 16:
             raise FrameError("a message without author, number or topic")
         # Drop our own messages too. One that was published before a restart can still come back to us.

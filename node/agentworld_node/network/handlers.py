@@ -45,9 +45,10 @@ class Reply:
 def error_reply(error: AgentWorldError) -> Reply:
     """Encode an error as a reply to the requester, truncating a long message."""
     # If the error came from another peer, forward that peer's codes so that the original cause is not lost.
-    wire, code = (
-        (error.remote_wire, error.remote_code) if isinstance(error, RequestFailed) else (error.wire, error.code)
-    )
+    if isinstance(error, RequestFailed):
+        wire, code = error.remote_wire, error.remote_code
+    else:
+        wire, code = error.wire, error.code
     body = b""
     for text, limit in zip((wire, code, str(error)), _ERROR_FIELD_BYTES, strict=True):
         data = text.encode("utf-8", "replace")[:limit].decode("utf-8", "ignore").encode()

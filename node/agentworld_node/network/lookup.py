@@ -86,7 +86,9 @@ class Lookup:
             del self._provided[oldest]
         dht = self._dht()
         dht_count = 0 if dht is None else await dht.provide(key)
-        self.heard_by = max(dht_count, len(self._network.streams) if self._network.addresses() else 0)
+        # Every TLS peer can find this node with a query, but only if this node has an address to report.
+        tls_count = len(self._network.streams) if self._network.addresses() else 0
+        self.heard_by = max(dht_count, tls_count)
 
     async def providers(self, key: str) -> Sequence[Peer]:
         dht = self._dht()
@@ -97,14 +99,12 @@ class Lookup:
         )
         remote_only = remote_only or self._network.has_remote_peers()
         addresses_by_peer: dict[str, tuple[str, ...]] = {}
-        for peer in itertools.islice(
-            interleave([filter(None, map(parse_provider, records)), dht_providers]), MAX_PROVIDERS
-        ):
+        candidates = interleave([filter(None, map(parse_provider, records)), dht_providers])
+        for peer in itertools.islice(candidates, MAX_PROVIDERS):
             if peer.peer_id != self._network.peer_id:
                 # Merge the addresses: one source may report a wrong address and another the right one.
-                addresses_by_peer[peer.peer_id] = tuple(
-                    dict.fromkeys(addresses_by_peer.get(peer.peer_id, ()) + peer.addresses)
-                )
+                merged = addresses_by_peer.get(peer.peer_id, ()) + peer.addresses
+                addresses_by_peer[peer.peer_id] = tuple(dict.fromkeys(merged))
         return [Peer(peer_id, addresses, from_afar=remote_only) for peer_id, addresses in addresses_by_peer.items()]
 
     async def put(self, key: str, value: bytes) -> None:
@@ -113,8 +113,11 @@ class Lookup:
             self._store(key, value)
         dht = self._dht()
         accepted_count = len(await self._request_all(PUT_VALUE, encode_request(key, value)))
+        if dht is not None:
+            accepted_count = max(accepted_count, await dht.put(key, value))
         # If no peer accepts the value, it may just be outdated. That says nothing about our connectivity.
-        self.heard_by = max(accepted_count, 0 if dht is None else await dht.put(key, value)) or self.heard_by
+        if accepted_count:
+            self.heard_by = accepted_count
 
     async def get(self, key: str) -> Sequence[bytes]:
         dht = self._dht()
@@ -151,18 +154,21 @@ class Lookup:
         """
         key, flag = _parse_query(payload)
         results = self._local_results(protocol_id, key)
-        has_capacity = self._forwarding_for.count(peer_id) < _MAX_FORWARDS_PER_PEER
-        has_capacity &= (
-            peer_id in self._network.known_peers or len(self._forwarding_for) < _MAX_FORWARDS_FOR_UNKNOWN_PEERS
-        )
         # If we store a value for the key, it is as recent as the values of our peers, so forwarding gains nothing.
-        if flag == _FORWARD_FLAG and has_capacity and not (results and protocol_id == GET_VALUES):
+        has_value = protocol_id == GET_VALUES and bool(results)
+        if flag == _FORWARD_FLAG and not has_value and self._can_forward_for(peer_id):
             self._forwarding_for.append(peer_id)
             try:
                 results += await self._query_peers(protocol_id, key, requester=peer_id)
             finally:
                 self._forwarding_for.remove(peer_id)
         return b"".join(map(add_length_prefix, results[:MAX_PROVIDERS]))[:_MAX_RESPONSE_BYTES]
+
+    def _can_forward_for(self, peer_id: str) -> bool:
+        """Return whether the concurrency limits allow forwarding one more query for a peer."""
+        if self._forwarding_for.count(peer_id) >= _MAX_FORWARDS_PER_PEER:
+            return False
+        return peer_id in self._network.known_peers or len(self._forwarding_for) < _MAX_FORWARDS_FOR_UNKNOWN_PEERS
 
     async def _query_peers(self, protocol_id: str, key: str, *, requester: str = "") -> list[bytes]:
         """Send a query to the peers and return the distinct items of their responses, interleaved.
@@ -180,11 +186,10 @@ class Lookup:
 
         A request that is forwarded for ``requester`` skips that peer, and has half the timeout and a lower size limit.
         """
-        timeout, max_bytes = (
-            (_QUERY_TIMEOUT_SECONDS / 2, _MAX_FORWARDED_RESPONSE_BYTES)
-            if requester
-            else (_QUERY_TIMEOUT_SECONDS, _MAX_RESPONSE_BYTES)
-        )
+        if requester:
+            timeout, max_bytes = _QUERY_TIMEOUT_SECONDS / 2, _MAX_FORWARDED_RESPONSE_BYTES
+        else:
+            timeout, max_bytes = _QUERY_TIMEOUT_SECONDS, _MAX_RESPONSE_BYTES
 
         async def request(peer_id: str) -> bytes | None:
             try:

@@ -26,8 +26,10 @@ class CachedLookups:
 
     async def providers(self, key: str, *, useless: Collection[str] = ()) -> Sequence[Peer]:
         """Return the providers of a key, bypassing the cache if the ids of all cached providers are in ``useless``."""
-        if all(peer.peer_id in useless for peer in self._providers.get(key, (0, ()))[1]):
-            self._providers.pop(key, None)
+        if key in self._providers:
+            _, cached_peers = self._providers[key]
+            if all(peer.peer_id in useless for peer in cached_peers):
+                del self._providers[key]
         return await _cached(self._providers, key, PROVIDER_TTL_SECONDS, self._discovery.providers)
 
     async def get(self, key: str) -> Sequence[bytes]:

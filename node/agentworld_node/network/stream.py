@@ -132,7 +132,8 @@ class Stream(asyncio.Protocol):
         transport, self._transport = self._transport, None
         if transport is not None:
             transport.abort()
-        pending, serving, self.pending_requests, self._serving = self.pending_requests, self._serving, {}, {}
+        pending, self.pending_requests = self.pending_requests, {}
+        serving, self._serving = self._serving, {}
         for future in pending.values():
             if not future.done():
                 future.set_exception(
@@ -179,9 +180,11 @@ class Stream(asyncio.Protocol):
         if kind is Kind.REQUEST:
             self._serve(number, *parse_request(message.body))
         elif kind is Kind.CANCEL and number in self._serving:
-            self._serving.pop(number)[1]()
-        elif kind is Kind.PING and not self._send(Message(Kind.PONG, number)):
-            raise FrameError("pings and does not read")
+            _, cancel = self._serving.pop(number)
+            cancel()
+        elif kind is Kind.PING:
+            if not self._send(Message(Kind.PONG, number)):
+                raise FrameError("pings and does not read")
         elif kind in (Kind.VALUE, Kind.ERROR):
             future = self.pending_requests.pop(number, None)
             if future is not None and not future.done():

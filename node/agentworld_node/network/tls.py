@@ -216,7 +216,8 @@ class TlsNetwork:
         self.known_peers: frozenset[str] = frozenset()
         self.discovery = Lookup(self, lambda: self.libp2p)
         self._context, self.certificate = create_server_context()
-        self._libp2p_enabled, self._libp2p_missing = libp2p, False
+        self._libp2p_enabled = libp2p
+        self._libp2p_missing = False
         self._peers: tuple[Peer, ...] = ()
         self._banned: frozenset[str] = frozenset()
         self._connected: tuple[str, ...] = ()
@@ -280,7 +281,8 @@ class TlsNetwork:
                 self.counts.add("dropped_outbound")
                 return
         self.counts.add("published")
-        self.counts.add("published_directly", all_peers_use_tls and bool(self.streams))
+        if all_peers_use_tls and self.streams:
+            self.counts.add("published_directly")
 
     def subscribe(self, topic: str, handler: GossipHandler) -> None:
         self.inbox.subscribe(topic, handler)
@@ -295,7 +297,9 @@ class TlsNetwork:
     async def request(self, peer_id: str, protocol: str, payload: bytes, *, timeout: float) -> bytes:  # noqa: ASYNC109
         if len(payload) > self.limits.request_bytes:
             raise TooLarge(f"a request has {len(payload)} bytes, more than {self.limits.request_bytes}")
-        stream = self.streams.get(peer_id) or (self.libp2p.streams.get(peer_id) if self.libp2p else None)
+        stream: Stream | None = self.streams.get(peer_id)
+        if stream is None and self.libp2p is not None:
+            stream = self.libp2p.streams.get(peer_id)
         self.counts.add("requests_sent")
         try:
             if stream is None:
@@ -353,7 +357,9 @@ class TlsNetwork:
             # unknown author, we assume instead that the sender has relayed it to the sender's neighbors. The sender
             # could suppress a message by lying about them, so we never rely on this for a known author.
             source = envelope.author if envelope.author in self.known_peers else sender
-            reached = {envelope.author, sender, *(self.streams[source].neighbors if source in self.streams else ())}
+            reached = {envelope.author, sender}
+            if source in self.streams:
+                reached.update(self.streams[source].neighbors)
             targets = [
                 stream
                 for stream in self.streams.values()
@@ -374,8 +380,11 @@ class TlsNetwork:
     # Connection management for both transports
 
     def addresses(self) -> tuple[str, ...]:
-        host = self.config.listen_host
-        return self.config.announce or (() if listens_on_all(host) else (host_port(host, self.port),))
+        if self.config.announce:
+            return self.config.announce
+        if listens_on_all(self.config.listen_host):
+            return ()
+        return (host_port(self.config.listen_host, self.port),)
 
     def has_remote_peers(self) -> bool:
         hosts = [stream.host for stream in self.streams.values()] + (self.libp2p.hosts() if self.libp2p else [])
@@ -398,8 +407,11 @@ class TlsNetwork:
 
     def _update_dialers(self) -> None:
         """Pass the listed peers that are not banned to the dialers, if the network is running."""
-        for dialer in [self._dialer, *([self.libp2p.dialer] if self.libp2p else [])] if self._listeners else []:
-            dialer.set_peers([peer for peer in self._peers if peer.peer_id not in self._banned])
+        if self._listeners:
+            peers = [peer for peer in self._peers if peer.peer_id not in self._banned]
+            self._dialer.set_peers(peers)
+            if self.libp2p is not None:
+                self.libp2p.dialer.set_peers(peers)
         self._announce_neighbors()
 
     def _announce_neighbors(self) -> None:

@@ -118,7 +118,9 @@ class BoundedGossipSub(GossipSub):
             # that they got directly from its author.
             targets = {*targets, *self.pubsub.peer_topics.get(pubsub_msg.topicIDs[0], ())}
         targets = [peer_id for peer_id in targets if peer_id_text(peer_id.to_bytes()) not in reached]
-        if msg_forwarder == author != self.pubsub.my_id and self.mcache.get(message_id) is not None:
+        came_from_author = msg_forwarder == author and author != self.pubsub.my_id
+        # Announce a message only if it is cached, because we could not serve a request for it otherwise.
+        if came_from_author and self.mcache.get(message_id) is not None:
             targets = self._relay.schedule(pubsub_msg.topicIDs[0], message_id, pubsub_msg.from_id, targets)
             self._announcements_due.set()
         for peer_id in targets:
