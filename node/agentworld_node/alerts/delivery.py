@@ -268,7 +268,9 @@ class AlertDelivery:
             failure = _SinkFailure(error=error.message, failures=previous.failures + 1, paused_until=paused_until)
         self._sink_failures[name] = failure
         now_ms, attempts = unix_ms(), letter.attempts + 1
-        due_ms = now_ms + retry_delay_ms(attempts, spec, jitter=self.jitter()) if attempts < spec.max_attempts else None
+        due_ms = None
+        if attempts < spec.max_attempts:
+            due_ms = now_ms + retry_delay_ms(attempts, spec, jitter=self.jitter())
         await self._update_with_retry(self.queue.mark_failed, letter, error.message, due_ms=due_ms, now_ms=now_ms)
         return not error.sink_unavailable
 

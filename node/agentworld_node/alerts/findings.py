@@ -83,7 +83,8 @@ class FaultFinder:
         # If this node cannot write, it cannot tell whether the world has stalled, because the other validators may
         # continue without it. Leave an existing stall alert open, but raise no new one.
         if self.ledger.write_problem:
-            yield from [] if stalled is None else [_unchanged_finding(stalled)]
+            if stalled is not None:
+                yield _unchanged_finding(stalled)
         elif verdict.stalled:
             message = f"a block is due and none is committed: {verdict.message}"
             yield self._ongoing_finding(world_id, "world_stalled", CRITICAL, message)
@@ -94,13 +95,20 @@ class FaultFinder:
         tree = self.ledger.chain.tree
         if warning := size_warning(state_size(tree), state_limit(tree)):
             yield self._ongoing_finding(world_id, "state_nearly_full", WARN, warning)
+        yield from self._comparison_findings(spec, open_alerts)
+
+    def _comparison_findings(self, spec: RevocationSpec, open_alerts: Mapping[Subject, OpenAlert]) -> Iterator[Finding]:
+        """Yield the problems in the last comparison of the validators' revoked keys, or that one is overdue."""
+        world_id = self.ledger.genesis.world_id
         now, report = asyncio.get_running_loop().time(), self.revocation_comparer.report
-        if self._comparison_wait[0] != spec.reconcile_interval_ms:
+        interval_ms, waiting_since = self._comparison_wait
+        if interval_ms != spec.reconcile_interval_ms:
+            waiting_since = now
             self._comparison_wait = (spec.reconcile_interval_ms, now)
         timeout_ms = 2 * spec.reconcile_interval_ms + COMPARISON_GRACE_MS
         if (now - self.revocation_comparer.reported_at) * 1000 > timeout_ms:
             # The last comparison is stale, so it can neither raise nor resolve alerts. Keep the open ones unchanged.
-            is_overdue = (now - self._comparison_wait[1]) * 1000 > timeout_ms
+            is_overdue = (now - waiting_since) * 1000 > timeout_ms
             if is_overdue:
                 message = f"the revoked keys of the validators have not been compared for {format_duration(timeout_ms)}"
                 yield self._ongoing_finding(world_id, _OVERDUE_CODE, WARN, message)
@@ -145,23 +153,20 @@ class FaultFinder:
         if not missing or sum(weights) - max(weights, default=0) >= quorum:
             self._at_risk_since = None
             return
-        self._at_risk_since = now if self._at_risk_since is None else self._at_risk_since
+        if self._at_risk_since is None:
+            self._at_risk_since = now
         if now - self._at_risk_since >= AT_RISK_SECONDS or (directory.world_id, _QUORUM_CODE) in open_alerts:
-            is_lost = sum(weights) < quorum
-            parties = [self.revocation_comparer.other_party(name) for name in missing]
-            remedies = dict.fromkeys(
-                f"tell party {p}" if p else f"see to {n}" for n, p in zip(missing, parties, strict=True)
-            )
-            consequence = (
-                "no block can be decided" if is_lost else "the world may stop with the next validator that fails"
-            )
+            if sum(weights) < quorum:
+                severity, consequence = CRITICAL, "no block can be decided"
+            else:
+                severity, consequence = WARN, "the world may stop with the next validator that fails"
+            remedies = []
+            for name in missing:
+                party = self.revocation_comparer.other_party(name)
+                remedies.append(f"tell party {party}" if party else f"see to {name}")
             votes = f"{sum(weights)} votes are in step and {quorum} are needed, without {', '.join(missing)}"
-            yield self._ongoing_finding(
-                directory.world_id,
-                _QUORUM_CODE,
-                CRITICAL if is_lost else WARN,
-                f"{consequence}: {votes}; {', '.join(remedies)}",
-            )
+            message = f"{consequence}: {votes}; {', '.join(dict.fromkeys(remedies))}"
+            yield self._ongoing_finding(directory.world_id, _QUORUM_CODE, severity, message)
 
     def _ongoing_finding(self, subject_id: str, code: str, severity: str, message: str) -> Finding:
         """Create a finding for an ongoing problem of a node or world. It counts as a new detection once per minute."""

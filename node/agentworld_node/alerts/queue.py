@@ -229,7 +229,10 @@ class AlertQueue(SqliteFile):
 
     def mark_failed(self, letter: Letter, error: str, *, due_ms: int | None, now_ms: int) -> None:
         """Record a failed attempt and schedule the next one for ``due_ms``. If that is None, make it a dead letter."""
-        reason, died_ms = ("", 0) if due_ms is not None else (RETRY_LIMIT, now_ms)
+        if due_ms is None:
+            reason, died_ms = RETRY_LIMIT, now_ms
+        else:
+            reason, died_ms = "", 0
         with self._transaction() as connection:
             changed = connection.execute(
                 "UPDATE letters SET attempts = attempts + 1, due_ms = ?, reason = ?, died_ms = ?, error = ?"

@@ -111,7 +111,10 @@ class AlertService:
         """
         spec = self.settings.content.replay
         due_ms = next_run_ms(self._latest_record(), spec, dead=self.counters.dead)
-        return due_ms is not None and due_ms + (0 if self.lease is None else spec.interval_ms) <= unix_ms()
+        if due_ms is None:
+            return False
+        grace_ms = 0 if self.lease is None else spec.interval_ms
+        return due_ms + grace_ms <= unix_ms()
 
     def _latest_record(self, reported: RedeliveryRecord = EMPTY_RECORD) -> RedeliveryRecord:
         """Return the more recent of this node's redelivery record and a reported one, ignoring any dated in the

@@ -103,7 +103,12 @@ def alert_to_json(alert: Alert) -> dict[str, Any]:
 
 
 async def _send_log(alert: Alert) -> None:
-    level = logging.INFO if alert.resolved else logging.WARNING if alert.severity == WARN else logging.ERROR
+    if alert.resolved:
+        level = logging.INFO
+    elif alert.severity == WARN:
+        level = logging.WARNING
+    else:
+        level = logging.ERROR
     state = "resolved" if alert.resolved else alert.severity
     log.log(level, "alert %s about %s, %s: %s", alert.code, alert.node_id, state, alert.message)
 
@@ -143,7 +148,12 @@ async def _send_alertmanager(web: WebSink, secrets: Path, timeout_ms: int, alert
     """POST an alert to the Alertmanager v2 API, with the sink's secret as a bearer token if it has one."""
     # Always set an end time. Otherwise Alertmanager would treat a late delivery of an old alert as currently firing. It
     # rejects an end that lies before the start.
-    until_ms = alert.until_ms or alert.raised_ms + (0 if alert.resolved else ALERTMANAGER_TTL_MS)
+    if alert.until_ms:
+        until_ms = alert.until_ms
+    elif alert.resolved:
+        until_ms = alert.raised_ms
+    else:
+        until_ms = alert.raised_ms + ALERTMANAGER_TTL_MS
     document = {
         "labels": {
             "alertname": alert.code,
