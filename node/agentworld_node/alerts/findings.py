@@ -1,7 +1,7 @@
 """Detect the problems that raise alerts.
 
-Every node reports its own storage problems. Problems of the whole world, such as a stall, are reported only by the node
-that currently *speaks for the world* (one per party in a shared world), so that they do not raise duplicate alerts.
+Every node reports its own storage problems. To avoid duplicate alerts, world-wide problems such as a stall are reported
+only by one *reporting node* (one per party in a shared world), which is normally the holder of the reconcile lease.
 """
 
 from __future__ import annotations
@@ -49,9 +49,9 @@ class FaultFinder:
     """Returns the ids of the validators that are currently able to vote."""
     _at_risk_since: float | None = None
     _comparison_wait: tuple[int, float] = (0, 0)
-    """The comparison interval in milliseconds, and the loop time since which this node has expected comparisons at it.
+    """The interval (ms) at which this node expects comparisons of revoked keys, and the loop time when it began to.
 
-    The interval is reset to 0 when this node does not speak for the world.
+    The interval is reset to 0 when this node is not the one that reports world-wide problems.
     """
 
     def find(
@@ -59,8 +59,8 @@ class FaultFinder:
     ) -> list[Finding]:
         """Return the current problems, given the unresolved alerts that this node has raised.
 
-        If this node does not speak for the world but has open alerts, it returns the world's problems as quiet
-        findings. These raise no new alerts, but let the node resolve its earlier ones when the problems end.
+        If another node reports the world-wide problems but this one still has open alerts, those problems are returned
+        as quiet findings. They raise no new alerts, but let this node resolve its earlier ones when the problems end.
         """
         findings = []
         if problem := self.ledger.write_problem:
@@ -77,7 +77,7 @@ class FaultFinder:
         return [*findings, *(dataclasses.replace(finding, quiet=True) for finding in world_findings)]
 
     def _world_findings(self, spec: RevocationSpec, open_alerts: Mapping[Subject, OpenAlert]) -> Iterator[Finding]:
-        """Yield the world's problems: a stall, omitted work, a nearly full state, and failed revocation comparisons."""
+        """Yield world-wide problems: a stall, deferred beats or actions, a nearly full state, failed comparisons."""
         world_id, verdict = self.ledger.genesis.world_id, self.progress.verdict()
         stalled = open_alerts.get((world_id, "world_stalled"))
         # If this node cannot write, it cannot tell whether the world has stalled, because the other validators may
@@ -98,7 +98,7 @@ class FaultFinder:
         yield from self._comparison_findings(spec, open_alerts)
 
     def _comparison_findings(self, spec: RevocationSpec, open_alerts: Mapping[Subject, OpenAlert]) -> Iterator[Finding]:
-        """Yield the problems in the last comparison of the validators' revoked keys, or that one is overdue."""
+        """Yield the findings from the last comparison of the validators' revoked keys, or that it is overdue."""
         world_id = self.ledger.genesis.world_id
         now, report = asyncio.get_running_loop().time(), self.revocation_comparer.report
         interval_ms, waiting_since = self._comparison_wait

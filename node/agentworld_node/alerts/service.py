@@ -117,9 +117,7 @@ class AlertService:
         return due_ms + grace_ms <= unix_ms()
 
     def _latest_record(self, reported: RedeliveryRecord = EMPTY_RECORD) -> RedeliveryRecord:
-        """Return the more recent of this node's redelivery record and a reported one, ignoring any dated in the
-        future.
-        """
+        """Return the newer of this node's redelivery record and a reported one, ignoring future-dated records."""
         return latest_record(self.record, reported, now_ms=unix_ms())
 
     async def _run(self) -> None:

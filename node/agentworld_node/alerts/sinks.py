@@ -38,12 +38,12 @@ ALERT_REJECTED_STATUSES = (400, 413, 422)
 MAX_RETRY_AFTER_MS = 24 * 3_600_000
 """The cap on a receiver's Retry-After delay. Without it, a receiver could silence alerts indefinitely."""
 MIN_SECRET_LENGTH = 8
-"""Shorter parts of a URL are not redacted.
+"""The minimum length of a URL part or header value that is redacted from error messages.
 
-They are ordinary words, such as ``alerts``, that any response may contain.
+Shorter parts are ordinary words, such as ``alerts``, that any response may contain.
 """
 DNS_TIMEOUT_SECONDS = 5.0
-"""The DNS timeout. Behind a proxy, the lookup of an external name may never be answered."""
+"""The timeout for resolving a sink's host name. Behind a proxy, an external name may never resolve."""
 SIGNATURE_HEADER = "Agentworld-Signature"
 ALERTMANAGER_TTL_MS = 300_000
 """How long Alertmanager considers an alert active unless it is sent again."""
@@ -147,7 +147,7 @@ async def _send_webhook(web: WebSink, secrets: Path, timeout_ms: int, alert: Ale
 async def _send_alertmanager(web: WebSink, secrets: Path, timeout_ms: int, alert: Alert) -> None:
     """POST an alert to the Alertmanager v2 API, with the sink's secret as a bearer token if it has one."""
     # Always set an end time. Otherwise Alertmanager would treat a late delivery of an old alert as currently firing. It
-    # rejects an end that lies before the start.
+    # rejects an end time that is earlier than the start time.
     if alert.until_ms:
         until_ms = alert.until_ms
     elif alert.resolved:

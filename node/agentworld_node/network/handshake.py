@@ -125,7 +125,7 @@ def create_server_context() -> tuple[ssl.SSLContext, bytes]:
     """Create the TLS context for inbound connections with a new key, and return it with its certificate in DER."""
     key = Ed25519PrivateKey.generate()
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "agentworld")])
-    # certificate dates are always in UTC
+    # Certificate dates are always in UTC, so they need no time zone.
     validity = (datetime.datetime(2020, 1, 1), datetime.datetime(9999, 1, 1))  # noqa: DTZ001
     certificate = x509.CertificateBuilder(name, name, key.public_key(), 1, *validity).sign(key, None)
     context = _base_context(ssl.PROTOCOL_TLS_SERVER)

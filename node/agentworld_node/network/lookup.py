@@ -108,7 +108,7 @@ class Lookup:
         return [Peer(peer_id, addresses, from_afar=remote_only) for peer_id, addresses in addresses_by_peer.items()]
 
     async def put(self, key: str, value: bytes) -> None:
-        # also store it locally, if the key is registered and the value is valid
+        # Store the value locally too, if the key is registered and the value is valid.
         with contextlib.suppress(AgentWorldError):
             self._store(key, value)
         dht = self._dht()
@@ -149,9 +149,7 @@ class Lookup:
         return b""
 
     async def _serve_get(self, protocol_id: str, peer_id: str, payload: bytes) -> bytes:
-        """Answer a peer's query with the local result and, if it asks and the limits allow, the results of our
-        peers.
-        """
+        """Answer a query with the local result, plus our peers' results if forwarding is requested and allowed."""
         key, flag = _parse_query(payload)
         results = self._local_results(protocol_id, key)
         # If we store a value for the key, it is as recent as the values of our peers, so forwarding gains nothing.
@@ -181,10 +179,10 @@ class Lookup:
         return list(dict.fromkeys(interleave(map(parse_items, responses))))
 
     async def _request_all(self, protocol_id: str, payload: bytes, *, requester: str = "") -> list[bytes]:
-        """Send a request concurrently to up to ``_FANOUT`` peers, known ones first, and return the successful
-        responses.
+        """Send a request concurrently to up to ``_FANOUT`` peers, and return the successful responses.
 
-        A request that is forwarded for ``requester`` skips that peer, and has half the timeout and a lower size limit.
+        Known peers are preferred. A request that is forwarded for ``requester`` skips that peer, and has half the
+        timeout and a lower size limit.
         """
         if requester:
             timeout, max_bytes = _QUERY_TIMEOUT_SECONDS / 2, _MAX_FORWARDED_RESPONSE_BYTES

@@ -121,7 +121,7 @@ class TlsStream(Stream):
             ("TCP_USER_TIMEOUT", int(PING_TIMEOUT_SECONDS * 1000)),
             ("TCP_NOTSENT_LOWAT", _MAX_UNSENT_BYTES),
         ):
-            # these optimizations are not available on every platform
+            # These options are only optimizations, and not every platform has them.
             with contextlib.suppress(AttributeError, OSError):
                 tcp_socket.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
         certificate = ssl_object.getpeercert(binary_form=True) if self.is_outbound else self._network.certificate
@@ -145,7 +145,7 @@ class TlsStream(Stream):
             if self._network.rejects_peer(self.peer_id, is_outbound=self.is_outbound):
                 self.close()
                 return
-            if self.is_outbound:  # the accepting side sends its topics only after it has admitted the stream
+            if self.is_outbound:  # the listener sends its topics only after it has admitted the stream
                 self.send_names(Kind.TOPICS, self._network.inbox.topics())
         super().data_received(data)
         # Until setup is done, the peer does not count against the limit on unknown peers, so bound its input here.
@@ -196,7 +196,7 @@ def parse_name_list(body: bytes) -> frozenset[str]:
 class TlsNetwork:
     """Implements Network and Host over TLS streams.
 
-    The ``libp2p`` callback is polled, and the libp2p adapter runs for as long as it returns True.
+    The ``libp2p`` callback is polled, and the libp2p adapter runs for as long as it returns True (by default, never).
     """
 
     def __init__(self, config: NetworkConfig, *, limits: Limits | None = None, libp2p: Callable[[], bool] = bool):

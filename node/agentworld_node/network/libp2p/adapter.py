@@ -46,9 +46,8 @@ _HOST_STOP_TIMEOUT_SECONDS = 5.0
 _CLEANUP_INTERVAL_SECONDS = 2.0
 _DIAL_TIMEOUT_SECONDS = 8.0
 _DISCOVERY_TIMEOUT_SECONDS = 30.0
-_STANDBY_PING_AFTER_SECONDS = (
-    60.0  # the idle time before a ping if the peer also has a TLS stream and no libp2p request is pending
-)
+# The idle time before a ping if the peer also has a TLS stream and no libp2p request is pending.
+_STANDBY_PING_AFTER_SECONDS = 60.0
 
 T = TypeVar("T")
 
@@ -207,9 +206,7 @@ class Libp2pAdapter:
             self.network.connection_changed(peer_id, self.dialer)
 
     def receive_gossip(self, message: bytes, sender: str) -> None:
-        """Pass an envelope from gossipsub to the network for verification, unless its sender is not an admitted
-        peer.
-        """
+        """Pass an envelope from gossipsub to the network for verification, if its sender is an admitted peer."""
         if sender in self._connections:
             self.network.receive_signed(message, sender=sender, trust_sender=False)
 

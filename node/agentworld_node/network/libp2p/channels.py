@@ -118,9 +118,8 @@ class Channels:
                         self.abort(muxed_conn)
                 finally:
                     self.bridge.to_asyncio(pipe.stream.connection_lost, None)
-                await trio.sleep(
-                    _REOPEN_DELAY_SECONDS
-                )  # stay connected: a peer that serves no requests may still gossip
+                # If the peer refused the stream, stay connected: a peer that serves no requests may still gossip.
+                await trio.sleep(_REOPEN_DELAY_SECONDS)
                 pipe = self._create_pipe(muxed_conn, is_outbound=True)
 
     async def _open(self, muxed_conn: IMuxedConn) -> INetStream | None:

@@ -72,9 +72,7 @@ class BoundedCache(MessageCache):
 
 
 class BoundedGossipSub(GossipSub):
-    """A gossipsub router without peer scoring, peer exchange or adaptive gossip, and with limits on control
-    messages.
-    """
+    """A gossipsub router that limits control messages, and disables scoring, peer exchange and adaptive gossip."""
 
     def __init__(self, *, counters: Counters):
         super().__init__(
@@ -152,9 +150,8 @@ class BoundedGossipSub(GossipSub):
             self._announcements_due = trio.Event()
             for peer_id, topics in self._relay.pop_announcements().items():
                 for topic, ids in topics.items():
-                    for start in range(
-                        0, len(ids), _MAX_IWANT_MESSAGES
-                    ):  # a peer requests all ids of an IHAVE in one IWANT
+                    # A peer requests all ids of an IHAVE in one IWANT, so stay within the limit for that.
+                    for start in range(0, len(ids), _MAX_IWANT_MESSAGES):
                         ihave = rpc_pb2.ControlIHave(topicID=topic, messageIDs=ids[start : start + _MAX_IWANT_MESSAGES])
                         self.send_rpc(peer_id, rpc_pb2.RPC(control=rpc_pb2.ControlMessage(ihave=[ihave])))
 
@@ -366,9 +363,7 @@ class LazyRelay:
         self._requests[pair] = self._requests.get(pair, 0) + 1
 
     def schedule(self, topic: str, message_id: bytes, author: bytes, peers: Iterable[ID]) -> list[ID]:
-        """Queue an announcement of a message for the peers, and return the ones that must get the full message
-        instead.
-        """
+        """Queue an announcement of a message for each peer. Return the peers that need the full message instead."""
         pushed = []
         for peer in peers:
             if len(self._pending[peer]) >= _MAX_ANNOUNCEMENTS_PER_PEER or self.needs_push(author, peer):

@@ -141,9 +141,7 @@ class Kademlia:
         )
 
     async def _query_closest(self, key: bytes, query: Callable[[ID], Awaitable[T]]) -> list[T]:
-        """Run ``query`` concurrently for the nodes closest to a multihash, and return the results that arrive in
-        time.
-        """
+        """Query the nodes closest to a multihash concurrently, and return the results that arrive in time."""
         results: list[T] = []
 
         async def query_peer(peer: ID) -> None:
@@ -189,9 +187,7 @@ class _VersionValidator(Validator):
 
 
 class _DialingHost:
-    """Wraps the libp2p host so that Kademlia, unlike other protocols, can open streams to peers that are not
-    connected.
-    """
+    """Wraps the libp2p host so that Kademlia, unlike other protocols, can open streams to unconnected peers."""
 
     def __init__(self, host: BasicHost, swarm: SingleConnectionSwarm):
         self._host = host

@@ -150,7 +150,7 @@ def apply() -> bool:
         logger.warning("libp2p is not %s and is used as it is: slower, with shorter queues", _PATCHED_VERSION)
         return False
     for owner, name, replacement in (
-        # creating one would trigger a deferred import; the node resolves names itself
+        # Creating a resolver would trigger a deferred import, and the node resolves names itself.
         (swarm, "DNSResolver", lambda: None),
         (pubsub, "RpcQueue", BoundedRpcQueue),
         (tcp, "TrioTCPStream", BufferedTcpStream),
