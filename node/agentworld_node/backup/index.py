@@ -25,6 +25,7 @@ from agentworld_core.planning.node_config import SealedKeys
 from agentworld_node.config_files import SettingsFile
 from agentworld_node.ledger.ledger import Ledger
 
+# The maximum delay between writing an index page and reading it back.
 READ_BACK_DELAY_SECONDS = 0.5
 
 

@@ -219,10 +219,9 @@ class Pruner:
     # Blocks that are about to be pruned
 
     async def _verify_page(self, store: ObjectStore, first: int) -> None:
-        """Ensure that the bucket has every local block of the page that starts at ``first``, and mark the page
-        verified.
+        """Ensure that the bucket has every local block of the index page that starts at height ``first``.
 
-        This writes both the index page and its verified copy.
+        Missing or corrupt objects are uploaded again. Finally, this writes the page and its verified copy.
         """
         genesis_hash = self.ledger.genesis_hash
         verified = await self._verified_rows(store, first)

@@ -39,9 +39,7 @@ class BucketReader:
     _retry_at: float = 0.0
 
     def configured_source(self) -> RestoreSpec:
-        """Return the bucket that the World configures, with the last height to read from it if there is such a
-        limit.
-        """
+        """Return the bucket that the World configures, and the last height to read from it, if limited."""
         return RestoreSpec(from_=self.settings.content.storage.object_store)
 
     def spec(self) -> ObjectStoreSpec | None:

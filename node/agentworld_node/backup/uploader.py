@@ -66,9 +66,10 @@ class BucketUploader(BucketReader):
         self._started_ms = unix_ms()
         self._caught_up_at = time.monotonic()
         """The monotonic time at which the bucket last had all of this node's blocks; initially the startup time."""
+        # The bucket that was accessed last, and the last height that its index lists.
         self._listed: tuple[ObjectStoreSpec | None, int] = (None, 0)
         self._uploaded = 0
-        self._has_gap = False
+        self._has_gap = False  # whether the index ends below the ledger's first block, so that we cannot append
 
     @property
     def height(self) -> int:

@@ -87,8 +87,7 @@ class HistoryFetcher:
 
     def __post_init__(self) -> None:
         self._batch_size = BLOCKS_PER_REQUEST
-        # Whether the last snapshot interval of blocks is on disk, or the backfill has fetched as much as it can for
-        # now.
+        # Whether the last snapshot interval of blocks is on disk, or the backfill can get no further for now.
         self._has_recent_blocks = False
         self._ledger_started = asyncio.Event()  # set whenever the ledger starts from a snapshot or from block 1
         self._client_slots = asyncio.Semaphore(MAX_CONCURRENT_CLIENT_REQUESTS)

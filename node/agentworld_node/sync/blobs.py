@@ -61,9 +61,8 @@ class BlobExchange:
     """Returns the action batch of a proposal that is not committed yet from memory, or None for any other id."""
 
     def __post_init__(self) -> None:
-        self._piece_cache: tuple[str, Pieces] | None = (
-            None  # The id and the pieces of the large blob that was requested last.
-        )
+        # The id and the pieces of the large blob that was requested last.
+        self._piece_cache: tuple[str, Pieces] | None = None
         self._piece_cache_lock = asyncio.Lock()
         self._read_slots = asyncio.Semaphore(MAX_CONCURRENT_READS)
         self._piece_cache_timer: asyncio.TimerHandle | None = None

@@ -193,7 +193,7 @@ class Synchronizer:
     def behind(self) -> str | None:
         """Return a message that explains why this node is not in sync, or None if it is in sync as far as it knows.
 
-        A lag of up to ``SMALL_LAG`` blocks counts as in sync.
+        A lag of up to ``SMALL_LAG`` blocks counts as in sync, unless the node is still working through a backlog.
         """
         if self.lost_blocks and self.ledger.height >= self._known_height:
             return "it takes the newest blocks from the bucket"
@@ -389,7 +389,7 @@ class Synchronizer:
                 unavailable_height = start
         self.unavailable_height = unavailable_height
         if self.bucket_fallback is not None and self.lost_blocks and self.ledger.height < start:
-            with suppress(AgentWorldError):  # ``_apply`` has counted the invalid block in the metrics
+            with suppress(AgentWorldError):  # an invalid block is only counted in the metrics
                 await self._apply(tuple(await self.bucket_fallback.fetch_blocks(start)))
             if self.ledger.height >= start:
                 self.restored_from_bucket = True

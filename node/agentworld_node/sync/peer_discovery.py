@@ -50,7 +50,7 @@ ADMIT_SECONDS = 1.0
 # An unknown peer is disconnected after this many recent bans. A single ban may be innocent: the peer may run a newer
 # version, or a clock may be behind.
 MAX_RECENT_BANS = 3
-# The subject of a ban that disconnects the peer, even if it is a member.
+# Bans in the peer scores apply to a subject. A ban for this subject disconnects the peer, even if it is a member.
 CONNECTION_SUBJECT = "any connection"
 MAX_MEMBERSHIP_RECORD_BYTES = 1024 * 1024
 

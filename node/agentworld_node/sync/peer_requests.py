@@ -61,7 +61,7 @@ class PeerRequester:
         peer does not have the data. Any other error that is not retryable means that the response is invalid, and gets
         the peer banned.
 
-        - ``peers`` are the candidates, by default all connected peers. Each is asked at most once.
+        - ``peers`` are the candidates, by default all connected peers. Each is normally asked at most once.
         - ``preferred`` are the candidates that probably have the data. They are asked first.
         - ``not_found`` collects the peers that do not have the data. A peer is skipped while it is in this set, and is
           asked again if the caller removes it. Requests for the same data can share the set.
@@ -194,5 +194,5 @@ def decode_request(kind: type[RequestT], payload: bytes, *, world_id: str, limit
 
 
 def _retry_rank(error: AgentWorldError) -> tuple[bool, bool, bool]:
-    """Return a sort key that puts the errors first after which a retry of the request is most likely to succeed."""
+    """Return a sort key for request errors. The more likely a retry is to succeed, the earlier the error sorts."""
     return not error.retryable, isinstance(error, ProtocolUnavailable), isinstance(error, NotFound)
