@@ -505,7 +505,7 @@ async def state_entries(request: web.Request) -> web.Response:
 
         body, has_more = await in_decoder_thread(encode_page)
         if has_more:
-            request.app[NODE].past_states.keep(moment)
+            request.app[NODE].past_states.cache(moment)
         return await compressed_json_response(request, body)
 
 

@@ -85,7 +85,7 @@ class SharedCheckpoints(SignedSet[RevocationCheckpoint]):
     def decode(self, payload: bytes) -> RevocationCheckpoint:
         return decode(RevocationCheckpoint, payload, limit=CHECKPOINT_LIMIT)
 
-    def lacks(self, item: RevocationCheckpoint, storing: Sequence[RevocationCheckpoint]) -> bool:
+    def needs(self, item: RevocationCheckpoint, storing: Sequence[RevocationCheckpoint]) -> bool:
         return self.newest.is_newer(item, unix_ms()) and item not in storing
 
     def check(self, item: RevocationCheckpoint, _peer_id: str) -> None:
@@ -280,7 +280,7 @@ class RevocationComparer:
             key_id=signer.key_id,
             signature=b"",
         )
-        self._exchange.take(sign(checkpoint, signer))
+        self._exchange.store_in_background(sign(checkpoint, signer))
 
     def _on_checkpoint(self, checkpoint: RevocationCheckpoint) -> None:
         """Sync with a connected member if its new checkpoint differs from this node's revocations."""

@@ -95,7 +95,7 @@ class SharedRevocations(SignedSet[Revocation]):
     def decode(self, payload: bytes) -> Revocation:
         return decode(Revocation, payload, limit=MESSAGE_LIMIT)
 
-    def lacks(self, item: Revocation, storing: Sequence[Revocation]) -> bool:
+    def needs(self, item: Revocation, storing: Sequence[Revocation]) -> bool:
         return item.key_id not in self.keyring.revocations and all(item.key_id != other.key_id for other in storing)
 
     def check(self, item: Revocation, peer_id: str) -> None:
@@ -190,7 +190,7 @@ class MembershipRole:
                 forced=force or statement.key_id in self.keyring.revocations,
             )
         is_new = statement.key_id not in self.keyring.revocations
-        await self.exchange.keep(statement)
+        await self.exchange.store(statement)
         if is_new and len(self._repeated) < MAX_REPEATED_REVOCATIONS:
             # Only the node that received the revocation from governance repeats it; the others relay it once. If all N
             # nodes repeated it, every node would receive N messages per interval.

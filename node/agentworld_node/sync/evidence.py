@@ -68,7 +68,7 @@ class SharedEvidence(SignedSet[Equivocation]):
     def decode(self, payload: bytes) -> Equivocation:
         return decode(Equivocation, payload, limit=MAX_PROOF_BYTES)
 
-    def lacks(self, item: Equivocation, storing: Sequence[Equivocation]) -> bool:
+    def needs(self, item: Equivocation, storing: Sequence[Equivocation]) -> bool:
         # Count the proofs that are still being stored against the limits, because a validator can create any number of
         # proofs against itself.
         stored, offender = self.ledger.evidence, offender_of(item)

@@ -116,7 +116,7 @@ class PastStates:
             state = await self._write_queue.get()
             await asyncio.to_thread(self.files.put, state.height, state.tree)
 
-    def keep(self, state: StateView) -> None:
+    def cache(self, state: StateView) -> None:
         """Add a state to the LRU cache, because a client is likely to request it again soon."""
         self._cache[state.height] = state
         self._cache.move_to_end(state.height)
@@ -138,7 +138,7 @@ class PastStates:
             raise NotFound(message, field="block", value=height, remedy="try again later")
         async with self._rebuild_lock:
             state = self._cache.get(height) or await self._rebuild(height)
-            self.keep(state)
+            self.cache(state)
         return state
 
     async def _rebuild(self, height: int) -> StateView:
@@ -155,7 +155,7 @@ class PastStates:
             )
             self._queue_write(state)
         if stop_height < height:
-            self.keep(state)
+            self.cache(state)
             message = f"the state of height {height} is being rebuilt, and is at height {stop_height}"
             raise Busy(message, field="height", remedy="ask again, and it goes on", retry_after_ms=RETRY_AFTER_MS)
         return state

@@ -120,7 +120,7 @@ class SignedSet(ABC, Generic[Item]):
         """Decode an item from a peer without verifying it, and raise an AgentWorldError if it is malformed."""
 
     @abstractmethod
-    def lacks(self, item: Item, storing: Sequence[Item]) -> bool:
+    def needs(self, item: Item, storing: Sequence[Item]) -> bool:
         """Return whether the set needs this item, because it has no equivalent one and none is among ``storing``.
 
         ``storing`` holds the items that are being stored and are not in the set yet.
@@ -193,12 +193,12 @@ class SignedSetExchange(Generic[Item]):
         if periodic:
             tasks.create_task(self._reconcile_forever(), name=f"reconcile-{self._items.gossip}")
 
-    def take(self, item: Item) -> None:
+    def store_in_background(self, item: Item) -> None:
         """Store and gossip a verified item in the background, unless the set does not need it."""
         if self._needs(item):
-            self._spawner.spawn(self.keep(item), name=f"keep-{self._items.gossip}")
+            self._spawner.spawn(self.store(item), name=f"keep-{self._items.gossip}")
 
-    async def keep(self, item: Item) -> None:
+    async def store(self, item: Item) -> None:
         """Store and gossip a verified item unless the set does not need it, and wait until that is done.
 
         An item that arrives from several sources at once is stored only once. The operation completes even if the
@@ -210,7 +210,7 @@ class SignedSetExchange(Generic[Item]):
                 return
             self._storing[label] = (
                 item,
-                start_shared_task(self._store(label, item), name=f"store-{self._items.gossip}"),
+                start_shared_task(self._add_and_publish(label, item), name=f"store-{self._items.gossip}"),
             )
         await asyncio.shield(self._storing[label][1])
 
@@ -218,7 +218,7 @@ class SignedSetExchange(Generic[Item]):
         """Gossip an item of the set to all peers."""
         await publish(self._network, self._topic, encode(item))
 
-    async def _store(self, label: int, item: Item) -> None:
+    async def _add_and_publish(self, label: int, item: Item) -> None:
         try:
             added = await self._items.add(item)
         finally:
@@ -228,7 +228,7 @@ class SignedSetExchange(Generic[Item]):
             await self.publish(item)
 
     def _needs(self, item: Item) -> bool:
-        return self._items.lacks(item, [other for other, _ in self._storing.values()])
+        return self._items.needs(item, [other for other, _ in self._storing.values()])
 
     def _on_gossip(self, peer_id: str, payload: bytes) -> bool:
         """Verify and store a gossiped item, and return whether the network should relay it."""
@@ -240,7 +240,7 @@ class SignedSetExchange(Generic[Item]):
                 # Relay only the exact item that we have. An item that is merely equivalent has not been verified.
                 return item in self._items.items()
             self._items.check(item, peer_id)
-            self.take(item)
+            self.store_in_background(item)
         except AgentWorldError as error:
             self._refused.add(self._items.gossip, peer_id, error)
             return False
@@ -354,7 +354,7 @@ class SignedSetExchange(Generic[Item]):
         except AgentWorldError as error:
             self._refused.add(self._items.request, peer_id, error)
             return False
-        await self.keep(item)
+        await self.store(item)
         return True
 
     async def _serve(self, _peer_id: str, payload: bytes) -> bytes:

@@ -178,7 +178,7 @@ async def test_members_are_compared_one_by_one_with_what_is_known_by_then(tmp_pa
     known, news, claimed = (worlds.signer(name).key_id for name in ("known", "news", "claimed"))
     async with rig(tmp_path) as it:
         comparer = comparer_of(it)
-        await comparer.revocations.keep(worlds.statement(known, "gov"))
+        await comparer.revocations.store(worlds.statement(known, "gov"))
         checkpoints = comparer._checkpoints
         for name, key_ids in (("a", [known]), ("b", [known, news]), ("c", [known]), ("d", [claimed])):
             statements = [worlds.statement(key_id, "gov") for key_id in key_ids]

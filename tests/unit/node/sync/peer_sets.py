@@ -33,7 +33,7 @@ class PeerSet(SignedSet[Any]):
     def decode(self, payload: bytes) -> Any:
         raise AssertionError
 
-    def lacks(self, item: Any, storing: Sequence[Any]) -> bool:
+    def needs(self, item: Any, storing: Sequence[Any]) -> bool:
         raise AssertionError
 
     def check(self, item: Any) -> None:

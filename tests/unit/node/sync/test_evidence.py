@@ -51,9 +51,9 @@ class TestRole:
             told: list[Equivocation] = []
             peer.subscribe(TOPIC, lambda _peer, data: told.append(decode(Equivocation, data)))
             for _ in range(3):
-                role.take(of())
+                role.store_in_background(of())
             await eventually(lambda: told)
-            role.take(of())
+            role.store_in_background(of())
             assert told == [of()]
             assert it.metrics.total("agentworld_evidence_total") == 1
         async with rig(tmp_path) as it:
@@ -65,8 +65,8 @@ class TestRole:
         async with rig(tmp_path) as it:
             role = it.evidence()
             for height in range(1, 60):
-                role.take(of(height=height))
-            role.take(of("c"))
+                role.store_in_background(of(height=height))
+            role.store_in_background(of("c"))
             await eventually(lambda: len(it.ledger.evidence) == MAX_PROOFS_PER_VALIDATOR + 1)
         with WorldFile.open_read_only(tmp_path / "world.sqlite") as world:
             assert len(world.statements(EVIDENCE)) == MAX_PROOFS_PER_VALIDATOR + 1
@@ -129,7 +129,7 @@ class TestShown:
             assert "no validator is known" in (await invoke("list", "--gateway", node.url)).output
             found = proof(directory=material.genesis.directory)
             key = evidence_id(found)
-            node.node.evidence.take(found)
+            node.node.evidence.store_in_background(found)
             await eventually(lambda: len(node.node.ledger.evidence))
 
             _, text = await get(node.url, "/v1/evidence")

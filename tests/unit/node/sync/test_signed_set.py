@@ -46,7 +46,7 @@ class Signed(SignedSet[Revocation]):
     def decode(self, payload: bytes) -> Revocation:
         return decode(Revocation, payload)
 
-    def lacks(self, item: Revocation, storing: Sequence[Revocation]) -> bool:
+    def needs(self, item: Revocation, storing: Sequence[Revocation]) -> bool:
         return item.key_id not in self.held and item not in storing
 
     def check(self, item: Revocation, _peer_id: str) -> None:
