@@ -114,7 +114,7 @@ async def test_a_node_that_began_behind_the_code_of_a_proposal_shadows_and_appli
     chain, newcomer = module_chain(pause=4), a_sandbox()
     async with rig(tmp_path, Chain(chain.genesis, sandbox=newcomer)) as it:
         await Provider(chain, 6).join(it, "peer-a")
-        assert await joining(it, sandbox=newcomer).begin()
+        assert await joining(it, sandbox=newcomer).start_from_peers()
         assert (it.ledger.height, newcomer.loaded) == (6, set())
         await it.apply(*chain.bundles[6:])
         assert it.ledger.chain == chain.state
