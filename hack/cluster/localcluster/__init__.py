@@ -1,11 +1,14 @@
-"""A real local Kubernetes with neither container engine nor registry, or the same commands on kind where Docker is.
+"""A Kubernetes cluster for development and tests that needs neither a container engine nor a registry.
 
-Standard library only, so that it runs before anything is installed. Layers, upper ones import lower ones:
+The local provider runs every component as a process on this machine. If Docker is available, the same commands manage a
+kind cluster instead. The package uses only the standard library, so that it runs before anything is installed.
 
-    cli                                       what the user types
-    local, kind                               the two providers of one interface (provider)
+The modules form layers, and higher layers import lower ones:
+
+    cli                                       the command line
+    local, kind                               the two implementations of the interface in provider
     kubernetes_tools                          kube-apiserver, etcd and helm for tests without a cluster
-    addons, node, control_plane, images       what a local cluster consists of
-    binaries, debian, pki, cgroups, slots     how each part is made
+    addons, node, control_plane, images       the components of a local cluster
+    binaries, debian, pki, cgroups, slots     the programs, certificates and host resources that they need
     processes, api, settings, commands, progress
 """

@@ -1,4 +1,4 @@
-"""What every cluster has besides control plane and nodes: DNS, volumes, and the objects that go with them."""
+"""Cluster add-ons: CoreDNS, the volume provisioner, and their Kubernetes objects."""
 
 from .api import healthy
 from .binaries import Binaries
@@ -11,21 +11,21 @@ VOLUMES = "volumes"
 
 
 def apply(machine: Machine) -> None:
-    """Applies the objects that nodes and processes rely on."""
+    """Apply the Kubernetes objects that kube-proxy, CoreDNS and the volume provisioner need."""
     manifest = machine.folders.state / "addons.yaml"
     render("addons.yaml", manifest, _values(machine))
     kubectl(machine.binaries, machine.folders, "apply", "--filename", str(manifest))
 
 
 def start(machine: Machine, first: Node) -> None:
-    """Starts CoreDNS on the first node and the volume provisioner beside the control plane."""
+    """Start CoreDNS on the first node and the volume provisioner on the host, unless they are already running."""
     first.spawn("coredns", [str(machine.binaries.bin / "coredns"), "-conf", f"{first.folder}/etc/Corefile"])
     if not machine.processes.alive(VOLUMES):
         _start_volumes(machine)
 
 
 def wait_ready(machine: Machine, first: Node) -> None:
-    """Returns once DNS answers."""
+    """Wait until CoreDNS reports that it is ready."""
     url = f"http://{machine.addresses.node_ip(1)}:8181/ready"
     wait(machine.processes, f"{first.name}-coredns", lambda: healthy(url))
 
@@ -36,12 +36,15 @@ def _values(machine: Machine) -> dict[str, str]:
 
 
 def kubectl(binaries: Binaries, folders: Folders, *words: str) -> str:
-    """Runs kubectl as administrator and returns what it prints."""
+    """Run kubectl with the cluster's admin kubeconfig and return its standard output."""
     return run([binaries.bin / "kubectl", "--kubeconfig", folders.kubeconfig, *words])
 
 
 def _start_volumes(machine: Machine) -> None:
-    """The provisioner that kind uses; the built-in hostPath one makes folders that a non-root pod cannot write."""
+    """Start local-path-provisioner, the volume provisioner that kind also uses.
+
+    The built-in hostPath provisioner creates directories that a non-root pod cannot write to.
+    """
     folders = machine.folders
     folders.volumes.mkdir(exist_ok=True)
     helper, config = folders.state / "volume-helper.yaml", folders.state / "volumes.json"

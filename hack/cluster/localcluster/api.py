@@ -1,4 +1,4 @@
-"""Asks the API server small questions without starting kubectl, which costs a third of a second each time."""
+"""A minimal HTTP client for readiness checks. It avoids kubectl, which takes a third of a second to start."""
 
 import json
 import ssl
@@ -11,7 +11,7 @@ from .settings import Addresses, Folders
 
 
 def healthy(url: str) -> bool:
-    """Tells whether a component's own health page says that all is well."""
+    """Return whether a component's health endpoint responds with HTTP 200. The timeout is 2 seconds."""
     try:
         with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=2) as answer:
             return bool(answer.status == 200)
@@ -20,18 +20,21 @@ def healthy(url: str) -> bool:
 
 
 class Api:
-    """Reads from the API server as its administrator."""
+    """A read-only client for the API server that authenticates with the admin certificate."""
 
     def __init__(self, folders: Folders, addresses: Addresses) -> None:
         context = ssl.create_default_context(cafile=str(folders.pki / "ca.crt"))
         context.load_cert_chain(folders.pki / "admin.crt", folders.pki / "admin.key")
-        # an empty ProxyHandler: the server is on loopback, whatever the environment says
+        # The server is on loopback, so an empty ProxyHandler disables any proxy that is set in the environment.
         handlers = (urllib.request.HTTPSHandler(context=context), urllib.request.ProxyHandler({}))
         self._opener = urllib.request.build_opener(*handlers)
         self._server = addresses.server
 
     def get(self, path: str) -> Any:
-        """Returns the decoded answer, or None when there is none (not up, not found, not ready)."""
+        """Send a GET request and return the parsed JSON, or the text if the body is not JSON.
+
+        Return None if the server is unreachable or responds with an error status, such as 404.
+        """
         try:
             with self._opener.open(self._server + path, timeout=5) as answer:
                 body = answer.read()
@@ -40,15 +43,18 @@ class Api:
         return json.loads(body) if body[:1] in (b"{", b"[") else body.decode()
 
     def ready(self) -> bool:
-        """Tells whether the API server serves."""
+        """Return whether the API server's readiness check passes."""
         return bool(self.get("/readyz") == "ok")
 
     def exists(self, path: str) -> bool:
-        """Tells whether an object is there."""
+        """Return whether the object at an API path exists. An unreachable server also gives False."""
         return self.get(path) is not None
 
     def node_ready(self, name: str, *, since: int = 0) -> bool:
-        """Tells whether a node reports Ready, lately or since a time: one that has died counts as Ready for a while."""
+        """Return whether a node is Ready, with a heartbeat at or after the Unix time ``since``.
+
+        A dead node stays Ready for a while. After a restart, ``since`` prevents that stale status from being accepted.
+        """
         node = self.get(f"/api/v1/nodes/{name}")
         conditions = node["status"].get("conditions", []) if node else []
         return any(

@@ -1,4 +1,8 @@
-"""Builds every component once from Go modules and keeps the result by the hash of what it was built from."""
+"""Build the cluster's components from Go modules, and cache the binaries by a hash of their sources.
+
+The hash covers ``FLAGS``, the go.mod and go.sum files, and every main.go. Any edit to them, even to a comment, causes a
+rebuild of 10 to 15 minutes.
+"""
 
 import hashlib
 import os
@@ -18,44 +22,45 @@ TOOLS = HERE / "tools"
 VOLUMES = HERE / "volumes"
 CNI = ("bridge", "host-local", "loopback", "portmap")
 KUBE = ("kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy", "kubelet", "kubectl")
-# no cgo and no debug information: less to compile, and nothing to link against at run time
+# We build without cgo (see ``_run_go``) and without debug information. There is less to compile, and the binaries need
+# no shared libraries.
 FLAGS = ("-trimpath", "-tags=no_btrfs no_zfs no_devmapper no_aufs no_systemd", "-gcflags=all=-dwarf=false")
 
 
 @dataclass(frozen=True)
 class Binaries:
-    """Where the components of one set of sources are."""
+    """The cache directory that holds the binaries built from one version of the sources."""
 
     root: Path
 
     @property
     def bin(self) -> Path:
-        """Control plane, container runtime, kubectl, helm."""
+        """The directory of the Kubernetes components, containerd, kubectl and helm."""
         return self.root / "bin"
 
     @property
     def cni(self) -> Path:
-        """Network plugins; apart, because one of them is called `bridge` like a program of iproute2."""
+        """The directory of the CNI plugins. It is not on the PATH, where `bridge` would shadow iproute2's program."""
         return self.root / "cni"
 
     @property
     def images(self) -> Path:
-        """Images that every node needs."""
+        """The directory of the image archives that every node imports."""
         return self.root / "images"
 
     @property
     def path(self) -> str:
-        """A PATH for components."""
+        """The value of PATH for the cluster's processes."""
         return f"{self.bin}:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
     @property
     def built(self) -> bool:
-        """Whether a build came to its end here."""
+        """Whether a complete build exists in this directory."""
         return (self.root / "built").exists()
 
 
 def located(cache: Path) -> Binaries:
-    """Returns where the binaries of the present sources are, or will be."""
+    """Return the cache location of the binaries for the current sources, whether or not they have been built."""
     sources = [*sorted(TOOLS.glob("go.*")), *sorted(VOLUMES.glob("go.*")), *sorted(TOOLS.glob("cmd/*/main.go"))]
     digest = hashlib.sha256("\0".join(FLAGS).encode())
     for source in sources:
@@ -64,7 +69,7 @@ def located(cache: Path) -> Binaries:
 
 
 def build(cache: Path) -> Binaries:
-    """Builds what is not yet built and returns where it is; ten minutes and more the first time, nothing later."""
+    """Build the binaries unless they are cached, and return their location. A build takes ten minutes or more."""
     target = located(cache)
     if target.built:
         return target
@@ -89,7 +94,8 @@ def _build(target: Binaries) -> None:
         _go(["build", *FLAGS, linked, "-o", f"{target.bin}/", "./cmd/..."], TOOLS, running, {})
     with step("containerd, network plugins, helm") as running:
         _go(["install", *FLAGS, linked, "tool"], TOOLS, running, install)
-    with step("volume provisioner") as running:  # a module of its own: its old logrus path clashes with the others
+    # The provisioner is a separate Go module, because its old logrus import path conflicts with the other dependencies.
+    with step("volume provisioner") as running:
         _go(["install", *FLAGS, linked, "tool"], VOLUMES, running, install)
     for name in CNI:
         (target.bin / name).replace(target.cni / name)
@@ -101,7 +107,10 @@ def _build(target: Binaries) -> None:
 
 
 def _go(arguments: list[str], folder: Path, running: Step, extra: dict[str, str]) -> None:
-    """Runs the Go tool and shows the packages that it downloads or compiles, which are those not in Go's cache."""
+    """Run a Go command, and report the packages that it downloads or compiles as progress.
+
+    Packages in Go's cache are not reported. Raise ClusterError with the last lines of output if the command fails.
+    """
     command = ["go", arguments[0], "-v", *arguments[1:]]
     environment = {**os.environ, "CGO_ENABLED": "0", **extra}
     lines: list[str] = []
@@ -125,7 +134,7 @@ def check_go() -> str | None:
     if shutil.which("go") is None:
         return f"go is not on the PATH; {remedy}"
     try:
-        # Inside of our module, Go might download the required toolchain just to answer.
+        # Inside our module, Go might download the required toolchain just to print its version.
         version, _, toolchain = run(["go", "env", "GOVERSION", "GOTOOLCHAIN"], cwd=Path("/")).partition("\n")
     except ClusterError as error:
         return f"go does not run; {remedy}. {error}"

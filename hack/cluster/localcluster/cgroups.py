@@ -1,4 +1,7 @@
-"""The control groups of a cluster: one root for each node, or two kubelets would reap each other's pods."""
+"""Create and remove the cluster's cgroups.
+
+Each node has its own cgroup root. With a shared root, two kubelets would kill each other's pods as orphans.
+"""
 
 import os
 from pathlib import Path
@@ -10,12 +13,12 @@ ROOT = Path("/sys/fs/cgroup")
 
 
 def path_of(folders: Folders, node: int) -> str:
-    """The cgroup root of a node as the kubelet names it."""
+    """Return a node's cgroup root, in the form of the kubelet's ``cgroupRoot`` setting."""
     return f"/aw-{folders.name}/node{node}"
 
 
 def create(folders: Folders, node: int) -> None:
-    """Makes the node's root in every hierarchy and lets it use the controllers of its parent."""
+    """Create a node's cgroup root in every hierarchy, with the controllers of its parent enabled."""
     for hierarchy in _hierarchies():
         path = hierarchy
         for part in path_of(folders, node).strip("/").split("/"):
@@ -26,7 +29,10 @@ def create(folders: Folders, node: int) -> None:
 
 
 def remove(folders: Folders, node: int | None = None) -> None:
-    """Removes the groups of a node, or of the whole cluster, once their processes have ended."""
+    """Remove the cgroups of one node, or of the whole cluster if ``node`` is None.
+
+    Wait for their processes to exit, and raise ClusterError on timeout.
+    """
     name = f"aw-{folders.name}" if node is None else path_of(folders, node).strip("/")
     tops = [hierarchy / name for hierarchy in _hierarchies()]
 
@@ -35,7 +41,7 @@ def remove(folders: Folders, node: int | None = None) -> None:
             for folder, _, _ in os.walk(top, topdown=False):
                 try:
                     os.rmdir(folder)
-                except OSError:  # still counted as busy for a moment after its last process ended
+                except OSError:  # A cgroup stays busy for a moment after its last process has exited.
                     return False
         return not any(top.exists() for top in tops)
 
@@ -43,12 +49,12 @@ def remove(folders: Folders, node: int | None = None) -> None:
 
 
 def present(folders: Folders) -> list[Path]:
-    """The top groups of this cluster that exist."""
+    """Return the cluster's top-level cgroup directories that currently exist."""
     return [path for hierarchy in _hierarchies() if (path := hierarchy / f"aw-{folders.name}").exists()]
 
 
 def _hierarchies() -> list[Path]:
-    """All of version 1, or the single one of version 2."""
+    """Return the mount points of all cgroup v1 hierarchies, or of the single v2 hierarchy."""
     if (ROOT / "cgroup.procs").exists():
         return [ROOT]
     found = [path for path in sorted(ROOT.iterdir()) if not path.is_symlink() and (path / "cgroup.procs").exists()]
@@ -58,14 +64,14 @@ def _hierarchies() -> list[Path]:
 
 
 def _fill_cpuset(path: Path) -> None:
-    """Copies processors and memory nodes from the parent: a new group of version 1 has none and takes no process."""
+    """Copy the parent's CPUs and memory nodes to a v1 cpuset, which starts empty and would reject every process."""
     for name in ("cpuset.cpus", "cpuset.mems"):
         if path.parent.name != "unified" and (path / name).exists() and not (ROOT / "cgroup.procs").exists():
             (path / name).write_text((path.parent / name).read_text())
 
 
 def _delegate(parent: Path) -> None:
-    """Hands the controllers of a version 2 group down to its children."""
+    """Enable all controllers of a v2 cgroup for its children."""
     control = parent / "cgroup.subtree_control"
     if control.exists():
         for controller in (parent / "cgroup.controllers").read_text().split():

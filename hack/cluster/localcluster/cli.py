@@ -1,4 +1,4 @@
-"""The command line."""
+"""The command-line interface of hack/cluster/cluster."""
 
 import argparse
 import os
@@ -15,6 +15,7 @@ from .progress import say
 from .provider import Provider
 from .settings import DEFAULT_NAME, Folders, folders
 
+# The arguments after these commands are passed unparsed to the program of the same name.
 PASSED_ON = ("kubectl", "helm")
 
 DESCRIPTION = """A real Kubernetes on this machine: processes and namespaces that this tool builds and starts, or kind
@@ -30,8 +31,8 @@ exit codes: 0 done, 1 failed (the reason is on standard error), 2 wrong usage, 3
 
 
 def main(arguments: list[str]) -> int:
-    """Runs one command and returns its exit code."""
-    signal.signal(signal.SIGTERM, _interrupt)  # a caller's timeout cleans up like Ctrl-C
+    """Run one command and return its exit code."""
+    signal.signal(signal.SIGTERM, _interrupt)  # Clean up as on Ctrl-C, for example when the caller times out.
     try:
         return _run(arguments)
     except ClusterError as error:
@@ -41,13 +42,17 @@ def main(arguments: list[str]) -> int:
         say("cluster: interrupted")
         return 130
     except BrokenPipeError:
-        # The reader, such as `head`, has seen enough; Python must not fail once more when it flushes at its end.
+        # The reader, such as `head`, has closed the pipe. Redirect stdout so that the flush at exit does not fail too.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return 0
 
 
 def provider_for(where: Folders) -> Provider:
-    """Chooses the provider: as asked, else as this cluster was made, else by whether a Docker daemon answers."""
+    """Return the provider of a cluster.
+
+    CLUSTER_PROVIDER takes precedence, then the provider that created the cluster. Otherwise kind is used if Docker is
+    running, and the local provider if it is not.
+    """
     asked = os.environ.get("CLUSTER_PROVIDER", "")
     if asked not in ("", "kind", "local"):
         raise ClusterError(f"CLUSTER_PROVIDER is kind or local, not {asked!r}")
@@ -116,19 +121,23 @@ def _image(provider: Provider, options: argparse.Namespace) -> None:
 
 
 def _pass_on(provider: Provider, where: Folders, name: str, words: list[str]) -> NoReturn:
-    """Becomes kubectl or helm, with the cluster's credentials and its programs first on the PATH.
+    """Replace this process with kubectl or helm, using the cluster's kubeconfig.
 
-    Never with the user's own KUBECONFIG: helm, much of which needs no cluster, then finds none instead of a wrong one.
+    The program's directory comes first on the PATH. The user's own KUBECONFIG is never used: many helm commands need no
+    cluster, and the others should fail rather than reach the wrong one.
     """
     program = provider.program(name)
     if name == "kubectl" and not {"--help", "-h"} & set(words):
-        provider.kubeconfig()  # says so when there is no cluster
+        provider.kubeconfig()  # Raises ClusterError if the cluster does not exist.
     path = f"{os.path.dirname(program)}:{os.environ.get('PATH', '')}"
     os.execve(program, [name, *words], {**os.environ, "PATH": path, "KUBECONFIG": str(where.kubeconfig)})  # noqa: S606
 
 
 def _split(arguments: list[str]) -> tuple[list[str], list[str]]:
-    """Cuts the arguments behind `kubectl` or `helm`: what follows is not ours to read."""
+    """Split the arguments after the command `kubectl` or `helm`.
+
+    Return our own arguments, and the arguments to pass through unparsed.
+    """
     skip = False
     for place, word in enumerate(arguments):
         if skip or word.startswith("-"):

@@ -1,4 +1,4 @@
-"""Runs other programs, waits on conditions, and carries the one error that ends a command with a sentence."""
+"""Helpers to run subprocesses, poll for conditions and defer signals, and the tool's error type."""
 
 import os
 import signal
@@ -10,11 +10,11 @@ from contextlib import contextmanager
 from pathlib import Path
 
 PATIENCE_SECONDS = 300
-"""How long to wait for what has to come, also on a slow machine; what has ended is not waited for."""
+"""The default timeout, long enough for a slow machine. Waits for a component fail early if its process exits."""
 
 
 class ClusterError(Exception):
-    """What went wrong and what to do about it, in words for the user."""
+    """An error that stops the command. Its message tells the user the cause and the remedy."""
 
 
 def run(
@@ -24,9 +24,10 @@ def run(
     cwd: Path | None = None,
     text: str | None = None,
 ) -> str:
-    """Runs a command to its end and returns what it printed; ClusterError with its last lines when it fails.
+    """Run a command and return its standard output.
 
-    `text` is fed to its standard input; `env` is added to the environment.
+    ``text`` is its standard input, and ``env`` is added to the environment. Raise ClusterError if the program is not
+    installed, or with the last lines of output if it fails.
     """
     words = [str(word) for word in command]
     try:
@@ -48,7 +49,7 @@ def run(
 
 
 def answers(command: Sequence[str], *, seconds: float) -> bool:
-    """Tells whether a command exists and succeeds in time, and shows nothing of it."""
+    """Return whether a command exists and exits with 0 within the timeout. Its output is discarded."""
     try:
         return subprocess.run(command, capture_output=True, timeout=seconds, check=False).returncode == 0
     except (FileNotFoundError, PermissionError, subprocess.TimeoutExpired):
@@ -56,7 +57,7 @@ def answers(command: Sequence[str], *, seconds: float) -> bool:
 
 
 def wait_until(condition: Callable[[], bool], *, what: str, seconds: float = PATIENCE_SECONDS) -> None:
-    """Returns once the condition holds; ClusterError naming it when the time is over."""
+    """Poll until the condition is true. On timeout, raise ClusterError with the description ``what``."""
     deadline = time.monotonic() + seconds
     while not condition():
         if time.monotonic() >= deadline:
@@ -66,9 +67,10 @@ def wait_until(condition: Callable[[], bool], *, what: str, seconds: float = PAT
 
 @contextmanager
 def uninterrupted() -> Iterator[None]:
-    """Holds SIGINT and SIGTERM back until the block has ended: what it starts is known before anybody cleans up.
+    """Defer SIGINT and SIGTERM until the block exits.
 
-    Signals reach the main thread only; in another thread there is nothing to hold back.
+    This lets the block record a process or thread that it has started before any cleanup runs. Outside the main thread
+    it does nothing, because Python handles signals only there.
     """
     if threading.current_thread() is not threading.main_thread():
         yield

@@ -1,4 +1,4 @@
-"""The control plane: etcd, API server, controller manager and scheduler as processes of the host, on loopback."""
+"""Run etcd, the API server, the controller manager and the scheduler as host processes that listen on loopback."""
 
 from collections.abc import Callable
 
@@ -13,7 +13,11 @@ COMPONENTS = (ETCD, SERVER, CONTROLLERS, SCHEDULER)
 
 
 def start_storage_and_server(folders: Folders, addresses: Addresses, processes: Processes) -> None:
-    """Starts etcd, waits for it, and starts the API server without waiting: nodes can be made meanwhile."""
+    """Start etcd, wait until it is healthy, and start the API server.
+
+    We do not wait for the API server, so that the nodes can be created while it starts. Raise ClusterError if another
+    program uses one of the cluster's ports.
+    """
     if not any(processes.alive(name) for name in COMPONENTS) and (busy := busy_ports(addresses)):
         ports = ", ".join(str(port) for port in busy)
         raise ClusterError(f"another program listens on port {ports}; stop it, or `down --purge` to get other ports")
@@ -26,7 +30,7 @@ def start_storage_and_server(folders: Folders, addresses: Addresses, processes: 
 
 
 def start_controllers(folders: Folders, addresses: Addresses, processes: Processes, api: Api) -> None:
-    """Waits for the API server and starts what works against it."""
+    """Wait until the API server is ready, then start the controller manager and the scheduler."""
     wait(processes, SERVER, api.ready)
     for name, command in ((CONTROLLERS, _controllers(folders, addresses)), (SCHEDULER, _scheduler(folders, addresses))):
         if not processes.alive(name):
@@ -34,17 +38,20 @@ def start_controllers(folders: Folders, addresses: Addresses, processes: Process
 
 
 def stop(processes: Processes) -> None:
-    """Stops the control plane, storage last."""
+    """Stop the control plane, with etcd last."""
     processes.stop((SCHEDULER, CONTROLLERS), seconds=3)
     processes.stop((SERVER,), seconds=5)
     processes.stop((ETCD,), seconds=5)
 
 
 def wait(processes: Processes, name: str, condition: Callable[[], bool]) -> None:
-    """Waits until a component answers; ClusterError with the end of its log when it ends or does not answer in time."""
+    """Wait until the readiness condition of the component ``name`` is true.
+
+    Raise ClusterError with the tail of its log if the component exits or the wait times out.
+    """
 
     def answers() -> bool:
-        processes.pid(name)  # raises when it has ended
+        processes.pid(name)  # Raises ClusterError if the process has exited.
         return condition()
 
     try:
@@ -58,7 +65,7 @@ def _etcd(folders: Folders, addresses: Addresses) -> list[str]:
     peer = f"http://127.0.0.1:{addresses.ports['etcd-peer']}"
     return [
         "etcd", "--name=local", f"--data-dir={folders.state / 'etcd'}", "--log-level=warn",
-        "--unsafe-no-fsync",  # survives kill -9 of everything, not a power failure: enough here, and much faster
+        "--unsafe-no-fsync",  # Much faster. The data still survives kill -9, but not a power failure.
         f"--listen-client-urls={client}", f"--advertise-client-urls={client}",
         f"--listen-peer-urls={peer}", f"--initial-advertise-peer-urls={peer}", f"--initial-cluster=local={peer}",
     ]  # fmt: skip

@@ -1,4 +1,4 @@
-"""The programs that come from Debian packages."""
+"""Find and install the Debian packages that a local cluster needs."""
 
 import os
 import shutil
@@ -7,7 +7,7 @@ from pathlib import Path
 from .commands import PATIENCE_SECONDS, ClusterError, run
 from .progress import step
 
-# what is called -> which package has it
+# The package that provides each required program.
 PROGRAMS = {
     "runc": "runc",
     "nft": "nftables",
@@ -24,21 +24,22 @@ PROGRAMS = {
 
 
 def find(program: str) -> str | None:
-    """Finds a program, also where only root's PATH looks."""
+    """Return the path of a program, or None. The search includes the sbin directories, which only root's PATH has."""
     return shutil.which(program, path=os.environ.get("PATH", "") + ":/usr/local/sbin:/usr/sbin:/sbin:/usr/bin:/bin")
 
 
 def missing() -> list[str]:
-    """The packages that must be installed."""
+    """Return the names of the required packages that are not installed."""
     packages = [package for program, package in PROGRAMS.items() if find(program) is None]
     busybox = find("busybox")
-    if busybox and b"/ld-linux" in Path(busybox).read_bytes():  # needs a C library, which an image of its own has not
+    # A dynamically linked busybox cannot run in our busybox image, which has no C library.
+    if busybox and b"/ld-linux" in Path(busybox).read_bytes():
         packages.append("busybox-static")
     return packages
 
 
 def install() -> None:
-    """Installs what is missing as root on Debian; elsewhere ClusterError names the packages."""
+    """Install the missing packages. Without root or apt-get, raise ClusterError with their names instead."""
     packages = missing()
     if not packages:
         return
@@ -47,6 +48,6 @@ def install() -> None:
     with step("installing " + " ".join(packages)):
         environment = {"DEBIAN_FRONTEND": "noninteractive"}
         run(["apt-get", "update", "-qq"], env=environment)
-        # A new machine may be installing updates by itself.
+        # On a new machine, automatic updates may hold the dpkg lock.
         patience = ["-o", f"DPkg::Lock::Timeout={PATIENCE_SECONDS}"]
         run(["apt-get", "install", "-y", "-qq", "--no-install-recommends", *patience, *packages], env=environment)

@@ -1,4 +1,4 @@
-"""Images without a container engine: built by buildah from our own Dockerfile, packed as archives for containerd."""
+"""Build container images with buildah, which needs no container engine, and export them as archives for containerd."""
 
 import os
 import shutil
@@ -34,7 +34,7 @@ _APPLETS = (
 
 
 def reference(image: str) -> str:
-    """Completes an image's name: without a registry it is `localhost/…`, without a tag `:latest`."""
+    """Return the full name of an image. The registry defaults to `localhost` and the tag to `latest`."""
     first = image.partition("/")[0]
     with_host = (
         image if "/" in image and (first == "localhost" or "." in first or ":" in first) else f"localhost/{image}"
@@ -43,14 +43,17 @@ def reference(image: str) -> str:
 
 
 def ours(target: str, tag: str) -> str:
-    """The name of an image that is built from our Dockerfile."""
+    """Return the image name for a target of our Dockerfile. Raise ClusterError for an unknown target."""
     if target not in TARGETS:
         raise ClusterError(f"the Dockerfile has the targets {', '.join(TARGETS)}, not {target!r}")
     return f"localhost/agent-world/{target}:{tag}"
 
 
 def ensure_needed(binaries: Binaries) -> None:
-    """Packs the two images that every node needs: pause for its pods, busybox for its volumes."""
+    """Create the archives of the two images that every node needs, unless they exist.
+
+    Pod sandboxes run the pause image, and the volume provisioner's helper pods run busybox.
+    """
     pause, busybox = binaries.images / "pause.tar", binaries.images / "busybox.tar"
     if pause.exists() and busybox.exists():
         return
@@ -75,7 +78,7 @@ def ensure_needed(binaries: Binaries) -> None:
 
 
 def ensure_base() -> None:
-    """Makes the base of our images: Debian with Python and certificates."""
+    """Create the base image of our Dockerfile (Debian with Python and CA certificates), unless it exists."""
     if answers(_buildah("inspect", "--type", "image", BASE_IMAGE), seconds=PATIENCE_SECONDS):
         return
     with step("base image: Debian bookworm with Python"), tempfile.TemporaryDirectory() as folder:
@@ -85,7 +88,7 @@ def ensure_base() -> None:
 
 
 def build(target: str, tag: str) -> str:
-    """Builds one target of our Dockerfile with buildah, on layers of earlier builds, and returns the image's name."""
+    """Build one target of our Dockerfile with buildah, reusing cached layers, and return the image name."""
     name = ours(target, tag)
     with step(f"image {name}"):
         run(
@@ -102,13 +105,17 @@ def build(target: str, tag: str) -> str:
 
 
 def pip_settings(environment: Mapping[str, str]) -> list[str]:
-    """Hands the user's pip settings to the build, as build arguments, so that they do not end up in the image."""
+    """Return the user's pip settings as ``--build-arg`` options, which do not persist in the image."""
     names = ("PIP_CERT", "PIP_INDEX_URL", "PIP_FIND_LINKS", "PIP_DEFAULT_TIMEOUT")
     return [f"--build-arg={name}={environment[name]}" for name in names if environment.get(name)]
 
 
 def archive(image: str, folder: Path) -> Path:
-    """Returns an archive of an image: the file if one is named, else packed from buildah's store if it changed."""
+    """Return the path of an archive that contains the image.
+
+    ``image`` is either the path of a .tar or .oci file, or a name in buildah's store. A stored image is exported to
+    ``archive_dir``, unless the archive there is up to date. Raise ClusterError if the file or the image does not exist.
+    """
     if image.endswith((".tar", ".oci")):
         path = Path(image).resolve()
         if not path.is_file():
@@ -128,7 +135,7 @@ def archive(image: str, folder: Path) -> Path:
 
 
 def pack(name: str, target: Path) -> None:
-    """Writes an image from buildah's store to a file, whole or not at all."""
+    """Export an image from buildah's store to an archive, which is replaced atomically."""
     target.parent.mkdir(parents=True, exist_ok=True)
     fresh = target.with_suffix(f".{os.getpid()}.new")
     run(_buildah("push", "--quiet", name, f"docker-archive:{fresh}:{name}"))
@@ -136,7 +143,7 @@ def pack(name: str, target: Path) -> None:
 
 
 def from_scratch(name: str, content: Path, settings: Sequence[str]) -> None:
-    """Makes an image of nothing but the content of a folder or an archive."""
+    """Create an image that contains only the given directory or archive. ``settings`` go to ``buildah config``."""
     container = run(_buildah("from", "scratch")).strip()
     try:
         run(_buildah("add", "--quiet", container, str(content), "/"))
@@ -147,7 +154,7 @@ def from_scratch(name: str, content: Path, settings: Sequence[str]) -> None:
 
 
 def _volumes(environment: Mapping[str, str]) -> list[str]:
-    """Mounts the host's certificates, and the folder of wheels for pip to look into, while building."""
+    """Return the ``--volume`` options that mount the host's CA certificates and local wheel directories for pip."""
     paths = [
         _CERTIFICATES,
         *(Path(word) for word in environment.get("PIP_FIND_LINKS", "").split() if word.startswith("/")),

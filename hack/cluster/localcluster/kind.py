@@ -1,4 +1,4 @@
-"""The same commands on kind, for machines where a Docker daemon answers."""
+"""The kind provider, for machines on which Docker is running."""
 
 import os
 import shutil
@@ -15,7 +15,7 @@ _PROGRAMS = ("docker", "kind", "kubectl", "helm")
 
 
 class Kind:
-    """A cluster of Docker containers; `docker`, `kind`, `kubectl` and `helm` are the user's."""
+    """A kind cluster, managed with the `docker`, `kind`, `kubectl` and `helm` on the user's PATH."""
 
     kind = "kind"
 
@@ -33,12 +33,12 @@ class Kind:
         return problems
 
     def build(self) -> None:
-        """Checks that the programs are there."""
+        """Raise ClusterError if a required program is not on the PATH. This provider has nothing to build."""
         for name in _PROGRAMS:
             self.program(name)
 
     def up(self, nodes: int) -> None:
-        """Creates the cluster with that many nodes that take pods."""
+        """Create the cluster with the given number of schedulable nodes. If it exists, only export its kubeconfig."""
         self.build()
         if self._exists():
             run(["kind", "export", "kubeconfig", *self._named(), f"--kubeconfig={self.folders.kubeconfig}"])
@@ -53,7 +53,7 @@ class Kind:
         say(f"export KUBECONFIG={self.folders.kubeconfig}")
 
     def down(self, *, purge: bool) -> None:
-        """Deletes the cluster; kind keeps no state, so `purge` only forgets the folder too."""
+        """Delete the cluster with all its data. With ``purge``, also delete our state directory."""
         if self._exists():
             with step(f"deleting kind cluster {self.folders.name}"):
                 run(["kind", "delete", "cluster", *self._named(), f"--kubeconfig={self.folders.kubeconfig}"])
@@ -63,7 +63,7 @@ class Kind:
         say(f"cluster {self.folders.name} is down")
 
     def image(self, targets: list[str], tag: str) -> list[str]:
-        """Builds targets of our Dockerfile with Docker."""
+        """Build targets of our Dockerfile with Docker and return the image names."""
         names = [images.ours(target, tag) for target in targets]
         for target, name in zip(targets, names, strict=True):
             with step(f"image {name}"):
@@ -72,11 +72,11 @@ class Kind:
         return names
 
     def save(self, image: str, target: Path) -> None:
-        """Writes an image to a file."""
+        """Export an image from Docker to the archive file ``target``."""
         run(["docker", "save", "--output", str(target), image])
 
     def load(self, wanted: list[str]) -> None:
-        """Brings images, or archives of images, to every node."""
+        """Load images into every node. Each item is an image name or the path of an archive."""
         for image in wanted:
             form = "image-archive" if image.endswith((".tar", ".oci")) else "docker-image"
             with step(f"loading {image}"):
@@ -91,7 +91,7 @@ class Kind:
                 )
 
     def status(self) -> bool:
-        """Prints the nodes; True when the API server answers and every node is ready."""
+        """Print the cluster's nodes, and return whether the cluster exists and every node is Ready."""
         if not self._exists():
             print(f"cluster {self.folders.name} is down")
             return False
@@ -103,7 +103,10 @@ class Kind:
         return set(run([*access, f"--output={ready}"]).split()) == {"True"}
 
     def logs(self, component: str | None, *, lines: int, follow: bool) -> None:
-        """Shows a component of the control plane by its pods' logs, kubelet and containerd by their node's journal."""
+        """Print a component's log, or list the components if ``component`` is None.
+
+        The logs of kubelet and containerd come from each node's journal, and all others from the component's pods.
+        """
         if component is None:
             print("\n".join((*_CONTROL_PLANE, "coredns", "kubelet", "containerd")))
         elif component in ("kubelet", "containerd"):
@@ -125,18 +128,18 @@ class Kind:
             subprocess.run(access, check=False)
 
     def fault(self, deed: str, component: str) -> None:
-        """Docker does that to the container of a node; the components inside are not ours."""
+        """Always raise ClusterError: with kind, the user has to pause or kill a node's container with Docker."""
         says = "pause, unpause or kill the container of a node with docker"
         raise ClusterError(f"cannot {deed} {component}: {says}")
 
     def kubeconfig(self) -> Path:
-        """The file with the administrator's credentials."""
+        """Return the path of the admin kubeconfig. Raise ClusterError if the cluster does not exist."""
         if not self.folders.kubeconfig.exists():
             raise ClusterError(f"there is no cluster {self.folders.name}; `up` makes one")
         return self.folders.kubeconfig
 
     def program(self, name: str) -> str:
-        """The path of a program of the user's."""
+        """Return the path of a program on the user's PATH. Raise ClusterError if it is missing."""
         path = shutil.which(name)
         if path is None:
             raise ClusterError(f"a Docker daemon answers, so kind is used, but {name} is not on the PATH; install it")
@@ -155,6 +158,9 @@ def docker_is_running() -> bool:
 
 
 def configuration(nodes: int) -> str:
-    """The kind configuration; with more than one node the control plane has a node of its own, which takes no pods."""
+    """Return the kind configuration for the given number of schedulable nodes.
+
+    A single node also runs the control plane. With more nodes, the control plane gets an additional one.
+    """
     roles = ["control-plane"] + (["worker"] * nodes if nodes > 1 else [])
     return (HERE / "templates" / "kind.yaml").read_text() + "".join(f"  - role: {role}\n" for role in roles)

@@ -54,7 +54,7 @@ class Toolset:
         return "-".join(parts) or "no-tools"
 
     def path(self, name: str) -> str:
-        """Return the path of a program that is not missing."""
+        """Return the path of a program. Raise KeyError if it is missing."""
         return str(self.programs[name].path)
 
 

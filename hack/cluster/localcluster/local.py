@@ -1,4 +1,8 @@
-"""The cluster of processes: brings the parts up in the order that waits least, and takes them down again."""
+"""The local provider, which runs a cluster as processes and namespaces on this machine.
+
+Startup steps overlap where possible: for example, the nodes are created while the API server starts. Every step skips
+the components that are already running, so `up` also repairs a cluster after a fault.
+"""
 
 import os
 import platform
@@ -21,7 +25,7 @@ _DEEDS = {"kill": signal.SIGKILL, "freeze": signal.SIGSTOP, "thaw": signal.SIGCO
 
 
 class Local:
-    """A cluster of processes and namespaces on this machine; root is needed."""
+    """A cluster that consists of processes and Linux namespaces on this machine. Managing it requires root."""
 
     kind = "local"
 
@@ -42,13 +46,16 @@ class Local:
         return [problem for problem in problems if problem]
 
     def build(self) -> None:
-        """Installs packages, builds the components and packs the images of every node; nothing when all is there."""
+        """Install the Debian packages, build the binaries and create the system images, skipping any that exist."""
         debian.install()
         binaries.build(self.folders.cache)
         images.ensure_needed(self.binaries)
 
     def up(self, nodes: int) -> None:
-        """Brings the cluster up with that many nodes; only what does not run yet is started."""
+        """Start the cluster with at least this many nodes. Components that are already running are left alone.
+
+        If the cluster was down and the start fails, the components that were started are stopped again.
+        """
         self._check(nodes)
         with self._locked():
             self.build()
@@ -93,7 +100,7 @@ class Local:
         say(f"export KUBECONFIG={self.folders.kubeconfig}")
 
     def down(self, *, purge: bool) -> None:
-        """Stops every process of the cluster and removes its devices and control groups; `purge` also its folder."""
+        """Stop all processes and remove the network devices and cgroups. With ``purge``, also delete the state."""
         _need_root()
         addresses = slots.recorded(self.folders)
         if addresses is None and not self.folders.state.exists():
@@ -102,7 +109,9 @@ class Local:
         with self._locked():
             begun = time.monotonic()
             before = "is down" if self.processes.names() else "is down already"
-            if addresses is not None:  # also when nothing is recorded: what a killed run left is found by its name
+            # Clean up even if no process is recorded. A killed run may have left devices and cgroups, which are found
+            # by name.
+            if addresses is not None:
                 self._stop(self._machine(addresses))
             say(f"cluster {self.folders.name} {before}, {elapsed(begun)}")
             if purge:
@@ -123,7 +132,7 @@ class Local:
             raise ClusterError(f"still recorded after stopping everything: {', '.join(rest)}")
 
     def image(self, targets: list[str], tag: str) -> list[str]:
-        """Builds targets of our Dockerfile with buildah."""
+        """Build targets of our Dockerfile with buildah and return the image names."""
         _need_root()
         names = [images.ours(target, tag) for target in targets]
         debian.install()
@@ -133,11 +142,11 @@ class Local:
         return names
 
     def save(self, image: str, target: Path) -> None:
-        """Writes an image to a file."""
+        """Export an image from buildah's store to the archive file ``target``."""
         images.pack(image, target)
 
     def load(self, wanted: list[str]) -> None:
-        """Imports images into every running node, and remembers them for nodes that are added later."""
+        """Import images into every running node, and record them for nodes that are added later."""
         _need_root()
         archives = [images.archive(image, self.folders.images) for image in wanted]
         with self._locked():
@@ -155,7 +164,10 @@ class Local:
                 node.together([Node(machine, number) for number in numbers], lambda each: each.load(archives))
 
     def fault(self, deed: str, component: str) -> None:
-        """Kills, freezes or thaws a component; of a node only the plug can be pulled. `up` starts what is dead."""
+        """Kill, freeze or thaw a component by sending it a signal.
+
+        A whole node can only be killed. `up` restarts killed components.
+        """
         _need_root()
         if deed != "kill" and component.removeprefix("node").isdigit():
             raise ClusterError(
@@ -165,7 +177,10 @@ class Local:
         say(f"cluster {self.folders.name}: {deed} {component}")
 
     def status(self) -> bool:
-        """Prints addresses, processes and nodes; True when everything that was started runs and every node is ready."""
+        """Print the cluster's addresses, processes and nodes.
+
+        Return whether every recorded process is running and every node is Ready.
+        """
         addresses, names = slots.recorded(self.folders), self.processes.names()
         if addresses is None or not names:
             print(f"cluster {self.folders.name} is down")
@@ -186,7 +201,10 @@ class Local:
         return running == names and all(api.node_ready(f"node{number}") for number in self._started_nodes())
 
     def logs(self, component: str | None, *, lines: int, follow: bool) -> None:
-        """Shows the log of a component, of all nodes when several have it; without a component lists them."""
+        """Print the last lines of a component's log, or list the log files if ``component`` is None.
+
+        A name without a node prefix, such as "kubelet", selects that component on all nodes.
+        """
         found = {path.name.removesuffix(".log"): path for path in sorted(self.folders.logs.glob("*.log"))}
         if component is None:
             for name, path in found.items():
@@ -199,13 +217,13 @@ class Local:
         subprocess.run(words, check=False)
 
     def kubeconfig(self) -> Path:
-        """The file with the administrator's credentials."""
+        """Return the path of the admin kubeconfig. Raise ClusterError if the cluster does not exist."""
         if not self.folders.kubeconfig.exists():
             raise ClusterError(f"there is no cluster {self.folders.name}; `up` makes one")
         return self.folders.kubeconfig
 
     def program(self, name: str) -> str:
-        """The path of kubectl or helm, as built here."""
+        """Return the path of kubectl or helm in our Go build. Raise ClusterError if it has not been built."""
         if not self.binaries.built:
             raise ClusterError("nothing is built yet; see `build`")
         return str(self.binaries.bin / name)
@@ -218,7 +236,7 @@ class Local:
         return slots.locked(self.folders.state / ".lock", waiting_for=f"another run for cluster {self.folders.name}")
 
     def _started_nodes(self) -> list[int]:
-        """The nodes that belong to the cluster since it came up, also those that have died."""
+        """Return the numbers of the nodes that were started since the last `down`, including nodes that have died."""
         return [number for number in node.known(self.folders) if self.processes.recorded(f"node{number}")]
 
     def _running_nodes(self) -> list[int]:
@@ -232,6 +250,7 @@ class Local:
         return addons.kubectl(self.binaries, self.folders, *words)
 
     def _check(self, nodes: int) -> None:
+        """Raise ClusterError if `up` cannot run with this user, number of nodes or cache directory."""
         _need_root()
         if not 1 <= nodes <= MAX_NODES:
             raise ClusterError(f"--nodes takes 1 to {MAX_NODES}")
@@ -239,7 +258,8 @@ class Local:
             raise ClusterError(problem)
 
     def _check_cache_dir(self) -> str | None:
-        for hidden in ("/run", "/var"):  # a node has its own there
+        """Return an error message if the nodes would not be able to see the cache directory, or None."""
+        for hidden in ("/run", "/var"):  # Each node mounts its own directories over these.
             if self.folders.cache.resolve().is_relative_to(hidden):
                 return f"{self.folders.cache} is under {hidden}; set XDG_CACHE_HOME to a folder elsewhere"
         return None
@@ -261,7 +281,7 @@ def _need_root() -> None:
 
 
 def _remove_tree(folder: Path) -> None:
-    """Removes a folder; ClusterError when something is still mounted in it, for then it is not only ours."""
+    """Delete a directory tree. Raise ClusterError if it contains a mount point, whose files may not be ours."""
     inside = [line.split()[4] for line in Path("/proc/self/mountinfo").read_text().splitlines()]
     if mounted := [path for path in inside if Path(path).is_relative_to(folder)]:
         raise ClusterError(f"not removing {folder}: still mounted: {', '.join(mounted)}")

@@ -1,8 +1,10 @@
-"""One node: its own namespaces (mount, network, process, host name, IPC) around containerd, kubelet and kube-proxy.
+"""A Kubernetes node that consists of containerd, kubelet and kube-proxy in their own Linux namespaces.
 
-Inside, /run and /var are the node's own, so that every component keeps its usual paths and nothing is written to the
-host's. Process 1 is a shell that reaps; when it ends, the kernel ends everything on the node and takes its mounts and
-its network away. That is how `down` works, and a clean way to pull the plug in a test.
+Each node has its own mount, network, PID, UTS and IPC namespaces. Its /run and /var are private, so the components keep
+their default paths without writing to the host's.
+
+PID 1 is a shell that reaps orphans. When it exits, the kernel kills all processes of the node and removes its mounts
+and its network. `down` stops nodes this way, and tests use it to simulate a power failure.
 """
 
 import os
@@ -24,6 +26,7 @@ from .settings import BUSYBOX_IMAGE, HERE, MAX_NODES, PAUSE_IMAGE, Addresses, Fo
 
 FORWARDER = "forwarder"
 DEVICES = Path("/sys/class/net")
+# The script that runs as a node's PID 1. Its arguments are the host name and the node's directory.
 _INIT = """
 set -e
 hostname "$1"
@@ -39,7 +42,7 @@ while :; do sleep 3600 & wait $!; done
 
 @dataclass(frozen=True)
 class Machine:
-    """What all nodes of a cluster share."""
+    """The host resources that all nodes of a cluster share: directories, addresses, binaries and process records."""
 
     folders: Folders
     addresses: Addresses
@@ -48,7 +51,7 @@ class Machine:
 
 
 class Node:
-    """One node, by number from 1."""
+    """One node of a local cluster. Nodes are numbered from 1."""
 
     def __init__(self, machine: Machine, number: int) -> None:
         self.machine = machine
@@ -59,25 +62,28 @@ class Node:
 
     @property
     def components(self) -> tuple[str, ...]:
-        """What runs inside, by the names of their logs."""
+        """The names under which the node's containerd, kubelet and kube-proxy processes are recorded and logged."""
         return tuple(f"{self.name}-{part}" for part in ("containerd", "kubelet", "kube-proxy"))
 
     def alive(self) -> bool:
-        """Tells whether the node and everything on it runs."""
+        """Return whether the node's init process, containerd, kubelet and kube-proxy are all running."""
         return all(self.machine.processes.alive(name) for name in (self.name, *self.components))
 
     def enter(self) -> list[str]:
-        """The words that make a command run on the node."""
+        """Return the nsenter prefix that runs a command in the node's namespaces."""
         return ["nsenter", "-t", str(self.machine.processes.pid(self.name)), "-m", "-n", "-p", "-u", "-i", "--"]
 
     def spawn(self, part: str, command: list[str]) -> None:
-        """Starts a component on the node unless it runs."""
+        """Start a component in the node's namespaces, unless it is already running."""
         name = f"{self.name}-{part}"
         if not self.machine.processes.alive(name):
             self.machine.processes.spawn(name, [*self.enter(), *command], nested=True)
 
     def make(self) -> None:
-        """Makes namespaces, network and containerd, with the images that every node needs; no API server is asked."""
+        """Create the node's namespaces and network if necessary, start containerd, and import the images.
+
+        This does not need the API server.
+        """
         if not self.machine.processes.alive(self.name):
             self.remove()
             cgroups.create(self.machine.folders, self.number)
@@ -89,13 +95,13 @@ class Node:
             "containerd", [str(self.machine.binaries.bin / "containerd"), "-c", f"{self.folder}/etc/containerd.toml"]
         )
         wait(self.machine.processes, f"{self.name}-containerd", self._containerd_answers)
-        # kept by path and time, so that an archive is not imported twice
+        # Imports are recorded by path and modification time, so an unchanged archive is not imported twice.
         needed = sorted(self.machine.binaries.images.glob("*.tar"))
         loaded = [Path(os.readlink(link)) for link in sorted(self.machine.folders.loaded.glob("*"))]
         self.load(needed + [path for path in loaded if path.exists()])
 
     def join(self) -> None:
-        """Starts kubelet and kube-proxy, which need the API server."""
+        """Start kubelet and kube-proxy, which register the node with the API server and need it to be running."""
         etc = f"{self.folder}/etc"
         kubelet = [f"--config={etc}/kubelet.yaml", f"--kubeconfig={self.machine.folders.pki}/{self.name}.kubeconfig"]
         kubelet += [f"--hostname-override={self.name}", f"--node-ip={self.machine.addresses.node_ip(self.number)}"]
@@ -105,13 +111,13 @@ class Node:
         self.spawn("kube-proxy", [str(self.machine.binaries.bin / "kube-proxy"), f"--config={etc}/kube-proxy.yaml"])
 
     def wait_ready(self, api: Api) -> None:
-        """Returns once the API server has the node as Ready and kube-proxy has brought Services to it."""
+        """Wait until the API server reports the node as Ready and kube-proxy has installed its Service rules."""
         wait(self.machine.processes, f"{self.name}-kubelet", lambda: api.node_ready(self.name, since=self._joined))
         url = f"http://{self.machine.addresses.node_ip(self.number)}:10256/healthz"
         wait(self.machine.processes, f"{self.name}-kube-proxy", lambda: healthy(url))
 
     def load(self, archives: list[Path]) -> None:
-        """Imports image archives that are newer than what was imported of them before."""
+        """Import image archives into containerd, skipping any that have not been modified since their last import."""
         marks = self.folder / "imported"
         marks.mkdir(exist_ok=True)
         for archive in archives:
@@ -122,7 +128,7 @@ class Node:
                 mark.write_text(stamp)
 
     def remove(self) -> None:
-        """Ends the node and takes its cable and its control groups away; what it wrote to /var stays."""
+        """Kill the node's processes, and remove its veth pair and cgroups. The contents of its /var are kept."""
         processes = self.machine.processes
         processes.stop([self.name], seconds=0)
         inside = [name for name in processes.names() if name.startswith(f"{self.name}-")]
@@ -143,7 +149,9 @@ class Node:
         wait_until(up, what=f"{self.name} to start")
 
     def _connect(self) -> None:
-        """Plugs the node into the bridge and tells it the way to the pods of the others."""
+        """Attach the node to the bridge, and set up routes and forwarding between its pods, other nodes and the
+        host.
+        """
         addresses, pid = self.machine.addresses, self.machine.processes.pid(self.name)
         cable, ip = addresses.veth(self.number), addresses.node_ip(self.number)
         make_bridge(addresses)
@@ -164,10 +172,11 @@ class Node:
         for key in ("ip_forward", "conf/all/rp_filter", "conf/default/rp_filter"):
             value = "1" if key == "ip_forward" else "0"
             run([*self.enter(), "sh", "-c", f"echo {value} >/proc/sys/net/ipv4/{key}"])
-        bridged = "/proc/sys/net/bridge/bridge-nf-call-iptables"  # present when br_netfilter is loaded
+        bridged = "/proc/sys/net/bridge/bridge-nf-call-iptables"  # This file exists only if br_netfilter is loaded.
         run([*self.enter(), "sh", "-c", f"test ! -e {bridged} || echo 1 >{bridged}"])
 
     def _configure(self) -> None:
+        """Write the configuration files of the node's components."""
         etc = self.folder / "etc"
         (etc / "cni").mkdir(parents=True, exist_ok=True)
         addresses = self.machine.addresses
@@ -199,14 +208,20 @@ class Node:
 
 
 def render(template: str, target: Path, values: dict[str, str]) -> None:
-    """Fills in one of the files of templates/; leaves one that is right alone: kube-proxy watches its own."""
+    """Render a file from templates/ to ``target``.
+
+    An unchanged file is not rewritten, because kube-proxy watches its configuration file for changes.
+    """
     text = Template((HERE / "templates" / template).read_text()).substitute(values)
     if not target.exists() or target.read_text() != text:
         target.write_text(text)
 
 
 def remove_device(name: str) -> None:
-    """Takes a network device away, if it is there; a cable also goes by itself, soon after the namespace at its end."""
+    """Delete a network device if it exists.
+
+    The kernel deletes a veth pair shortly after the namespace at its other end, so the device may vanish concurrently.
+    """
     if (DEVICES / name).exists():
         try:
             run(["ip", "link", "delete", name])
@@ -216,7 +231,7 @@ def remove_device(name: str) -> None:
 
 
 def make_bridge(addresses: Addresses) -> None:
-    """Makes the bridge with the host's address on it, unless it is there."""
+    """Create the cluster's bridge and assign the host's address to it, unless the bridge exists."""
     if not (DEVICES / addresses.bridge).exists():
         lines = [
             f"link add {addresses.bridge} type bridge",
@@ -227,7 +242,7 @@ def make_bridge(addresses: Addresses) -> None:
 
 
 def start_forwarder(machine: Machine) -> None:
-    """Lets nodes reach the API server, which listens on loopback only."""
+    """Start a TCP forwarder on the bridge, so that nodes can reach the API server, which listens only on loopback."""
     make_bridge(machine.addresses)
     if not machine.processes.alive(FORWARDER):
         port, host = machine.addresses.ports["api"], machine.addresses.host_ip
@@ -236,20 +251,20 @@ def start_forwarder(machine: Machine) -> None:
 
 
 def remove_bridge(machine: Machine) -> None:
-    """Stops the forwarder and takes the bridge away, and with it every route of the cluster."""
+    """Stop the API server forwarder and delete the bridge, which also removes the cluster's routes from the host."""
     machine.processes.stop([FORWARDER], seconds=2)
     remove_device(machine.addresses.bridge)
 
 
 def known(folders: Folders) -> list[int]:
-    """The numbers of the nodes that this cluster has had since it was made."""
+    """Return the numbers of all nodes that have a directory in the cluster's state, whether or not they are running."""
     return sorted(int(path.name.removeprefix("node")) for path in folders.state.glob("node[1-9]"))
 
 
 def together(nodes: list[Node], work: Callable[[Node], None]) -> None:
-    """Does the same on all nodes at once; the first error is raised after all have ended."""
+    """Call ``work`` for all nodes in parallel threads. The first error is raised after all calls have finished."""
     with ThreadPoolExecutor(max_workers=max(1, len(nodes))) as pool:
-        with uninterrupted():  # a thread whose start is interrupted would not be waited for
+        with uninterrupted():  # The pool would not wait for a thread whose start was interrupted.
             futures = [pool.submit(work, node) for node in nodes]
         for future in futures:
             future.result()

@@ -1,4 +1,4 @@
-"""The cluster's own certificate authority, its certificates and the kubeconfig files that carry them."""
+"""Create the cluster's certificate authority, the certificates of its components, and their kubeconfigs."""
 
 import base64
 import json
@@ -12,7 +12,7 @@ _DAYS = "3650"
 
 
 def create(folders: Folders, addresses: Addresses) -> None:
-    """Makes what is missing: authority, service account key, certificates and kubeconfigs of the components."""
+    """Create the CA, the service account key and the components' certificates if missing, and write the kubeconfigs."""
     pki = folders.pki
     pki.mkdir(parents=True, exist_ok=True, mode=0o700)
     _authority(pki)
@@ -43,7 +43,7 @@ def create(folders: Folders, addresses: Addresses) -> None:
 
 
 def create_node(folders: Folders, addresses: Addresses, node: int) -> None:
-    """Makes the certificate and kubeconfig of one kubelet."""
+    """Create the certificate of a node's kubelet if it is missing, and write its kubeconfig."""
     if not 1 <= node <= MAX_NODES:
         raise ValueError(f"node {node}")
     name = f"node{node}"
@@ -53,6 +53,7 @@ def create_node(folders: Folders, addresses: Addresses, node: int) -> None:
 
 
 def _authority(pki: Path) -> None:
+    """Create the CA and the key pair that signs service account tokens, unless the CA exists."""
     if (pki / "ca.crt").exists():
         return
     for name in ("ca", "service-account"):
@@ -64,7 +65,7 @@ def _authority(pki: Path) -> None:
 
 
 def _certificate(pki: Path, name: str, subject: str, alternatives: list[str]) -> None:
-    """Makes a key and a certificate that serves both as server and as client."""
+    """Create a key and a certificate for both server and client authentication, unless the certificate exists."""
     key, request, extensions, certificate = (pki / f"{name}.{end}" for end in ("key", "csr", "ext", "crt"))
     if certificate.exists():
         return
@@ -73,7 +74,7 @@ def _certificate(pki: Path, name: str, subject: str, alternatives: list[str]) ->
     lines = ["keyUsage=critical,digitalSignature", "extendedKeyUsage=serverAuth,clientAuth"]
     lines += ["subjectAltName=" + ",".join(alternatives)] if alternatives else []
     extensions.write_text("\n".join(lines) + "\n")
-    # a serial number of its own: the file in which openssl counts them is not safe when nodes are made side by side
+    # Use a random serial number, because openssl's serial file is not safe when nodes are created in parallel.
     serial = hex(secrets.randbits(128) | 1 << 127)
     signer: list[str | Path] = ["-CA", pki / "ca.crt", "-CAkey", pki / "ca.key", "-set_serial", serial, "-days", _DAYS]
     run(["openssl", "x509", "-req", "-in", request, *signer, "-extfile", extensions, "-out", certificate])
@@ -82,7 +83,7 @@ def _certificate(pki: Path, name: str, subject: str, alternatives: list[str]) ->
 
 
 def _kubeconfig(folders: Folders, path: Path, user: str, server: str) -> None:
-    """Writes credentials in one file that can be copied elsewhere; JSON is YAML."""
+    """Write a kubeconfig with embedded credentials, so that it can be copied. It is JSON, which is valid YAML."""
 
     def data(name: str) -> str:
         return base64.b64encode((folders.pki / name).read_bytes()).decode()

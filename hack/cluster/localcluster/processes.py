@@ -1,8 +1,10 @@
-"""Starts processes that outlive this tool, and later stops those and no others.
+"""Start daemon processes that outlive this tool, and later stop exactly these processes.
 
-A process is ours only while its id *and* its start time are the recorded ones, within one boot of the machine, because
-the kernel uses ids again. Each also carries the place of its records in its environment, by which one is found that a
-killed run had started and not yet recorded.
+The kernel reuses PIDs. We therefore record each process's PID, start time and boot id, and treat it as ours only while
+all three match.
+
+A run can be killed after it has started a process and before it has recorded it. To find such a process, each one gets
+an environment variable that names the cluster's PID directory.
 """
 
 import os
@@ -20,7 +22,7 @@ _MARK = "LOCAL_CLUSTER_PROCESSES"
 
 @dataclass(frozen=True)
 class Record:
-    """A process as it was when it started; `start` is in clock ticks since the boot with that id."""
+    """The identity of a process that we started. ``start`` is in clock ticks since the boot with the id ``boot``."""
 
     pid: int
     start: int
@@ -29,7 +31,7 @@ class Record:
 
 @dataclass(frozen=True)
 class Stat:
-    """What the kernel says of a living process."""
+    """The fields of /proc/PID/stat that we use: state letter, parent PID, session id, and start time in clock ticks."""
 
     state: str
     parent: int
@@ -38,7 +40,7 @@ class Stat:
 
 
 def stat_of(pid: int) -> Stat | None:
-    """Reads /proc for a process; None when there is none or it is only waiting to be reaped."""
+    """Return the /proc status of a process, or None if it does not exist or is a zombie."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     except (FileNotFoundError, ProcessLookupError):
@@ -47,19 +49,19 @@ def stat_of(pid: int) -> Stat | None:
 
 
 def boot_id() -> str:
-    """Names the present boot of the machine."""
+    """Return the kernel's boot id, which changes with every reboot."""
     return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
 
 
 def everyone() -> Iterable[tuple[int, Stat]]:
-    """All living processes."""
+    """Yield the PID and status of every live process on this machine."""
     for entry in os.listdir("/proc"):
         if entry.isdigit() and (stat := stat_of(int(entry))) is not None:
             yield int(entry), stat
 
 
 def signal_process(pid: int, number: signal.Signals) -> bool:
-    """Sends a signal; False when the process was already gone."""
+    """Send a signal to a process, and return False if the process no longer exists."""
     try:
         os.kill(pid, number)
     except ProcessLookupError:
@@ -68,19 +70,20 @@ def signal_process(pid: int, number: signal.Signals) -> bool:
 
 
 class Processes:
-    """The processes of one cluster, by name, recorded in a folder."""
+    """Starts, tracks and stops the named processes of one cluster, using one PID file and one log file for each."""
 
     def __init__(self, *, pids: Path, logs: Path, path: str) -> None:
         self.pids = pids
         self.logs = logs
-        # nothing else of the user's environment: a proxy variable would keep the components from each other
+        # Do not inherit the user's environment: a proxy variable would keep the components from reaching each other.
         self.environment = {"PATH": path, "HOME": str(Path.home()), _MARK: str(pids)}
-        self._children: list[subprocess.Popen[bytes]] = []  # those of this run, to be reaped
+        self._children: list[subprocess.Popen[bytes]] = []  # Started by this run, which has to reap them.
 
     def spawn(self, name: str, command: Sequence[str | Path], *, nested: bool = False) -> int:
-        """Starts a command in a session of its own with its log in `<name>.log`, and returns its process id.
+        """Start a command in a new session, with its output in `<name>.log`, and return its PID.
 
-        With `nested` the command enters a process namespace, and it is the process inside that counts.
+        Set ``nested`` for a wrapper such as nsenter or unshare that forks into a PID namespace. The wrapper's child is
+        then recorded and returned instead of the wrapper.
         """
         self.logs.mkdir(parents=True, exist_ok=True)
         log = self.logs / f"{name}.log"
@@ -100,6 +103,10 @@ class Processes:
         return pid
 
     def _inner(self, name: str, outer: "subprocess.Popen[bytes]") -> int:
+        """Wait until a wrapper process has forked and return its child's PID.
+
+        Raise ClusterError if the wrapper exits.
+        """
         found: list[int] = []
 
         def entered() -> bool:
@@ -112,44 +119,48 @@ class Processes:
         return found[0]
 
     def record(self, name: str, pid: int) -> None:
-        """Remembers a process as ours."""
+        """Write the PID file for a process. Raise ClusterError if the process has already exited."""
         stat = stat_of(pid)
         if stat is None:
             raise ClusterError(f"{name} ended at once:\n{self.tail(name)}")
         self.pids.mkdir(parents=True, exist_ok=True)
-        written = self.pids.with_name(f".pid-of-{name}")  # never half a record, whenever this run is killed
+        # Write and rename, so that a killed run never leaves a partial PID file.
+        written = self.pids.with_name(f".pid-of-{name}")
         written.write_text(f"{pid} {stat.start} {boot_id()}\n")
         written.replace(self.pids / name)
 
     def recorded(self, name: str) -> Record | None:
-        """What was started under a name, alive or not."""
+        """Return the record in a process's PID file, or None if there is none. The process may have exited."""
         path = self.pids / name
         fields = path.read_text().split() if path.exists() else []
         return Record(int(fields[0]), int(fields[1]), fields[2]) if len(fields) == 3 else None
 
     def alive(self, name: str) -> bool:
-        """Tells whether what was started under this name still runs."""
+        """Return whether the process recorded under this name is still running."""
         record = self.recorded(name)
         return record is not None and record.pid in _members(record)
 
     def pid(self, name: str) -> int:
-        """The id of a running process; ClusterError when it does not run."""
+        """Return the PID of a named process. Raise ClusterError with the tail of its log if it is not running."""
         record = self.recorded(name)
         if record is None or not self.alive(name):
             raise ClusterError(f"{name} does not run:\n{self.tail(name)}")
         return record.pid
 
     def names(self) -> list[str]:
-        """Everything that was started and not yet stopped, dead or alive."""
+        """Return the names of all processes that were started and not yet stopped, including any that have died."""
         return sorted(path.name for path in self.pids.iterdir()) if self.pids.is_dir() else []
 
     def tail(self, name: str, lines: int = 15) -> str:
-        """The last lines of a component's log."""
+        """Return the last lines of a process's log, or an empty string if it has no log."""
         path = self.logs / f"{name}.log"
         return "\n".join(path.read_text(errors="replace").splitlines()[-lines:]) if path.exists() else ""
 
     def signal(self, name: str, number: signal.Signals) -> None:
-        """Sends a signal to what runs under a name, with the rest of its session; ClusterError when nothing does."""
+        """Send a signal to a named process and the rest of its session.
+
+        Raise ClusterError if none of them is running.
+        """
         record = self.recorded(name)
         members = [] if record is None else _members(record)
         if not members:
@@ -158,7 +169,10 @@ class Processes:
             signal_process(pid, number)
 
     def stop(self, names: Iterable[str], *, seconds: float) -> None:
-        """Ends these together: SIGTERM, and SIGKILL after `seconds`; forgets them once they are gone."""
+        """Stop the named processes concurrently, wait for them to exit, and delete their PID files.
+
+        Each process gets SIGTERM. After ``seconds``, all processes that remain in its session get SIGKILL.
+        """
         records = {name: record for name in names if (record := self.recorded(name)) is not None}
         for record in records.values():
             if record.pid in _members(record):
@@ -175,9 +189,13 @@ class Processes:
         self._children = [child for child in self._children if child.poll() is None]
 
     def stop_unrecorded(self) -> None:
-        """Ends what a run has started that was killed before it could record it; what nodes run within is theirs."""
+        """Kill the processes that an interrupted run started but did not record, and wait for them to exit.
+
+        Processes in a node's PID namespace are left alone, because they belong to that node.
+        """
         found = [record for name in self.names() if (record := self.recorded(name)) is not None]
-        # Of what is nested the process inside is recorded; the one that waits for it outside leads its session.
+        # For a nested command we record the inner process, while the wrapper outside leads the session. Comparing
+        # session ids therefore spares the wrapper too.
         members = [pid for record in found for pid in _members(record)]
         recorded = {stat.session for pid in members if (stat := stat_of(pid)) is not None}
         here, mark = _process_namespace("self"), f"{_MARK}={self.pids}".encode()
@@ -197,7 +215,7 @@ class Processes:
 def _environment(pid: int) -> list[bytes]:
     try:
         return Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
-    except OSError:  # gone, or of another user: not ours
+    except OSError:  # The process has exited or belongs to another user, so it is not ours.
         return []
 
 
@@ -209,10 +227,11 @@ def _process_namespace(pid: int | str) -> str:
 
 
 def _members(record: Record) -> list[int]:
-    """The recorded process and the rest of its session.
+    """Return the PIDs of the recorded process and of the other live processes in its session.
 
-    The kernel gives no id away that a session still uses, so when the leader is gone the others are still its children;
-    when another process has the id, the whole session is gone.
+    The kernel does not reuse a PID while it is the id of a session. If the leader has exited, the remaining members are
+    therefore still its descendants. If a different process has the PID, the whole session is gone and the result is
+    empty.
     """
     leader = stat_of(record.pid)
     if record.boot != boot_id() or (leader is not None and leader.start != record.start):

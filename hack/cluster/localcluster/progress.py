@@ -1,4 +1,4 @@
-"""Says on standard error which step runs and how long it has taken; standard output stays free for results."""
+"""Report the current step and its duration on standard error, which keeps standard output free for results."""
 
 import sys
 import time
@@ -7,18 +7,18 @@ from contextlib import contextmanager
 
 
 def elapsed(since: float) -> str:
-    """Formats the time since a `time.monotonic()` reading as `4.2s` or `3m07s`."""
+    """Format the time since a `time.monotonic()` reading, for example as `4.2s` or `3m07s`."""
     seconds = time.monotonic() - since
     return f"{seconds:.1f}s" if seconds < 60 else f"{int(seconds) // 60}m{int(seconds) % 60:02d}s"
 
 
 def say(text: str) -> None:
-    """Prints one line of progress."""
+    """Print one line to standard error."""
     print(text, file=sys.stderr, flush=True)
 
 
 class Step:
-    """One running step whose detail can be updated: in place on a terminal, at most every 15 seconds elsewhere."""
+    """The progress line of a running step. On a terminal it is redrawn in place."""
 
     def __init__(self, title: str) -> None:
         self.title = title
@@ -27,7 +27,7 @@ class Step:
         self._shown = self.started
 
     def update(self, detail: str) -> None:
-        """Shows what the step is busy with now."""
+        """Show what the step is doing, at most every 0.2 seconds on a terminal and every 15 seconds otherwise."""
         now = time.monotonic()
         if now - self._shown < (0.2 if self._terminal else 15):
             return
@@ -41,14 +41,14 @@ class Step:
         )
 
     def finish(self, mark: str) -> None:
-        """Leaves one final line with the time the step took."""
+        """Print the step's final line, with a success or failure mark and the duration."""
         start = "\r\033[K" if self._terminal else ""
         say(f"{start}  {mark} {self.title}  {elapsed(self.started)}")
 
 
 @contextmanager
 def step(title: str) -> Iterator[Step]:
-    """Announces a step and reports how long it took, also when it fails."""
+    """Show progress for the enclosed block, and print its duration when it succeeds or fails."""
     running = Step(title)
     if sys.stderr.isatty():
         print(f"  … {title}", end="", file=sys.stderr, flush=True)

@@ -1,11 +1,11 @@
-"""What both kinds of cluster can do, so that the command line does not need to know which one it drives."""
+"""The interface between the command line and the two cluster providers, local and kind."""
 
 from pathlib import Path
 from typing import Protocol
 
 
 class Provider(Protocol):
-    """One cluster, by name."""
+    """The operations on one named cluster. ``kind`` is the provider's name: "local" or "kind"."""
 
     kind: str
 
@@ -13,34 +13,34 @@ class Provider(Protocol):
         """Return everything that prevents building and running a cluster here, each with its remedy."""
 
     def up(self, nodes: int) -> None:
-        """Brings the cluster up with that many nodes that take pods, or says that it is."""
+        """Start the cluster with the given number of schedulable nodes, or report that it is already running."""
 
     def down(self, *, purge: bool) -> None:
-        """Takes down what `up` started, or says that it is down; `purge` also forgets its state."""
+        """Stop the cluster if it is running. With ``purge``, also delete its state directory."""
 
     def build(self) -> None:
-        """Makes or finds the programs that the cluster consists of."""
+        """Build or locate the programs that the cluster needs, without starting it."""
 
     def image(self, targets: list[str], tag: str) -> list[str]:
-        """Builds targets of our Dockerfile and returns the images' names."""
+        """Build targets of our Dockerfile and return the image names."""
 
     def save(self, image: str, target: Path) -> None:
-        """Writes an image to a file."""
+        """Export an image to the archive file ``target``."""
 
     def load(self, images: list[str]) -> None:
-        """Brings images to every node."""
+        """Load images into every node. Each item is an image name or the path of an archive."""
 
     def status(self) -> bool:
-        """Prints how the cluster is; True when everything runs."""
+        """Print the cluster's status, and return whether it is running and all nodes are ready."""
 
     def logs(self, component: str | None, *, lines: int, follow: bool) -> None:
-        """Prints what a component wrote, or which components there are."""
+        """Print the last lines of a component's log, or list the components if ``component`` is None."""
 
     def fault(self, deed: str, component: str) -> None:
-        """Kills, freezes or thaws a component, as a failing machine would; ClusterError when that cannot be done."""
+        """Inject a fault into a component: "kill", "freeze" or "thaw". Raise ClusterError if that is not possible."""
 
     def kubeconfig(self) -> Path:
-        """The file with the administrator's credentials; ClusterError when there is no cluster."""
+        """Return the path of the admin kubeconfig. Raise ClusterError if the cluster does not exist."""
 
     def program(self, name: str) -> str:
-        """The path of kubectl or helm."""
+        """Return the path of the kubectl or helm executable."""

@@ -1,4 +1,4 @@
-"""Names, folders and addresses of one cluster: everything that two clusters side by side must not share."""
+"""The names, directories and network addresses of a cluster, chosen so that several clusters can run on one machine."""
 
 import os
 import re
@@ -22,133 +22,136 @@ _NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?")
 
 @dataclass(frozen=True)
 class Folders:
-    """Where one cluster keeps what it writes; `cache` is shared by all clusters of the user."""
+    """The paths of one cluster's files. All of the user's clusters share the ``cache`` directory."""
 
     cache: Path
     name: str
 
     @property
     def states(self) -> Path:
-        """One folder for each cluster that is known here."""
+        """The parent of all clusters' state directories."""
         return self.cache / "state"
 
     @property
     def state(self) -> Path:
-        """All that this cluster writes, gone after `down --purge`."""
+        """This cluster's state directory, which `down --purge` deletes."""
         return self.states / self.name
 
     @property
     def kubeconfig(self) -> Path:
-        """The administrator's credentials."""
+        """The path of the admin kubeconfig."""
         return self.state / "kubeconfig"
 
     @property
     def pki(self) -> Path:
-        """Keys and certificates of the control plane."""
+        """The directory of the cluster's keys, certificates and component kubeconfigs."""
         return self.state / "pki"
 
     @property
     def logs(self) -> Path:
-        """One file for each component."""
+        """The directory with one log file per component."""
         return self.state / "log"
 
     @property
     def pids(self) -> Path:
-        """One file for each process that was started: its id and its start time."""
+        """The directory with one file per started process, which records its PID, start time and boot id."""
         return self.state / "pids"
 
     @property
     def volumes(self) -> Path:
-        """The data of PersistentVolumes."""
+        """The directory that holds the data of PersistentVolumes."""
         return self.state / "volumes"
 
     @property
     def loaded(self) -> Path:
-        """The archives that `load` brought in, so that a node which is added later gets them too."""
+        """The directory of symlinks to the image archives that `load` imported, so that new nodes import them too."""
         return self.state / "loaded"
 
     @property
     def images(self) -> Path:
-        """Packed images, shared by all clusters."""
+        """The directory of exported image archives, shared by all clusters."""
         return self.cache / "images"
 
     def node(self, number: int) -> Path:
-        """What one node writes: its /var, its configuration."""
+        """Return the directory that holds a node's /var and its configuration files."""
         return self.state / f"node{number}"
 
 
 @dataclass(frozen=True)
 class Addresses:
-    """Ports, bridge and subnets that belong to a slot; no two slots share any."""
+    """The ports, network devices and subnets of a cluster.
+
+    They are all derived from the cluster's slot number, and no two slots overlap.
+    """
 
     slot: int
 
     @property
     def ports(self) -> Mapping[str, int]:
-        """Loopback ports of the control plane, below the range that the kernel hands out by itself."""
+        """The control plane's loopback ports by name. They are below the kernel's ephemeral port range."""
         names = ("api", "etcd", "etcd-peer", "controller-manager", "scheduler")
         return {name: 26440 + 10 * self.slot + offset for offset, name in enumerate(names)}
 
     @property
     def bridge(self) -> str:
-        """The bridge that joins the nodes with the host."""
+        """The name of the bridge device that connects the nodes and the host."""
         return f"aw{self.slot}br"
 
     def veth(self, node: int) -> str:
-        """The host's end of the cable to a node."""
+        """Return the name of the host's end of the veth pair that connects a node."""
         return f"aw{self.slot}n{node}"
 
     @property
     def host_ip(self) -> str:
-        """The host's address on the bridge."""
+        """The host's IP address on the bridge."""
         return f"10.200.{self.slot}.1"
 
     @property
     def node_network(self) -> str:
-        """Addresses of host and nodes."""
+        """The CIDR of the bridge network, which contains the host and the nodes."""
         return f"10.200.{self.slot}.0/24"
 
     def node_ip(self, node: int) -> str:
-        """The address of a node on the bridge."""
+        """Return a node's IP address on the bridge."""
         return f"10.200.{self.slot}.{1 + node}"
 
     @property
     def pod_network(self) -> str:
-        """Addresses of all pods."""
+        """The CIDR that contains the pod addresses of all nodes."""
         return f"10.{210 + self.slot}.0.0/16"
 
     def pods_of(self, node: int) -> str:
-        """Addresses of the pods of one node."""
+        """Return the CIDR of one node's pods."""
         return f"10.{210 + self.slot}.{node}.0/24"
 
     @property
     def service_network(self) -> str:
-        """Cluster addresses of Services."""
+        """The CIDR of the cluster IPs of Services."""
         return f"10.{230 + self.slot}.0.0/16"
 
     @property
     def kubernetes_ip(self) -> str:
-        """The API server as pods see it."""
+        """The cluster IP through which pods reach the API server."""
         return f"10.{230 + self.slot}.0.1"
 
     @property
     def dns_ip(self) -> str:
-        """CoreDNS as pods see it."""
+        """The cluster IP through which pods reach CoreDNS."""
         return f"10.{230 + self.slot}.0.10"
 
     @property
     def server(self) -> str:
-        """The API server as the host sees it."""
+        """The URL of the API server for clients on the host."""
         return f"https://127.0.0.1:{self.ports['api']}"
 
     @property
     def server_for_nodes(self) -> str:
-        """The API server as nodes see it, through the forwarder."""
+        """The URL of the API server for nodes, which reach it through a TCP forwarder on the bridge."""
         return f"https://{self.host_ip}:{self.ports['api']}"
 
 
 def folders(name: str) -> Folders:
-    """Returns the folders of the cluster of that name; ClusterError when the name cannot be used."""
+    """Return the paths of the named cluster. Raise ClusterError if the name is invalid."""
     if not _NAME.fullmatch(name):
         raise ClusterError(f"a cluster's name has 1-32 lower-case letters, digits and dashes, so {name!r} does not do")
     return Folders(cache_dir() / "cluster", name)

@@ -1,4 +1,8 @@
-"""Gives each cluster a slot, and with it ports, bridge and subnets that nothing else on this machine uses."""
+"""Allocate a slot to each cluster: a number that determines its ports, network devices and subnets.
+
+A slot is chosen only if nothing else on this machine uses these resources. It is recorded in the cluster's state
+directory until `down --purge`.
+"""
 
 import fcntl
 import ipaddress
@@ -15,7 +19,7 @@ from .progress import say
 from .settings import Addresses, Folders
 
 SLOTS = 16
-# The longest holder of a lock is the first Go build, at the lowest priority beside other work.
+# The first Go build holds a lock the longest, because it may run at the lowest priority alongside other work.
 LOCK_TIMEOUT_SECONDS = 3 * 3600
 
 
@@ -28,7 +32,7 @@ def locked(path: Path, *, waiting_for: str, seconds: float = LOCK_TIMEOUT_SECOND
             if not _try_lock(handle.fileno()):
                 say(f"  … waiting for {waiting_for}")
                 wait_until(partial(_try_lock, handle.fileno()), what=f"{waiting_for} ({path})", seconds=seconds)
-            # its last holder may have removed the file; then it protects nothing any more
+            # The previous holder may have deleted the file. A lock on a deleted file excludes nobody, so we retry.
             if path.exists() and os.path.samestat(os.fstat(handle.fileno()), path.stat()):
                 yield
                 return
@@ -43,13 +47,16 @@ def _try_lock(descriptor: int) -> bool:
 
 
 def recorded(folders: Folders) -> Addresses | None:
-    """The slot that a cluster already has."""
+    """Return the addresses of the cluster's slot, or None if it has no slot yet."""
     path = folders.state / "slot"
     return Addresses(int(path.read_text())) if path.exists() else None
 
 
 def claim(folders: Folders) -> Addresses:
-    """Returns the cluster's slot, and on first use records the lowest one that is free."""
+    """Return the addresses of the cluster's slot, and allocate the lowest free slot if it has none.
+
+    Raise ClusterError if no slot is free.
+    """
     if (mine := recorded(folders)) is not None:
         return mine
     with locked(folders.states / ".lock", waiting_for="another cluster to choose its ports"):
@@ -64,7 +71,7 @@ def claim(folders: Folders) -> Addresses:
 
 
 def is_free(addresses: Addresses, routes: list[ipaddress.IPv4Network]) -> bool:
-    """Tells whether no port, device or route of a slot is in use on this machine."""
+    """Return whether a slot's ports and bridge name are unused, and none of its subnets overlaps one of ``routes``."""
     mine = [
         ipaddress.IPv4Network(text)
         for text in (addresses.node_network, addresses.pod_network, addresses.service_network)
@@ -77,7 +84,7 @@ def is_free(addresses: Addresses, routes: list[ipaddress.IPv4Network]) -> bool:
 
 
 def busy_ports(addresses: Addresses) -> list[int]:
-    """The slot's ports that some program listens on."""
+    """Return the slot's loopback ports on which a process is listening."""
 
     def busy(port: int) -> bool:
         with socket.socket() as probe:
@@ -87,5 +94,6 @@ def busy_ports(addresses: Addresses) -> list[int]:
 
 
 def _routes() -> list[ipaddress.IPv4Network]:
+    """Return the destinations of the host's IPv4 routes, except the default route."""
     found = [entry["dst"] for entry in json.loads(run(["ip", "-json", "-4", "route"])) if entry["dst"] != "default"]
     return [ipaddress.IPv4Network(text, strict=False) for text in found]

@@ -1,4 +1,4 @@
-# What a cluster has besides the control plane: a role for kube-proxy, the DNS Service, the default StorageClass.
+# The objects of the add-ons: a role binding for kube-proxy, the DNS Service, and the default StorageClass.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata: {name: node-proxier}
@@ -14,7 +14,7 @@ spec:
     - {name: dns, port: 53, protocol: UDP, targetPort: 53}
     - {name: dns-tcp, port: 53, protocol: TCP, targetPort: 53}
 ---
-# CoreDNS is a process on node1, not a pod
+# CoreDNS runs as a process on node1 instead of in a pod, so its endpoint is declared here.
 apiVersion: discovery.k8s.io/v1
 kind: EndpointSlice
 metadata: {name: kube-dns-node1, namespace: kube-system, labels: {kubernetes.io/service-name: kube-dns}}
