@@ -7,7 +7,7 @@ import subprocess
 from pathlib import Path
 
 from localcluster import slots
-from localcluster.processes import everyone, stat_of
+from localcluster.processes import live_processes, stat_of
 from localcluster.settings import Addresses, folders
 
 
@@ -27,7 +27,7 @@ class Remains:
         found = slots.recorded(self.folders)
         assert found is not None, f"cluster {name} was never up"
         self.addresses: Addresses = found
-        self.processes = {pid: stat.start for pid, stat in everyone() if self._belongs(pid)}
+        self.processes = {pid: stat.start for pid, stat in live_processes() if self._belongs(pid)}
 
     def _belongs(self, pid: int) -> bool:
         """Components name the state folder, pods have the cluster's control group, the rest has a node's namespaces."""
@@ -42,12 +42,12 @@ class Remains:
 
     def of_processes(self) -> list[str]:
         still = [pid for pid, start in self.processes.items() if (stat := stat_of(pid)) and stat.start == start]
-        new = [pid for pid, _ in everyone() if self._belongs(pid)]
+        new = [pid for pid, _ in live_processes() if self._belongs(pid)]
         return [f"{pid} {read(Path('/proc', str(pid), 'cmdline'))[:80]}" for pid in {*still, *new}]
 
     def of_mounts(self) -> list[str]:
         """In any mount namespace of the machine."""
-        tables = {read(Path("/proc", str(pid), "mountinfo")) for pid, _ in everyone()}
+        tables = {read(Path("/proc", str(pid), "mountinfo")) for pid, _ in live_processes()}
         return [line for table in tables for line in table.splitlines() if str(self.folders.state) in line]
 
     def of_network(self) -> list[str]:

@@ -39,7 +39,7 @@ class StubMachine:
             write_stub((directory or self.bin) / name, f"echo '{output}'")
 
     def add_go_build(self) -> None:
-        build = binaries.located(self.directory / "agent-world" / "cluster")
+        build = binaries.locate(self.directory / "agent-world" / "cluster")
         for name, output in BUILT_VERSION_OUTPUT.items():
             write_stub(build.bin / name, f"echo '{output}'")
         (build.root / "built").touch()

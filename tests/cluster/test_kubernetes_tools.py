@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from localcluster import kubernetes_tools
-from localcluster.commands import PATIENCE_SECONDS, ClusterError, wait_until
+from localcluster.commands import DEFAULT_TIMEOUT_SECONDS, ClusterError, wait_until
 from localcluster.slots import locked
 from tests.cluster.conftest import REPOSITORY
 from tests.cluster.stubs import StubMachine
@@ -42,7 +42,9 @@ def add_micromamba(machine: StubMachine, *, then: str = "") -> Path:
 
 
 def run_script(*options: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run([SCRIPT, *options], capture_output=True, text=True, timeout=PATIENCE_SECONDS, check=False)
+    return subprocess.run(
+        [SCRIPT, *options], capture_output=True, text=True, timeout=DEFAULT_TIMEOUT_SECONDS, check=False
+    )
 
 
 def labels() -> list[str]:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from localcluster.commands import PATIENCE_SECONDS, wait_until
+from localcluster.commands import DEFAULT_TIMEOUT_SECONDS, wait_until
 from tests.cluster.conftest import Tool
 from tests.cluster.remains import Remains
 
@@ -58,7 +58,7 @@ def run_box(tool: Tool, folder: Path) -> None:
     manifest = folder / "box.yaml"
     manifest.write_text(POD)
     tool.run("kubectl", "apply", "--filename", str(manifest))
-    tool.run("kubectl", "wait", "--for=condition=Ready", "pod/box", f"--timeout={PATIENCE_SECONDS}s")
+    tool.run("kubectl", "wait", "--for=condition=Ready", "pod/box", f"--timeout={DEFAULT_TIMEOUT_SECONDS}s")
 
 
 def test_pods_volumes_and_names_work_and_nothing_is_left_while_a_second_cluster_goes_on(

@@ -18,8 +18,8 @@ from cryptography import x509
 from localcluster import cli, images, kind, pki, slots
 from localcluster import node as nodes
 from localcluster.commands import ClusterError, uninterrupted, wait_until
-from localcluster.node import Node, together
-from localcluster.processes import Processes, everyone, stat_of
+from localcluster.node import Node, run_in_parallel
+from localcluster.processes import Processes, live_processes, stat_of
 from localcluster.settings import MAX_NODES, Addresses, folders
 
 
@@ -186,9 +186,9 @@ def test_children_end_with_a_leader_that_is_already_gone(processes: Processes) -
     wait_until(lambda: processes.tail("tree") == "forked", what="the child")
     os.kill(leader, 9)
     wait_until(lambda: not processes.alive("tree"), what="the leader to end")
-    assert [pid for pid, stat in everyone() if stat.session == leader]
+    assert [pid for pid, stat in live_processes() if stat.session == leader]
     processes.stop(["tree"], seconds=0)
-    assert [pid for pid, stat in everyone() if stat.session == leader] == []
+    assert [pid for pid, stat in live_processes() if stat.session == leader] == []
 
 
 def test_what_ends_at_once_is_reported_with_its_last_words(processes: Processes) -> None:
@@ -253,7 +253,7 @@ def test_work_on_a_node_has_ended_when_an_interruption_during_its_start_is_heard
     one = Node.__new__(Node)
     monkeypatch.setattr(threading.Thread, "start", start_and_interrupt)
     with pytest.raises(KeyboardInterrupt):
-        together([one], work)
+        run_in_parallel([one], work)
     given_up.set()
     assert ended.is_set()
 

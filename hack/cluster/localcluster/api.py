@@ -13,8 +13,8 @@ from .settings import Addresses, Folders
 def healthy(url: str) -> bool:
     """Return whether a component's health endpoint responds with HTTP 200. The timeout is 2 seconds."""
     try:
-        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=2) as answer:
-            return bool(answer.status == 200)
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=2) as response:
+            return bool(response.status == 200)
     except (urllib.error.URLError, OSError):
         return False
 
@@ -36,8 +36,8 @@ class Api:
         Return None if the server is unreachable or responds with an error status, such as 404.
         """
         try:
-            with self._opener.open(self._server + path, timeout=5) as answer:
-                body = answer.read()
+            with self._opener.open(self._server + path, timeout=5) as response:
+                body = response.read()
         except (urllib.error.URLError, OSError):
             return None
         return json.loads(body) if body[:1] in (b"{", b"[") else body.decode()

@@ -15,13 +15,13 @@ from pathlib import Path
 
 from .commands import ClusterError, run
 from .progress import Step, say, step
-from .settings import HERE
+from .settings import TOOL_DIR
 from .slots import locked
 
-TOOLS = HERE / "tools"
-VOLUMES = HERE / "volumes"
-CNI = ("bridge", "host-local", "loopback", "portmap")
-KUBE = ("kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy", "kubelet", "kubectl")
+TOOLS_MODULE = TOOL_DIR / "tools"
+VOLUMES_MODULE = TOOL_DIR / "volumes"
+CNI_PLUGINS = ("bridge", "host-local", "loopback", "portmap")
+KUBE_COMPONENTS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy", "kubelet", "kubectl")
 # We build without cgo (see ``_run_go``) and without debug information. There is less to compile, and the binaries need
 # no shared libraries.
 FLAGS = ("-trimpath", "-tags=no_btrfs no_zfs no_devmapper no_aufs no_systemd", "-gcflags=all=-dwarf=false")
@@ -59,18 +59,22 @@ class Binaries:
         return (self.root / "built").exists()
 
 
-def located(cache: Path) -> Binaries:
+def locate(cache: Path) -> Binaries:
     """Return the cache location of the binaries for the current sources, whether or not they have been built."""
-    sources = [*sorted(TOOLS.glob("go.*")), *sorted(VOLUMES.glob("go.*")), *sorted(TOOLS.glob("cmd/*/main.go"))]
+    sources = [
+        *sorted(TOOLS_MODULE.glob("go.*")),
+        *sorted(VOLUMES_MODULE.glob("go.*")),
+        *sorted(TOOLS_MODULE.glob("cmd/*/main.go")),
+    ]
     digest = hashlib.sha256("\0".join(FLAGS).encode())
     for source in sources:
-        digest.update(f"\0{source.relative_to(HERE)}\0".encode() + source.read_bytes())
+        digest.update(f"\0{source.relative_to(TOOL_DIR)}\0".encode() + source.read_bytes())
     return Binaries(cache / digest.hexdigest()[:16])
 
 
 def build(cache: Path) -> Binaries:
     """Build the binaries unless they are cached, and return their location. A build takes ten minutes or more."""
-    target = located(cache)
+    target = locate(cache)
     if target.built:
         return target
     with locked(cache / "build.lock", waiting_for="another build of the same parts"):
@@ -83,43 +87,43 @@ def _build(target: Binaries) -> None:
     if problem := check_go():
         raise ClusterError(problem)
     say("building the parts of Kubernetes; the first time takes 10-15 minutes on two cores, later nothing")
-    version = run(["go", "list", "-m", "-f", "{{.Version}}", "k8s.io/kubernetes"], cwd=TOOLS).strip()
+    version = run(["go", "list", "-m", "-f", "{{.Version}}", "k8s.io/kubernetes"], cwd=TOOLS_MODULE).strip()
     prefix = "k8s.io/component-base/version.git"
     minor = version.split(".")[1]
-    linked = f"-ldflags=-s -w -X {prefix}Version={version} -X {prefix}Major=1 -X {prefix}Minor={minor}"
+    ldflags = f"-ldflags=-s -w -X {prefix}Version={version} -X {prefix}Major=1 -X {prefix}Minor={minor}"
     target.bin.mkdir(parents=True, exist_ok=True)
     target.cni.mkdir(exist_ok=True)
-    install = {"GOBIN": str(target.bin)}
-    with step(f"Kubernetes {version}, etcd, CoreDNS") as running:
-        _go(["build", *FLAGS, linked, "-o", f"{target.bin}/", "./cmd/..."], TOOLS, running, {})
-    with step("containerd, network plugins, helm") as running:
-        _go(["install", *FLAGS, linked, "tool"], TOOLS, running, install)
+    install_env = {"GOBIN": str(target.bin)}
+    with step(f"Kubernetes {version}, etcd, CoreDNS") as progress:
+        _run_go(["build", *FLAGS, ldflags, "-o", f"{target.bin}/", "./cmd/..."], TOOLS_MODULE, progress, {})
+    with step("containerd, network plugins, helm") as progress:
+        _run_go(["install", *FLAGS, ldflags, "tool"], TOOLS_MODULE, progress, install_env)
     # The provisioner is a separate Go module, because its old logrus import path conflicts with the other dependencies.
-    with step("volume provisioner") as running:
-        _go(["install", *FLAGS, linked, "tool"], VOLUMES, running, install)
-    for name in CNI:
+    with step("volume provisioner") as progress:
+        _run_go(["install", *FLAGS, ldflags, "tool"], VOLUMES_MODULE, progress, install_env)
+    for name in CNI_PLUGINS:
         (target.bin / name).replace(target.cni / name)
-    for name in KUBE:
+    for name in KUBE_COMPONENTS:
         link = target.bin / name
         link.unlink(missing_ok=True)
         link.symlink_to("kube")
     (target.root / "built").write_text(version + "\n")
 
 
-def _go(arguments: list[str], folder: Path, running: Step, extra: dict[str, str]) -> None:
+def _run_go(arguments: list[str], module_dir: Path, progress: Step, extra_env: dict[str, str]) -> None:
     """Run a Go command, and report the packages that it downloads or compiles as progress.
 
     Packages in Go's cache are not reported. Raise ClusterError with the last lines of output if the command fails.
     """
     command = ["go", arguments[0], "-v", *arguments[1:]]
-    environment = {**os.environ, "CGO_ENABLED": "0", **extra}
+    environment = {**os.environ, "CGO_ENABLED": "0", **extra_env}
     lines: list[str] = []
-    with subprocess.Popen(command, cwd=folder, env=environment, stderr=subprocess.PIPE, text=True) as process:
+    with subprocess.Popen(command, cwd=module_dir, env=environment, stderr=subprocess.PIPE, text=True) as process:
         assert process.stderr is not None
         try:
             for line in process.stderr:
                 lines.append(line.rstrip())
-                running.update(f"{len(lines)} packages, now {lines[-1]}")
+                progress.update(f"{len(lines)} packages, now {lines[-1]}")
         except KeyboardInterrupt:
             process.send_signal(signal.SIGINT)
             raise
@@ -129,7 +133,7 @@ def _go(arguments: list[str], folder: Path, running: Step, extra: dict[str, str]
 
 def check_go() -> str | None:
     """Return why the installed Go cannot build the components, with the remedy, or None if it can."""
-    required = re.findall(r"^go (\S+)", (TOOLS / "go.mod").read_text(), flags=re.MULTILINE)[0]
+    required = re.findall(r"^go (\S+)", (TOOLS_MODULE / "go.mod").read_text(), flags=re.MULTILINE)[0]
     remedy = f"install Go {required} or newer to build the cluster's components"
     if shutil.which("go") is None:
         return f"go is not on the PATH; {remedy}"

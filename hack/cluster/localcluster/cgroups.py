@@ -25,7 +25,7 @@ def create(folders: Folders, node: int) -> None:
             _delegate(path)
             path = path / part
             path.mkdir(exist_ok=True)
-            _fill_cpuset(path)
+            _inherit_cpuset(path)
 
 
 def remove(folders: Folders, node: int | None = None) -> None:
@@ -34,21 +34,21 @@ def remove(folders: Folders, node: int | None = None) -> None:
     Wait for their processes to exit, and raise ClusterError on timeout.
     """
     name = f"aw-{folders.name}" if node is None else path_of(folders, node).strip("/")
-    tops = [hierarchy / name for hierarchy in _hierarchies()]
+    roots = [hierarchy / name for hierarchy in _hierarchies()]
 
     def gone() -> bool:
-        for top in tops:
-            for folder, _, _ in os.walk(top, topdown=False):
+        for root in roots:
+            for directory, _, _ in os.walk(root, topdown=False):
                 try:
-                    os.rmdir(folder)
+                    os.rmdir(directory)
                 except OSError:  # A cgroup stays busy for a moment after its last process has exited.
                     return False
-        return not any(top.exists() for top in tops)
+        return not any(root.exists() for root in roots)
 
     wait_until(gone, what=f"the control groups {name} to become empty")
 
 
-def present(folders: Folders) -> list[Path]:
+def existing_roots(folders: Folders) -> list[Path]:
     """Return the cluster's top-level cgroup directories that currently exist."""
     return [path for hierarchy in _hierarchies() if (path := hierarchy / f"aw-{folders.name}").exists()]
 
@@ -57,13 +57,15 @@ def _hierarchies() -> list[Path]:
     """Return the mount points of all cgroup v1 hierarchies, or of the single v2 hierarchy."""
     if (ROOT / "cgroup.procs").exists():
         return [ROOT]
-    found = [path for path in sorted(ROOT.iterdir()) if not path.is_symlink() and (path / "cgroup.procs").exists()]
-    if not found:
+    hierarchies = [
+        path for path in sorted(ROOT.iterdir()) if not path.is_symlink() and (path / "cgroup.procs").exists()
+    ]
+    if not hierarchies:
         raise ClusterError(f"no control groups under {ROOT}")
-    return found
+    return hierarchies
 
 
-def _fill_cpuset(path: Path) -> None:
+def _inherit_cpuset(path: Path) -> None:
     """Copy the parent's CPUs and memory nodes to a v1 cpuset, which starts empty and would reject every process."""
     for name in ("cpuset.cpus", "cpuset.mems"):
         if path.parent.name != "unified" and (path / name).exists() and not (ROOT / "cgroup.procs").exists():

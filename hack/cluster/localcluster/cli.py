@@ -16,7 +16,7 @@ from .provider import Provider
 from .settings import DEFAULT_NAME, Folders, folders
 
 # The arguments after these commands are passed unparsed to the program of the same name.
-PASSED_ON = ("kubectl", "helm")
+PASSTHROUGH_COMMANDS = ("kubectl", "helm")
 
 DESCRIPTION = """A real Kubernetes on this machine: processes and namespaces that this tool builds and starts, or kind
 where a Docker daemon answers. Several clusters live side by side by name."""
@@ -47,28 +47,28 @@ def main(arguments: list[str]) -> int:
         return 0
 
 
-def provider_for(where: Folders) -> Provider:
+def provider_for(paths: Folders) -> Provider:
     """Return the provider of a cluster.
 
     CLUSTER_PROVIDER takes precedence, then the provider that created the cluster. Otherwise kind is used if Docker is
     running, and the local provider if it is not.
     """
-    asked = os.environ.get("CLUSTER_PROVIDER", "")
-    if asked not in ("", "kind", "local"):
-        raise ClusterError(f"CLUSTER_PROVIDER is kind or local, not {asked!r}")
-    if not asked and (where.state / "slot").exists():
-        asked = "local"
-    if not asked and (where.state / "kind.yaml").exists():
-        asked = "kind"
-    use_kind = asked == "kind" or (not asked and docker_is_running())
-    return Kind(where) if use_kind else Local(where)
+    requested = os.environ.get("CLUSTER_PROVIDER", "")
+    if requested not in ("", "kind", "local"):
+        raise ClusterError(f"CLUSTER_PROVIDER is kind or local, not {requested!r}")
+    if not requested and (paths.state / "slot").exists():
+        requested = "local"
+    if not requested and (paths.state / "kind.yaml").exists():
+        requested = "kind"
+    use_kind = requested == "kind" or (not requested and docker_is_running())
+    return Kind(paths) if use_kind else Local(paths)
 
 
 def _run(arguments: list[str]) -> int:
-    own, rest = _split(arguments)
-    options = _parser().parse_args(own)
-    where = folders(options.name)
-    provider = provider_for(where)
+    own_arguments, passthrough_arguments = _split(arguments)
+    options = _parser().parse_args(own_arguments)
+    paths = folders(options.name)
+    provider = provider_for(paths)
     match options.command:
         case "up":
             provider.up(options.nodes)
@@ -91,7 +91,7 @@ def _run(arguments: list[str]) -> int:
         case "kubeconfig" | "provider" as word:
             print(provider.kubeconfig() if word == "kubeconfig" else provider.kind)
         case "kubectl" | "helm":
-            _pass_on(provider, where, options.command, rest)
+            _exec_program(provider, paths, options.command, passthrough_arguments)
     return 0
 
 
@@ -120,17 +120,17 @@ def _image(provider: Provider, options: argparse.Namespace) -> None:
     print("\n".join(names))
 
 
-def _pass_on(provider: Provider, where: Folders, name: str, words: list[str]) -> NoReturn:
+def _exec_program(provider: Provider, paths: Folders, name: str, arguments: list[str]) -> NoReturn:
     """Replace this process with kubectl or helm, using the cluster's kubeconfig.
 
     The program's directory comes first on the PATH. The user's own KUBECONFIG is never used: many helm commands need no
     cluster, and the others should fail rather than reach the wrong one.
     """
     program = provider.program(name)
-    if name == "kubectl" and not {"--help", "-h"} & set(words):
+    if name == "kubectl" and not {"--help", "-h"} & set(arguments):
         provider.kubeconfig()  # Raises ClusterError if the cluster does not exist.
     path = f"{os.path.dirname(program)}:{os.environ.get('PATH', '')}"
-    os.execve(program, [name, *words], {**os.environ, "PATH": path, "KUBECONFIG": str(where.kubeconfig)})  # noqa: S606
+    os.execve(program, [name, *arguments], {**os.environ, "PATH": path, "KUBECONFIG": str(paths.kubeconfig)})  # noqa: S606
 
 
 def _split(arguments: list[str]) -> tuple[list[str], list[str]]:
@@ -138,12 +138,12 @@ def _split(arguments: list[str]) -> tuple[list[str], list[str]]:
 
     Return our own arguments, and the arguments to pass through unparsed.
     """
-    skip = False
-    for place, word in enumerate(arguments):
-        if skip or word.startswith("-"):
-            skip = not skip and word == "--name"
-        elif word in PASSED_ON:
-            return arguments[: place + 1], arguments[place + 1 :]
+    is_option_value = False
+    for index, argument in enumerate(arguments):
+        if is_option_value or argument.startswith("-"):
+            is_option_value = not is_option_value and argument == "--name"
+        elif argument in PASSTHROUGH_COMMANDS:
+            return arguments[: index + 1], arguments[index + 1 :]
         else:
             break
     return arguments, []
@@ -159,8 +159,10 @@ def _parser() -> argparse.ArgumentParser:
     shared.add_argument("--name", default=argparse.SUPPRESS, help=f"which cluster (default: {name})")
     commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
 
-    def command(word: str, text: str) -> argparse.ArgumentParser:
-        return commands.add_parser(word, help=text, description=text[0].upper() + text[1:] + ".", parents=[shared])
+    def command(command_name: str, summary: str) -> argparse.ArgumentParser:
+        return commands.add_parser(
+            command_name, help=summary, description=summary[0].upper() + summary[1:] + ".", parents=[shared]
+        )
 
     up = command("up", "start the cluster, building its parts the first time; says so when it is up already")
     up.add_argument(
@@ -189,7 +191,7 @@ def _parser() -> argparse.ArgumentParser:
     fault.add_argument("component", metavar="COMPONENT", help="as `status` names it, such as kube-apiserver or node2")
     command("kubeconfig", "print the path of the credentials")
     command("provider", "print which kind of cluster this is: local or kind")
-    for word in PASSED_ON:
+    for word in PASSTHROUGH_COMMANDS:
         command(word, f"run {word} against the cluster; everything behind the word is handed to it")
     return parser
 

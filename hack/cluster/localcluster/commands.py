@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-PATIENCE_SECONDS = 300
+DEFAULT_TIMEOUT_SECONDS = 300
 """The default timeout, long enough for a slow machine. Waits for a component fail early if its process exits."""
 
 
@@ -29,10 +29,10 @@ def run(
     ``text`` is its standard input, and ``env`` is added to the environment. Raise ClusterError if the program is not
     installed, or with the last lines of output if it fails.
     """
-    words = [str(word) for word in command]
+    argv = [str(word) for word in command]
     try:
-        done = subprocess.run(
-            words,
+        result = subprocess.run(
+            argv,
             env={**os.environ, **(env or {})},
             cwd=cwd,
             input=text or "",
@@ -41,14 +41,14 @@ def run(
             check=False,
         )
     except FileNotFoundError as error:
-        raise ClusterError(f"{words[0]} is not installed") from error
-    if done.returncode != 0:
-        tail = "\n".join((done.stdout + done.stderr).strip().splitlines()[-15:])
-        raise ClusterError(f"{' '.join(words[:6])} … ended with {done.returncode}:\n{tail}")
-    return done.stdout
+        raise ClusterError(f"{argv[0]} is not installed") from error
+    if result.returncode != 0:
+        tail = "\n".join((result.stdout + result.stderr).strip().splitlines()[-15:])
+        raise ClusterError(f"{' '.join(argv[:6])} … ended with {result.returncode}:\n{tail}")
+    return result.stdout
 
 
-def answers(command: Sequence[str], *, seconds: float) -> bool:
+def succeeds(command: Sequence[str], *, seconds: float) -> bool:
     """Return whether a command exists and exits with 0 within the timeout. Its output is discarded."""
     try:
         return subprocess.run(command, capture_output=True, timeout=seconds, check=False).returncode == 0
@@ -56,7 +56,7 @@ def answers(command: Sequence[str], *, seconds: float) -> bool:
         return False
 
 
-def wait_until(condition: Callable[[], bool], *, what: str, seconds: float = PATIENCE_SECONDS) -> None:
+def wait_until(condition: Callable[[], bool], *, what: str, seconds: float = DEFAULT_TIMEOUT_SECONDS) -> None:
     """Poll until the condition is true. On timeout, raise ClusterError with the description ``what``."""
     deadline = time.monotonic() + seconds
     while not condition():
@@ -75,14 +75,14 @@ def uninterrupted() -> Iterator[None]:
     if threading.current_thread() is not threading.main_thread():
         yield
         return
-    held: list[int] = []
-    before = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
-    for each in before:
-        signal.signal(each, lambda number, _frame: held.append(number))
+    deferred: list[int] = []
+    previous_handlers = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
+    for signum in previous_handlers:
+        signal.signal(signum, lambda number, _frame: deferred.append(number))
     try:
         yield
     finally:
-        for each, handler in before.items():
-            signal.signal(each, handler)
-        for number in held:
+        for signum, handler in previous_handlers.items():
+            signal.signal(signum, handler)
+        for number in deferred:
             signal.raise_signal(number)

@@ -22,17 +22,20 @@ def start_storage_and_server(folders: Folders, addresses: Addresses, processes: 
         ports = ", ".join(str(port) for port in busy)
         raise ClusterError(f"another program listens on port {ports}; stop it, or `down --purge` to get other ports")
     if not processes.alive(ETCD):
-        processes.spawn(ETCD, _etcd(folders, addresses))
+        processes.spawn(ETCD, _etcd_command(folders, addresses))
     url = f"http://127.0.0.1:{addresses.ports['etcd']}/health"
     wait(processes, ETCD, lambda: healthy(url))
     if not processes.alive(SERVER):
-        processes.spawn(SERVER, _server(folders, addresses))
+        processes.spawn(SERVER, _api_server_command(folders, addresses))
 
 
 def start_controllers(folders: Folders, addresses: Addresses, processes: Processes, api: Api) -> None:
     """Wait until the API server is ready, then start the controller manager and the scheduler."""
     wait(processes, SERVER, api.ready)
-    for name, command in ((CONTROLLERS, _controllers(folders, addresses)), (SCHEDULER, _scheduler(folders, addresses))):
+    for name, command in (
+        (CONTROLLERS, _controller_manager_command(folders, addresses)),
+        (SCHEDULER, _scheduler_command(folders, addresses)),
+    ):
         if not processes.alive(name):
             processes.spawn(name, command)
 
@@ -50,17 +53,17 @@ def wait(processes: Processes, name: str, condition: Callable[[], bool]) -> None
     Raise ClusterError with the tail of its log if the component exits or the wait times out.
     """
 
-    def answers() -> bool:
+    def is_ready() -> bool:
         processes.pid(name)  # Raises ClusterError if the process has exited.
         return condition()
 
     try:
-        wait_until(answers, what=f"{name} to answer")
+        wait_until(is_ready, what=f"{name} to answer")
     except ClusterError as error:
         raise ClusterError(f"{error}\n{processes.tail(name)}") from error
 
 
-def _etcd(folders: Folders, addresses: Addresses) -> list[str]:
+def _etcd_command(folders: Folders, addresses: Addresses) -> list[str]:
     client = f"http://127.0.0.1:{addresses.ports['etcd']}"
     peer = f"http://127.0.0.1:{addresses.ports['etcd-peer']}"
     return [
@@ -71,7 +74,7 @@ def _etcd(folders: Folders, addresses: Addresses) -> list[str]:
     ]  # fmt: skip
 
 
-def _server(folders: Folders, addresses: Addresses) -> list[str]:
+def _api_server_command(folders: Folders, addresses: Addresses) -> list[str]:
     pki = folders.pki
     return [
         "kube-apiserver",
@@ -102,15 +105,15 @@ def _server(folders: Folders, addresses: Addresses) -> list[str]:
     ]
 
 
-def _credentials(path: str) -> list[str]:
+def _kubeconfig_flags(path: str) -> list[str]:
     return [f"--{purpose}kubeconfig={path}" for purpose in ("", "authentication-", "authorization-")]
 
 
-def _controllers(folders: Folders, addresses: Addresses) -> list[str]:
+def _controller_manager_command(folders: Folders, addresses: Addresses) -> list[str]:
     pki = folders.pki
     return [
         "kube-controller-manager",
-        *_credentials(f"{pki}/controller-manager.kubeconfig"),
+        *_kubeconfig_flags(f"{pki}/controller-manager.kubeconfig"),
         "--bind-address=127.0.0.1",
         f"--secure-port={addresses.ports['controller-manager']}",
         "--leader-elect=false",
@@ -124,10 +127,10 @@ def _controllers(folders: Folders, addresses: Addresses) -> list[str]:
     ]
 
 
-def _scheduler(folders: Folders, addresses: Addresses) -> list[str]:
+def _scheduler_command(folders: Folders, addresses: Addresses) -> list[str]:
     return [
         "kube-scheduler",
-        *_credentials(f"{folders.pki}/scheduler.kubeconfig"),
+        *_kubeconfig_flags(f"{folders.pki}/scheduler.kubeconfig"),
         "--bind-address=127.0.0.1",
         f"--secure-port={addresses.ports['scheduler']}",
         "--leader-elect=false",

@@ -4,7 +4,7 @@ import os
 import shutil
 from pathlib import Path
 
-from .commands import PATIENCE_SECONDS, ClusterError, run
+from .commands import DEFAULT_TIMEOUT_SECONDS, ClusterError, run
 from .progress import step
 
 # The package that provides each required program.
@@ -49,5 +49,5 @@ def install() -> None:
         environment = {"DEBIAN_FRONTEND": "noninteractive"}
         run(["apt-get", "update", "-qq"], env=environment)
         # On a new machine, automatic updates may hold the dpkg lock.
-        patience = ["-o", f"DPkg::Lock::Timeout={PATIENCE_SECONDS}"]
-        run(["apt-get", "install", "-y", "-qq", "--no-install-recommends", *patience, *packages], env=environment)
+        lock_timeout = ["-o", f"DPkg::Lock::Timeout={DEFAULT_TIMEOUT_SECONDS}"]
+        run(["apt-get", "install", "-y", "-qq", "--no-install-recommends", *lock_timeout, *packages], env=environment)

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from .binaries import Binaries
-from .commands import PATIENCE_SECONDS, ClusterError, answers, run
+from .commands import DEFAULT_TIMEOUT_SECONDS, ClusterError, run, succeeds
 from .debian import find
 from .progress import step
 from .settings import BASE_IMAGE, BUSYBOX_IMAGE, PAUSE_IMAGE, REPOSITORY
@@ -42,14 +42,14 @@ def reference(image: str) -> str:
     return with_host if ":" in with_host.rpartition("/")[2] else f"{with_host}:latest"
 
 
-def ours(target: str, tag: str) -> str:
+def name_for_target(target: str, tag: str) -> str:
     """Return the image name for a target of our Dockerfile. Raise ClusterError for an unknown target."""
     if target not in TARGETS:
         raise ClusterError(f"the Dockerfile has the targets {', '.join(TARGETS)}, not {target!r}")
     return f"localhost/agent-world/{target}:{tag}"
 
 
-def ensure_needed(binaries: Binaries) -> None:
+def ensure_system_images(binaries: Binaries) -> None:
     """Create the archives of the two images that every node needs, unless they exist.
 
     Pod sandboxes run the pause image, and the volume provisioner's helper pods run busybox.
@@ -61,12 +61,12 @@ def ensure_needed(binaries: Binaries) -> None:
         locked(binaries.root / "images.lock", waiting_for="another run to pack images"),
         step("images pause and busybox"),
     ):
-        with tempfile.TemporaryDirectory() as folder:
-            root = Path(folder, "pause")
+        with tempfile.TemporaryDirectory() as staging:
+            root = Path(staging, "pause")
             root.mkdir()
             shutil.copy2(binaries.bin / "pause", root / "pause")
             from_scratch(PAUSE_IMAGE, root, ["--entrypoint", '["/pause"]'])
-            root = Path(folder, "busybox")
+            root = Path(staging, "busybox")
             (root / "bin").mkdir(parents=True)
             shutil.copy2(find("busybox") or "/bin/busybox", root / "bin" / "busybox")
             for applet in _APPLETS:
@@ -79,24 +79,24 @@ def ensure_needed(binaries: Binaries) -> None:
 
 def ensure_base() -> None:
     """Create the base image of our Dockerfile (Debian with Python and CA certificates), unless it exists."""
-    if answers(_buildah("inspect", "--type", "image", BASE_IMAGE), seconds=PATIENCE_SECONDS):
+    if succeeds(_buildah("inspect", "--type", "image", BASE_IMAGE), seconds=DEFAULT_TIMEOUT_SECONDS):
         return
-    with step("base image: Debian bookworm with Python"), tempfile.TemporaryDirectory() as folder:
-        root = Path(folder, "base.tar")
+    with step("base image: Debian bookworm with Python"), tempfile.TemporaryDirectory() as staging:
+        root = Path(staging, "base.tar")
         run(["mmdebstrap", "--variant=minbase", "--include=python3,python3-venv,ca-certificates", "bookworm", root])
         from_scratch(BASE_IMAGE, root, ["--cmd", "python3"])
 
 
 def build(target: str, tag: str) -> str:
     """Build one target of our Dockerfile with buildah, reusing cached layers, and return the image name."""
-    name = ours(target, tag)
+    name = name_for_target(target, tag)
     with step(f"image {name}"):
         run(
             [
                 *_buildah("bud", "--quiet", "--layers", "--isolation=chroot", f"--target={target}", f"--tag={name}"),
                 f"--build-arg=BASE={BASE_IMAGE}",
-                *pip_settings(os.environ),
-                *_volumes(os.environ),
+                *pip_build_args(os.environ),
+                *_build_mounts(os.environ),
                 f"--file={REPOSITORY / 'Dockerfile'}",
                 REPOSITORY,
             ]
@@ -104,13 +104,13 @@ def build(target: str, tag: str) -> str:
     return name
 
 
-def pip_settings(environment: Mapping[str, str]) -> list[str]:
+def pip_build_args(environment: Mapping[str, str]) -> list[str]:
     """Return the user's pip settings as ``--build-arg`` options, which do not persist in the image."""
     names = ("PIP_CERT", "PIP_INDEX_URL", "PIP_FIND_LINKS", "PIP_DEFAULT_TIMEOUT")
     return [f"--build-arg={name}={environment[name]}" for name in names if environment.get(name)]
 
 
-def archive(image: str, folder: Path) -> Path:
+def ensure_archive(image: str, archive_dir: Path) -> Path:
     """Return the path of an archive that contains the image.
 
     ``image`` is either the path of a .tar or .oci file, or a name in buildah's store. A stored image is exported to
@@ -122,24 +122,24 @@ def archive(image: str, folder: Path) -> Path:
             raise ClusterError(f"there is no file {path}")
         return path
     name = reference(image)
-    if not answers(_buildah("inspect", "--type", "image", name), seconds=PATIENCE_SECONDS):
+    if not succeeds(_buildah("inspect", "--type", "image", name), seconds=DEFAULT_TIMEOUT_SECONDS):
         raise ClusterError(f"buildah has no image {name}; build ours with `image`, or name a .tar file")
-    target = folder / (name.replace("/", "-").replace(":", "-") + ".tar")
-    mark = target.with_suffix(".id")
-    identity = run(_buildah("inspect", "--type", "image", "--format", "{{.FromImageID}}", name)).strip()
-    if not (target.exists() and mark.exists() and mark.read_text() == identity):
+    target = archive_dir / (name.replace("/", "-").replace(":", "-") + ".tar")
+    id_file = target.with_suffix(".id")
+    image_id = run(_buildah("inspect", "--type", "image", "--format", "{{.FromImageID}}", name)).strip()
+    if not (target.exists() and id_file.exists() and id_file.read_text() == image_id):
         with step(f"packing {name}"):
             pack(name, target)
-        mark.write_text(identity)
+        id_file.write_text(image_id)
     return target
 
 
 def pack(name: str, target: Path) -> None:
     """Export an image from buildah's store to an archive, which is replaced atomically."""
     target.parent.mkdir(parents=True, exist_ok=True)
-    fresh = target.with_suffix(f".{os.getpid()}.new")
-    run(_buildah("push", "--quiet", name, f"docker-archive:{fresh}:{name}"))
-    fresh.replace(target)
+    temporary = target.with_suffix(f".{os.getpid()}.new")
+    run(_buildah("push", "--quiet", name, f"docker-archive:{temporary}:{name}"))
+    temporary.replace(target)
 
 
 def from_scratch(name: str, content: Path, settings: Sequence[str]) -> None:
@@ -153,7 +153,7 @@ def from_scratch(name: str, content: Path, settings: Sequence[str]) -> None:
         run(_buildah("rm", container))
 
 
-def _volumes(environment: Mapping[str, str]) -> list[str]:
+def _build_mounts(environment: Mapping[str, str]) -> list[str]:
     """Return the ``--volume`` options that mount the host's CA certificates and local wheel directories for pip."""
     paths = [
         _CERTIFICATES,
@@ -165,6 +165,6 @@ def _volumes(environment: Mapping[str, str]) -> list[str]:
     return [f"--volume={path}:{path}:ro" for path in paths if path.exists()]
 
 
-def _buildah(*words: str) -> list[str]:
+def _buildah(*arguments: str) -> list[str]:
     driver = os.environ.get("STORAGE_DRIVER", "overlay")
-    return ["buildah", "--storage-driver", driver, *words]
+    return ["buildah", "--storage-driver", driver, *arguments]

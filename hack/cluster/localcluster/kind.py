@@ -6,9 +6,9 @@ import subprocess
 from pathlib import Path
 
 from . import images, kubernetes_tools
-from .commands import ClusterError, answers, run
+from .commands import ClusterError, run, succeeds
 from .progress import say, step
-from .settings import HERE, REPOSITORY, Folders
+from .settings import REPOSITORY, TOOL_DIR, Folders
 
 _CONTROL_PLANE = ("etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy")
 _PROGRAMS = ("docker", "kind", "kubectl", "helm")
@@ -41,7 +41,7 @@ class Kind:
         """Create the cluster with the given number of schedulable nodes. If it exists, only export its kubeconfig."""
         self.build()
         if self._exists():
-            run(["kind", "export", "kubeconfig", *self._named(), f"--kubeconfig={self.folders.kubeconfig}"])
+            run(["kind", "export", "kubeconfig", *self._name_option(), f"--kubeconfig={self.folders.kubeconfig}"])
             say(f"cluster {self.folders.name} is already up")
             return
         self.folders.state.mkdir(parents=True, exist_ok=True)
@@ -49,14 +49,14 @@ class Kind:
         config.write_text(configuration(nodes))
         with step(f"kind cluster {self.folders.name}"):
             wait = ["--wait=180s", f"--kubeconfig={self.folders.kubeconfig}"]
-            run(["kind", "create", "cluster", *self._named(), f"--config={config}", *wait])
+            run(["kind", "create", "cluster", *self._name_option(), f"--config={config}", *wait])
         say(f"export KUBECONFIG={self.folders.kubeconfig}")
 
     def down(self, *, purge: bool) -> None:
         """Delete the cluster with all its data. With ``purge``, also delete our state directory."""
         if self._exists():
             with step(f"deleting kind cluster {self.folders.name}"):
-                run(["kind", "delete", "cluster", *self._named(), f"--kubeconfig={self.folders.kubeconfig}"])
+                run(["kind", "delete", "cluster", *self._name_option(), f"--kubeconfig={self.folders.kubeconfig}"])
         self.folders.kubeconfig.unlink(missing_ok=True)
         if purge and self.folders.state.exists():
             shutil.rmtree(self.folders.state)
@@ -64,29 +64,29 @@ class Kind:
 
     def image(self, targets: list[str], tag: str) -> list[str]:
         """Build targets of our Dockerfile with Docker and return the image names."""
-        names = [images.ours(target, tag) for target in targets]
+        names = [images.name_for_target(target, tag) for target in targets]
         for target, name in zip(targets, names, strict=True):
             with step(f"image {name}"):
-                settings = images.pip_settings({k: v for k, v in os.environ.items() if k == "PIP_INDEX_URL"})
-                run(["docker", "build", "--quiet", f"--target={target}", f"--tag={name}", *settings, str(REPOSITORY)])
+                build_args = images.pip_build_args({k: v for k, v in os.environ.items() if k == "PIP_INDEX_URL"})
+                run(["docker", "build", "--quiet", f"--target={target}", f"--tag={name}", *build_args, str(REPOSITORY)])
         return names
 
     def save(self, image: str, target: Path) -> None:
         """Export an image from Docker to the archive file ``target``."""
         run(["docker", "save", "--output", str(target), image])
 
-    def load(self, wanted: list[str]) -> None:
+    def load(self, references: list[str]) -> None:
         """Load images into every node. Each item is an image name or the path of an archive."""
-        for image in wanted:
-            form = "image-archive" if image.endswith((".tar", ".oci")) else "docker-image"
+        for image in references:
+            subcommand = "image-archive" if image.endswith((".tar", ".oci")) else "docker-image"
             with step(f"loading {image}"):
                 run(
                     [
                         "kind",
                         "load",
-                        form,
-                        image if form == "image-archive" else images.reference(image),
-                        *self._named(),
+                        subcommand,
+                        image if subcommand == "image-archive" else images.reference(image),
+                        *self._name_option(),
                     ]
                 )
 
@@ -97,10 +97,10 @@ class Kind:
             return False
         print(f"cluster     {self.folders.name} (kind)")
         print(f"kubeconfig  {self.kubeconfig()}")
-        access = ["kubectl", f"--kubeconfig={self.kubeconfig()}", "get", "nodes"]
-        print(run([*access, "--output=wide"]).rstrip())
-        ready = "jsonpath={.items[*].status.conditions[?(@.type=='Ready')].status}"
-        return set(run([*access, f"--output={ready}"]).split()) == {"True"}
+        get_nodes = ["kubectl", f"--kubeconfig={self.kubeconfig()}", "get", "nodes"]
+        print(run([*get_nodes, "--output=wide"]).rstrip())
+        ready_query = "jsonpath={.items[*].status.conditions[?(@.type=='Ready')].status}"
+        return set(run([*get_nodes, f"--output={ready_query}"]).split()) == {"True"}
 
     def logs(self, component: str | None, *, lines: int, follow: bool) -> None:
         """Print a component's log, or list the components if ``component`` is None.
@@ -110,27 +110,27 @@ class Kind:
         if component is None:
             print("\n".join((*_CONTROL_PLANE, "coredns", "kubelet", "containerd")))
         elif component in ("kubelet", "containerd"):
-            words = [
+            arguments = [
                 "journalctl",
                 "--no-pager",
                 f"--unit={component}",
                 f"--lines={lines}",
                 *(["--follow"] if follow else []),
             ]
-            for name in run(["kind", "get", "nodes", *self._named()]).split():
-                subprocess.run(["docker", "exec", name, *words], check=False)
+            for name in run(["kind", "get", "nodes", *self._name_option()]).split():
+                subprocess.run(["docker", "exec", name, *arguments], check=False)
         else:
             label = f"component={component}"
             if component in ("kube-proxy", "coredns"):
                 label = f"k8s-app={'kube-dns' if component == 'coredns' else component}"
-            words = ["--namespace=kube-system", "logs", f"--selector={label}", f"--tail={lines}", "--prefix"]
-            access = ["kubectl", f"--kubeconfig={self.kubeconfig()}", *words, *(["--follow"] if follow else [])]
-            subprocess.run(access, check=False)
+            arguments = ["--namespace=kube-system", "logs", f"--selector={label}", f"--tail={lines}", "--prefix"]
+            command = ["kubectl", f"--kubeconfig={self.kubeconfig()}", *arguments, *(["--follow"] if follow else [])]
+            subprocess.run(command, check=False)
 
-    def fault(self, deed: str, component: str) -> None:
+    def fault(self, action: str, component: str) -> None:
         """Always raise ClusterError: with kind, the user has to pause or kill a node's container with Docker."""
-        says = "pause, unpause or kill the container of a node with docker"
-        raise ClusterError(f"cannot {deed} {component}: {says}")
+        remedy = "pause, unpause or kill the container of a node with docker"
+        raise ClusterError(f"cannot {action} {component}: {remedy}")
 
     def kubeconfig(self) -> Path:
         """Return the path of the admin kubeconfig. Raise ClusterError if the cluster does not exist."""
@@ -148,13 +148,13 @@ class Kind:
     def _exists(self) -> bool:
         return self.folders.name in run(["kind", "get", "clusters"]).split()
 
-    def _named(self) -> list[str]:
+    def _name_option(self) -> list[str]:
         return [f"--name={self.folders.name}"]
 
 
 def docker_is_running() -> bool:
     """Return whether this user can reach a Docker engine."""
-    return answers(["docker", "info"], seconds=10)
+    return succeeds(["docker", "info"], seconds=10)
 
 
 def configuration(nodes: int) -> str:
@@ -163,4 +163,4 @@ def configuration(nodes: int) -> str:
     A single node also runs the control plane. With more nodes, the control plane gets an additional one.
     """
     roles = ["control-plane"] + (["worker"] * nodes if nodes > 1 else [])
-    return (HERE / "templates" / "kind.yaml").read_text() + "".join(f"  - role: {role}\n" for role in roles)
+    return (TOOL_DIR / "templates" / "kind.yaml").read_text() + "".join(f"  - role: {role}\n" for role in roles)

@@ -76,7 +76,7 @@ def find_installed() -> Toolset:
 
 def find_built() -> Toolset:
     """Return the programs of the local cluster's Go build; all are missing if it has not been built."""
-    build = binaries.located(folders(DEFAULT_NAME).cache)
+    build = binaries.locate(folders(DEFAULT_NAME).cache)
     if not build.built:
         return Toolset({})
     return Toolset({name: program for name in PROGRAMS if (program := _probe(name, build.bin / name))})
@@ -94,9 +94,9 @@ def find_toolsets() -> list[Toolset]:
 
 def describe_missing(names: list[str]) -> str:
     """Return one line that names missing programs and the command that installs them."""
-    wanted = ", ".join(f"{name} {'.'.join(map(str, MINIMUM_VERSIONS[name]))}+" for name in names)
+    requirements = ", ".join(f"{name} {'.'.join(map(str, MINIMUM_VERSIONS[name]))}+" for name in names)
     prerequisite = "" if shutil.which("micromamba") else "install micromamba and "
-    return f"not on the PATH: {wanted}; {prerequisite}run `make kubernetes-tools`"
+    return f"not on the PATH: {requirements}; {prerequisite}run `make kubernetes-tools`"
 
 
 def install() -> None:

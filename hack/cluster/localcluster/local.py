@@ -21,7 +21,7 @@ from .processes import Processes
 from .progress import elapsed, say, step
 from .settings import MAX_NODES, Addresses, Folders
 
-_DEEDS = {"kill": signal.SIGKILL, "freeze": signal.SIGSTOP, "thaw": signal.SIGCONT}
+_FAULT_SIGNALS = {"kill": signal.SIGKILL, "freeze": signal.SIGSTOP, "thaw": signal.SIGCONT}
 
 
 class Local:
@@ -31,7 +31,7 @@ class Local:
 
     def __init__(self, folders: Folders) -> None:
         self.folders = folders
-        self.binaries = binaries.located(folders.cache)
+        self.binaries = binaries.locate(folders.cache)
         self.processes = Processes(pids=folders.pids, logs=folders.logs, path=self.binaries.path)
 
     def missing_prerequisites(self) -> list[str]:
@@ -49,92 +49,92 @@ class Local:
         """Install the Debian packages, build the binaries and create the system images, skipping any that exist."""
         debian.install()
         binaries.build(self.folders.cache)
-        images.ensure_needed(self.binaries)
+        images.ensure_system_images(self.binaries)
 
     def up(self, nodes: int) -> None:
         """Start the cluster with at least this many nodes. Components that are already running are left alone.
 
         If the cluster was down and the start fails, the components that were started are stopped again.
         """
-        self._check(nodes)
+        self._check_can_start(nodes)
         with self._locked():
             self.build()
-            wanted = sorted({*self._started_nodes(), *range(1, nodes + 1)})
+            node_numbers = sorted({*self._started_nodes(), *range(1, nodes + 1)})
             addresses = slots.claim(self.folders)
             machine = self._machine(addresses)
-            if self._complete(wanted, machine):
-                say(f"cluster {self.folders.name} is already up: {_count(len(wanted))}")
+            if self._all_running(node_numbers, machine):
+                say(f"cluster {self.folders.name} is already up: {_format_count(len(node_numbers))}")
                 return
-            fresh = not self.processes.names()
+            was_down = not self.processes.names()
             self.processes.stop_unrecorded()
             try:
-                self._start(machine, [Node(machine, number) for number in wanted])
+                self._start(machine, [Node(machine, number) for number in node_numbers])
             except BaseException:
-                if fresh:
+                if was_down:
                     say("stopping what was started; the logs stay, see `logs`")
                     self._stop(machine)
                 raise
 
     def _start(self, machine: Machine, nodes: list[Node]) -> None:
-        begun = time.monotonic()
+        started_at = time.monotonic()
         with step("certificates and control plane"):
             pki.create(self.folders, machine.addresses)
             control_plane.start_storage_and_server(self.folders, machine.addresses, self.processes)
             node.start_forwarder(machine)
-        with step(f"{_count(len(nodes))}: namespaces, containerd, images"):
-            node.together(nodes, Node.make)
+        with step(f"{_format_count(len(nodes))}: namespaces, containerd, images"):
+            node.run_in_parallel(nodes, Node.create)
         api = Api(self.folders, machine.addresses)
         with step("API server"):
             control_plane.start_controllers(self.folders, machine.addresses, self.processes, api)
         with step("kubelets, DNS, volumes"):
             addons.apply(machine)
-            for each in nodes:
-                each.join()
+            for cluster_node in nodes:
+                cluster_node.join()
             addons.start(machine, nodes[0])
-            for each in nodes:
-                each.wait_ready(api)
+            for cluster_node in nodes:
+                cluster_node.wait_ready(api)
             addons.wait_ready(machine, nodes[0])
-            account = "/api/v1/namespaces/default/serviceaccounts/default"
-            control_plane.wait(self.processes, control_plane.CONTROLLERS, lambda: api.exists(account))
-        say(f"cluster {self.folders.name} is up: {_count(len(nodes))} ready after {elapsed(begun)}")
+            default_account = "/api/v1/namespaces/default/serviceaccounts/default"
+            control_plane.wait(self.processes, control_plane.CONTROLLERS, lambda: api.exists(default_account))
+        say(f"cluster {self.folders.name} is up: {_format_count(len(nodes))} ready after {elapsed(started_at)}")
         say(f"export KUBECONFIG={self.folders.kubeconfig}")
 
     def down(self, *, purge: bool) -> None:
         """Stop all processes and remove the network devices and cgroups. With ``purge``, also delete the state."""
-        _need_root()
+        _require_root()
         addresses = slots.recorded(self.folders)
         if addresses is None and not self.folders.state.exists():
             say(f"cluster {self.folders.name} is down already")
             return
         with self._locked():
-            begun = time.monotonic()
-            before = "is down" if self.processes.names() else "is down already"
+            started_at = time.monotonic()
+            outcome = "is down" if self.processes.names() else "is down already"
             # Clean up even if no process is recorded. A killed run may have left devices and cgroups, which are found
             # by name.
             if addresses is not None:
                 self._stop(self._machine(addresses))
-            say(f"cluster {self.folders.name} {before}, {elapsed(begun)}")
+            say(f"cluster {self.folders.name} {outcome}, {elapsed(started_at)}")
             if purge:
                 _remove_tree(self.folders.state)
                 say(f"forgot the state of cluster {self.folders.name}")
 
     def _stop(self, machine: Machine) -> None:
-        self.processes.stop([addons.VOLUMES], seconds=1)
-        nodes = [Node(machine, number) for number in node.known(self.folders)]
+        self.processes.stop([addons.PROVISIONER], seconds=1)
+        nodes = [Node(machine, number) for number in node.known_numbers(self.folders)]
         with step("stopping nodes"):
-            node.together(nodes, Node.remove)
+            node.run_in_parallel(nodes, Node.remove)
             node.remove_bridge(machine)
             cgroups.remove(self.folders)
         with step("stopping control plane"):
             control_plane.stop(self.processes)
             self.processes.stop_unrecorded()
-        if rest := self.processes.names():
-            raise ClusterError(f"still recorded after stopping everything: {', '.join(rest)}")
+        if remaining := self.processes.names():
+            raise ClusterError(f"still recorded after stopping everything: {', '.join(remaining)}")
 
     def image(self, targets: list[str], tag: str) -> list[str]:
         """Build targets of our Dockerfile with buildah and return the image names."""
-        _need_root()
-        names = [images.ours(target, tag) for target in targets]
+        _require_root()
+        names = [images.name_for_target(target, tag) for target in targets]
         debian.install()
         images.ensure_base()
         for target in targets:
@@ -145,10 +145,10 @@ class Local:
         """Export an image from buildah's store to the archive file ``target``."""
         images.pack(image, target)
 
-    def load(self, wanted: list[str]) -> None:
+    def load(self, references: list[str]) -> None:
         """Import images into every running node, and record them for nodes that are added later."""
-        _need_root()
-        archives = [images.archive(image, self.folders.images) for image in wanted]
+        _require_root()
+        archives = [images.ensure_archive(image, self.folders.images) for image in references]
         with self._locked():
             numbers = self._running_nodes()
             addresses = slots.recorded(self.folders)
@@ -160,21 +160,23 @@ class Local:
                 if not link.is_symlink():
                     link.symlink_to(path)
             machine = self._machine(addresses)
-            with step(f"loading {_count(len(archives), 'image')} into {_count(len(numbers))}"):
-                node.together([Node(machine, number) for number in numbers], lambda each: each.load(archives))
+            with step(f"loading {_format_count(len(archives), 'image')} into {_format_count(len(numbers))}"):
+                node.run_in_parallel(
+                    [Node(machine, number) for number in numbers], lambda cluster_node: cluster_node.load(archives)
+                )
 
-    def fault(self, deed: str, component: str) -> None:
+    def fault(self, action: str, component: str) -> None:
         """Kill, freeze or thaw a component by sending it a signal.
 
         A whole node can only be killed. `up` restarts killed components.
         """
-        _need_root()
-        if deed != "kill" and component.removeprefix("node").isdigit():
+        _require_root()
+        if action != "kill" and component.removeprefix("node").isdigit():
             raise ClusterError(
-                f"a node can only be killed; to {deed} a part of it name that, such as {component}-kubelet"
+                f"a node can only be killed; to {action} a part of it name that, such as {component}-kubelet"
             )
-        self.processes.signal(component, _DEEDS[deed])
-        say(f"cluster {self.folders.name}: {deed} {component}")
+        self.processes.signal(component, _FAULT_SIGNALS[action])
+        say(f"cluster {self.folders.name}: {action} {component}")
 
     def status(self) -> bool:
         """Print the cluster's addresses, processes and nodes.
@@ -205,16 +207,18 @@ class Local:
 
         A name without a node prefix, such as "kubelet", selects that component on all nodes.
         """
-        found = {path.name.removesuffix(".log"): path for path in sorted(self.folders.logs.glob("*.log"))}
+        log_files = {path.name.removesuffix(".log"): path for path in sorted(self.folders.logs.glob("*.log"))}
         if component is None:
-            for name, path in found.items():
+            for name, path in log_files.items():
                 print(f"{name:<34}{path.stat().st_size:>10} bytes  {path}")
             return
-        chosen = [path for name, path in found.items() if name == component or name.partition("-")[2] == component]
-        if not chosen:
-            raise ClusterError(f"no component {component!r}; there are: {', '.join(found) or 'none'}")
-        words = ["tail", f"--lines={lines}", *(["--follow=name"] if follow else []), *map(str, chosen)]
-        subprocess.run(words, check=False)
+        selected = [
+            path for name, path in log_files.items() if name == component or name.partition("-")[2] == component
+        ]
+        if not selected:
+            raise ClusterError(f"no component {component!r}; there are: {', '.join(log_files) or 'none'}")
+        command = ["tail", f"--lines={lines}", *(["--follow=name"] if follow else []), *map(str, selected)]
+        subprocess.run(command, check=False)
 
     def kubeconfig(self) -> Path:
         """Return the path of the admin kubeconfig. Raise ClusterError if the cluster does not exist."""
@@ -237,21 +241,23 @@ class Local:
 
     def _started_nodes(self) -> list[int]:
         """Return the numbers of the nodes that were started since the last `down`, including nodes that have died."""
-        return [number for number in node.known(self.folders) if self.processes.recorded(f"node{number}")]
+        return [number for number in node.known_numbers(self.folders) if self.processes.recorded(f"node{number}")]
 
     def _running_nodes(self) -> list[int]:
         return [number for number in self._started_nodes() if self.processes.alive(f"node{number}")]
 
-    def _complete(self, wanted: list[int], machine: Machine) -> bool:
-        others = (*control_plane.COMPONENTS, node.FORWARDER, addons.VOLUMES, "node1-coredns")
-        return all(self.processes.alive(name) for name in others) and all(Node(machine, n).alive() for n in wanted)
+    def _all_running(self, node_numbers: list[int], machine: Machine) -> bool:
+        shared_components = (*control_plane.COMPONENTS, node.FORWARDER, addons.PROVISIONER, "node1-coredns")
+        return all(self.processes.alive(name) for name in shared_components) and all(
+            Node(machine, n).alive() for n in node_numbers
+        )
 
-    def _kubectl(self, *words: str) -> str:
-        return addons.kubectl(self.binaries, self.folders, *words)
+    def _kubectl(self, *arguments: str) -> str:
+        return addons.kubectl(self.binaries, self.folders, *arguments)
 
-    def _check(self, nodes: int) -> None:
+    def _check_can_start(self, nodes: int) -> None:
         """Raise ClusterError if `up` cannot run with this user, number of nodes or cache directory."""
-        _need_root()
+        _require_root()
         if not 1 <= nodes <= MAX_NODES:
             raise ClusterError(f"--nodes takes 1 to {MAX_NODES}")
         if problem := self._check_cache_dir():
@@ -265,8 +271,8 @@ class Local:
         return None
 
 
-def _count(number: int, what: str = "node") -> str:
-    return f"{number} {what}{'' if number == 1 else 's'}"
+def _format_count(number: int, noun: str = "node") -> str:
+    return f"{number} {noun}{'' if number == 1 else 's'}"
 
 
 def _check_root() -> str | None:
@@ -275,14 +281,14 @@ def _check_root() -> str | None:
     return "a local cluster needs root (namespaces, bridge, control groups); run it with sudo, or use Docker and kind"
 
 
-def _need_root() -> None:
+def _require_root() -> None:
     if problem := _check_root():
         raise ClusterError(problem)
 
 
-def _remove_tree(folder: Path) -> None:
+def _remove_tree(directory: Path) -> None:
     """Delete a directory tree. Raise ClusterError if it contains a mount point, whose files may not be ours."""
-    inside = [line.split()[4] for line in Path("/proc/self/mountinfo").read_text().splitlines()]
-    if mounted := [path for path in inside if Path(path).is_relative_to(folder)]:
-        raise ClusterError(f"not removing {folder}: still mounted: {', '.join(mounted)}")
-    shutil.rmtree(folder)
+    mount_points = [line.split()[4] for line in Path("/proc/self/mountinfo").read_text().splitlines()]
+    if mounted := [path for path in mount_points if Path(path).is_relative_to(directory)]:
+        raise ClusterError(f"not removing {directory}: still mounted: {', '.join(mounted)}")
+    shutil.rmtree(directory)

@@ -22,12 +22,12 @@ from .commands import ClusterError, run, uninterrupted, wait_until
 from .control_plane import wait
 from .debian import find
 from .processes import Processes
-from .settings import BUSYBOX_IMAGE, HERE, MAX_NODES, PAUSE_IMAGE, Addresses, Folders
+from .settings import BUSYBOX_IMAGE, MAX_NODES, PAUSE_IMAGE, TOOL_DIR, Addresses, Folders
 
 FORWARDER = "forwarder"
 DEVICES = Path("/sys/class/net")
 # The script that runs as a node's PID 1. Its arguments are the host name and the node's directory.
-_INIT = """
+_INIT_SCRIPT = """
 set -e
 hostname "$1"
 mount --make-rshared /
@@ -58,7 +58,7 @@ class Node:
         self.number = number
         self.name = f"node{number}"
         self.folder = machine.folders.node(number)
-        self._joined = 0
+        self._kubelet_started_at = 0
 
     @property
     def components(self) -> tuple[str, ...]:
@@ -69,17 +69,17 @@ class Node:
         """Return whether the node's init process, containerd, kubelet and kube-proxy are all running."""
         return all(self.machine.processes.alive(name) for name in (self.name, *self.components))
 
-    def enter(self) -> list[str]:
+    def nsenter_prefix(self) -> list[str]:
         """Return the nsenter prefix that runs a command in the node's namespaces."""
         return ["nsenter", "-t", str(self.machine.processes.pid(self.name)), "-m", "-n", "-p", "-u", "-i", "--"]
 
-    def spawn(self, part: str, command: list[str]) -> None:
+    def spawn(self, component: str, command: list[str]) -> None:
         """Start a component in the node's namespaces, unless it is already running."""
-        name = f"{self.name}-{part}"
+        name = f"{self.name}-{component}"
         if not self.machine.processes.alive(name):
-            self.machine.processes.spawn(name, [*self.enter(), *command], nested=True)
+            self.machine.processes.spawn(name, [*self.nsenter_prefix(), *command], nested=True)
 
-    def make(self) -> None:
+    def create(self) -> None:
         """Create the node's namespaces and network if necessary, start containerd, and import the images.
 
         This does not need the API server.
@@ -94,11 +94,11 @@ class Node:
         self.spawn(
             "containerd", [str(self.machine.binaries.bin / "containerd"), "-c", f"{self.folder}/etc/containerd.toml"]
         )
-        wait(self.machine.processes, f"{self.name}-containerd", self._containerd_answers)
+        wait(self.machine.processes, f"{self.name}-containerd", self._containerd_responds)
         # Imports are recorded by path and modification time, so an unchanged archive is not imported twice.
-        needed = sorted(self.machine.binaries.images.glob("*.tar"))
+        system_images = sorted(self.machine.binaries.images.glob("*.tar"))
         loaded = [Path(os.readlink(link)) for link in sorted(self.machine.folders.loaded.glob("*"))]
-        self.load(needed + [path for path in loaded if path.exists()])
+        self.load(system_images + [path for path in loaded if path.exists()])
 
     def join(self) -> None:
         """Start kubelet and kube-proxy, which register the node with the API server and need it to be running."""
@@ -106,74 +106,92 @@ class Node:
         kubelet = [f"--config={etc}/kubelet.yaml", f"--kubeconfig={self.machine.folders.pki}/{self.name}.kubeconfig"]
         kubelet += [f"--hostname-override={self.name}", f"--node-ip={self.machine.addresses.node_ip(self.number)}"]
         if not self.machine.processes.alive(f"{self.name}-kubelet"):
-            self._joined = int(time.time())
+            self._kubelet_started_at = int(time.time())
         self.spawn("kubelet", [str(self.machine.binaries.bin / "kubelet"), *kubelet])
         self.spawn("kube-proxy", [str(self.machine.binaries.bin / "kube-proxy"), f"--config={etc}/kube-proxy.yaml"])
 
     def wait_ready(self, api: Api) -> None:
         """Wait until the API server reports the node as Ready and kube-proxy has installed its Service rules."""
-        wait(self.machine.processes, f"{self.name}-kubelet", lambda: api.node_ready(self.name, since=self._joined))
+        wait(
+            self.machine.processes,
+            f"{self.name}-kubelet",
+            lambda: api.node_ready(self.name, since=self._kubelet_started_at),
+        )
         url = f"http://{self.machine.addresses.node_ip(self.number)}:10256/healthz"
         wait(self.machine.processes, f"{self.name}-kube-proxy", lambda: healthy(url))
 
     def load(self, archives: list[Path]) -> None:
         """Import image archives into containerd, skipping any that have not been modified since their last import."""
-        marks = self.folder / "imported"
-        marks.mkdir(exist_ok=True)
+        marker_dir = self.folder / "imported"
+        marker_dir.mkdir(exist_ok=True)
         for archive in archives:
-            mark = marks / str(archive).replace("/", "%")
-            stamp = str(archive.stat().st_mtime_ns)
-            if not mark.exists() or mark.read_text() != stamp:
-                run([*self.enter(), self.machine.binaries.bin / "ctr", "-n", "k8s.io", "images", "import", archive])
-                mark.write_text(stamp)
+            marker = marker_dir / str(archive).replace("/", "%")
+            mtime = str(archive.stat().st_mtime_ns)
+            if not marker.exists() or marker.read_text() != mtime:
+                run(
+                    [
+                        *self.nsenter_prefix(),
+                        self.machine.binaries.bin / "ctr",
+                        "-n",
+                        "k8s.io",
+                        "images",
+                        "import",
+                        archive,
+                    ]
+                )
+                marker.write_text(mtime)
 
     def remove(self) -> None:
         """Kill the node's processes, and remove its veth pair and cgroups. The contents of its /var are kept."""
         processes = self.machine.processes
         processes.stop([self.name], seconds=0)
-        inside = [name for name in processes.names() if name.startswith(f"{self.name}-")]
-        processes.stop(inside, seconds=5)
+        components = [name for name in processes.names() if name.startswith(f"{self.name}-")]
+        processes.stop(components, seconds=5)
         remove_device(self.machine.addresses.veth(self.number))
         cgroups.remove(self.machine.folders, self.number)
 
     def _start_namespaces(self) -> None:
         (self.folder / "var").mkdir(parents=True, exist_ok=True)
         processes = self.machine.processes
-        spaces = ["--mount", "--net", "--pid", "--uts", "--ipc", "--mount-proc", "--propagation", "private"]
-        shell = ["bash", "-c", _INIT, "node", self.name, str(self.folder)]
-        processes.spawn(self.name, ["unshare", *spaces, "--fork", "--kill-child", *shell], nested=True)
+        namespace_flags = ["--mount", "--net", "--pid", "--uts", "--ipc", "--mount-proc", "--propagation", "private"]
+        shell = ["bash", "-c", _INIT_SCRIPT, "node", self.name, str(self.folder)]
+        processes.spawn(self.name, ["unshare", *namespace_flags, "--fork", "--kill-child", *shell], nested=True)
 
-        def up() -> bool:
+        def has_started() -> bool:
             return Path(f"/proc/{processes.pid(self.name)}/root/run/node-is-up").exists()
 
-        wait_until(up, what=f"{self.name} to start")
+        wait_until(has_started, what=f"{self.name} to start")
 
     def _connect(self) -> None:
         """Attach the node to the bridge, and set up routes and forwarding between its pods, other nodes and the
         host.
         """
         addresses, pid = self.machine.addresses, self.machine.processes.pid(self.name)
-        cable, ip = addresses.veth(self.number), addresses.node_ip(self.number)
-        make_bridge(addresses)
-        run(["ip", "link", "add", cable, "type", "veth", "peer", "name", "eth0", "netns", str(pid)])
-        run(["ip", "link", "set", cable, "master", addresses.bridge, "up"])
-        others = [other for other in range(1, MAX_NODES + 1) if other != self.number]
-        inside = [
+        veth, ip = addresses.veth(self.number), addresses.node_ip(self.number)
+        ensure_bridge(addresses)
+        run(["ip", "link", "add", veth, "type", "veth", "peer", "name", "eth0", "netns", str(pid)])
+        run(["ip", "link", "set", veth, "master", addresses.bridge, "up"])
+        other_nodes = [other for other in range(1, MAX_NODES + 1) if other != self.number]
+        node_commands = [
             "link set lo up",
             f"addr add {ip}/24 dev eth0",
             "link set eth0 up",
             f"route add default via {addresses.host_ip}",
         ]
-        inside += [f"route add {addresses.pods_of(other)} via {addresses.node_ip(other)}" for other in others]
-        run(["nsenter", "-t", str(pid), "-n", "ip", "-batch", "-"], text="\n".join(inside) + "\n")
-        outside = [f"route replace {addresses.pods_of(self.number)} via {ip}"]
-        outside += [f"route replace {addresses.service_network} via {ip}"] if self.number == 1 else []
-        run(["ip", "-batch", "-"], text="\n".join(outside) + "\n")
+        node_commands += [
+            f"route add {addresses.pods_of(other)} via {addresses.node_ip(other)}" for other in other_nodes
+        ]
+        run(["nsenter", "-t", str(pid), "-n", "ip", "-batch", "-"], text="\n".join(node_commands) + "\n")
+        host_commands = [f"route replace {addresses.pods_of(self.number)} via {ip}"]
+        host_commands += [f"route replace {addresses.service_network} via {ip}"] if self.number == 1 else []
+        run(["ip", "-batch", "-"], text="\n".join(host_commands) + "\n")
         for key in ("ip_forward", "conf/all/rp_filter", "conf/default/rp_filter"):
             value = "1" if key == "ip_forward" else "0"
-            run([*self.enter(), "sh", "-c", f"echo {value} >/proc/sys/net/ipv4/{key}"])
-        bridged = "/proc/sys/net/bridge/bridge-nf-call-iptables"  # This file exists only if br_netfilter is loaded.
-        run([*self.enter(), "sh", "-c", f"test ! -e {bridged} || echo 1 >{bridged}"])
+            run([*self.nsenter_prefix(), "sh", "-c", f"echo {value} >/proc/sys/net/ipv4/{key}"])
+        bridge_sysctl = (
+            "/proc/sys/net/bridge/bridge-nf-call-iptables"  # This file exists only if br_netfilter is loaded.
+        )
+        run([*self.nsenter_prefix(), "sh", "-c", f"test ! -e {bridge_sysctl} || echo 1 >{bridge_sysctl}"])
 
     def _configure(self) -> None:
         """Write the configuration files of the node's components."""
@@ -199,9 +217,9 @@ class Node:
         render("cni.conflist", etc / "cni" / "10-pods.conflist", values)
         (etc / "resolv.conf").write_text("nameserver 127.0.0.1\n")
 
-    def _containerd_answers(self) -> bool:
+    def _containerd_responds(self) -> bool:
         try:
-            run([*self.enter(), self.machine.binaries.bin / "ctr", "version"])
+            run([*self.nsenter_prefix(), self.machine.binaries.bin / "ctr", "version"])
         except ClusterError:
             return False
         return True
@@ -212,7 +230,7 @@ def render(template: str, target: Path, values: dict[str, str]) -> None:
 
     An unchanged file is not rewritten, because kube-proxy watches its configuration file for changes.
     """
-    text = Template((HERE / "templates" / template).read_text()).substitute(values)
+    text = Template((TOOL_DIR / "templates" / template).read_text()).substitute(values)
     if not target.exists() or target.read_text() != text:
         target.write_text(text)
 
@@ -230,7 +248,7 @@ def remove_device(name: str) -> None:
                 raise
 
 
-def make_bridge(addresses: Addresses) -> None:
+def ensure_bridge(addresses: Addresses) -> None:
     """Create the cluster's bridge and assign the host's address to it, unless the bridge exists."""
     if not (DEVICES / addresses.bridge).exists():
         lines = [
@@ -243,7 +261,7 @@ def make_bridge(addresses: Addresses) -> None:
 
 def start_forwarder(machine: Machine) -> None:
     """Start a TCP forwarder on the bridge, so that nodes can reach the API server, which listens only on loopback."""
-    make_bridge(machine.addresses)
+    ensure_bridge(machine.addresses)
     if not machine.processes.alive(FORWARDER):
         port, host = machine.addresses.ports["api"], machine.addresses.host_ip
         listen = f"TCP-LISTEN:{port},bind={host},fork,reuseaddr,nodelay"
@@ -256,12 +274,12 @@ def remove_bridge(machine: Machine) -> None:
     remove_device(machine.addresses.bridge)
 
 
-def known(folders: Folders) -> list[int]:
+def known_numbers(folders: Folders) -> list[int]:
     """Return the numbers of all nodes that have a directory in the cluster's state, whether or not they are running."""
     return sorted(int(path.name.removeprefix("node")) for path in folders.state.glob("node[1-9]"))
 
 
-def together(nodes: list[Node], work: Callable[[Node], None]) -> None:
+def run_in_parallel(nodes: list[Node], work: Callable[[Node], None]) -> None:
     """Call ``work`` for all nodes in parallel threads. The first error is raised after all calls have finished."""
     with ThreadPoolExecutor(max_workers=max(1, len(nodes))) as pool:
         with uninterrupted():  # The pool would not wait for a thread whose start was interrupted.

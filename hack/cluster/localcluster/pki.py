@@ -8,24 +8,24 @@ from pathlib import Path
 from .commands import run
 from .settings import MAX_NODES, Addresses, Folders
 
-_DAYS = "3650"
+_VALIDITY_DAYS = "3650"
 
 
 def create(folders: Folders, addresses: Addresses) -> None:
     """Create the CA, the service account key and the components' certificates if missing, and write the kubeconfigs."""
     pki = folders.pki
     pki.mkdir(parents=True, exist_ok=True, mode=0o700)
-    _authority(pki)
-    names = [
+    _create_ca(pki)
+    dns_names = [
         "kubernetes",
         "kubernetes.default",
         "kubernetes.default.svc",
         "kubernetes.default.svc.cluster.local",
         "localhost",
     ]
-    server = [f"DNS:{name}" for name in names]
-    server += [f"IP:{ip}" for ip in ("127.0.0.1", addresses.kubernetes_ip, addresses.host_ip)]
-    _certificate(pki, "apiserver", "/CN=kube-apiserver", server)
+    server_alt_names = [f"DNS:{name}" for name in dns_names]
+    server_alt_names += [f"IP:{ip}" for ip in ("127.0.0.1", addresses.kubernetes_ip, addresses.host_ip)]
+    _create_certificate(pki, "apiserver", "/CN=kube-apiserver", server_alt_names)
     for name, subject in {
         "admin": "/O=system:masters/CN=admin",
         "kubelet-client": "/O=system:masters/CN=kube-apiserver-kubelet-client",
@@ -34,12 +34,12 @@ def create(folders: Folders, addresses: Addresses) -> None:
         "proxy": "/CN=system:kube-proxy",
         "front-proxy": "/CN=front-proxy-client",
     }.items():
-        _certificate(pki, name, subject, [])
+        _create_certificate(pki, name, subject, [])
     for name in ("controller-manager", "scheduler"):
-        _kubeconfig(folders, pki / f"{name}.kubeconfig", name, addresses.server)
-    _kubeconfig(folders, pki / "proxy.kubeconfig", "proxy", addresses.server_for_nodes)
-    _kubeconfig(folders, pki / "dns.kubeconfig", "admin", addresses.server_for_nodes)
-    _kubeconfig(folders, folders.kubeconfig, "admin", addresses.server)
+        _write_kubeconfig(folders, pki / f"{name}.kubeconfig", name, addresses.server)
+    _write_kubeconfig(folders, pki / "proxy.kubeconfig", "proxy", addresses.server_for_nodes)
+    _write_kubeconfig(folders, pki / "dns.kubeconfig", "admin", addresses.server_for_nodes)
+    _write_kubeconfig(folders, folders.kubeconfig, "admin", addresses.server)
 
 
 def create_node(folders: Folders, addresses: Addresses, node: int) -> None:
@@ -47,12 +47,12 @@ def create_node(folders: Folders, addresses: Addresses, node: int) -> None:
     if not 1 <= node <= MAX_NODES:
         raise ValueError(f"node {node}")
     name = f"node{node}"
-    alternatives = [f"DNS:{name}", f"IP:{addresses.node_ip(node)}", "IP:127.0.0.1"]
-    _certificate(folders.pki, name, f"/O=system:nodes/CN=system:node:{name}", alternatives)
-    _kubeconfig(folders, folders.pki / f"{name}.kubeconfig", name, addresses.server_for_nodes)
+    alt_names = [f"DNS:{name}", f"IP:{addresses.node_ip(node)}", "IP:127.0.0.1"]
+    _create_certificate(folders.pki, name, f"/O=system:nodes/CN=system:node:{name}", alt_names)
+    _write_kubeconfig(folders, folders.pki / f"{name}.kubeconfig", name, addresses.server_for_nodes)
 
 
-def _authority(pki: Path) -> None:
+def _create_ca(pki: Path) -> None:
     """Create the CA and the key pair that signs service account tokens, unless the CA exists."""
     if (pki / "ca.crt").exists():
         return
@@ -60,29 +60,38 @@ def _authority(pki: Path) -> None:
         run(["openssl", "ecparam", "-name", "prime256v1", "-genkey", "-noout", "-out", pki / f"{name}.key"])
     run(["openssl", "ec", "-in", pki / "service-account.key", "-pubout", "-out", pki / "service-account.pub"])
     usage = "keyUsage=critical,digitalSignature,keyCertSign,cRLSign"
-    subject: list[str | Path] = ["-subj", "/CN=agent-world-local", "-days", _DAYS, "-addext", usage]
+    subject: list[str | Path] = ["-subj", "/CN=agent-world-local", "-days", _VALIDITY_DAYS, "-addext", usage]
     run(["openssl", "req", "-x509", "-new", "-key", pki / "ca.key", *subject, "-out", pki / "ca.crt"])
 
 
-def _certificate(pki: Path, name: str, subject: str, alternatives: list[str]) -> None:
+def _create_certificate(pki: Path, name: str, subject: str, alt_names: list[str]) -> None:
     """Create a key and a certificate for both server and client authentication, unless the certificate exists."""
-    key, request, extensions, certificate = (pki / f"{name}.{end}" for end in ("key", "csr", "ext", "crt"))
+    key, request, extensions, certificate = (pki / f"{name}.{suffix}" for suffix in ("key", "csr", "ext", "crt"))
     if certificate.exists():
         return
     run(["openssl", "ecparam", "-name", "prime256v1", "-genkey", "-noout", "-out", key])
     run(["openssl", "req", "-new", "-key", key, "-subj", subject, "-out", request])
     lines = ["keyUsage=critical,digitalSignature", "extendedKeyUsage=serverAuth,clientAuth"]
-    lines += ["subjectAltName=" + ",".join(alternatives)] if alternatives else []
+    lines += ["subjectAltName=" + ",".join(alt_names)] if alt_names else []
     extensions.write_text("\n".join(lines) + "\n")
     # Use a random serial number, because openssl's serial file is not safe when nodes are created in parallel.
     serial = hex(secrets.randbits(128) | 1 << 127)
-    signer: list[str | Path] = ["-CA", pki / "ca.crt", "-CAkey", pki / "ca.key", "-set_serial", serial, "-days", _DAYS]
+    signer: list[str | Path] = [
+        "-CA",
+        pki / "ca.crt",
+        "-CAkey",
+        pki / "ca.key",
+        "-set_serial",
+        serial,
+        "-days",
+        _VALIDITY_DAYS,
+    ]
     run(["openssl", "x509", "-req", "-in", request, *signer, "-extfile", extensions, "-out", certificate])
     request.unlink()
     extensions.unlink()
 
 
-def _kubeconfig(folders: Folders, path: Path, user: str, server: str) -> None:
+def _write_kubeconfig(folders: Folders, path: Path, user: str, server: str) -> None:
     """Write a kubeconfig with embedded credentials, so that it can be copied. It is JSON, which is valid YAML."""
 
     def data(name: str) -> str:

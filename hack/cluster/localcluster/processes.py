@@ -17,7 +17,7 @@ from pathlib import Path
 
 from .commands import ClusterError, uninterrupted, wait_until
 
-_MARK = "LOCAL_CLUSTER_PROCESSES"
+_MARKER_VARIABLE = "LOCAL_CLUSTER_PROCESSES"
 
 
 @dataclass(frozen=True)
@@ -53,7 +53,7 @@ def boot_id() -> str:
     return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
 
 
-def everyone() -> Iterable[tuple[int, Stat]]:
+def live_processes() -> Iterable[tuple[int, Stat]]:
     """Yield the PID and status of every live process on this machine."""
     for entry in os.listdir("/proc"):
         if entry.isdigit() and (stat := stat_of(int(entry))) is not None:
@@ -76,7 +76,7 @@ class Processes:
         self.pids = pids
         self.logs = logs
         # Do not inherit the user's environment: a proxy variable would keep the components from reaching each other.
-        self.environment = {"PATH": path, "HOME": str(Path.home()), _MARK: str(pids)}
+        self.environment = {"PATH": path, "HOME": str(Path.home()), _MARKER_VARIABLE: str(pids)}
         self._children: list[subprocess.Popen[bytes]] = []  # Started by this run, which has to reap them.
 
     def spawn(self, name: str, command: Sequence[str | Path], *, nested: bool = False) -> int:
@@ -98,25 +98,25 @@ class Processes:
             self.record(name, child.pid)
         if not nested:
             return child.pid
-        pid = self._inner(name, child)
+        pid = self._wait_for_child(name, child)
         self.record(name, pid)
         return pid
 
-    def _inner(self, name: str, outer: "subprocess.Popen[bytes]") -> int:
+    def _wait_for_child(self, name: str, wrapper: "subprocess.Popen[bytes]") -> int:
         """Wait until a wrapper process has forked and return its child's PID.
 
         Raise ClusterError if the wrapper exits.
         """
-        found: list[int] = []
+        child_pids: list[int] = []
 
-        def entered() -> bool:
-            if outer.poll() is not None:
+        def has_forked() -> bool:
+            if wrapper.poll() is not None:
                 raise ClusterError(f"{name} ended at once:\n{self.tail(name)}")
-            found.extend(pid for pid, stat in everyone() if stat.parent == outer.pid)
-            return bool(found)
+            child_pids.extend(pid for pid, stat in live_processes() if stat.parent == wrapper.pid)
+            return bool(child_pids)
 
-        wait_until(entered, what=f"{name} to start")
-        return found[0]
+        wait_until(has_forked, what=f"{name} to start")
+        return child_pids[0]
 
     def record(self, name: str, pid: int) -> None:
         """Write the PID file for a process. Raise ClusterError if the process has already exited."""
@@ -125,9 +125,9 @@ class Processes:
             raise ClusterError(f"{name} ended at once:\n{self.tail(name)}")
         self.pids.mkdir(parents=True, exist_ok=True)
         # Write and rename, so that a killed run never leaves a partial PID file.
-        written = self.pids.with_name(f".pid-of-{name}")
-        written.write_text(f"{pid} {stat.start} {boot_id()}\n")
-        written.replace(self.pids / name)
+        temporary = self.pids.with_name(f".pid-of-{name}")
+        temporary.write_text(f"{pid} {stat.start} {boot_id()}\n")
+        temporary.replace(self.pids / name)
 
     def recorded(self, name: str) -> Record | None:
         """Return the record in a process's PID file, or None if there is none. The process may have exited."""
@@ -138,7 +138,7 @@ class Processes:
     def alive(self, name: str) -> bool:
         """Return whether the process recorded under this name is still running."""
         record = self.recorded(name)
-        return record is not None and record.pid in _members(record)
+        return record is not None and record.pid in _session_members(record)
 
     def pid(self, name: str) -> int:
         """Return the PID of a named process. Raise ClusterError with the tail of its log if it is not running."""
@@ -162,7 +162,7 @@ class Processes:
         Raise ClusterError if none of them is running.
         """
         record = self.recorded(name)
-        members = [] if record is None else _members(record)
+        members = [] if record is None else _session_members(record)
         if not members:
             raise ClusterError(f"{name} does not run; there are {', '.join(self.names()) or 'no components'}")
         for pid in members:
@@ -175,16 +175,16 @@ class Processes:
         """
         records = {name: record for name in names if (record := self.recorded(name)) is not None}
         for record in records.values():
-            if record.pid in _members(record):
+            if record.pid in _session_members(record):
                 signal_process(record.pid, signal.SIGTERM)
         deadline = time.monotonic() + seconds
-        while any(_members(record) for record in records.values()) and time.monotonic() < deadline:
+        while any(_session_members(record) for record in records.values()) and time.monotonic() < deadline:
             time.sleep(0.05)
         for record in records.values():
-            for pid in _members(record):
+            for pid in _session_members(record):
                 signal_process(pid, signal.SIGKILL)
         for name, record in records.items():
-            wait_until(lambda record=record: not _members(record), what=f"{name} to end")  # type: ignore[misc]
+            wait_until(lambda record=record: not _session_members(record), what=f"{name} to end")  # type: ignore[misc]
             (self.pids / name).unlink()
         self._children = [child for child in self._children if child.poll() is None]
 
@@ -193,16 +193,18 @@ class Processes:
 
         Processes in a node's PID namespace are left alone, because they belong to that node.
         """
-        found = [record for name in self.names() if (record := self.recorded(name)) is not None]
+        records = [record for name in self.names() if (record := self.recorded(name)) is not None]
         # For a nested command we record the inner process, while the wrapper outside leads the session. Comparing
         # session ids therefore spares the wrapper too.
-        members = [pid for record in found for pid in _members(record)]
-        recorded = {stat.session for pid in members if (stat := stat_of(pid)) is not None}
-        here, mark = _process_namespace("self"), f"{_MARK}={self.pids}".encode()
+        members = [pid for record in records for pid in _session_members(record)]
+        recorded_sessions = {stat.session for pid in members if (stat := stat_of(pid)) is not None}
+        own_namespace, marker = _process_namespace("self"), f"{_MARKER_VARIABLE}={self.pids}".encode()
         strays = {
             pid: stat.start
-            for pid, stat in everyone()
-            if stat.session not in recorded and mark in _environment(pid) and _process_namespace(pid) == here
+            for pid, stat in live_processes()
+            if stat.session not in recorded_sessions
+            and marker in _environment(pid)
+            and _process_namespace(pid) == own_namespace
         }
         for pid in strays:
             signal_process(pid, signal.SIGKILL)
@@ -226,7 +228,7 @@ def _process_namespace(pid: int | str) -> str:
         return ""
 
 
-def _members(record: Record) -> list[int]:
+def _session_members(record: Record) -> list[int]:
     """Return the PIDs of the recorded process and of the other live processes in its session.
 
     The kernel does not reuse a PID while it is the id of a session. If the leader has exited, the remaining members are
@@ -236,4 +238,4 @@ def _members(record: Record) -> list[int]:
     leader = stat_of(record.pid)
     if record.boot != boot_id() or (leader is not None and leader.start != record.start):
         return []
-    return [pid for pid, stat in everyone() if pid == record.pid or stat.session == record.pid]
+    return [pid for pid, stat in live_processes() if pid == record.pid or stat.session == record.pid]

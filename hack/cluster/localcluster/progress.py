@@ -23,38 +23,38 @@ class Step:
     def __init__(self, title: str) -> None:
         self.title = title
         self.started = time.monotonic()
-        self._terminal = sys.stderr.isatty()
-        self._shown = self.started
+        self._is_terminal = sys.stderr.isatty()
+        self._last_shown_at = self.started
 
     def update(self, detail: str) -> None:
         """Show what the step is doing, at most every 0.2 seconds on a terminal and every 15 seconds otherwise."""
         now = time.monotonic()
-        if now - self._shown < (0.2 if self._terminal else 15):
+        if now - self._last_shown_at < (0.2 if self._is_terminal else 15):
             return
-        self._shown = now
+        self._last_shown_at = now
         line = f"  … {self.title}  {elapsed(self.started)}  {detail}"
         print(
-            f"\r\033[K{line[:150]}" if self._terminal else line,
-            end="" if self._terminal else "\n",
+            f"\r\033[K{line[:150]}" if self._is_terminal else line,
+            end="" if self._is_terminal else "\n",
             file=sys.stderr,
             flush=True,
         )
 
     def finish(self, mark: str) -> None:
         """Print the step's final line, with a success or failure mark and the duration."""
-        start = "\r\033[K" if self._terminal else ""
+        start = "\r\033[K" if self._is_terminal else ""
         say(f"{start}  {mark} {self.title}  {elapsed(self.started)}")
 
 
 @contextmanager
 def step(title: str) -> Iterator[Step]:
     """Show progress for the enclosed block, and print its duration when it succeeds or fails."""
-    running = Step(title)
+    progress = Step(title)
     if sys.stderr.isatty():
         print(f"  … {title}", end="", file=sys.stderr, flush=True)
     try:
-        yield running
+        yield progress
     except BaseException:
-        running.finish("✗")
+        progress.finish("✗")
         raise
-    running.finish("✓")
+    progress.finish("✓")

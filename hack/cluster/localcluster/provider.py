@@ -36,7 +36,7 @@ class Provider(Protocol):
     def logs(self, component: str | None, *, lines: int, follow: bool) -> None:
         """Print the last lines of a component's log, or list the components if ``component`` is None."""
 
-    def fault(self, deed: str, component: str) -> None:
+    def fault(self, action: str, component: str) -> None:
         """Inject a fault into a component: "kill", "freeze" or "thaw". Raise ClusterError if that is not possible."""
 
     def kubeconfig(self) -> Path:

@@ -10,14 +10,14 @@ from .commands import ClusterError
 
 DEFAULT_NAME = "agent-world"
 MAX_NODES = 9
-HERE = Path(__file__).resolve().parent.parent
-REPOSITORY = HERE.parent.parent
+TOOL_DIR = Path(__file__).resolve().parent.parent
+REPOSITORY = TOOL_DIR.parent.parent
 
 PAUSE_IMAGE = "localhost/agent-world/pause:1"
 BUSYBOX_IMAGE = "localhost/agent-world/busybox:1"
 BASE_IMAGE = "localhost/agent-world/base:bookworm"
 
-_NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?")
+_NAME_PATTERN = re.compile(r"[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?")
 
 
 @dataclass(frozen=True)
@@ -152,7 +152,7 @@ class Addresses:
 
 def folders(name: str) -> Folders:
     """Return the paths of the named cluster. Raise ClusterError if the name is invalid."""
-    if not _NAME.fullmatch(name):
+    if not _NAME_PATTERN.fullmatch(name):
         raise ClusterError(f"a cluster's name has 1-32 lower-case letters, digits and dashes, so {name!r} does not do")
     return Folders(cache_dir() / "cluster", name)
 

@@ -57,8 +57,8 @@ def claim(folders: Folders) -> Addresses:
 
     Raise ClusterError if no slot is free.
     """
-    if (mine := recorded(folders)) is not None:
-        return mine
+    if (addresses := recorded(folders)) is not None:
+        return addresses
     with locked(folders.states / ".lock", waiting_for="another cluster to choose its ports"):
         taken = {int(path.read_text()) for path in folders.states.glob("*/slot")}
         routes = _routes()
@@ -72,13 +72,13 @@ def claim(folders: Folders) -> Addresses:
 
 def is_free(addresses: Addresses, routes: list[ipaddress.IPv4Network]) -> bool:
     """Return whether a slot's ports and bridge name are unused, and none of its subnets overlaps one of ``routes``."""
-    mine = [
-        ipaddress.IPv4Network(text)
-        for text in (addresses.node_network, addresses.pod_network, addresses.service_network)
+    subnets = [
+        ipaddress.IPv4Network(cidr)
+        for cidr in (addresses.node_network, addresses.pod_network, addresses.service_network)
     ]
     return (
         not Path("/sys/class/net", addresses.bridge).exists()
-        and not any(network.overlaps(route) for network in mine for route in routes)
+        and not any(network.overlaps(route) for network in subnets for route in routes)
         and not busy_ports(addresses)
     )
 
@@ -95,5 +95,7 @@ def busy_ports(addresses: Addresses) -> list[int]:
 
 def _routes() -> list[ipaddress.IPv4Network]:
     """Return the destinations of the host's IPv4 routes, except the default route."""
-    found = [entry["dst"] for entry in json.loads(run(["ip", "-json", "-4", "route"])) if entry["dst"] != "default"]
-    return [ipaddress.IPv4Network(text, strict=False) for text in found]
+    destinations = [
+        entry["dst"] for entry in json.loads(run(["ip", "-json", "-4", "route"])) if entry["dst"] != "default"
+    ]
+    return [ipaddress.IPv4Network(destination, strict=False) for destination in destinations]
