@@ -1,4 +1,4 @@
-"""Replay of dead letters: what is due, the fair choice, and the advisor."""
+"""Tests for the redelivery of dead letters: the schedule, fair selection, and automatic tuning of the policy."""
 
 import pytest
 from hypothesis import given

@@ -1,4 +1,4 @@
-"""Alert rules: what is raised, repeated, counted and resolved."""
+"""Tests for the rules that raise, repeat, suppress and resolve alerts."""
 
 import dataclasses
 

@@ -1,10 +1,10 @@
-"""Names of sinks, by which letters find their receiver after the World has changed."""
+"""Tests for stable sink names, which route queued alerts to the right receiver after the World is edited."""
 
 from agentworld_core.alerts.sinks import MAX_REMOVED_SINKS, assign_sink_names
 
 
 def after(*worlds, kind="webhook"):
-    """Returns the names of the sinks of the last of some worlds, each of which is a list of addresses."""
+    """Apply each list of sink addresses in turn, and return the final sink names by address."""
     seats = {}
     for addresses in worlds:
         places = {kind + (f"-{number}" if number > 1 else ""): url for number, url in enumerate(addresses, 1)}

@@ -1,4 +1,4 @@
-"""Manifests for tests, as short as the rules allow."""
+"""Builders of minimal valid manifests for tests."""
 
 from typing import Any
 
@@ -6,7 +6,7 @@ from agentworld_core.manifests.resources import MembershipKey, Validator, World,
 
 
 def manifest(kind: str, name: str, spec: dict[str, Any], **metadata: Any) -> dict[str, Any]:
-    """Returns a manifest of ours."""
+    """Return an unparsed agentworld.dev manifest in the namespace ``default``."""
     return {
         "apiVersion": "agentworld.dev/v1alpha1",
         "kind": kind,
@@ -16,21 +16,21 @@ def manifest(kind: str, name: str, spec: dict[str, Any], **metadata: Any) -> dic
 
 
 def world(name: str = "aurora", /, **spec: Any) -> World:
-    """Returns a parsed World."""
+    """Return a parsed World with the given spec fields."""
     parsed = parse_manifest(manifest("World", name, spec))
     assert isinstance(parsed, World)
     return parsed
 
 
 def validator(name: str, /, metadata: dict[str, Any] | None = None, **spec: Any) -> Validator:
-    """Returns a parsed Validator of the world aurora."""
+    """Return a parsed Validator that belongs to the world ``aurora``."""
     parsed = parse_manifest(manifest("Validator", name, {"world": "aurora", **spec}, **(metadata or {})))
     assert isinstance(parsed, Validator)
     return parsed
 
 
 def key(name: str, /, metadata: dict[str, Any] | None = None, **spec: Any) -> MembershipKey:
-    """Returns a parsed MembershipKey of the world aurora."""
+    """Return a parsed MembershipKey that belongs to the world ``aurora``."""
     parsed = parse_manifest(manifest("MembershipKey", name, {"world": "aurora", **spec}, **(metadata or {})))
     assert isinstance(parsed, MembershipKey)
     return parsed

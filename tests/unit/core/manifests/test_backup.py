@@ -1,4 +1,4 @@
-"""A public key of age that was mistyped is refused, since nobody could open what is encrypted for it."""
+"""Tests for ``spec.backup``. A mistyped age recipient is rejected, because its backups could never be decrypted."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Manifests that an API server refuses are refused on one machine, too."""
+"""Tests that local validation rejects the same manifests as a Kubernetes API server with our CRDs."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from agentworld_core.manifests.crd_rules import crd_violations
 from agentworld_core.manifests.resources import World, parse_manifest
 from tests.chart.cases import CASES, LARGEST, Case, sinks, validator, world
 
-# An empty text stands for the default here, as templates write it.
+# Local validation reads an empty string as the default value, because templates render unset values that way.
 EMPTY = ("revoked for no reason",)
 MADE = [case for case in (*CASES, *LARGEST) if case.before is None and case.name not in EMPTY]
 
@@ -23,7 +23,7 @@ def refusals(manifest: dict[str, object]) -> str:
 
 @pytest.mark.parametrize("case", MADE, ids=lambda case: case.name)
 def test_a_manifest_is_judged_as_an_api_server_judges_it(case: Case) -> None:
-    """Each rule of the definitions is broken by a case, which ``test_every_rule_is_broken_by_a_case`` sees to."""
+    """The tests in ``tests/chart`` ensure that every CRD rule is violated by at least one case."""
     assert bool(refusals(case.manifest)) == bool(case.says), refusals(case.manifest)
 
 

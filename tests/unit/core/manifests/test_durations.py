@@ -1,4 +1,4 @@
-"""Durations read back as they were written."""
+"""Tests for parsing and formatting durations in manifests."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The object store of a World: ordinary input works, and the rest is named with a remedy."""
+"""Tests for the validation of a World's object store settings."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A manifest gets its defaults, and everything wrong with it is said at once."""
+"""Tests for parsing World, Validator and MembershipKey manifests: defaults and validation errors."""
 
 from pathlib import Path
 from typing import Any

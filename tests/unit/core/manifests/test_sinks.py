@@ -1,4 +1,4 @@
-"""Sinks of alerts in a World: URLs that cannot work are refused, and no message repeats one."""
+"""Tests for alert sinks in a World. Unusable URLs are rejected, and errors never quote a URL, which may be secret."""
 
 from __future__ import annotations
 
