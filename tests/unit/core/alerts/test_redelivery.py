@@ -34,18 +34,20 @@ POLICY = RedeliveryPolicy(max_per_run=64, max_streak=3)
         (1, 8, True, "C", False),
     ],
 )
-def test_the_choice_is_fair_over_the_reasons(quota, streak, flag, taken, flag_after):
+def test_selection_alternates_between_dead_letter_reasons_after_the_streak_limit(
+    quota, streak, flag, taken, flag_after
+):
     policy, found = RedeliveryPolicy(max_per_run=quota, max_streak=streak), (["R"] * 5, ["C"] * 3)
     letters, prefer = choose_letters(policy, *(items[: quota + 1] for items in found), prefer_capacity_evicted=flag)
     assert ("".join(letters), prefer) == (taken, flag_after)
 
 
-def test_a_run_that_finds_no_room_leaves_the_turn_as_it_was():
+def test_empty_run_keeps_the_preferred_reason():
     assert choose_letters(POLICY, [], [], prefer_capacity_evicted=True) == ([], True)
 
 
 @given(st.integers(1, 20), st.integers(1, 5), st.integers(0, 30), st.integers(0, 30))
-def test_every_letter_has_its_turn(count, streak, retry_limit, capacity):
+def test_every_dead_letter_is_selected_in_the_minimum_number_of_runs(count, streak, retry_limit, capacity):
     left, prefer, runs = [("R", n) for n in range(retry_limit)] + [("C", n) for n in range(capacity)], False, 0
     while left:
         policy = RedeliveryPolicy(max_per_run=count, max_streak=streak)
@@ -57,29 +59,29 @@ def test_every_letter_has_its_turn(count, streak, retry_limit, capacity):
     assert runs == -(-(retry_limit + capacity) // count)
 
 
-def test_a_run_is_due_when_the_interval_is_over():
+def test_next_run_is_due_one_interval_after_the_last():
     assert next_run_ms(RedeliveryRecord(last_ms=10_000), SPEC, dead=1) == 11_000
 
 
-def test_nothing_is_due_without_dead_letters_or_while_replay_is_suspended():
+def test_no_run_is_due_without_dead_letters_or_while_suspended():
     assert next_run_ms(RedeliveryRecord(), SPEC, dead=0) is None
     assert next_run_ms(RedeliveryRecord(), RedeliverySpec(suspend=True), dead=5) is None
 
 
-def test_the_later_record_counts_unless_it_is_from_the_future():
+def test_latest_record_wins_unless_it_is_dated_in_the_future():
     old, new = RedeliveryRecord(last_ms=10), RedeliveryRecord(last_ms=20, prefer_capacity_evicted=True)
     assert latest_record(old, new, now_ms=20) == latest_record(new, old, now_ms=20) == new
     assert latest_record(old, new, now_ms=15) == old
     assert latest_record(new, new, now_ms=15) == RedeliveryRecord()
 
 
-def test_the_pause_doubles_with_full_jitter_up_to_the_longest():
+def test_retry_delay_doubles_with_full_jitter_up_to_the_maximum():
     spec = DeliverySpec(backoff_ms=100, max_backoff_ms=300)
     assert [retry_delay_ms(n, spec, jitter=1.0) for n in (1, 2, 3, 99)] == [100, 200, 300, 300]
     assert retry_delay_ms(1, spec, jitter=0.0) == 0
 
 
-def test_a_large_backlog_makes_runs_larger_step_by_step():
+def test_large_backlog_raises_the_run_size_gradually_up_to_the_limit():
     advice = Advice(active=POLICY, stable=POLICY)
     grown = advise(advice, Counters(retry_limit_exceeded=1000), limit=256, now_ms=10**6)
     assert grown.active.max_per_run == 80
@@ -90,14 +92,14 @@ def test_a_large_backlog_makes_runs_larger_step_by_step():
     assert grown.active.max_per_run == 256
 
 
-def test_failures_bring_the_last_stable_policy_back():
+def test_failed_deliveries_restore_the_last_stable_policy():
     grown = Advice(active=RedeliveryPolicy(max_per_run=80, max_streak=3), stable=POLICY)
     back = advise(grown, Counters(retry_limit_exceeded=1000, delivered=5, failed=5), limit=256, now_ms=10**6)
     assert back.active == POLICY
     assert "5 of 10" in back.decision
 
 
-def test_what_works_becomes_the_stable_policy():
+def test_policy_becomes_stable_after_successful_deliveries():
     small = RedeliveryPolicy(max_per_run=10, max_streak=3)
     advice = advise(Advice(active=small, stable=POLICY), Counters(delivered=4), limit=256, now_ms=10**6)
     assert advice.stable == small

@@ -19,7 +19,7 @@ def step(found, known, now_ms, window_ms=300):
     return raise_alerts(found, known, world_id="aurora", now_ms=now_ms, window_ms=window_ms)
 
 
-def again(finding):
+def found_again(finding):
     return dataclasses.replace(finding, found_ms=finding.found_ms + 1)
 
 
@@ -27,7 +27,7 @@ def comparison(**members):
     return comparison_findings("a", 1000, AlertsSpec(), **{"rejected": [], "diverged": [], **members})
 
 
-def test_a_comparison_raises_the_critical_alert_first():
+def test_revocation_comparison_lists_critical_findings_first():
     found = comparison(diverged=["b", "c"], rejected=["d"], silent=["e"])
     assert [(item.severity, item.code, item.node_id) for item in found] == [
         (CRITICAL, "reconcile_rejected", "d"),
@@ -38,13 +38,13 @@ def test_a_comparison_raises_the_critical_alert_first():
     assert found[1].message == "b did not know the same revoked keys as a"
 
 
-def test_counts_below_the_thresholds_raise_nothing():
+def test_counts_below_the_thresholds_produce_no_findings():
     spec = AlertsSpec(warn_diverged=2, critical_rejected=2)
     assert comparison_findings("a", 1000, spec, rejected=["b"], diverged=["c"]) == []
     assert comparison() == []
 
 
-def test_the_same_alert_is_told_once_in_a_window_and_counted_meanwhile():
+def test_duplicate_alerts_within_a_window_are_suppressed_and_counted():
     found = comparison(diverged=["b"], rejected=["d"])
     first, known = step(found, {}, 1000)
     second, known = step([dataclasses.replace(item, found_ms=1100) for item in found], known, 1100)
@@ -53,7 +53,7 @@ def test_the_same_alert_is_told_once_in_a_window_and_counted_meanwhile():
     assert [alert.suppressed for alert in third] == [1, 1]
 
 
-def test_a_window_of_zero_suppresses_nothing():
+def test_zero_window_suppresses_no_alerts():
     _, known = step([FULL], {}, 1000, window_ms=0)
     for now in (1000, 9000, 9000):
         found = dataclasses.replace(FULL, found_ms=known["a", "disk_full"].found_ms + 1)
@@ -61,7 +61,7 @@ def test_a_window_of_zero_suppresses_nothing():
         assert len(told) == 1
 
 
-def test_what_lasts_is_told_ever_more_rarely_but_not_forgotten():
+def test_persistent_problem_is_repeated_with_capped_exponential_backoff():
     minute, known, told = 60_000, {}, []
     for now in range(24 * 60):
         found = dataclasses.replace(FULL, found_ms=1 + now)
@@ -70,12 +70,12 @@ def test_what_lasts_is_told_ever_more_rarely_but_not_forgotten():
     assert told == [0, 1, 2, 4, 8, 16, 32, 64, 128, 256, 496, 736, 976, 1216]
 
 
-def test_what_is_not_found_again_is_not_repeated():
+def test_alert_is_not_repeated_without_a_newer_finding():
     _, known = step([FULL], {}, 1000)
     assert step([FULL], known, 9000)[0] == []
 
 
-def test_what_gets_worse_is_told_at_once():
+def test_higher_severity_is_reported_immediately():
     _, known = step([FULL], {}, 1000)
     worse = dataclasses.replace(FULL, severity=CRITICAL)
     told, known = step([worse], known, 1001)
@@ -84,7 +84,7 @@ def test_what_gets_worse_is_told_at_once():
     assert step([worse], known, 1003)[0] == []
 
 
-def test_what_is_over_for_a_whole_window_is_resolved_once():
+def test_alert_is_resolved_once_after_a_full_window_without_findings():
     first, known = step([FULL], {}, 1000)
     assert step([], known, 1200) == ([], known)
     told, known = step([], known, 1300)
@@ -95,14 +95,14 @@ def test_what_is_over_for_a_whole_window_is_resolved_once():
     assert told[0].alert_id != first[0].alert_id
 
 
-def test_what_comes_and_goes_stays_open():
+def test_flapping_problem_keeps_its_alert_open():
     _, known = step([FULL], {}, 1000)
     for now in range(1100, 1300, 20):
         told, known = step([FULL] if now % 40 else [], known, now)
         assert told == []
 
 
-def test_an_event_is_told_once_and_never_resolved():
+def test_event_alert_is_sent_once_and_never_resolved():
     event = dataclasses.replace(FULL, found_ms=0)
     (told_first,), known = step([event], {}, 1000)
     assert told_first.until_ms == 1000 + EVENT_ALERT_LIFETIME_MS, "nobody says when it is over"
@@ -111,21 +111,21 @@ def test_an_event_is_told_once_and_never_resolved():
     assert step([], known, 200_000) == ([], known)
 
 
-def test_a_clock_that_is_set_back_silences_nothing():
+def test_clock_moving_backward_does_not_suppress_alerts():
     _, known = step([FULL], {}, 3_600_000)
-    told, known = step([again(FULL)], known, 1000)
+    told, known = step([found_again(FULL)], known, 1000)
     assert len(told) == 1
-    assert step([again(FULL)], known, 1001)[0] == []
+    assert step([found_again(FULL)], known, 1001)[0] == []
 
 
-def test_an_alert_has_an_id_of_its_own_that_stays():
+def test_alert_id_depends_on_the_time_but_not_on_the_message():
     (alert,), _ = step([FULL], {}, 1000)
     assert alert.alert_id == dataclasses.replace(alert, message="in other words").alert_id
     assert alert.alert_id != dataclasses.replace(alert, raised_ms=1001).alert_id
 
 
-def test_what_another_node_tells_of_stays_open_and_its_end_is_told():
-    quiet = dataclasses.replace(again(FULL), quiet=True)
+def test_quiet_finding_keeps_an_open_alert_open_but_raises_none():
+    quiet = dataclasses.replace(found_again(FULL), quiet=True)
     assert step([quiet], {}, 1000) == ([], {}), "what others find is their business"
     _, known = step([FULL], {}, 1000)
     for now in (2000, 3000, 4000):

@@ -11,16 +11,16 @@ from tests.unit.core.manifests.samples import world
 KEY = "age10g6z3qwlzqjxke7fvgycce0jxhsxgecyn98fjdk7yusc7vgm6vasuk822a"
 
 
-def test_a_public_key_of_age_is_taken() -> None:
+def test_age_public_key_is_accepted_as_recipient() -> None:
     assert world(backup={"recipients": [KEY]}).spec.backup.recipients == (KEY,)
 
 
-def test_without_a_bucket_it_is_said_to_have_no_effect() -> None:
+def test_backup_without_a_bucket_is_reported_as_ineffective() -> None:
     assert ineffective_fields(world(backup={"recipients": [KEY]})) == ["spec.backup"]
     assert ineffective_fields(world(backup={"recipients": [KEY]}, storage={"objectStore": {"bucket": "worlds"}})) == []
 
 
 @pytest.mark.parametrize("wrong", [KEY[:-1] + "q", KEY[:-1], KEY.upper(), "AGE-SECRET-KEY-1QQ", "age1"])
-def test_anything_else_is_named(wrong: str) -> None:
+def test_invalid_recipient_is_rejected_with_its_field(wrong: str) -> None:
     with pytest.raises(InvalidManifest, match=r"spec.backup.recipients\[0\]: is not a public key of age"):
         world(backup={"recipients": [wrong]})

@@ -10,21 +10,21 @@ from agentworld_core.manifests.resources import World, parse_manifest
 from tests.chart.cases import CASES, LARGEST, Case, sinks, validator, world
 
 # Local validation reads an empty string as the default value, because templates render unset values that way.
-EMPTY = ("revoked for no reason",)
-MADE = [case for case in (*CASES, *LARGEST) if case.before is None and case.name not in EMPTY]
+EMPTY_STRING_CASES = ("revoked for no reason",)
+CREATION_CASES = [case for case in (*CASES, *LARGEST) if case.before is None and case.name not in EMPTY_STRING_CASES]
 
 
-def refusals(manifest: dict[str, object]) -> str:
+def violations_of(manifest: dict[str, object]) -> str:
     try:
         return "; ".join(map(str, crd_violations(parse_manifest(manifest), manifest)))
     except InvalidField as error:
         return str(error)
 
 
-@pytest.mark.parametrize("case", MADE, ids=lambda case: case.name)
-def test_a_manifest_is_judged_as_an_api_server_judges_it(case: Case) -> None:
+@pytest.mark.parametrize("case", CREATION_CASES, ids=lambda case: case.name)
+def test_manifest_validation_matches_the_api_server(case: Case) -> None:
     """The tests in ``tests/chart`` ensure that every CRD rule is violated by at least one case."""
-    assert bool(refusals(case.manifest)) == bool(case.says), refusals(case.manifest)
+    assert bool(violations_of(case.manifest)) == bool(case.says), violations_of(case.manifest)
 
 
 @pytest.mark.parametrize(
@@ -39,20 +39,20 @@ def test_a_manifest_is_judged_as_an_api_server_judges_it(case: Case) -> None:
         (validator(nodeSelector={"disk": "ssd"}), ""),
     ],
 )
-def test_what_is_passed_on_to_kubernetes_is_read_as_well(manifest: dict[str, object], says: str) -> None:
-    assert says in refusals(manifest)
-    assert bool(says) == bool(refusals(manifest))
+def test_fields_passed_through_to_kubernetes_are_validated(manifest: dict[str, object], says: str) -> None:
+    assert says in violations_of(manifest)
+    assert bool(says) == bool(violations_of(manifest))
 
 
-def test_a_url_may_be_written_in_capitals_and_reaches_nodes_in_small_letters() -> None:
+def test_uppercase_url_scheme_is_accepted_and_lowercased() -> None:
     manifest = sinks({"webhook": {"url": "HTTPS://Pager.example/Hook"}})
-    assert refusals(manifest) == ""
+    assert violations_of(manifest) == ""
     resource = parse_manifest(manifest)
     assert isinstance(resource, World)
     assert [web.url for web in resource.spec.revocation.delivery.web_sinks] == ["https://Pager.example/Hook"]
 
 
-def test_a_password_in_a_url_is_not_repeated() -> None:
-    says = refusals(sinks({"webhook": {"url": "https://me:GEHEIM@pager.example/"}}))
+def test_error_does_not_reveal_a_password_in_a_url() -> None:
+    says = violations_of(sinks({"webhook": {"url": "https://me:GEHEIM@pager.example/"}}))
     assert "put those in secretRef" in says
     assert "GEHEIM" not in says

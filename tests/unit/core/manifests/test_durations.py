@@ -10,12 +10,12 @@ from agentworld_core.manifests.fields import format_duration, parse_duration
     ("text", "milliseconds"),
     [("15s", 15_000), ("1m30s", 90_000), ("500ms", 500), ("24h", 86_400_000), ("1h1m1s1ms", 3_661_001), ("0s", 0)],
 )
-def test_a_duration_becomes_milliseconds(text: str, milliseconds: int) -> None:
+def test_duration_is_parsed_to_milliseconds(text: str, milliseconds: int) -> None:
     assert parse_duration(text, field="f") == milliseconds
 
 
 @pytest.mark.parametrize("text", ["", "s", "15", "-1s", "1s1m", " 1s", "1s ", "1d", None, 15, True, "٣s"])
-def test_what_is_no_duration_is_refused_by_field_and_value(text: object) -> None:
+def test_invalid_duration_is_rejected_with_field_and_value(text: object) -> None:
     with pytest.raises(InvalidField) as caught:
         parse_duration(text, field="spec.f")
     assert caught.value.field == "spec.f"
@@ -33,19 +33,19 @@ def test_what_is_no_duration_is_refused_by_field_and_value(text: object) -> None
         ("1 Hour 5 min", "1h5m"),
     ],
 )
-def test_what_is_spelt_another_way_is_refused_with_the_right_form(text: str, right: str) -> None:
+def test_other_notation_is_rejected_with_the_correct_spelling(text: str, right: str) -> None:
     with pytest.raises(InvalidField) as caught:
         parse_duration(text, field="spec.f")
     assert caught.value.remedy == f"write {right}"
 
 
 @pytest.mark.parametrize("text", ["10", "P1M", "1w", "10 s or so"])
-def test_what_can_mean_several_things_gets_an_example(text: str) -> None:
+def test_ambiguous_duration_is_rejected_with_an_example(text: str) -> None:
     with pytest.raises(InvalidField, match="is not a duration") as caught:
         parse_duration(text, field="spec.f")
     assert "such as" in str(caught.value.remedy)
 
 
 @pytest.mark.parametrize("milliseconds", [0, 1, 999, 1_000, 90_000, 86_400_000, 3_661_001, 123_456_789])
-def test_a_formatted_duration_reads_back(milliseconds: int) -> None:
+def test_formatted_duration_round_trips(milliseconds: int) -> None:
     assert parse_duration(format_duration(milliseconds), field="f") == milliseconds

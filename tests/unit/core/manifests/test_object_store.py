@@ -19,7 +19,7 @@ from tests.unit.core.manifests.samples import world
         ({"bucket": "worlds", "accessKey": "x"}, "objectStore.accessKey: is not a field"),
     ],
 )
-def test_what_is_wrong_is_named(store: dict[str, object], says: str) -> None:
+def test_invalid_object_store_is_rejected_without_revealing_credentials(store: dict[str, object], says: str) -> None:
     with pytest.raises(InvalidManifest) as caught:
         world(storage={"objectStore": store})
     assert says in str(caught.value)

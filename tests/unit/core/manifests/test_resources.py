@@ -14,7 +14,7 @@ from tests.unit.core.manifests.samples import key, manifest, validator, world
 ROOT = Path(__file__).parents[4]
 
 
-def test_the_smallest_world_has_all_defaults() -> None:
+def test_minimal_world_gets_default_values() -> None:
     spec = world(validators={"replicas": 4}).spec
     assert (spec.world_id, spec.validators.replicas, spec.deletion_policy) == ("aurora", 4, "Retain")
     assert (spec.consensus.fault_model, spec.sequencer.retry_period_ms) == ("Byzantine", 2_000)
@@ -28,12 +28,12 @@ def test_the_smallest_world_has_all_defaults() -> None:
     assert (spec.replay.interval_ms, spec.revocation.delivery.max_backoff_ms) == (60_000, 300_000)
 
 
-def test_the_manual_begins_with_the_smallest_example() -> None:
+def test_resource_docs_contain_the_minimal_example() -> None:
     example = (ROOT / "examples" / "kubernetes" / "world.yaml").read_text(encoding="utf-8")
     assert example.rstrip() in (ROOT / "docs" / "resources.md").read_text(encoding="utf-8")
 
 
-def test_a_validator_and_a_key_have_all_defaults() -> None:
+def test_minimal_validator_and_key_get_default_values() -> None:
     spec = validator("aurora-0").spec
     assert (spec.validator_id, spec.weight, spec.roles) == ("aurora-0", 1, ("validator", "storage"))
     assert (spec.suspend, spec.drain, spec.storage.size) == (False, False, "10Gi")
@@ -101,7 +101,7 @@ def test_a_validator_and_a_key_have_all_defaults() -> None:
         ),
     ],
 )
-def test_a_broken_rule_names_its_field(kind: str, spec: dict[str, Any], field: str) -> None:
+def test_violation_names_the_invalid_field(kind: str, spec: dict[str, Any], field: str) -> None:
     with pytest.raises(InvalidManifest) as caught:
         parse_manifest(manifest(kind, "thing", spec))
     assert [violation.field for violation in caught.value.violations] == [field]
@@ -130,19 +130,19 @@ def test_all_violations_are_collected() -> None:
         ({"apiVersion": "agentworld.dev/v1alpha1", "kind": "World", "metadata": {"name": "a"}, "data": {}}, "data"),
     ],
 )
-def test_what_is_no_manifest_of_ours_is_refused(broken: dict[str, Any], field: str) -> None:
+def test_invalid_api_version_kind_name_or_top_level_field_is_rejected(broken: dict[str, Any], field: str) -> None:
     with pytest.raises(InvalidManifest) as caught:
         parse_manifest(broken)
     assert caught.value.violations[0].field == field
 
 
 @pytest.mark.parametrize("junk", [None, [], "World", 7])
-def test_junk_is_refused_with_an_error_not_a_crash(junk: object) -> None:
+def test_manifest_that_is_not_a_mapping_is_rejected(junk: object) -> None:
     with pytest.raises(InvalidManifest):
         parse_manifest(junk)
 
 
-def test_metadata_of_an_api_server_is_read() -> None:
+def test_metadata_set_by_the_api_server_is_parsed() -> None:
     given = manifest(
         "World", "aurora", {}, uid="u", generation=7, deletionTimestamp="2026-01-01T00:00:00Z", managedFields=[]
     )
@@ -150,7 +150,7 @@ def test_metadata_of_an_api_server_is_read() -> None:
     assert (parsed.metadata.uid, parsed.metadata.generation, parsed.metadata.deleting) == ("u", 7, True)
 
 
-def test_fields_without_effect_are_named_only_when_set() -> None:
+def test_ineffective_fields_are_reported_only_when_set() -> None:
     assert ineffective_fields(world(gateway={"rateLimit": {"requestsPerSecond": 5}})) == []
     genesis = {
         "modules": [{"moduleId": "m", "version": "1", "artifact": {"blob": "0" * 64}}],
@@ -174,5 +174,5 @@ def test_fields_without_effect_are_named_only_when_set() -> None:
         (ImageSpec(repository="mine", tag="3", digest="sha256:cd"), "mine@sha256:cd"),
     ],
 )
-def test_an_image_overrides_what_it_gives(image: ImageSpec, expected: str) -> None:
+def test_image_spec_overrides_the_default_image(image: ImageSpec, expected: str) -> None:
     assert image.reference("reg:5000/node:1") == expected

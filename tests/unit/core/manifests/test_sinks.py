@@ -22,7 +22,7 @@ from tests.unit.core.manifests.samples import world
         ({"log": {}, "event": {}}, "sinks[0]: names log and event, not one"),
     ],
 )
-def test_what_is_wrong_is_named_without_secrets(sink: object, says: str) -> None:
+def test_invalid_sink_is_rejected_without_revealing_its_url(sink: object, says: str) -> None:
     with pytest.raises(InvalidManifest) as caught:
         world(revocation={"delivery": {"sinks": [sink]}})
     assert says in str(caught.value)
@@ -39,6 +39,6 @@ def test_what_is_wrong_is_named_without_secrets(sink: object, says: str) -> None
         "http://bücher.example/a b",
     ],
 )
-def test_urls_that_can_be_used(url: str) -> None:
+def test_valid_webhook_urls_are_accepted_unchanged(url: str) -> None:
     sink = {"webhook": {"url": url}}
     assert world(revocation={"delivery": {"sinks": [sink]}}).spec.revocation.delivery.web_sinks[0].url == url
