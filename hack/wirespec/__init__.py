@@ -1,1 +1,1 @@
-"""Description of the wire, made from the code: the schema table, sample values, vectors and their documents."""
+"""Generators for the wire protocol reference, its test vectors, and other documentation derived from the code."""

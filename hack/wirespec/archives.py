@@ -1,4 +1,4 @@
-"""The archive of the small world after two blocks, as `agentworld export` writes it."""
+"""Build wire-archive.tar, the test vector for `agentworld export`: an archive of the sample world with two blocks."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from wirespec.samples import SmallWorld, make_signed_action
 
 
 def two_blocks(world: SmallWorld) -> tuple[BlockBundle, BlockBundle]:
-    """Returns the first block of the small world, and a second one in which ada moves."""
+    """Return the sample world's first block, and a second block in which the agent ada moves."""
     chain = replay_bundle(world.chain, world.bundle).chain_after(world.bundle.block)
     return world.bundle, make_bundle(chain, [make_signed_action("ada", "agent.move", {"to": [4, 4]}, 3)])
 
 
 class _Source:
-    """As much of a source as an export asks for."""
+    """An in-memory block source for the sample world, with only the methods that ``export`` calls."""
 
     def __init__(self, world: SmallWorld):
         self._genesis = world.genesis
@@ -40,7 +40,7 @@ class _Source:
 
 
 def archive(world: SmallWorld) -> bytes:
-    """Returns the bytes of the archive."""
+    """Export the two blocks of the sample world and return the bytes of the archive."""
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder) / "world.tar"
         asyncio.run(export(_Source(world), path))  # type: ignore[arg-type]

@@ -1,6 +1,10 @@
-"""Signatures that only people who know the curve can make: they tell apart verifiers that agree on all others.
+"""Test vectors for the edge cases of Ed25519: small-order components and non-canonical point encodings.
 
-The arithmetic of Edwards25519 (RFC 8032 section 5.1) is here for that alone; it is slow and keeps no secret.
+An honest signer never produces these signatures. Implementations that agree on all ordinary signatures disagree on
+them, and all nodes of a world must reach the same verdict.
+
+The Edwards25519 arithmetic (RFC 8032, section 5.1) exists only to construct them. It is slow and not safe for secret
+keys.
 """
 
 from __future__ import annotations
@@ -20,7 +24,7 @@ NEUTRAL: Point = (0, 1)
 
 
 def add(one: Point, other: Point) -> Point:
-    """Returns the sum of two points."""
+    """Return the sum of two points on Edwards25519, in affine coordinates."""
     (x1, y1), (x2, y2) = one, other
     product = D * x1 * x2 * y1 * y2 % P
     x = (x1 * y2 + x2 * y1) * pow(1 + product, -1, P) % P
@@ -28,7 +32,7 @@ def add(one: Point, other: Point) -> Point:
 
 
 def times(factor: int, point: Point) -> Point:
-    """Returns a multiple of a point."""
+    """Return the scalar multiple ``factor * point``, computed by double-and-add."""
     result = NEUTRAL
     while factor:
         if factor & 1:
@@ -38,7 +42,7 @@ def times(factor: int, point: Point) -> Point:
 
 
 def point_at(y: int) -> Point | None:
-    """Returns the point with this y and an even x, None when there is none."""
+    """Return the curve point with this y coordinate and an even x, or None if there is none."""
     square = (y * y - 1) * pow(D * y * y + 1, -1, P) % P
     x = pow(square, (P + 3) // 8, P)
     if x * x % P != square:
@@ -47,7 +51,10 @@ def point_at(y: int) -> Point | None:
 
 
 def encoded(point: Point, *, beyond: bool = False) -> bytes:
-    """Returns the encoding of a point, or the one whose y is not below p, which small ones have as well."""
+    """Return the 32-byte encoding of a point.
+
+    With ``non_canonical``, encode y + p instead of y. This fits only if y is less than 19.
+    """
     x, y = point
     return (y + P * beyond | (x & 1) << 255).to_bytes(32, "little")
 
@@ -61,14 +68,17 @@ OF_ORDER_8 = next(
 
 
 def edge_signatures() -> Iterator[dict[str, object]]:
-    """Yields signatures with whether they verify: ``S·B = R + h·A`` without the cofactor, R compared as bytes."""
+    """Yield edge-case signature vectors, each with whether it must verify.
+
+    The reference rule is the cofactorless equation ``S·B = R + h·A``, with R compared as bytes.
+    """
     secret = int.from_bytes(hashlib.sha512(signer("ada").seed).digest(), "little") % ORDER
     mixed = encoded(add(times(secret, BASE), OF_ORDER_8))
     for why, verifies in (
         ("that only the equation with the cofactor takes", False),
         ("of a key with a part of small order", True),
     ):
-        # The part of small order is there h times, so it is gone when h is a multiple of 8.
+        # The key's order-8 component is multiplied by h, so it vanishes exactly if h is a multiple of 8.
         for once in range(1, 1000):
             begin = encoded(times(once, BASE))
             h = _hash(begin, mixed)
@@ -87,14 +97,17 @@ def edge_signatures() -> Iterator[dict[str, object]]:
 
 
 def _covered(key: bytes) -> bytes:
+    """Return the signed bytes of the example action, with ``key`` as its public key."""
     return signed_bytes(dataclasses.replace(worked_action(), public_key=key))
 
 
 def _hash(begin: bytes, key: bytes) -> int:
+    """Return the Ed25519 challenge h = SHA-512(R, A, message) modulo the group order, for the example action."""
     return int.from_bytes(hashlib.sha512(begin + key + _covered(key)).digest(), "little") % ORDER
 
 
 def _case(why: str, key: bytes, begin: bytes, scalar: int, *, verifies: bool) -> dict[str, object]:
+    """Return the vector for the signature (R, S). Exit if OpenSSL's verdict differs from ``verifies``."""
     signature, covered = begin + scalar.to_bytes(32, "little"), _covered(key)
     if openssl_accepts(key, signature, covered) is not verifies:
         raise SystemExit(f"a signature {why} is judged otherwise")

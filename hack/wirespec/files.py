@@ -1,4 +1,4 @@
-"""Files that are made from the code and committed: their marked sections, and how they are written or checked."""
+"""Write generated files that are committed to the repository, or check that they are up to date."""
 
 from __future__ import annotations
 
@@ -12,7 +12,11 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 def with_sections(page: Path, wanted: Mapping[str, str], *, command: str) -> bytes:
-    """Returns a page with all sections replaced that a command makes."""
+    """Return the content of a Markdown page with its generated sections replaced by ``sections`` (name to text).
+
+    A section is delimited by HTML comments that name the section and the generating ``command``. Exit if the markers of
+    a section are missing, or if the page has a section of this command that is not in ``sections``.
+    """
     text = page.read_text(encoding="utf-8")
     for name, section in wanted.items():
         begin, end = f"<!-- {name}: made by {command} -->\n", f"<!-- end of {name} -->"
@@ -28,7 +32,11 @@ def with_sections(page: Path, wanted: Mapping[str, str], *, command: str) -> byt
 
 
 def write_or_check(make: Callable[[], Mapping[Path, bytes]], *, command: str, about: str | None) -> int:
-    """Writes what differs, or with --check only names it; the exit status says whether anything differed there."""
+    """Run a generator's command line: write the files that are out of date, or with --check only list them.
+
+    ``generate`` returns the expected content by path, and ``about`` is the help text. Return the exit code, which is 1
+    if --check found an outdated file.
+    """
     parser = argparse.ArgumentParser(description=about, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--check", action="store_true", help="write nothing, fail when something would change")
     check = parser.parse_args().check

@@ -1,6 +1,7 @@
-"""The generated parts of docs/events.md: every kind of event, every key of the state, and every refusal.
+"""Generate the sections of docs/events.md that list the event kinds, the state keys and the refusal codes.
 
-The examples come from one small world that runs here, so a kind or a key without an example is an error.
+The examples come from a small world that this module runs. Generation fails if that world produces no example of an
+event kind or of a state key, so a new kind or key needs a step in the scenario below.
 """
 
 from __future__ import annotations
@@ -74,13 +75,14 @@ EVENTS = {
     "capability.revoked": "",
     "policy.set": "The rules for effects were replaced.",
 }
-"""What a kind of event means, as far as its name does not tell it."""
+"""The description of each event kind. It is empty if the name is self-explanatory."""
+# The placeholder that the page shows for each format field of a state key.
 _NAMES = {"{}": "ID", "{:04d}": "PIECE", "{:020d}": "NUMBER"}
 _MOST_TEXT = 64
 
 
 def sections() -> dict[str, str]:
-    """Returns the text of every generated section by its name."""
+    """Return the Markdown of each generated section by section name."""
     world, happened = _example()
     return {
         "events": "\n".join(_events(happened)),
@@ -90,6 +92,7 @@ def sections() -> dict[str, str]:
 
 
 def _events(happened: dict[str, WorldEvent]) -> Iterator[str]:
+    """Yield a Markdown list item for each event kind. Exit if a kind has no description or no example."""
     if differing := {*EVENTS} ^ {*EVENT_KINDS} or {*EVENTS} - {*happened}:
         raise SystemExit(f"hack/wirespec/happenings.py: no sentence for, or no example of {sorted(differing)}")
     for kind, meaning in EVENTS.items():
@@ -97,10 +100,14 @@ def _events(happened: dict[str, WorldEvent]) -> Iterator[str]:
 
 
 def _keys(where: ModuleType, seen: dict[str, Any]) -> Iterator[str]:
+    """Yield a Markdown list item for each state record class in ``module``, with the fields of an example value.
+
+    ``examples`` maps state keys to decoded values. Exit if none of them matches a class's key format.
+    """
     for kind in vars(where).values():
         if not hasattr(kind, "KEY") or kind.__module__ != where.__name__:
             continue
-        # The last name may have a slash in it, as table and key of a row do.
+        # Try a strict match first. The last part of a key may contain a slash, as in the ``table/key`` of a row.
         patterns = [re.sub(r"\{[^}]*\}", part, kind.KEY) for part in ("[^/]+", ".+")]
         example = next((key for pattern in patterns for key in seen if re.fullmatch(pattern, key)), None)
         if example is None:
@@ -116,7 +123,7 @@ def _json(value: Any) -> str:
 
 
 def _short(value: Any) -> Any:
-    """Cuts hashes, keys, code and the manifests of modules, so that an example can be read."""
+    """Return a copy of a JSON value with hashes, keys, code and module manifests abbreviated for readability."""
     if isinstance(value, dict) and "interface_version" in value:
         return "…"
     if isinstance(value, dict):
@@ -127,7 +134,10 @@ def _short(value: Any) -> Any:
 
 
 def _example() -> tuple[dict[str, Any], dict[str, WorldEvent]]:
-    """Runs a world in which everything happens: the first value of each key, and the first event of each kind."""
+    """Run a scenario that covers every event kind and state key.
+
+    Return the first value of each state key, and the first event of each kind.
+    """
     world = GovernedWorld(rules=state.MAX_PROTOCOL_VERSION, beat_ms=1_000)
     seen = _entries(genesis_state(genesis()))
 
@@ -160,6 +170,7 @@ def _entries(tree: Tree) -> dict[str, Any]:
 
 
 def _agents(do: Any) -> None:
+    """Submit the built-in actions for agents, objects and messages. ``do`` executes one action."""
     for name in ("ada", "bob"):
         do(name, "agent.register", position=[0, 0])
     do("ada", "agent.move", to=[3, 4])
@@ -175,7 +186,7 @@ def _agents(do: Any) -> None:
 
 
 def _modules(world: GovernedWorld, do: Any) -> None:
-    """Brings in a module that does whatever a module can do, by the kind of the action or event that it is given."""
+    """Install, run, upgrade and roll back example modules, to produce the module, effect and governance events."""
     do(AUTHOR, "capability.grant", capability="post", kinds=["mail.*"], expires_tick=0, signers=[signer("ada").key_id])
     do(AUTHOR, "capability.grant", capability="old", kinds=["mail.*"], expires_tick=0, signers=[])
     do(AUTHOR, "capability.revoke", capability="old")
@@ -195,7 +206,7 @@ def _modules(world: GovernedWorld, do: Any) -> None:
     for kind in ("trade.offer", "trade.swap", "trade.offer"):
         do("ada", kind, what="fish")
     do("bob", "effect.settle", receipt=a_receipt(world, 1, key="ada"))
-    for _ in range(3):  # the second effect waits for two blocks
+    for _ in range(3):  # The second effect expires after two blocks.
         do("ada", "agent.move", to=[0, 0])
     newer = manifest("market", artifact, version="1.1.0", kind="reducer", subscriptions=trades, required_caps=["post"])
     upgrade = {"module_id": "market", "from_version": "1.0.0", "to_version": "1.1.0", "wasm_hash": artifact}
@@ -215,7 +226,7 @@ def _modules(world: GovernedWorld, do: Any) -> None:
 
 
 def _toll(given: dict[str, Any]) -> Any:
-    """Charges for each trade, and makes an offer of a swap."""
+    """Act as a rule module that charges for each trade and rewrites ``trade.swap`` to ``trade.offer``."""
     action = given["action"]
     decision: dict[str, Any] = {"action_id": action["action_id"], "verdict": "allow", "cost": {"power": 1}}
     if action["kind"] == "trade.swap":
@@ -225,7 +236,7 @@ def _toll(given: dict[str, Any]) -> Any:
 
 
 def _market(given: dict[str, Any]) -> Any:
-    """Counts offers, tells of each, and sends a letter; the third one is too much for it."""
+    """Act as a reducer that counts offers, and emits an event and a mail effect for each. The third call traps."""
     if given["state"] == b"2":
         raise CallFailed("trap", "unreachable")
     letter = {"kind": "mail.send", "params": {"to": "the fishers"}, "cap_ref": "post", "ref": "offer"}

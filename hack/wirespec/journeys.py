@@ -1,4 +1,7 @@
-"""The ways of each message, how many bytes a receiver takes before it decodes anything, and who signs it."""
+"""The tables behind the wire reference: where each message is sent or stored, its size limit, and its signer.
+
+These facts cannot be derived from the message classes, so the tables are maintained manually.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,11 @@ ROW, BLOB, ACTION = "Row of an SQLite file", "Blob", "Part of an action"
 
 @dataclasses.dataclass(frozen=True)
 class Journey:
-    """One way of a message: ``limit`` is what the receiver takes, in bytes."""
+    """One place where a message is sent or stored.
+
+    ``channel`` is the kind of place, such as gossip or HTTP, and ``where`` names the topic, endpoint or table.
+    ``limit`` is the maximum size in bytes, which the receiver checks before it decodes the message.
+    """
 
     way: str
     where: str
@@ -96,9 +103,10 @@ JOURNEYS: dict[str, tuple[Journey, ...]] = {
     "log_start": (Journey(DHT, "where the directories are", peer_discovery.MAX_MEMBERSHIP_RECORD_BYTES),),
     "stored_vote": (Journey(ROW, "`signed` of `votes.sqlite`, before the vote is sent", RECORD_LIMIT),),
 }
-"""The ways of each message, but for the requests between nodes."""
+"""The routes of each message by wire name. The request-response protocols between nodes are in ``REQUESTS``."""
 
 
+# Descriptions of the request and response bodies that are not messages of the schema.
 DIGEST, NOTHING, DRAFT, TIME = "digest of the asker's set", "nothing", "the genesis as a draft", "the time"
 GENESIS_HASH = "the genesis hash of the sender"
 WORDS = (DIGEST, NOTHING, DRAFT, TIME, GENESIS_HASH)
@@ -124,7 +132,7 @@ REQUESTS = {
     "founding": (NOTHING, DRAFT),
     "compare_genesis": (GENESIS_HASH, GENESIS_HASH),
 }
-"""Question and answer of each protocol of requests between nodes: messages, or one of the words above."""
+"""The request and response body of each protocol between nodes: a message name, or one of ``RAW_BODIES``."""
 
 SIGNERS = {
     "action": "the actor, with `public_key`; the first `agent.register` binds it to `actor_id`",
@@ -141,6 +149,9 @@ SIGNERS = {
     "genesis": "governance: the threshold of the directory inside",
     "writer_transfer": "governance: the threshold of the directory in force",
 }
-"""Who signs each message; where only a member is named, with a key that the directory of the height has for it."""
+"""The signer of each signed message.
+
+If only a member is named, it signs with a key that the membership directory at that height lists for it.
+"""
 
 NETWORK = Limits()

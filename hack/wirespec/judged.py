@@ -1,7 +1,7 @@
-"""Blocks and directories that are signed and voted for as they should be, right and wrong ones, each with the verdict.
+"""Test vectors for verifiers: valid and invalid blocks, membership directories and genesis documents.
 
-Each breaks one rule of "What a verifier checks" in docs/protocol/wire.md, and everything around it is signed again, so
-that only that rule can refuse it.
+Each invalid vector breaks one rule of "What a verifier checks" in docs/protocol/wire.md. The enclosing signatures and
+votes are then created again, so that only this rule can reject it. The expected verdicts come from our own verifier.
 """
 
 from __future__ import annotations
@@ -51,7 +51,12 @@ def make_bundle(
     block: Fields | None = None,
     round_: Round | None = None,
 ) -> BlockBundle:
-    """Returns the next block with these fields changed before it is signed; ``round_`` is that of its precommits."""
+    """Return the next block of ``chain``, proposed by validator a, with its batch and a commit certificate.
+
+    ``batch`` and ``block`` override fields before signing, so the result is correctly signed even if it is invalid.
+    ``directory`` is a membership directory for the block to carry. ``round_`` is the round of the precommits, which
+    defaults to the block's own round.
+    """
     height = chain.next_height
     proposed = draft_batch(
         WORLD, actions, height=height, term=TERM, proposer_id="a", timestamp_ms=TIME + height, directory=directory
@@ -65,7 +70,7 @@ def make_bundle(
     try:
         made = execute(chain, signed_batch, header).block
     except AgentWorldError:
-        # A directory that may not follow is left out of the execution, and announced all the same.
+        # Execution rejects an invalid membership directory. Execute without it, but still announce it in the block.
         made = execute(chain, dataclasses.replace(signed_batch, directory=None), header).block
     changes: Fields = {"action_root": action_root_of(signed_batch)}
     if directory is not None:
@@ -76,6 +81,7 @@ def make_bundle(
 
 
 def _certificate(chain: ChainState, block: WorldBlock, round_: Round | None) -> CommitCertificate:
+    """Return a commit certificate for the block, with the precommits of validators a and b."""
     at = round_ or Round(block.term, block.attempt)
     votes = [
         sign(
@@ -95,7 +101,12 @@ def _certificate(chain: ChainState, block: WorldBlock, round_: Round | None) -> 
 
 
 def judged(world: SmallWorld) -> Iterator[dict[str, Any]]:
-    """Yields {why, after, bundle, valid, replays, place, code}: a block behind so many of the small world's."""
+    """Yield the block vectors, each as {why, after, bundle, valid, replays, place, code}.
+
+    ``after`` is the height of the sample chain that the block follows. ``valid`` says whether the block passes the
+    checks that need no execution, and ``replays`` whether it also passes re-execution. For a rejected block, ``place``
+    and ``code`` are the error's field and code.
+    """
     first = world.chain
     second = replay_bundle(first, world.bundle).chain_after(world.bundle.block)
     for why, bundle in _blocks(second):
@@ -107,7 +118,7 @@ def judged(world: SmallWorld) -> Iterator[dict[str, Any]]:
 
 
 def wrong_genesis(world: SmallWorld) -> Iterator[dict[str, Any]]:
-    """Yields {why, genesis, place, code} of signed documents that begin no world."""
+    """Yield {why, genesis, place, code} for genesis documents that are correctly signed but invalid."""
     genesis = world.genesis
     for name, value in (
         ("max_batch_actions", 0),
@@ -129,6 +140,7 @@ def wrong_genesis(world: SmallWorld) -> Iterator[dict[str, Any]]:
 
 
 def _wrong(why: str, unsigned: Genesis) -> dict[str, Any]:
+    """Sign an invalid genesis and return its vector. Exit if the genesis is accepted."""
     document = add_signature(unsigned, signer("gov"))
     try:
         chain_from_genesis(document)
@@ -138,6 +150,7 @@ def _wrong(why: str, unsigned: Genesis) -> dict[str, Any]:
 
 
 def _blocks(chain: ChainState) -> Iterator[tuple[str, BlockBundle]]:
+    """Yield (description, bundle) for valid and invalid variants of the next block of ``chain``."""
     move = make_signed_action("ada", "agent.move", {"to": [4, 4]}, 3)
 
     def made(**how: Any) -> BlockBundle:
@@ -192,6 +205,7 @@ def _with_votes(bundle: BlockBundle, votes: tuple[CertificateVote, ...]) -> Bloc
 
 
 def _directories(genesis: Genesis) -> Iterator[tuple[str, Directory]]:
+    """Yield (description, directory) for valid and invalid successors of the genesis membership directory."""
     current = genesis.directory
     member = current.members[0]
 
@@ -228,7 +242,7 @@ def _directories(genesis: Genesis) -> Iterator[tuple[str, Directory]]:
 
 
 def _directory(current: Directory, **changes: Any) -> Directory:
-    """Returns a signed successor that differs in nothing but these fields."""
+    """Return the next epoch of a membership directory, signed by governance, with ``changes`` applied to its fields."""
     follows: Fields = {"epoch": current.epoch + 1, "previous_hash": directory_hash(current), "expires_at_ms": None}
     return _signed(current, **follows | changes)
 
@@ -238,6 +252,7 @@ def _signed(directory: Directory, **changes: Any) -> Directory:
 
 
 def _verdict(why: str, chain: ChainState, bundle: BlockBundle) -> dict[str, Any]:
+    """Verify a block and return its vector. Exit if the verdict contradicts the wording of the description ``why``."""
     found: dict[str, Any] = {"why": why, "after": chain.height, "valid": True, "replays": True}
     for name, check in (("replays", replay_bundle), ("valid", check_links)):
         try:

@@ -1,4 +1,4 @@
-"""The generated parts of docs/monitoring.md: metrics."""
+"""Generate the lists of node and operator metrics in docs/monitoring.md."""
 
 from __future__ import annotations
 
@@ -10,11 +10,12 @@ from agentworld_operator import monitoring
 
 
 def sections() -> dict[str, str]:
-    """Returns the generated sections of the page by name."""
+    """Return the Markdown of each generated section by section name."""
     return {"metrics of nodes": _list(metrics.METRICS), "metrics of the operator": _list(monitoring.METRICS)}
 
 
 def _list(described: Mapping[str, tuple[Any, ...]]) -> str:
+    """Return a Markdown list of metrics. Exit unless the counters, and only they, have the suffix ``_total``."""
     if wrong := [name for name, (kind, *_) in described.items() if name.endswith("_total") != (kind == "counter")]:
         raise SystemExit(f"hack/wirespec/monitoring.py: the page says that counters end with _total, but see {wrong}")
     return "\n".join(f"- `{name}`: {_uncapitalize(says)}" for name, (_, says, *_) in described.items())

@@ -1,4 +1,4 @@
-"""The generated parts of docs/protocol/wire.md and docs/protocol/wire-messages.md."""
+"""Generate the tables and the worked example of docs/protocol/wire.md and docs/protocol/wire-messages.md."""
 
 from __future__ import annotations
 
@@ -26,6 +26,7 @@ from wirespec.journeys import GOSSIP, HTTP, JOURNEYS, NETWORK, REQUESTS, SIGNERS
 from wirespec.samples import signer, worked_action
 from wirespec.schema import Message, all_messages
 
+# The modules whose errors can be sent to peers and clients.
 _REACH_PEERS: tuple[ModuleType, ...] = (core_errors, ledger_errors, world_errors, omissions, interface, storage_errors)
 _COMMON = {
     "world_id": "world that it belongs to",
@@ -41,11 +42,11 @@ _COMMON = {
     "signature": "Ed25519, over the [signed bytes](wire.md#signatures)",
     "signatures": "of governance keys",
 }
-"""What fields of the same name mean in every message that says nothing else."""
+"""The default descriptions of fields that many messages share. A field's own ``#:`` comment takes precedence."""
 
 
 def ways() -> dict[str, str]:
-    """Returns the sections of docs/protocol/wire.md by name."""
+    """Return the generated sections of docs/protocol/wire.md by name. Exit if a route names an unknown message."""
     known = {message.name for message in all_messages().values()}
     unknown = {*JOURNEYS, *itertools.chain(*REQUESTS.values())} - {*known, *WORDS}
     if unknown:
@@ -66,7 +67,10 @@ def ways() -> dict[str, str]:
 
 
 def messages() -> dict[str, str]:
-    """Returns the sections of docs/protocol/wire-messages.md by name."""
+    """Return the generated sections of docs/protocol/wire-messages.md by name.
+
+    Exit unless ``SIGNERS`` lists exactly the signed messages.
+    """
     signed = {message.name for message in all_messages().values() if message.is_signed}
     if signed != SIGNERS.keys():
         raise SystemExit(f"hack/wirespec/journeys.py: who signs {sorted(signed ^ SIGNERS.keys())}?")
@@ -94,7 +98,10 @@ def _limits() -> Iterator[tuple[str, str]]:
 
 
 def _ways(way: str) -> Iterator[tuple[str, str]]:
-    """Yields each message that goes this way, behind the places where it may come with the same limit."""
+    """Yield the table rows (places, message link) for the messages that use a channel, such as gossip or HTTP.
+
+    Adjacent places with the same size limit share a row. The limit is shown unless it is the default.
+    """
     for name, journeys in JOURNEYS.items():
         taken = [journey for journey in journeys if journey.way == way]
         for limit, places in itertools.groupby(taken, lambda journey: journey.limit):
@@ -103,11 +110,12 @@ def _ways(way: str) -> Iterator[tuple[str, str]]:
 
 
 def _outside(body: str) -> str:
-    """Returns a link to a message from another page, and words as they are."""
+    """Return a Markdown link to a message in wire-messages.md. The description of a raw body is returned unchanged."""
     return body if body in WORDS else f"[{body}](wire-messages.md#{body})"
 
 
 def _bytes(count: int) -> str:
+    """Format a size in the largest of MiB, KiB and bytes that divides it exactly."""
     return next(
         (f"{count >> shift} {unit}" for shift, unit in ((20, "MiB"), (10, "KiB")) if count % (1 << shift) == 0),
         f"{count} bytes",
@@ -127,6 +135,7 @@ def _wire_codes() -> str:
 
 
 def _errors() -> Iterator[tuple[object, ...]]:
+    """Yield a table row for each error code that can reach a peer: code, wire code, HTTP status and meaning."""
     kinds: dict[str, type[AgentWorldError]] = {}
     for module in _REACH_PEERS:
         for _, kind in inspect.getmembers(module, inspect.isclass):
@@ -139,11 +148,15 @@ def _errors() -> Iterator[tuple[object, ...]]:
 
 
 def _first_sentence(kind: type[Any]) -> str:
+    """Return the first paragraph of a class's docstring, as Markdown for a table cell."""
     return _prose(inspect.cleandoc(kind.__doc__ or "").split("\n\n")[0]).replace("|", "\\|")
 
 
 def _repeated() -> Iterator[tuple[str, str, str]]:
-    """Yields name, type and meaning of the fields that are the same wherever a message says nothing else of them."""
+    """Yield the name, type and default description of each field that many messages share.
+
+    Exit unless the field has one type in all messages that use the default description.
+    """
     for name, meaning in _COMMON.items():
         silent = (message for message in all_messages().values() if _is_repeated(message, name))
         kinds = {kind.words() for message in silent for field, kind in message.fields if field == name}
@@ -153,13 +166,14 @@ def _repeated() -> Iterator[tuple[str, str, str]]:
 
 
 def _message(message: Message) -> Iterator[str]:
+    """Yield the Markdown lines of one message's section: heading, summary and field table."""
     yield f"### {message.name}"
     yield ""
     count = f"{len(message.fields)} field{'s' if len(message.fields) > 1 else ''}"
     about = [f"Number {message.number}, {count}. {_prose(message.meaning)}"]
     if message.is_signed:
         about.append(f"Signed by {SIGNERS[message.name]}.")
-    # docs/protocol/wire.md has tables of the other ways.
+    # The gossip topics and HTTP endpoints are listed in the tables of docs/protocol/wire.md.
     about += (
         f"{journey.way}: {journey.where}, at most {_bytes(journey.limit)}."
         for journey in JOURNEYS.get(message.name, ())
@@ -178,22 +192,24 @@ def _message(message: Message) -> Iterator[str]:
 
 
 def _meaning(message: Message, name: str) -> str:
-    """Returns what the source says of a field; its links name pages of docs, and this page lies a folder below."""
+    """Return a field's ``#:`` comment, with its links to pages in docs/ made relative to docs/protocol/."""
     return re.sub(r"\]\((?!wire)([\w-]+\.md)", r"](../\1", message.meanings.get(name, ""))
 
 
 def _is_repeated(message: Message, name: str) -> bool:
+    """Return whether a message's field is documented only in the table of shared fields."""
     return name in _COMMON and name not in message.meanings
 
 
 def _prose(docstring: str) -> str:
-    """Returns a docstring as Markdown, in which messages have the names of the wire."""
+    """Convert a docstring to one line of Markdown, replacing multi-word message class names with their wire names."""
     names = {message.cls.__name__: message.name for message in all_messages().values() if "_" in message.name}
     text = " ".join(docstring.replace("``", "`").split())
     return re.sub(r"[A-Z]\w+", lambda word: names.get(word[0], word[0]), text)
 
 
 def _example() -> Iterator[str]:
+    """Yield the Markdown lines of the worked example, which encodes and signs one action step by step."""
     action, ada = worked_action(), signer("ada")
     payload, covered, data = action.payload_cbor, signed_bytes(action), encode(action)
     yield "The seed of ada's key is the BLAKE3 of the three bytes `ada`:"
@@ -244,6 +260,7 @@ def _example() -> Iterator[str]:
 
 
 def _annotated(action: ActionEnvelope) -> Iterator[str]:
+    """Yield an annotated hex dump of an action, one line per field, with ``action_id`` and ``signature`` empty."""
     yield f"{'8b':<6}{'':<36}list of 11"
     yield f"{'01':<6}{'':<36}schema number 1"
     for name, kind in all_messages()[1].fields:
@@ -256,7 +273,7 @@ def _annotated(action: ActionEnvelope) -> Iterator[str]:
 
 
 def _said(value: object) -> str:
-    """Returns how a person would write the value; long texts and bytes are shown by their length."""
+    """Return a value's annotation in the hex dump: an integer or short string itself, and otherwise its length."""
     if isinstance(value, int):
         return f" {value}"
     if isinstance(value, str) and len(value) < 32:
@@ -265,7 +282,7 @@ def _said(value: object) -> str:
 
 
 def _parts(value: int | str | bytes) -> tuple[str, str]:
-    """Returns the head and the body of an encoding."""
+    """Return the CBOR encoding of a value as two hex strings: the head and the content that follows it."""
     data = encode_value(value)
     body = len(data) - 1
     if not isinstance(value, int):

@@ -1,4 +1,7 @@
-"""What a decoder must refuse, and signatures that must not verify; every line says why."""
+"""Negative test vectors: encodings that a decoder must reject, and signatures that must not verify.
+
+Each vector states its defect in ``why``. Generation fails if our own implementation accepts one.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +18,7 @@ from agentworld_core.messages import ActionEnvelope, Vote, WorldEvent
 from agentworld_core.signing import signed_bytes, verify_bytes
 from wirespec.samples import SmallWorld, signer, worked_action
 
+# The description and hex encoding of each CBOR input that is malformed, non-canonical or outside the supported subset.
 _VALUES = (
     ("nothing", ""),
     ("a truncated list", "81"),
@@ -67,7 +71,10 @@ _VALUES = (
 
 
 def refusals(world: SmallWorld) -> Iterator[dict[str, Any]]:
-    """Yields {decode_as, why, encoding, code} and, where it is not the default, the limit in bytes."""
+    """Yield {decode_as, why, encoding, code} for each encoding that a decoder must reject.
+
+    A vector also has ``limit``, in bytes, if it must be decoded with a size limit other than the default.
+    """
     for why, encoding in _VALUES:
         yield _refusal("value", bytes.fromhex(encoding), why)
     yield _refusal("value", b"\x44abcd", "five bytes under a limit of four", limit=4)
@@ -87,6 +94,7 @@ def refusals(world: SmallWorld) -> Iterator[dict[str, Any]]:
 
 
 def _broken_actions() -> Iterator[tuple[str, bytes]]:
+    """Yield (description, encoding) for invalid variants of the example action."""
     action = worked_action()
     plain = cbor2.loads(encode(action))
     names = [field.name for field in dataclasses.fields(ActionEnvelope)]
@@ -141,7 +149,7 @@ _WRONG_FIELDS: tuple[tuple[str, Any, str], ...] = (
 
 
 def _changed(message: Any, field: str, value: Any) -> bytes:
-    """Returns the encoding of a message in which one field holds something else, whatever it is."""
+    """Return the encoding of a message with one field replaced by an arbitrary value, bypassing validation."""
     plain = cbor2.loads(encode(message))
     plain[1 + [item.name for item in dataclasses.fields(message)].index(field)] = value
     return cbor2.dumps(plain)
@@ -156,6 +164,7 @@ _DECODERS: dict[str, Callable[..., object]] = {
 
 
 def _refusal(decode_as: str, data: bytes, why: str, **limit: int) -> dict[str, Any]:
+    """Return the vector for an invalid encoding, with our decoder's error code. Exit if the decoder accepts it."""
     try:
         found = _DECODERS[decode_as](data, **limit)
     except AgentWorldError as error:
@@ -164,7 +173,7 @@ def _refusal(decode_as: str, data: bytes, why: str, **limit: int) -> dict[str, A
 
 
 def unverifiable(world: SmallWorld) -> Iterator[dict[str, str]]:
-    """Yields well-formed signatures that do not verify for the bytes that they should cover."""
+    """Yield vectors of well-formed signatures that must not verify for the given public key and signed bytes."""
     action, ada, vote = worked_action(), signer("ada"), world.polka[0]
     elsewhere = signed_bytes(dataclasses.replace(action, world_id="other"))
     as_vote = signed_bytes(action).replace(b"agentworld/v1/action/", b"agentworld/v1/vote/")
@@ -192,6 +201,9 @@ def unverifiable(world: SmallWorld) -> Iterator[dict[str, str]]:
 
 
 def _malleated(signature: bytes) -> bytes:
-    """Returns the other form of a signature that a careless verifier takes (RFC 8032 section 8.4)."""
+    """Return a signature with the group order added to its scalar S.
+
+    A verifier accepts it if it omits the range check on S (RFC 8032, section 8.4).
+    """
     order = 2**252 + 27742317777372353535851937790883648493
     return signature[:32] + (int.from_bytes(signature[32:], "little") + order).to_bytes(32, "little")

@@ -1,6 +1,8 @@
-"""Values of every message: those of one small world that really ran, and the smallest that the rules allow.
+"""Sample values of the wire messages, for test vectors and tests.
 
-Everything follows from names: the key of ``ada`` is the Ed25519 key whose seed is the BLAKE3 of the text ``ada``.
+Realistic samples come from ``SmallWorld``, which executes one real block. ``smallest`` builds the minimal valid value
+of any message. All samples are deterministic, because keys are derived from names: the Ed25519 seed of ``ada`` is the
+BLAKE3 hash of the text ``ada``.
 """
 
 from __future__ import annotations
@@ -71,6 +73,7 @@ from wirespec.schema import FieldType, Message, all_messages
 WORLD = "aurora"
 VOTERS = ("a", "b", "c")
 NAMES = ("gov", *VOTERS, "ada", "bob")
+# A schemaless value with every supported type, and with integers and lengths at the boundaries of CBOR's encodings.
 EVERY_KIND_OF_DATA: Any = {
     "": None,
     "b": [True, False],
@@ -84,17 +87,17 @@ EVERY_KIND_OF_DATA: Any = {
 
 @functools.cache
 def signer(name: str) -> Ed25519Signer:
-    """Returns the key that a name always has."""
+    """Return the deterministic signing key for a name. Its seed is the BLAKE3 hash of the name."""
     return Ed25519Signer(digest(name.encode()))
 
 
 def signers() -> dict[str, Ed25519Signer]:
-    """Returns all keys of the samples by key id."""
+    """Return the signing keys of the sample world's governance, validators and agents, by key id."""
     return {signer(name).key_id: signer(name) for name in NAMES}
 
 
 def make_signed_action(actor: str, kind: str, payload: dict[str, Any], nonce: int) -> ActionEnvelope:
-    """Returns a signed action of the small world."""
+    """Return an action for the sample world, signed with the actor's key."""
     draft = make_action(
         world_id=WORLD, actor_id=actor, kind=kind, payload=payload, nonce=nonce, timestamp_ms=1_767_225_600_000
     )
@@ -102,12 +105,12 @@ def make_signed_action(actor: str, kind: str, payload: dict[str, Any], nonce: in
 
 
 def worked_action() -> ActionEnvelope:
-    """Returns the action of the worked example: ada enters the world at (3, -4)."""
+    """Return the action of the worked example in wire.md: ada registers at position (3, -4)."""
     return make_signed_action("ada", "agent.register", {"position": [3, -4]}, 1)
 
 
 def genesis() -> Genesis:
-    """Returns the genesis of the small world."""
+    """Return the signed genesis of the sample world, with the validators a, b and c and one governance key."""
     directory = Directory(
         world_id=WORLD,
         epoch=1,
@@ -139,7 +142,11 @@ def genesis() -> Genesis:
 
 
 class SmallWorld:
-    """One block on top of a genesis: two actions that change the world, one that is refused, a change of directory."""
+    """The sample world: a genesis and one committed block, with its proposal, votes and head announcement.
+
+    The block has two successful actions and one refused action. It also carries a membership directory that removes
+    validator c and revokes its key.
+    """
 
     def __init__(self) -> None:
         self.genesis = genesis()
@@ -188,7 +195,7 @@ class SmallWorld:
         )
 
     def vote(self, name: str, phase: int, block_hash: str | None) -> Vote:
-        """Returns a signed vote at height 1 in round (7, 0)."""
+        """Return the signed vote of validator ``name`` at height 1, in term 7 and attempt 0."""
         draft = draft_vote(
             self.genesis.directory,
             validator_id=name,
@@ -200,7 +207,7 @@ class SmallWorld:
         return sign(draft, signer(name))
 
     def proposal(self, name: str, block_hash: str) -> Proposal:
-        """Returns a signed proposal of any block, in the round and height of the one of block 1."""
+        """Return a proposal for ``block_hash``, signed by ``name``, with the height and round of block 1's proposal."""
         draft = dataclasses.replace(self.body.proposal, proposer_id=name, block_hash=block_hash)
         return sign(draft, signer(name))
 
@@ -230,7 +237,7 @@ def _comparison_samples(world: SmallWorld) -> Iterator[tuple[str, Any]]:
 
 
 def world_samples(world: SmallWorld) -> Iterator[tuple[str, Any]]:
-    """Yields (what it is, value) for the messages of the small world; a message may come more than once."""
+    """Yield (description, message) for the sample world's messages. A message type may occur more than once."""
     directory, bundle, execution = world.genesis.directory, world.bundle, world.execution
     data = encode_value(EVERY_KIND_OF_DATA)
     for action in world.actions:
@@ -350,7 +357,7 @@ def _state_samples(world: SmallWorld) -> Iterator[tuple[str, Any]]:
     yield "proof that there is no key nothing", branching.prove(b"nothing")
     yield "proof of the object lamp", StateProof(tree.prove(b"object/lamp").nodes)
     yield "the state after block 1 as a chunk", chunk
-    # Not made smaller, because another version of zlib may do that in another way.
+    # Level 0 stores the data uncompressed, because compressed output can differ between zlib versions.
     packed = zlib.compress(encode(chunk), 0)
     first = FirstState(WORLD, world.chain.genesis_hash, 1, tree.root, (signer("gov").key_id,), packed)
     yield "the same for another world to begin with", first
@@ -358,7 +365,9 @@ def _state_samples(world: SmallWorld) -> Iterator[tuple[str, Any]]:
 
 
 def smallest(message: Message) -> Any:
-    """Returns the smallest value that the rules allow: zeros, nulls, empty lists, the shortest texts."""
+    """Return the minimal valid instance of a message type: zeros, nulls, empty lists and the shortest allowed
+    strings.
+    """
     return message.cls(*(_smallest(kind) for _, kind in message.fields))
 
 

@@ -1,4 +1,4 @@
-"""The schema table in a form for people and programs: every message with its fields, their types and their bounds."""
+"""Describe the wire messages by introspection: their fields, the fields' types, and their constraints."""
 
 from __future__ import annotations
 
@@ -25,10 +25,11 @@ NODE = Path(__file__).resolve().parents[2] / "node"
 
 @dataclasses.dataclass(frozen=True)
 class FieldType:
-    """One field: ``kind`` is int, bool, text, bytes, value, message or list; ``of`` is the message or the item.
+    """The type and constraints of a message field.
 
-    ``alternatives`` are the other messages that may be there in place of ``of``. An ``appended`` field is absent where
-    it and all behind it have their ``default``.
+    ``kind`` is int, bool, text, bytes, value, message or list. ``of`` is the name of the message, or the item type of
+    the list. ``alternatives`` are other messages that are allowed instead of ``of``. An ``appended`` field is omitted
+    from the encoding if it and all later fields have their ``default``.
     """
 
     kind: str
@@ -41,21 +42,21 @@ class FieldType:
 
     @property
     def must(self) -> tuple[str, ...]:
-        """What the value must be, in words."""
+        """The descriptions of the constraints on the value, such as "an unsigned 64-bit integer"."""
         return tuple(rule.says for rule in self.rules)
 
     @property
     def most(self) -> int | None:
-        """The largest length that the rules allow, if they bound nothing else."""
+        """The tightest limit among the rules that only bound the value's length, or None if there is no such rule."""
         limits = [int(found.group(1)) for rule in self.rules if (found := _AT_MOST.fullmatch(rule.condition))]
         return min(limits, default=None)
 
     def allows(self, value: Any) -> bool:
-        """True when a value of the right type passes the rules."""
+        """Return whether a value of the correct type satisfies all constraints."""
         return all(rule.check(value) for rule in self.rules)
 
     def as_json(self) -> dict[str, Any]:
-        """Returns the form of the vectors file."""
+        """Return this type as it appears in the ``schema`` section of wire-vectors.json."""
         result: dict[str, Any] = {"type": self.kind}
         if self.of is not None:
             result["of"] = self.of.as_json() if isinstance(self.of, FieldType) else self.of
@@ -72,7 +73,7 @@ class FieldType:
         return result
 
     def words(self) -> str:
-        """Returns the type in the words of the reference, with what it holds at most in brackets."""
+        """Return this type as Markdown for the message reference, with any maximum length in parentheses."""
         most = f" ({self.most})" if self.most is not None else ""
         if isinstance(self.of, FieldType):
             kind = f"list{most} of {self.of.words()}"
@@ -89,7 +90,7 @@ class FieldType:
 
 @dataclasses.dataclass(frozen=True)
 class Message:
-    """One message of the schema table."""
+    """The description of a wire message type. ``meaning`` is the docstring of its class ``cls``."""
 
     cls: type[Any]
     number: int
@@ -99,23 +100,26 @@ class Message:
 
     @functools.cached_property
     def meanings(self) -> dict[str, str]:
-        """What is said of the fields, which only who writes the documentation needs: reading source takes a second."""
+        """The ``#:`` comments of the fields by name.
+
+        They are loaded lazily, because reading the source takes a second.
+        """
         return field_comments(self.cls)
 
     @property
     def names(self) -> tuple[str, ...]:
-        """The names of the fields in order."""
+        """The names of the fields, in wire order."""
         return tuple(name for name, _ in self.fields)
 
     @property
     def is_signed(self) -> bool:
-        """True when the message is signed as a whole."""
+        """Whether the message is signed as a whole, which means that it has a world id and a signature field."""
         return "world_id" in self.names and not {"signature", "signatures"}.isdisjoint(self.names)
 
 
 @functools.cache
 def all_messages() -> dict[int, Message]:
-    """Returns every message that any module of ours declares, by number."""
+    """Import every module under node/ that declares a wire message, and return all messages by schema number."""
     for path in sorted(NODE.rglob("*.py")):
         if re.search(r"^@message\(", path.read_text(encoding="utf-8"), re.MULTILINE):
             importlib.import_module(".".join(path.relative_to(NODE).with_suffix("").parts))
@@ -129,6 +133,7 @@ def _describe(number: int, cls: type[Any]) -> Message:
 
 
 def _described(hint: Any, default: Any) -> FieldType:
+    """Return the type of a dataclass field, including its default if the field is marked as appended."""
     found = _field_type(hint)
     if APPENDED not in getattr(hint, "__metadata__", ()):
         return found
@@ -136,7 +141,10 @@ def _described(hint: Any, default: Any) -> FieldType:
 
 
 def field_comments(cls: type[Any]) -> dict[str, str]:
-    """Returns the ``#:`` comments of a dataclass by field; they stand behind the field or on the lines above it."""
+    """Return the ``#:`` comments of a dataclass's fields by field name, including inherited fields.
+
+    A comment is either on the field's line or on the lines directly above it.
+    """
     found: dict[str, str] = {}
     for declared in reversed([base for base in cls.__mro__ if dataclasses.is_dataclass(base)]):
         above = ""
@@ -152,6 +160,7 @@ _KINDS = {int: "int", bool: "bool", str: "text", bytes: "bytes"}
 
 
 def _field_type(hint: Any) -> FieldType:
+    """Translate a type annotation into a ``FieldType``."""
     rules: tuple[Rule, ...] = ()
     if typing.get_origin(hint) is Annotated:
         hint, *extras = typing.get_args(hint)

@@ -1,4 +1,7 @@
-"""The golden vectors: values with their one encoding, content id and signatures, and encodings that must be refused."""
+"""Assemble wire-vectors.json, the golden test vectors for implementations of the wire protocol.
+
+It has values with their canonical encodings, content ids and signatures, as well as inputs that must be rejected.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ from wirespec.samples import EVERY_KIND_OF_DATA, SmallWorld, signer, signers, sm
 from wirespec.schema import all_messages
 
 SAFE_INTEGER = 2**53 - 1
-"""The largest integer that every reader of JSON keeps exact; larger ones are written as text."""
+"""The largest integer that every JSON parser represents exactly. Larger integers are written as strings."""
 
 ABOUT = (
     "Made by hack/generate-wire-docs; wire.md beside it says what it means. In values, {'$bytes': hex} is a byte "
@@ -31,7 +34,7 @@ ARCHIVE = "wire-archive.tar"
 
 
 def vectors() -> dict[str, Any]:
-    """Returns the whole file."""
+    """Return the content of wire-vectors.json."""
     messages = all_messages()
     world = SmallWorld()
     by_type: dict[type[Any], list[tuple[str, Any]]] = {message.cls: [] for message in messages.values()}
@@ -70,7 +73,9 @@ def vectors() -> dict[str, Any]:
 
 
 def as_json(value: Any) -> Any:
-    """Returns a value in the form of the file, which says of everything what it is."""
+    """Convert a value to JSON, tagging bytes, large integers and messages with ``$bytes``, ``$int`` and
+    ``$message``.
+    """
     if isinstance(value, bytes):
         return {"$bytes": value.hex()}
     if type(value) is int and abs(value) > SAFE_INTEGER:
@@ -86,6 +91,7 @@ def as_json(value: Any) -> Any:
 
 
 def _plain_values() -> Iterator[Any]:
+    """Yield the schemaless values for which the file has vectors."""
     for items in (EVERY_KIND_OF_DATA[name] for name in ("int", "neg", "text", "bytes")):
         yield from items
     yield from (None, True, False, [], {}, [1, 2], ["a1", "a2"], list(range(24)))
@@ -106,7 +112,10 @@ def _message(value: Any) -> dict[str, Any]:
 
 
 def _signatures(value: Any) -> Iterator[dict[str, str]]:
-    """Yields every signature that the message carries for itself, with the bytes that it covers."""
+    """Yield a vector for each of the message's own signatures, with the key and the signed bytes.
+
+    The votes of a commit certificate are included, but the signatures of other nested messages are not.
+    """
     if isinstance(value, CommitCertificate):
         for vote in value.votes:
             yield _signature(signers()[vote.key_id], signed_bytes(vote_from_certificate(value, vote)), vote.signature)
