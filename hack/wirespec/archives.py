@@ -21,7 +21,7 @@ def two_blocks(world: SmallWorld) -> tuple[BlockBundle, BlockBundle]:
     return world.bundle, make_bundle(chain, [make_signed_action("ada", "agent.move", {"to": [4, 4]}, 3)])
 
 
-class _Source:
+class _SampleSource:
     """An in-memory block source for the sample world, with only the methods that ``export`` calls."""
 
     def __init__(self, world: SmallWorld):
@@ -39,9 +39,9 @@ class _Source:
         return self._blocks[start - 1 : start - 1 + limit]
 
 
-def archive(world: SmallWorld) -> bytes:
+def build_archive(world: SmallWorld) -> bytes:
     """Export the two blocks of the sample world and return the bytes of the archive."""
-    with tempfile.TemporaryDirectory() as folder:
-        path = Path(folder) / "world.tar"
-        asyncio.run(export(_Source(world), path))  # type: ignore[arg-type]
+    with tempfile.TemporaryDirectory() as directory:
+        path = Path(directory) / "world.tar"
+        asyncio.run(export(_SampleSource(world), path))  # type: ignore[arg-type]
         return path.read_bytes()

@@ -23,15 +23,15 @@ Point = tuple[int, int]
 NEUTRAL: Point = (0, 1)
 
 
-def add(one: Point, other: Point) -> Point:
+def add(left: Point, right: Point) -> Point:
     """Return the sum of two points on Edwards25519, in affine coordinates."""
-    (x1, y1), (x2, y2) = one, other
+    (x1, y1), (x2, y2) = left, right
     product = D * x1 * x2 * y1 * y2 % P
     x = (x1 * y2 + x2 * y1) * pow(1 + product, -1, P) % P
     return x, (y1 * y2 + x1 * x2) * pow(1 - product, -1, P) % P
 
 
-def times(factor: int, point: Point) -> Point:
+def multiply(factor: int, point: Point) -> Point:
     """Return the scalar multiple ``factor * point``, computed by double-and-add."""
     result = NEUTRAL
     while factor:
@@ -50,20 +50,20 @@ def point_at(y: int) -> Point | None:
     return None if x * x % P != square else (P - x if x & 1 else x, y)
 
 
-def encoded(point: Point, *, beyond: bool = False) -> bytes:
+def encode_point(point: Point, *, non_canonical: bool = False) -> bytes:
     """Return the 32-byte encoding of a point.
 
     With ``non_canonical``, encode y + p instead of y. This fits only if y is less than 19.
     """
     x, y = point
-    return (y + P * beyond | (x & 1) << 255).to_bytes(32, "little")
+    return (y + P * non_canonical | (x & 1) << 255).to_bytes(32, "little")
 
 
 BASE = point_at(4 * pow(5, -1, P) % P) or NEUTRAL
 OF_ORDER_8 = next(
     found
     for y in range(2, 100)
-    if (point := point_at(y)) is not None and times(4, found := times(ORDER, point)) != NEUTRAL
+    if (point := point_at(y)) is not None and multiply(4, found := multiply(ORDER, point)) != NEUTRAL
 )
 
 
@@ -73,48 +73,52 @@ def edge_signatures() -> Iterator[dict[str, object]]:
     The reference rule is the cofactorless equation ``S·B = R + h·A``, with R compared as bytes.
     """
     secret = int.from_bytes(hashlib.sha512(signer("ada").seed).digest(), "little") % ORDER
-    mixed = encoded(add(times(secret, BASE), OF_ORDER_8))
+    mixed_order_key = encode_point(add(multiply(secret, BASE), OF_ORDER_8))
     for why, verifies in (
         ("that only the equation with the cofactor takes", False),
         ("of a key with a part of small order", True),
     ):
         # The key's order-8 component is multiplied by h, so it vanishes exactly if h is a multiple of 8.
-        for once in range(1, 1000):
-            begin = encoded(times(once, BASE))
-            h = _hash(begin, mixed)
+        for nonce in range(1, 1000):
+            encoded_r = encode_point(multiply(nonce, BASE))
+            h = _challenge(encoded_r, mixed_order_key)
             if (h % 8 == 0) is verifies:
-                yield _case(why, mixed, begin, (once + h * secret) % ORDER, verifies=verifies)
+                yield _signature_vector(
+                    why, mixed_order_key, encoded_r, (nonce + h * secret) % ORDER, verifies=verifies
+                )
                 break
-    for why, beyond in (("of the neutral element as key", False), ("of a key whose y is not below p", True)):
-        yield _case(why, encoded(NEUTRAL, beyond=beyond), encoded(times(7, BASE)), 7, verifies=True)
-    yield _case(
+    for why, non_canonical in (("of the neutral element as key", False), ("of a key whose y is not below p", True)):
+        yield _signature_vector(
+            why, encode_point(NEUTRAL, non_canonical=non_canonical), encode_point(multiply(7, BASE)), 7, verifies=True
+        )
+    yield _signature_vector(
         "whose R is a point written with a y not below p",
-        encoded(NEUTRAL),
-        encoded(NEUTRAL, beyond=True),
+        encode_point(NEUTRAL),
+        encode_point(NEUTRAL, non_canonical=True),
         0,
         verifies=False,
     )
 
 
-def _covered(key: bytes) -> bytes:
+def _message_for(key: bytes) -> bytes:
     """Return the signed bytes of the example action, with ``key`` as its public key."""
     return signed_bytes(dataclasses.replace(worked_action(), public_key=key))
 
 
-def _hash(begin: bytes, key: bytes) -> int:
+def _challenge(encoded_r: bytes, key: bytes) -> int:
     """Return the Ed25519 challenge h = SHA-512(R, A, message) modulo the group order, for the example action."""
-    return int.from_bytes(hashlib.sha512(begin + key + _covered(key)).digest(), "little") % ORDER
+    return int.from_bytes(hashlib.sha512(encoded_r + key + _message_for(key)).digest(), "little") % ORDER
 
 
-def _case(why: str, key: bytes, begin: bytes, scalar: int, *, verifies: bool) -> dict[str, object]:
+def _signature_vector(why: str, key: bytes, encoded_r: bytes, scalar: int, *, verifies: bool) -> dict[str, object]:
     """Return the vector for the signature (R, S). Exit if OpenSSL's verdict differs from ``verifies``."""
-    signature, covered = begin + scalar.to_bytes(32, "little"), _covered(key)
-    if openssl_accepts(key, signature, covered) is not verifies:
+    signature, message = encoded_r + scalar.to_bytes(32, "little"), _message_for(key)
+    if openssl_accepts(key, signature, message) is not verifies:
         raise SystemExit(f"a signature {why} is judged otherwise")
     return {
         "why": why,
         "verifies": verifies,
         "public_key": key.hex(),
-        "signed_bytes": covered.hex(),
+        "signed_bytes": message.hex(),
         "signature": signature.hex(),
     }

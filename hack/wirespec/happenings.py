@@ -28,7 +28,7 @@ from tests.unit.core.world.agents import signer
 from tests.unit.core.world.modules.governed import APPROVER, AUTHOR, LIMITS, GovernedWorld, a_receipt, manifest
 from wirespec.samples import genesis
 
-EVENTS = {
+EVENT_DESCRIPTIONS = {
     "agent.registered": "Its id belongs to this key for ever. That of a [helper](rules.md#helpers) has `helper`.",
     "agent.moved": "",
     "agent.left": "It has [left](agents.md#leaving). Where rules have removed it, there are `module_id` and `reason`.",
@@ -77,79 +77,79 @@ EVENTS = {
 }
 """The description of each event kind. It is empty if the name is self-explanatory."""
 # The placeholder that the page shows for each format field of a state key.
-_NAMES = {"{}": "ID", "{:04d}": "PIECE", "{:020d}": "NUMBER"}
+_KEY_PLACEHOLDERS = {"{}": "ID", "{:04d}": "PIECE", "{:020d}": "NUMBER"}
 _MOST_TEXT = 64
 
 
 def sections() -> dict[str, str]:
     """Return the Markdown of each generated section by section name."""
-    world, happened = _example()
+    state_examples, event_examples = _run_scenario()
     return {
-        "events": "\n".join(_events(happened)),
-        "keys": "\n".join([*_keys(state, world), *_keys(state_records, world)]),
+        "events": "\n".join(_event_lines(event_examples)),
+        "keys": "\n".join([*_key_lines(state, state_examples), *_key_lines(state_records, state_examples)]),
         "refusals": "\n".join(f"- `{code}`: {why}" for code, why in REFUSALS.items()),
     }
 
 
-def _events(happened: dict[str, WorldEvent]) -> Iterator[str]:
+def _event_lines(examples: dict[str, WorldEvent]) -> Iterator[str]:
     """Yield a Markdown list item for each event kind. Exit if a kind has no description or no example."""
-    if differing := {*EVENTS} ^ {*EVENT_KINDS} or {*EVENTS} - {*happened}:
+    if differing := {*EVENT_DESCRIPTIONS} ^ {*EVENT_KINDS} or {*EVENT_DESCRIPTIONS} - {*examples}:
         raise SystemExit(f"hack/wirespec/happenings.py: no sentence for, or no example of {sorted(differing)}")
-    for kind, meaning in EVENTS.items():
-        yield " ".join(filter(None, [f"- `{kind}`:", meaning, f"`{_json(happened[kind].payload)}`"]))
+    for kind, meaning in EVENT_DESCRIPTIONS.items():
+        yield " ".join(filter(None, [f"- `{kind}`:", meaning, f"`{_format_payload(examples[kind].payload)}`"]))
 
 
-def _keys(where: ModuleType, seen: dict[str, Any]) -> Iterator[str]:
+def _key_lines(module: ModuleType, examples: dict[str, Any]) -> Iterator[str]:
     """Yield a Markdown list item for each state record class in ``module``, with the fields of an example value.
 
     ``examples`` maps state keys to decoded values. Exit if none of them matches a class's key format.
     """
-    for kind in vars(where).values():
-        if not hasattr(kind, "KEY") or kind.__module__ != where.__name__:
+    for kind in vars(module).values():
+        if not hasattr(kind, "KEY") or kind.__module__ != module.__name__:
             continue
         # Try a strict match first. The last part of a key may contain a slash, as in the ``table/key`` of a row.
         patterns = [re.sub(r"\{[^}]*\}", part, kind.KEY) for part in ("[^/]+", ".+")]
-        example = next((key for pattern in patterns for key in seen if re.fullmatch(pattern, key)), None)
+        example = next((key for pattern in patterns for key in examples if re.fullmatch(pattern, key)), None)
         if example is None:
             raise SystemExit(f"hack/wirespec/happenings.py: nothing is under a key like {kind.KEY}")
-        key = re.sub(r"\{[^}]*\}", lambda found: _NAMES[found[0]], kind.KEY)
-        holds = str(kind.__doc__).partition("\n")[0].replace("``", "`").rstrip(".")
-        fields = ", ".join(f"`{field}`" for field in seen[example]) if isinstance(seen[example], dict) else ""
-        yield f"- `{key}`{fields and f' ({fields})'}: {holds[0].lower()}{holds[1:]}"
+        key = re.sub(r"\{[^}]*\}", lambda match: _KEY_PLACEHOLDERS[match[0]], kind.KEY)
+        summary = str(kind.__doc__).partition("\n")[0].replace("``", "`").rstrip(".")
+        fields = ", ".join(f"`{field}`" for field in examples[example]) if isinstance(examples[example], dict) else ""
+        yield f"- `{key}`{fields and f' ({fields})'}: {summary[0].lower()}{summary[1:]}"
 
 
-def _json(value: Any) -> str:
-    return json.dumps(_short(document(value)), ensure_ascii=False)
+def _format_payload(value: Any) -> str:
+    return json.dumps(_abbreviate(document(value)), ensure_ascii=False)
 
 
-def _short(value: Any) -> Any:
+def _abbreviate(value: Any) -> Any:
     """Return a copy of a JSON value with hashes, keys, code and module manifests abbreviated for readability."""
     if isinstance(value, dict) and "interface_version" in value:
         return "…"
     if isinstance(value, dict):
-        return {key: _short(item) for key, item in value.items()}
+        return {key: _abbreviate(item) for key, item in value.items()}
     if isinstance(value, list):
-        return [_short(item) for item in value]
+        return [_abbreviate(item) for item in value]
     return f"{value[:8]}…" if isinstance(value, str) and len(value) >= _MOST_TEXT // 2 and " " not in value else value
 
 
-def _example() -> tuple[dict[str, Any], dict[str, WorldEvent]]:
+def _run_scenario() -> tuple[dict[str, Any], dict[str, WorldEvent]]:
     """Run a scenario that covers every event kind and state key.
 
     Return the first value of each state key, and the first event of each kind.
     """
     world = GovernedWorld(rules=state.MAX_PROTOCOL_VERSION, beat_ms=1_000)
-    seen = _entries(genesis_state(genesis()))
+    state_examples = _decode_state(genesis_state(genesis()))
 
     def do(actor: str, kind: str, /, **payload: Any) -> None:
         world.do(actor, kind, payload)
-        for key, value in _entries(world.tree).items():
-            seen.setdefault(key, value)
+        for key, value in _decode_state(world.tree).items():
+            state_examples.setdefault(key, value)
 
-    _agents(do)
-    _modules(world, do)
+    _run_agent_actions(do)
+    _run_module_lifecycle(world, do)
     change = DirectoryChange(epoch=2, directory_hash="d" * 64, effective_height=world.height + 3)
-    given = StepInput(
+    step_input = StepInput(
         height=world.height + 1,
         time_ms=world.height * 100 + 100,
         prev_block_hash=EMPTY_HASH,
@@ -157,19 +157,23 @@ def _example() -> tuple[dict[str, Any], dict[str, WorldEvent]]:
         directory_change=change,
         rules=state.MAX_PROTOCOL_VERSION,
     )
-    older = GovernedWorld(rules=1).tree
-    events = [*world.events, *step(world.tree, given, world.sandbox).events, *step(older, given).events]
-    happened: dict[str, WorldEvent] = {}
+    version_1_state = GovernedWorld(rules=1).tree
+    events = [
+        *world.events,
+        *step(world.tree, step_input, world.sandbox).events,
+        *step(version_1_state, step_input).events,
+    ]
+    event_examples: dict[str, WorldEvent] = {}
     for event in events:
-        happened.setdefault(event.kind, event)
-    return seen, happened
+        event_examples.setdefault(event.kind, event)
+    return state_examples, event_examples
 
 
-def _entries(tree: Tree) -> dict[str, Any]:
+def _decode_state(tree: Tree) -> dict[str, Any]:
     return {key.decode(): decode_value(value) for key, value in tree.items(b"")}
 
 
-def _agents(do: Any) -> None:
+def _run_agent_actions(do: Any) -> None:
     """Submit the built-in actions for agents, objects and messages. ``do`` executes one action."""
     for name in ("ada", "bob"):
         do(name, "agent.register", position=[0, 0])
@@ -185,7 +189,7 @@ def _agents(do: Any) -> None:
     do("eve", "agent.leave")
 
 
-def _modules(world: GovernedWorld, do: Any) -> None:
+def _run_module_lifecycle(world: GovernedWorld, do: Any) -> None:
     """Install, run, upgrade and roll back example modules, to produce the module, effect and governance events."""
     do(AUTHOR, "capability.grant", capability="post", kinds=["mail.*"], expires_tick=0, signers=[signer("ada").key_id])
     do(AUTHOR, "capability.grant", capability="old", kinds=["mail.*"], expires_tick=0, signers=[])
@@ -225,9 +229,9 @@ def _modules(world: GovernedWorld, do: Any) -> None:
     do(AUTHOR, "artifact.remove", artifact=content_id(code))
 
 
-def _toll(given: dict[str, Any]) -> Any:
+def _toll(call_input: dict[str, Any]) -> Any:
     """Act as a rule module that charges for each trade and rewrites ``trade.swap`` to ``trade.offer``."""
-    action = given["action"]
+    action = call_input["action"]
     decision: dict[str, Any] = {"action_id": action["action_id"], "verdict": "allow", "cost": {"power": 1}}
     if action["kind"] == "trade.swap":
         offer = {"kind": "trade.offer", "payload": action["payload"]}
@@ -235,14 +239,14 @@ def _toll(given: dict[str, Any]) -> Any:
     return {"emits": [{"kind": "rule.decision", "payload": decision}]}
 
 
-def _market(given: dict[str, Any]) -> Any:
+def _market(call_input: dict[str, Any]) -> Any:
     """Act as a reducer that counts offers, and emits an event and a mail effect for each. The third call traps."""
-    if given["state"] == b"2":
+    if call_input["state"] == b"2":
         raise CallFailed("trap", "unreachable")
-    letter = {"kind": "mail.send", "params": {"to": "the fishers"}, "cap_ref": "post", "ref": "offer"}
+    mail = {"kind": "mail.send", "params": {"to": "the fishers"}, "cap_ref": "post", "ref": "offer"}
     return {
-        "new_state": b"%d" % (int(given["state"] or b"0") + 1),
-        "rows": {"offers/o1": int(given["state"] or b"0")},
-        "emits": [{"kind": "offer.made", "payload": given["action"]["payload"]}],
-        "effects": [{**letter, "expires_in": 2} if given["state"] else letter],
+        "new_state": b"%d" % (int(call_input["state"] or b"0") + 1),
+        "rows": {"offers/o1": int(call_input["state"] or b"0")},
+        "emits": [{"kind": "offer.made", "payload": call_input["action"]["payload"]}],
+        "effects": [{**mail, "expires_in": 2} if call_input["state"] else mail],
     }

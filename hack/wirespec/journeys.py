@@ -31,77 +31,77 @@ ROW, BLOB, ACTION = "Row of an SQLite file", "Blob", "Part of an action"
 
 
 @dataclasses.dataclass(frozen=True)
-class Journey:
+class Route:
     """One place where a message is sent or stored.
 
     ``channel`` is the kind of place, such as gossip or HTTP, and ``where`` names the topic, endpoint or table.
     ``limit`` is the maximum size in bytes, which the receiver checks before it decodes the message.
     """
 
-    way: str
+    channel: str
     where: str
     limit: int = DEFAULT_LIMIT
 
 
-JOURNEYS: dict[str, tuple[Journey, ...]] = {
+ROUTES: dict[str, tuple[Route, ...]] = {
     "actions": (
-        Journey(GOSSIP, "`aw.<world>.action`", gateway.MESSAGE_LIMIT),
-        Journey(HTTP, "`POST /v1/actions`", MAX_BODY_BYTES),
+        Route(GOSSIP, "`aw.<world>.action`", gateway.MESSAGE_LIMIT),
+        Route(HTTP, "`POST /v1/actions`", MAX_BODY_BYTES),
     ),
-    "action_origins": (Journey(GOSSIP, "`aw.<world>.action.origins`", origins.MAX_MESSAGE_BYTES),),
-    "action": (Journey(HTTP, "`POST /v1/actions`", MAX_BODY_BYTES),),
+    "action_origins": (Route(GOSSIP, "`aw.<world>.action.origins`", origins.MAX_MESSAGE_BYTES),),
+    "action": (Route(HTTP, "`POST /v1/actions`", MAX_BODY_BYTES),),
     "proposal_body": (
-        Journey(GOSSIP, "`aw.<world>.consensus.proposal`", validator.PROPOSAL_LIMIT),
-        Journey(ROW, "`signed` of `votes.sqlite`, before it is sent", RECORD_LIMIT),
+        Route(GOSSIP, "`aw.<world>.consensus.proposal`", validator.PROPOSAL_LIMIT),
+        Route(ROW, "`signed` of `votes.sqlite`, before it is sent", RECORD_LIMIT),
     ),
-    "block_preview": (Journey(GOSSIP, "`aw.<world>.consensus.preview`", PREVIEW_BYTES),),
-    "proposal_offer": (Journey(GOSSIP, "`aw.<world>.consensus.offer`", MAX_OFFER_BYTES),),
-    "omissions": (Journey(GOSSIP, "`aw.<world>.consensus.omissions`", omissions.NOTICE_LIMIT),),
-    "vote": (Journey(GOSSIP, "`aw.<world>.consensus.vote`", validator.VOTE_LIMIT),),
+    "block_preview": (Route(GOSSIP, "`aw.<world>.consensus.preview`", PREVIEW_BYTES),),
+    "proposal_offer": (Route(GOSSIP, "`aw.<world>.consensus.offer`", MAX_OFFER_BYTES),),
+    "omissions": (Route(GOSSIP, "`aw.<world>.consensus.omissions`", omissions.NOTICE_LIMIT),),
+    "vote": (Route(GOSSIP, "`aw.<world>.consensus.vote`", validator.VOTE_LIMIT),),
     "head": (
-        Journey(GOSSIP, "`aw.<world>.head`", block_sync.MAX_HEAD_BYTES),
-        Journey(HTTP, "`GET /v1/head`"),
+        Route(GOSSIP, "`aw.<world>.head`", block_sync.MAX_HEAD_BYTES),
+        Route(HTTP, "`GET /v1/head`"),
     ),
     "directory": (
-        Journey(GOSSIP, "`aw.<world>.membership`", service.MESSAGE_LIMIT),
-        Journey(GOSSIP, "`aw.<world>.membership.draft`", draft_exchange.BYTES_PER_KEY),
-        Journey(HTTP, "`POST /v1/drafts`", draft_exchange.BYTES_PER_KEY),
-        Journey(HTTP, "`POST /control/v1/directories`", MAX_BODY_BYTES),
-        Journey(HTTP, "`GET /v1/directories/{epoch}`"),
-        Journey(BLOB, "with the block that carried it", RECORD_LIMIT),
+        Route(GOSSIP, "`aw.<world>.membership`", service.MESSAGE_LIMIT),
+        Route(GOSSIP, "`aw.<world>.membership.draft`", draft_exchange.BYTES_PER_KEY),
+        Route(HTTP, "`POST /v1/drafts`", draft_exchange.BYTES_PER_KEY),
+        Route(HTTP, "`POST /control/v1/directories`", MAX_BODY_BYTES),
+        Route(HTTP, "`GET /v1/directories/{epoch}`"),
+        Route(BLOB, "with the block that carried it", RECORD_LIMIT),
     ),
     "revocation": (
-        Journey(GOSSIP, "`aw.<world>.membership.revoke`", service.MESSAGE_LIMIT),
-        Journey(GOSSIP, "`aw.<world>.membership.draft`", draft_exchange.BYTES_PER_KEY),
-        Journey(HTTP, "`POST /v1/drafts`", draft_exchange.BYTES_PER_KEY),
-        Journey(HTTP, "`POST /control/v1/revocations`", MAX_BODY_BYTES),
-        Journey(ROW, "`statements` of `world.sqlite`", RECORD_LIMIT),
+        Route(GOSSIP, "`aw.<world>.membership.revoke`", service.MESSAGE_LIMIT),
+        Route(GOSSIP, "`aw.<world>.membership.draft`", draft_exchange.BYTES_PER_KEY),
+        Route(HTTP, "`POST /v1/drafts`", draft_exchange.BYTES_PER_KEY),
+        Route(HTTP, "`POST /control/v1/revocations`", MAX_BODY_BYTES),
+        Route(ROW, "`statements` of `world.sqlite`", RECORD_LIMIT),
     ),
-    "revocations": (Journey(HTTP, "`GET /v1/revocations`"),),
-    "revocation_checkpoint": (Journey(GOSSIP, "`aw.<world>.membership.reconcile`", CHECKPOINT_LIMIT),),
-    "alerts_command": (Journey(HTTP, "`POST /control/v1/alerts`", MAX_BODY_BYTES),),
-    "blocks": (Journey(HTTP, "`GET /v1/blocks`", MAX_ANSWER_BYTES),),
-    "block_bundle": (Journey(HTTP, "`GET /v1/blocks/{block}`"),),
-    "genesis": (Journey(HTTP, "`GET /v1/genesis`"),),
-    "state_proof": (Journey(HTTP, "`GET /v1/state/{key}?proof=1`, in hexadecimal"),),
-    "effect_receipt": (Journey(ACTION, "`receipt` in the payload of `effect.settle`", MAX_RECEIPT_BYTES),),
-    "batch": (Journey(BLOB, "`action_root` of a block", MAX_BLOB_BYTES),),
-    "events": (Journey(BLOB, "`segments` of a block", SEGMENT_LIMIT),),
-    "journal": (Journey(BLOB, "`journal_ref` of a block", MAX_BLOB_BYTES),),
-    "receipts": (Journey(BLOB, "`receipts_root` of a block", MAX_BLOB_BYTES),),
-    "snapshot_manifest": (Journey(BLOB, "`snapshot_ref` of a block", MANIFEST_LIMIT),),
-    "state_chunk": (Journey(BLOB, "`chunks` of a snapshot_manifest", CHUNK_LIMIT),),
-    "tree_leaf": (Journey(BLOB, "`state_root` and digests of tree_inner, in proofs", MAX_NODE_BYTES),),
-    "tree_inner": (Journey(BLOB, "`state_root` and digests of tree_inner, in proofs", MAX_NODE_BYTES),),
+    "revocations": (Route(HTTP, "`GET /v1/revocations`"),),
+    "revocation_checkpoint": (Route(GOSSIP, "`aw.<world>.membership.reconcile`", CHECKPOINT_LIMIT),),
+    "alerts_command": (Route(HTTP, "`POST /control/v1/alerts`", MAX_BODY_BYTES),),
+    "blocks": (Route(HTTP, "`GET /v1/blocks`", MAX_ANSWER_BYTES),),
+    "block_bundle": (Route(HTTP, "`GET /v1/blocks/{block}`"),),
+    "genesis": (Route(HTTP, "`GET /v1/genesis`"),),
+    "state_proof": (Route(HTTP, "`GET /v1/state/{key}?proof=1`, in hexadecimal"),),
+    "effect_receipt": (Route(ACTION, "`receipt` in the payload of `effect.settle`", MAX_RECEIPT_BYTES),),
+    "batch": (Route(BLOB, "`action_root` of a block", MAX_BLOB_BYTES),),
+    "events": (Route(BLOB, "`segments` of a block", SEGMENT_LIMIT),),
+    "journal": (Route(BLOB, "`journal_ref` of a block", MAX_BLOB_BYTES),),
+    "receipts": (Route(BLOB, "`receipts_root` of a block", MAX_BLOB_BYTES),),
+    "snapshot_manifest": (Route(BLOB, "`snapshot_ref` of a block", MANIFEST_LIMIT),),
+    "state_chunk": (Route(BLOB, "`chunks` of a snapshot_manifest", CHUNK_LIMIT),),
+    "tree_leaf": (Route(BLOB, "`state_root` and digests of tree_inner, in proofs", MAX_NODE_BYTES),),
+    "tree_inner": (Route(BLOB, "`state_root` and digests of tree_inner, in proofs", MAX_NODE_BYTES),),
     "equivocation": (
-        Journey(GOSSIP, "`aw.<world>.consensus.evidence`", evidence.MAX_PROOF_BYTES),
-        Journey(HTTP, "`GET /v1/evidence/{hash}`"),
-        Journey(ROW, "`statements` of `world.sqlite`", RECORD_LIMIT),
+        Route(GOSSIP, "`aw.<world>.consensus.evidence`", evidence.MAX_PROOF_BYTES),
+        Route(HTTP, "`GET /v1/evidence/{hash}`"),
+        Route(ROW, "`statements` of `world.sqlite`", RECORD_LIMIT),
     ),
-    "evidence": (Journey(HTTP, "`GET /v1/evidence`"),),
-    "writer_transfer": (Journey(HTTP, "`POST /control/v1/writer`", MAX_BODY_BYTES),),
-    "log_start": (Journey(DHT, "where the directories are", peer_discovery.MAX_MEMBERSHIP_RECORD_BYTES),),
-    "stored_vote": (Journey(ROW, "`signed` of `votes.sqlite`, before the vote is sent", RECORD_LIMIT),),
+    "evidence": (Route(HTTP, "`GET /v1/evidence`"),),
+    "writer_transfer": (Route(HTTP, "`POST /control/v1/writer`", MAX_BODY_BYTES),),
+    "log_start": (Route(DHT, "where the directories are", peer_discovery.MAX_MEMBERSHIP_RECORD_BYTES),),
+    "stored_vote": (Route(ROW, "`signed` of `votes.sqlite`, before the vote is sent", RECORD_LIMIT),),
 }
 """The routes of each message by wire name. The request-response protocols between nodes are in ``REQUESTS``."""
 
@@ -109,7 +109,7 @@ JOURNEYS: dict[str, tuple[Journey, ...]] = {
 # Descriptions of the request and response bodies that are not messages of the schema.
 DIGEST, NOTHING, DRAFT, TIME = "digest of the asker's set", "nothing", "the genesis as a draft", "the time"
 GENESIS_HASH = "the genesis hash of the sender"
-WORDS = (DIGEST, NOTHING, DRAFT, TIME, GENESIS_HASH)
+RAW_BODIES = (DIGEST, NOTHING, DRAFT, TIME, GENESIS_HASH)
 
 REQUESTS = {
     "get_blocks": ("get_blocks", "blocks"),
@@ -154,4 +154,4 @@ SIGNERS = {
 If only a member is named, it signs with a key that the membership directory at that height lists for it.
 """
 
-NETWORK = Limits()
+NETWORK_LIMITS = Limits()

@@ -11,14 +11,19 @@ from agentworld_operator import monitoring
 
 def sections() -> dict[str, str]:
     """Return the Markdown of each generated section by section name."""
-    return {"metrics of nodes": _list(metrics.METRICS), "metrics of the operator": _list(monitoring.METRICS)}
+    return {
+        "metrics of nodes": _metric_list(metrics.METRICS),
+        "metrics of the operator": _metric_list(monitoring.METRICS),
+    }
 
 
-def _list(described: Mapping[str, tuple[Any, ...]]) -> str:
+def _metric_list(definitions: Mapping[str, tuple[Any, ...]]) -> str:
     """Return a Markdown list of metrics. Exit unless the counters, and only they, have the suffix ``_total``."""
-    if wrong := [name for name, (kind, *_) in described.items() if name.endswith("_total") != (kind == "counter")]:
-        raise SystemExit(f"hack/wirespec/monitoring.py: the page says that counters end with _total, but see {wrong}")
-    return "\n".join(f"- `{name}`: {_uncapitalize(says)}" for name, (_, says, *_) in described.items())
+    if misnamed := [name for name, (kind, *_) in definitions.items() if name.endswith("_total") != (kind == "counter")]:
+        raise SystemExit(
+            f"hack/wirespec/monitoring.py: the page says that counters end with _total, but see {misnamed}"
+        )
+    return "\n".join(f"- `{name}`: {_uncapitalize(help_text)}" for name, (_, help_text, *_) in definitions.items())
 
 
 def _uncapitalize(text: str) -> str:

@@ -22,13 +22,20 @@ from agentworld_core.world import errors as world_errors
 from agentworld_core.world.actions import action_id_of, envelope_id
 from agentworld_node.network import interface
 from agentworld_node.storage import errors as storage_errors
-from wirespec.journeys import GOSSIP, HTTP, JOURNEYS, NETWORK, REQUESTS, SIGNERS, WORDS
+from wirespec.journeys import GOSSIP, HTTP, NETWORK_LIMITS, RAW_BODIES, REQUESTS, ROUTES, SIGNERS
 from wirespec.samples import signer, worked_action
 from wirespec.schema import Message, all_messages
 
 # The modules whose errors can be sent to peers and clients.
-_REACH_PEERS: tuple[ModuleType, ...] = (core_errors, ledger_errors, world_errors, omissions, interface, storage_errors)
-_COMMON = {
+_ERROR_MODULES: tuple[ModuleType, ...] = (
+    core_errors,
+    ledger_errors,
+    world_errors,
+    omissions,
+    interface,
+    storage_errors,
+)
+_COMMON_FIELDS = {
     "world_id": "world that it belongs to",
     "height": "height of the block",
     "term": "term of the writer lease; with `attempt`, the round",
@@ -45,28 +52,28 @@ _COMMON = {
 """The default descriptions of fields that many messages share. A field's own ``#:`` comment takes precedence."""
 
 
-def ways() -> dict[str, str]:
+def wire_sections() -> dict[str, str]:
     """Return the generated sections of docs/protocol/wire.md by name. Exit if a route names an unknown message."""
     known = {message.name for message in all_messages().values()}
-    unknown = {*JOURNEYS, *itertools.chain(*REQUESTS.values())} - {*known, *WORDS}
+    unknown = {*ROUTES, *itertools.chain(*REQUESTS.values())} - {*known, *RAW_BODIES}
     if unknown:
         raise SystemExit(f"hack/wirespec/journeys.py speaks of {sorted(unknown)}, which are no messages")
     return {
-        "limits": _table(("what", "limit"), _limits()),
-        "topics": _table(("topic", "message"), _ways(GOSSIP)),
+        "limits": _table(("what", "limit"), _limit_rows()),
+        "topics": _table(("topic", "message"), _route_rows(GOSSIP)),
         "requests": _table(
             ("request", "question", "answer"),
             (
-                (", ".join(f"`{name}`" for name in names), *map(_outside, bodies))
+                (", ".join(f"`{name}`" for name in names), *map(_external_link, bodies))
                 for bodies, names in itertools.groupby(REQUESTS, lambda name: REQUESTS[name])
             ),
         ),
-        "http": _table(("endpoint", "message"), _ways(HTTP)),
-        "example": "\n".join(_example()) + "\n",
+        "http": _table(("endpoint", "message"), _route_rows(HTTP)),
+        "example": "\n".join(_example_lines()) + "\n",
     }
 
 
-def messages() -> dict[str, str]:
+def message_sections() -> dict[str, str]:
     """Return the generated sections of docs/protocol/wire-messages.md by name.
 
     Exit unless ``SIGNERS`` lists exactly the signed messages.
@@ -76,45 +83,45 @@ def messages() -> dict[str, str]:
         raise SystemExit(f"hack/wirespec/journeys.py: who signs {sorted(signed ^ SIGNERS.keys())}?")
     return {
         "wire codes": _wire_codes(),
-        "errors": _table(("code", "wire code", "HTTP status", "meaning"), _errors()),
+        "errors": _table(("code", "wire code", "HTTP status", "meaning"), _error_rows()),
         "numbers": ", ".join(f"{number} {_link(message.name)}" for number, message in all_messages().items()) + "\n",
-        "repeated fields": _table(("field", "type", "meaning"), _repeated()),
-        "messages": "\n".join(line for message in all_messages().values() for line in _message(message)),
+        "repeated fields": _table(("field", "type", "meaning"), _common_field_rows()),
+        "messages": "\n".join(line for message in all_messages().values() for line in _message_lines(message)),
     }
 
 
-def _table(head: tuple[str, ...], rows: Iterator[tuple[object, ...]]) -> str:
-    lines = [head, ("---",) * len(head), *rows]
+def _table(header: tuple[str, ...], rows: Iterator[tuple[object, ...]]) -> str:
+    lines = [header, ("---",) * len(header), *rows]
     return "".join("| " + " | ".join(str(cell) for cell in line) + " |\n" for line in lines)
 
 
-def _limits() -> Iterator[tuple[str, str]]:
-    yield "an encoding, where nothing else is said", _bytes(DEFAULT_LIMIT)
-    yield "a genesis", _bytes(GENESIS_LIMIT)
+def _limit_rows() -> Iterator[tuple[str, str]]:
+    yield "an encoding, where nothing else is said", _format_size(DEFAULT_LIMIT)
+    yield "a genesis", _format_size(GENESIS_LIMIT)
     yield "depth of data without a schema", str(MAX_DEPTH)
-    yield "a gossip message", _bytes(NETWORK.publish_bytes)
-    yield "a request and an answer", _bytes(NETWORK.request_bytes)
-    yield "open requests of one peer", str(NETWORK.serve_per_peer)
+    yield "a gossip message", _format_size(NETWORK_LIMITS.publish_bytes)
+    yield "a request and an answer", _format_size(NETWORK_LIMITS.request_bytes)
+    yield "open requests of one peer", str(NETWORK_LIMITS.serve_per_peer)
 
 
-def _ways(way: str) -> Iterator[tuple[str, str]]:
+def _route_rows(channel: str) -> Iterator[tuple[str, str]]:
     """Yield the table rows (places, message link) for the messages that use a channel, such as gossip or HTTP.
 
     Adjacent places with the same size limit share a row. The limit is shown unless it is the default.
     """
-    for name, journeys in JOURNEYS.items():
-        taken = [journey for journey in journeys if journey.way == way]
-        for limit, places in itertools.groupby(taken, lambda journey: journey.limit):
-            most = "" if limit == DEFAULT_LIMIT else f", {_bytes(limit)}"
-            yield ", ".join(place.where for place in places), f"{_outside(name)}{most}"
+    for name, routes in ROUTES.items():
+        matching = [route for route in routes if route.channel == channel]
+        for limit, places in itertools.groupby(matching, lambda route: route.limit):
+            limit_suffix = "" if limit == DEFAULT_LIMIT else f", {_format_size(limit)}"
+            yield ", ".join(place.where for place in places), f"{_external_link(name)}{limit_suffix}"
 
 
-def _outside(body: str) -> str:
+def _external_link(body: str) -> str:
     """Return a Markdown link to a message in wire-messages.md. The description of a raw body is returned unchanged."""
-    return body if body in WORDS else f"[{body}](wire-messages.md#{body})"
+    return body if body in RAW_BODIES else f"[{body}](wire-messages.md#{body})"
 
 
-def _bytes(count: int) -> str:
+def _format_size(count: int) -> str:
     """Format a size in the largest of MiB, KiB and bytes that divides it exactly."""
     return next(
         (f"{count >> shift} {unit}" for shift, unit in ((20, "MiB"), (10, "KiB")) if count % (1 << shift) == 0),
@@ -134,84 +141,86 @@ def _wire_codes() -> str:
     return f"- Try again later, unchanged: {later}.\n- Do not try again: {never}.\n"
 
 
-def _errors() -> Iterator[tuple[object, ...]]:
+def _error_rows() -> Iterator[tuple[object, ...]]:
     """Yield a table row for each error code that can reach a peer: code, wire code, HTTP status and meaning."""
-    kinds: dict[str, type[AgentWorldError]] = {}
-    for module in _REACH_PEERS:
-        for _, kind in inspect.getmembers(module, inspect.isclass):
-            if issubclass(kind, AgentWorldError) and kind.__module__ == module.__name__:
-                kinds.setdefault(kind.code, kind)
-    for code, kind in sorted(kinds.items()):
-        if kind is not AgentWorldError:
-            yield f"`{code}`", f"`{kind.wire}`", kind.http_status, _first_sentence(kind)
+    error_classes: dict[str, type[AgentWorldError]] = {}
+    for module in _ERROR_MODULES:
+        for _, error_class in inspect.getmembers(module, inspect.isclass):
+            if issubclass(error_class, AgentWorldError) and error_class.__module__ == module.__name__:
+                error_classes.setdefault(error_class.code, error_class)
+    for code, error_class in sorted(error_classes.items()):
+        if error_class is not AgentWorldError:
+            yield f"`{code}`", f"`{error_class.wire}`", error_class.http_status, _first_paragraph(error_class)
     yield "`internal`", "`ERR_NOT_AVAILABLE`", 500, "The node failed; its log says why."
 
 
-def _first_sentence(kind: type[Any]) -> str:
+def _first_paragraph(error_class: type[Any]) -> str:
     """Return the first paragraph of a class's docstring, as Markdown for a table cell."""
-    return _prose(inspect.cleandoc(kind.__doc__ or "").split("\n\n")[0]).replace("|", "\\|")
+    return _docstring_to_markdown(inspect.cleandoc(error_class.__doc__ or "").split("\n\n")[0]).replace("|", "\\|")
 
 
-def _repeated() -> Iterator[tuple[str, str, str]]:
+def _common_field_rows() -> Iterator[tuple[str, str, str]]:
     """Yield the name, type and default description of each field that many messages share.
 
     Exit unless the field has one type in all messages that use the default description.
     """
-    for name, meaning in _COMMON.items():
-        silent = (message for message in all_messages().values() if _is_repeated(message, name))
-        kinds = {kind.words() for message in silent for field, kind in message.fields if field == name}
-        if len(kinds) != 1:
-            raise SystemExit(f"hack/wirespec/reference.py: {name} has the types {sorted(kinds)}")
-        yield f"`{name}`", kinds.pop(), meaning
+    for name, meaning in _COMMON_FIELDS.items():
+        users = (message for message in all_messages().values() if _is_common_field(message, name))
+        type_names = {kind.as_markdown() for message in users for field, kind in message.fields if field == name}
+        if len(type_names) != 1:
+            raise SystemExit(f"hack/wirespec/reference.py: {name} has the types {sorted(type_names)}")
+        yield f"`{name}`", type_names.pop(), meaning
 
 
-def _message(message: Message) -> Iterator[str]:
+def _message_lines(message: Message) -> Iterator[str]:
     """Yield the Markdown lines of one message's section: heading, summary and field table."""
     yield f"### {message.name}"
     yield ""
     count = f"{len(message.fields)} field{'s' if len(message.fields) > 1 else ''}"
-    about = [f"Number {message.number}, {count}. {_prose(message.meaning)}"]
+    sentences = [f"Number {message.number}, {count}. {_docstring_to_markdown(message.meaning)}"]
     if message.is_signed:
-        about.append(f"Signed by {SIGNERS[message.name]}.")
+        sentences.append(f"Signed by {SIGNERS[message.name]}.")
     # The gossip topics and HTTP endpoints are listed in the tables of docs/protocol/wire.md.
-    about += (
-        f"{journey.way}: {journey.where}, at most {_bytes(journey.limit)}."
-        for journey in JOURNEYS.get(message.name, ())
-        if journey.way not in (GOSSIP, HTTP)
+    sentences += (
+        f"{route.channel}: {route.where}, at most {_format_size(route.limit)}."
+        for route in ROUTES.get(message.name, ())
+        if route.channel not in (GOSSIP, HTTP)
     )
-    yield " ".join(about)
+    yield " ".join(sentences)
     yield ""
     yield "| field | type | meaning |"
     yield "|---|---|---|"
-    for repeated, fields in itertools.groupby(message.fields, lambda field: _is_repeated(message, field[0])):
-        if repeated:
+    for is_common, fields in itertools.groupby(message.fields, lambda field: _is_common_field(message, field[0])):
+        if is_common:
             yield f"| {', '.join(f'`{name}`' for name, _ in fields)} | | |"
         else:
-            yield from (f"| `{name}` | {kind.words()} | {_meaning(message, name)} |" for name, kind in fields)
+            yield from (
+                f"| `{name}` | {kind.as_markdown()} | {_field_description(message, name)} |" for name, kind in fields
+            )
     yield ""
 
 
-def _meaning(message: Message, name: str) -> str:
+def _field_description(message: Message, name: str) -> str:
     """Return a field's ``#:`` comment, with its links to pages in docs/ made relative to docs/protocol/."""
     return re.sub(r"\]\((?!wire)([\w-]+\.md)", r"](../\1", message.meanings.get(name, ""))
 
 
-def _is_repeated(message: Message, name: str) -> bool:
+def _is_common_field(message: Message, name: str) -> bool:
     """Return whether a message's field is documented only in the table of shared fields."""
-    return name in _COMMON and name not in message.meanings
+    return name in _COMMON_FIELDS and name not in message.meanings
 
 
-def _prose(docstring: str) -> str:
+def _docstring_to_markdown(docstring: str) -> str:
     """Convert a docstring to one line of Markdown, replacing multi-word message class names with their wire names."""
     names = {message.cls.__name__: message.name for message in all_messages().values() if "_" in message.name}
     text = " ".join(docstring.replace("``", "`").split())
     return re.sub(r"[A-Z]\w+", lambda word: names.get(word[0], word[0]), text)
 
 
-def _example() -> Iterator[str]:
+def _example_lines() -> Iterator[str]:
     """Yield the Markdown lines of the worked example, which encodes and signs one action step by step."""
     action, ada = worked_action(), signer("ada")
-    payload, covered, data = action.payload_cbor, signed_bytes(action), encode(action)
+    payload, signed_data, data = action.payload_cbor, signed_bytes(action), encode(action)
     yield "The seed of ada's key is the BLAKE3 of the three bytes `ada`:"
     yield ""
     yield "```"
@@ -234,7 +243,7 @@ def _example() -> Iterator[str]:
     yield "The action, field by field; `action_id` and `signature` are still empty:"
     yield ""
     yield "```"
-    yield from _annotated(action)
+    yield from _annotated_dump(action)
     yield "```"
     yield ""
     yield "The BLAKE3 of these bytes is the `action_id`, which takes its place (`78 40` and 64 digits for `60`). What"
@@ -242,10 +251,10 @@ def _example() -> Iterator[str]:
     yield ""
     yield "```"
     yield f"action_id     {action_id_of(action)}"
-    domain = covered[: covered.index(b"\0") + 1]
+    domain = signed_data[: signed_data.index(b"\0") + 1]
     yield f"domain        {domain.hex()}"
     yield f"              {domain[:-1].decode()} and a zero byte"
-    yield f"signed bytes  the domain and {len(covered) - len(domain)} bytes, BLAKE3 {content_id(covered)}"
+    yield f"signed bytes  the domain and {len(signed_data) - len(domain)} bytes, BLAKE3 {content_id(signed_data)}"
     yield f"signature     {action.signature.hex()[:64]}"
     yield f"              {action.signature.hex()[64:]}"
     yield "```"
@@ -259,7 +268,7 @@ def _example() -> Iterator[str]:
     yield "```"
 
 
-def _annotated(action: ActionEnvelope) -> Iterator[str]:
+def _annotated_dump(action: ActionEnvelope) -> Iterator[str]:
     """Yield an annotated hex dump of an action, one line per field, with ``action_id`` and ``signature`` empty."""
     yield f"{'8b':<6}{'':<36}list of 11"
     yield f"{'01':<6}{'':<36}schema number 1"
@@ -267,12 +276,12 @@ def _annotated(action: ActionEnvelope) -> Iterator[str]:
         value = getattr(action, name)
         if name in ("action_id", "signature"):
             value = type(value)()
-        head, body = _parts(value)
+        head, body = _split_encoding(value)
         shown = body if len(body) <= 32 else f"{body[:28]}…"
-        yield f"{head:<6}{shown:<36}{name}: {kind.kind}{_said(value)}"
+        yield f"{head:<6}{shown:<36}{name}: {kind.kind}{_describe_value(value)}"
 
 
-def _said(value: object) -> str:
+def _describe_value(value: object) -> str:
     """Return a value's annotation in the hex dump: an integer or short string itself, and otherwise its length."""
     if isinstance(value, int):
         return f" {value}"
@@ -281,10 +290,10 @@ def _said(value: object) -> str:
     return f" of {len(value)}" if isinstance(value, str | bytes) else ""
 
 
-def _parts(value: int | str | bytes) -> tuple[str, str]:
+def _split_encoding(value: int | str | bytes) -> tuple[str, str]:
     """Return the CBOR encoding of a value as two hex strings: the head and the content that follows it."""
     data = encode_value(value)
-    body = len(data) - 1
+    body_size = len(data) - 1
     if not isinstance(value, int):
-        body = len(value.encode() if isinstance(value, str) else value)
-    return data[: len(data) - body].hex(), data[len(data) - body :].hex()
+        body_size = len(value.encode() if isinstance(value, str) else value)
+    return data[: len(data) - body_size].hex(), data[len(data) - body_size :].hex()

@@ -19,7 +19,7 @@ from agentworld_core.signing import signed_bytes, verify_bytes
 from wirespec.samples import SmallWorld, signer, worked_action
 
 # The description and hex encoding of each CBOR input that is malformed, non-canonical or outside the supported subset.
-_VALUES = (
+_INVALID_VALUES = (
     ("nothing", ""),
     ("a truncated list", "81"),
     ("a truncated text", "6261"),
@@ -70,51 +70,51 @@ _VALUES = (
 )
 
 
-def refusals(world: SmallWorld) -> Iterator[dict[str, Any]]:
+def refusal_vectors(world: SmallWorld) -> Iterator[dict[str, Any]]:
     """Yield {decode_as, why, encoding, code} for each encoding that a decoder must reject.
 
     A vector also has ``limit``, in bytes, if it must be decoded with a size limit other than the default.
     """
-    for why, encoding in _VALUES:
-        yield _refusal("value", bytes.fromhex(encoding), why)
-    yield _refusal("value", b"\x44abcd", "five bytes under a limit of four", limit=4)
-    for why, data in _broken_actions():
-        yield _refusal("action", data, why)
-    yield _refusal("action", encode(world.polka[0]), "a vote")
+    for why, encoding in _INVALID_VALUES:
+        yield _refusal_vector("value", bytes.fromhex(encoding), why)
+    yield _refusal_vector("value", b"\x44abcd", "five bytes under a limit of four", limit=4)
+    for why, data in _invalid_actions():
+        yield _refusal_vector("action", data, why)
+    yield _refusal_vector("action", encode(world.polka[0]), "a vote")
     data = encode(worked_action())
-    yield _refusal("action", data, "an action under a limit that is one byte less", limit=len(data) - 1)
-    yield _refusal(
-        "vote", _changed(world.polka[0], "block_hash", ""), "an empty text where null or a content id belongs"
+    yield _refusal_vector("action", data, "an action under a limit that is one byte less", limit=len(data) - 1)
+    yield _refusal_vector(
+        "vote", _encode_with_field(world.polka[0], "block_hash", ""), "an empty text where null or a content id belongs"
     )
-    yield _refusal("event", _changed(world.execution.events[0], "payload", 1.5), "a float in data")
+    yield _refusal_vector("event", _encode_with_field(world.execution.events[0], "payload", 1.5), "a float in data")
     unsorted = encode(WorldEvent(1, 1, "", "sample", {"a": 1, "b": 2})).replace(
         b"\x61a\x01\x61b\x02", b"\x61b\x02\x61a\x01"
     )
-    yield _refusal("event", unsorted, "data whose keys are not sorted")
+    yield _refusal_vector("event", unsorted, "data whose keys are not sorted")
 
 
-def _broken_actions() -> Iterator[tuple[str, bytes]]:
+def _invalid_actions() -> Iterator[tuple[str, bytes]]:
     """Yield (description, encoding) for invalid variants of the example action."""
     action = worked_action()
-    plain = cbor2.loads(encode(action))
+    items = cbor2.loads(encode(action))
     names = [field.name for field in dataclasses.fields(ActionEnvelope)]
-    yield "no schema number", cbor2.dumps(plain[1:])
-    yield "another schema number", cbor2.dumps([10, *plain[1:]])
-    yield "a schema number that nobody has", cbor2.dumps([2**32, *plain[1:]])
-    yield "a negative schema number", cbor2.dumps([-1, *plain[1:]])
-    yield "true as schema number", cbor2.dumps([True, *plain[1:]])
-    yield "one field too few", cbor2.dumps(plain[:-1])
-    yield "one field too many", cbor2.dumps([*plain, 0])
-    yield "a map of fields", cbor2.dumps(dict(zip(names, plain[1:], strict=True)))
+    yield "no schema number", cbor2.dumps(items[1:])
+    yield "another schema number", cbor2.dumps([10, *items[1:]])
+    yield "a schema number that nobody has", cbor2.dumps([2**32, *items[1:]])
+    yield "a negative schema number", cbor2.dumps([-1, *items[1:]])
+    yield "true as schema number", cbor2.dumps([True, *items[1:]])
+    yield "one field too few", cbor2.dumps(items[:-1])
+    yield "one field too many", cbor2.dumps([*items, 0])
+    yield "a map of fields", cbor2.dumps(dict(zip(names, items[1:], strict=True)))
     yield "the schema number in two bytes", b"\x8b\x18\x01" + encode(action)[2:]
     yield "the head of the list in two bytes", b"\x98\x0b" + encode(action)[1:]
     yield "cut in the middle", encode(action)[:100]
     yield "a byte after the end", encode(action) + b"\x00"
-    for field, value, why in _WRONG_FIELDS:
-        yield f"{field}: {why}", _changed(action, field, value)
+    for field, value, why in _INVALID_FIELDS:
+        yield f"{field}: {why}", _encode_with_field(action, field, value)
 
 
-_WRONG_FIELDS: tuple[tuple[str, Any, str], ...] = (
+_INVALID_FIELDS: tuple[tuple[str, Any, str], ...] = (
     ("world_id", "", "empty"),
     ("world_id", "Aurora", "upper case"),
     ("world_id", "a" * 64, "64 characters"),
@@ -148,11 +148,11 @@ _WRONG_FIELDS: tuple[tuple[str, Any, str], ...] = (
 )
 
 
-def _changed(message: Any, field: str, value: Any) -> bytes:
+def _encode_with_field(message: Any, field: str, value: Any) -> bytes:
     """Return the encoding of a message with one field replaced by an arbitrary value, bypassing validation."""
-    plain = cbor2.loads(encode(message))
-    plain[1 + [item.name for item in dataclasses.fields(message)].index(field)] = value
-    return cbor2.dumps(plain)
+    items = cbor2.loads(encode(message))
+    items[1 + [item.name for item in dataclasses.fields(message)].index(field)] = value
+    return cbor2.dumps(items)
 
 
 _DECODERS: dict[str, Callable[..., object]] = {
@@ -163,22 +163,22 @@ _DECODERS: dict[str, Callable[..., object]] = {
 }
 
 
-def _refusal(decode_as: str, data: bytes, why: str, **limit: int) -> dict[str, Any]:
+def _refusal_vector(decode_as: str, data: bytes, why: str, **limit: int) -> dict[str, Any]:
     """Return the vector for an invalid encoding, with our decoder's error code. Exit if the decoder accepts it."""
     try:
-        found = _DECODERS[decode_as](data, **limit)
+        decoded = _DECODERS[decode_as](data, **limit)
     except AgentWorldError as error:
         return {"decode_as": decode_as, "why": why, **limit, "code": error.code, "encoding": data.hex()}
-    raise SystemExit(f"{why}: was accepted as {found!r}")
+    raise SystemExit(f"{why}: was accepted as {decoded!r}")
 
 
-def unverifiable(world: SmallWorld) -> Iterator[dict[str, str]]:
+def invalid_signature_vectors(world: SmallWorld) -> Iterator[dict[str, str]]:
     """Yield vectors of well-formed signatures that must not verify for the given public key and signed bytes."""
     action, ada, vote = worked_action(), signer("ada"), world.polka[0]
-    elsewhere = signed_bytes(dataclasses.replace(action, world_id="other"))
+    for_other_world = signed_bytes(dataclasses.replace(action, world_id="other"))
     as_vote = signed_bytes(action).replace(b"agentworld/v1/action/", b"agentworld/v1/vote/")
     cases = (
-        ("made for another world", ada.sign(elsewhere), signed_bytes(action), ada.public_key),
+        ("made for another world", ada.sign(for_other_world), signed_bytes(action), ada.public_key),
         ("made for another kind of message", ada.sign(as_vote), signed_bytes(action), ada.public_key),
         ("over the encoding alone", ada.sign(encode(action)), signed_bytes(action), ada.public_key),
         ("over the content with its signature", ada.sign(b"agentworld/v1/action/aurora\0" + encode(action)),
@@ -189,13 +189,13 @@ def unverifiable(world: SmallWorld) -> Iterator[dict[str, str]]:
         ("whose scalar has the group order added", _malleated(action.signature), signed_bytes(action), ada.public_key),
         ("that is all zeros", bytes(64), signed_bytes(action), ada.public_key),
     )  # fmt: skip
-    for why, signature, covered, public_key in cases:
-        if verify_bytes(public_key, signature, covered):
+    for why, signature, message, public_key in cases:
+        if verify_bytes(public_key, signature, message):
             raise SystemExit(f"a signature {why} verifies")
         yield {
             "why": why,
             "public_key": public_key.hex(),
-            "signed_bytes": covered.hex(),
+            "signed_bytes": message.hex(),
             "signature": signature.hex(),
         }
 

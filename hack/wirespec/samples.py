@@ -226,14 +226,14 @@ class SmallWorld:
 
 
 def _comparison_samples(world: SmallWorld) -> Iterator[tuple[str, Any]]:
-    known = set_hash([world.revocation.key_id])
-    said = RevocationCheckpoint(WORLD, "a", 1_767_225_600_000, 1, known, "", b"")
-    yield "a knows one revoked key", sign(said, signer("a"))
-    order = AlertsCommand(WORLD, "a", REPLAY, (), 3, 1_767_225_500_000, True, 1_767_225_660_000, "", b"")
-    yield "the third coordinator has a replay what is due", sign(order, signer("a"))
+    revoked_set_hash = set_hash([world.revocation.key_id])
+    checkpoint = RevocationCheckpoint(WORLD, "a", 1_767_225_600_000, 1, revoked_set_hash, "", b"")
+    yield "a knows one revoked key", sign(checkpoint, signer("a"))
+    command = AlertsCommand(WORLD, "a", REPLAY, (), 3, 1_767_225_500_000, True, 1_767_225_660_000, "", b"")
+    yield "the third coordinator has a replay what is due", sign(command, signer("a"))
     yield "who knows none asks", CompareSet(digest=set_hash([]), known_cells=0, wanted=b"")
     cells = cells_to_bytes(sketch([int(world.revocation.key_id[:16], 16)], next_size(0)))
-    yield "the first cells of the sketch of that key", SetDifference(digest=known, cells=cells, items=())
+    yield "the first cells of the sketch of that key", SetDifference(digest=revoked_set_hash, cells=cells, items=())
 
 
 def world_samples(world: SmallWorld) -> Iterator[tuple[str, Any]]:
@@ -332,9 +332,9 @@ def _content_samples(world: SmallWorld) -> Iterator[tuple[str, Any]]:
 
 
 def _effect_samples() -> Iterator[tuple[str, Any]]:
-    asked = EffectRecord("courier", "mail.send", 7, "post", params_hash_of({"to": "x"}), 20, "letter 1")
-    done = make_receipt(asked, world_id=WORLD, intent=1, status="done", result={"id": b"\x07"}, cost_cents=2)
-    failed = make_receipt(asked, world_id=WORLD, intent=1, status="failed", result=None)
+    effect = EffectRecord("courier", "mail.send", 7, "post", params_hash_of({"to": "x"}), 20, "letter 1")
+    done = make_receipt(effect, world_id=WORLD, intent=1, status="done", result={"id": b"\x07"}, cost_cents=2)
+    failed = make_receipt(effect, world_id=WORLD, intent=1, status="failed", result=None)
     yield "bob has sent the letter, for two cents", sign(done, signer("bob"))
     yield "bob has not", sign(failed, signer("bob"))
 
@@ -343,10 +343,10 @@ def _state_samples(world: SmallWorld) -> Iterator[tuple[str, Any]]:
     tree = world.execution.tree
     entries = list(tree.items())
     chunk = StateChunk(tuple(key for key, _ in entries), tuple(value for _, value in entries))
-    ref_of = world.execution.block.snapshot_ref
+    snapshot_ref = world.execution.block.snapshot_ref
     manifest = SnapshotManifest(WORLD, 1, (), tree.root)
-    if ref_of is not None:
-        manifest = load_manifest(ref_of, world.execution.blobs.__getitem__)
+    if snapshot_ref is not None:
+        manifest = load_manifest(snapshot_ref, world.execution.blobs.__getitem__)
         yield "the only chunk of the snapshot", manifest.chunks[0]
     yield "the snapshot of height 1", manifest
     yield "the state after block 1, one leaf", parse_node(tree.prove(b"meta").nodes[0])
@@ -359,8 +359,8 @@ def _state_samples(world: SmallWorld) -> Iterator[tuple[str, Any]]:
     yield "the state after block 1 as a chunk", chunk
     # Level 0 stores the data uncompressed, because compressed output can differ between zlib versions.
     packed = zlib.compress(encode(chunk), 0)
-    first = FirstState(WORLD, world.chain.genesis_hash, 1, tree.root, (signer("gov").key_id,), packed)
-    yield "the same for another world to begin with", first
+    first_state = FirstState(WORLD, world.chain.genesis_hash, 1, tree.root, (signer("gov").key_id,), packed)
+    yield "the same for another world to begin with", first_state
     yield "the segments of block 1", Journal(world.execution.block.segments)
 
 
@@ -368,20 +368,20 @@ def smallest(message: Message) -> Any:
     """Return the minimal valid instance of a message type: zeros, nulls, empty lists and the shortest allowed
     strings.
     """
-    return message.cls(*(_smallest(kind) for _, kind in message.fields))
+    return message.cls(*(_smallest_value(kind) for _, kind in message.fields))
 
 
 _SMALLEST_TEXTS = ("", "a", "0" * 32, "0" * 64)
 _SMALLEST_BYTES = (b"", bytes(32))
 
 
-def _smallest(kind: FieldType) -> Any:
+def _smallest_value(kind: FieldType) -> Any:
     if kind.optional or kind.kind == "value":
         return None
     if kind.kind == "list":
         return ()
     if kind.kind == "message":
-        return smallest(_by_name(str(kind.of)))
+        return smallest(_message_by_name(str(kind.of)))
     if kind.kind == "int":
         return 0
     if kind.kind == "bool":
@@ -390,5 +390,5 @@ def _smallest(kind: FieldType) -> Any:
     return next(value for value in candidates if kind.allows(value))
 
 
-def _by_name(name: str) -> Message:
+def _message_by_name(name: str) -> Message:
     return next(message for message in all_messages().values() if message.name == name)

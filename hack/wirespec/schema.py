@@ -16,10 +16,10 @@ from typing import Annotated, Any, Union
 from agentworld_core.codec import APPENDED, Value, schema_table
 from agentworld_core.codec_plans import Rule
 
-_FIELD = re.compile(r"(\w+): ")
-_AT_MOST = re.compile(r"len\(\{v\}\) <= (\d+)")
-_SHORT = {"an unsigned 64-bit integer": "u64", "a signed 64-bit integer": "i64"}
-_ASIDE = re.compile(r"^an? | \(.*\)$")
+_FIELD_DECLARATION = re.compile(r"(\w+): ")
+_MAX_LENGTH_CONDITION = re.compile(r"len\(\{v\}\) <= (\d+)")
+_TYPE_ABBREVIATIONS = {"an unsigned 64-bit integer": "u64", "a signed 64-bit integer": "i64"}
+_ARTICLE_OR_PARENTHESIS = re.compile(r"^an? | \(.*\)$")
 NODE = Path(__file__).resolve().parents[2] / "node"
 
 
@@ -41,14 +41,16 @@ class FieldType:
     default: Any = None
 
     @property
-    def must(self) -> tuple[str, ...]:
+    def constraints(self) -> tuple[str, ...]:
         """The descriptions of the constraints on the value, such as "an unsigned 64-bit integer"."""
         return tuple(rule.says for rule in self.rules)
 
     @property
-    def most(self) -> int | None:
+    def max_length(self) -> int | None:
         """The tightest limit among the rules that only bound the value's length, or None if there is no such rule."""
-        limits = [int(found.group(1)) for rule in self.rules if (found := _AT_MOST.fullmatch(rule.condition))]
+        limits = [
+            int(match.group(1)) for rule in self.rules if (match := _MAX_LENGTH_CONDITION.fullmatch(rule.condition))
+        ]
         return min(limits, default=None)
 
     def allows(self, value: Any) -> bool:
@@ -62,27 +64,30 @@ class FieldType:
             result["of"] = self.of.as_json() if isinstance(self.of, FieldType) else self.of
         if self.alternatives:
             result["or"] = list(self.alternatives)
-        if self.must:
-            result["must"] = list(self.must)
-        if self.most is not None:
-            result["most"] = self.most
+        if self.constraints:
+            result["must"] = list(self.constraints)
+        if self.max_length is not None:
+            result["most"] = self.max_length
         if self.optional:
             result["optional"] = True
         if self.appended:
             result["absent"] = self.default
         return result
 
-    def words(self) -> str:
+    def as_markdown(self) -> str:
         """Return this type as Markdown for the message reference, with any maximum length in parentheses."""
-        most = f" ({self.most})" if self.most is not None else ""
+        length_suffix = f" ({self.max_length})" if self.max_length is not None else ""
         if isinstance(self.of, FieldType):
-            kind = f"list{most} of {self.of.words()}"
+            kind = f"list{length_suffix} of {self.of.as_markdown()}"
         elif self.of is not None:
             kind = " or ".join(f"[{name}](#{name})" for name in (self.of, *self.alternatives))
-        elif most or not self.must:
-            kind = f"{self.kind}{most}"
+        elif length_suffix or not self.constraints:
+            kind = f"{self.kind}{length_suffix}"
         else:
-            kind = ", ".join(_SHORT.get(says) or _ASIDE.sub("", says) for says in self.must)
+            kind = ", ".join(
+                _TYPE_ABBREVIATIONS.get(constraint) or _ARTICLE_OR_PARENTHESIS.sub("", constraint)
+                for constraint in self.constraints
+            )
         if self.appended:
             kind += f"; absent for {json.dumps(self.default)}"
         return f"{kind}, or null" if self.optional else kind
@@ -123,21 +128,21 @@ def all_messages() -> dict[int, Message]:
     for path in sorted(NODE.rglob("*.py")):
         if re.search(r"^@message\(", path.read_text(encoding="utf-8"), re.MULTILINE):
             importlib.import_module(".".join(path.relative_to(NODE).with_suffix("").parts))
-    return {number: _describe(number, cls) for number, cls in schema_table().items()}
+    return {number: _describe_message(number, cls) for number, cls in schema_table().items()}
 
 
-def _describe(number: int, cls: type[Any]) -> Message:
+def _describe_message(number: int, cls: type[Any]) -> Message:
     hints = typing.get_type_hints(cls, include_extras=True)
-    fields = tuple((field.name, _described(hints[field.name], field.default)) for field in dataclasses.fields(cls))
+    fields = tuple((field.name, _describe_field(hints[field.name], field.default)) for field in dataclasses.fields(cls))
     return Message(cls, number, cls.SCHEMA_NAME, inspect.cleandoc(cls.__doc__ or ""), fields)
 
 
-def _described(hint: Any, default: Any) -> FieldType:
+def _describe_field(hint: Any, default: Any) -> FieldType:
     """Return the type of a dataclass field, including its default if the field is marked as appended."""
-    found = _field_type(hint)
+    field_type = _field_type(hint)
     if APPENDED not in getattr(hint, "__metadata__", ()):
-        return found
-    return dataclasses.replace(found, appended=True, default=default)
+        return field_type
+    return dataclasses.replace(field_type, appended=True, default=default)
 
 
 def field_comments(cls: type[Any]) -> dict[str, str]:
@@ -145,15 +150,15 @@ def field_comments(cls: type[Any]) -> dict[str, str]:
 
     A comment is either on the field's line or on the lines directly above it.
     """
-    found: dict[str, str] = {}
+    comments: dict[str, str] = {}
     for declared in reversed([base for base in cls.__mro__ if dataclasses.is_dataclass(base)]):
-        above = ""
+        preceding_comment = ""
         for line in inspect.getsource(declared).splitlines():
             code, _, comment = (part.strip() for part in line.partition("#: "))
-            if field := _FIELD.match(code):
-                found[field[1]] = comment or above
-            above = "" if code else f"{above} {comment}".strip()
-    return {name: comment for name, comment in found.items() if comment}
+            if field := _FIELD_DECLARATION.match(code):
+                comments[field[1]] = comment or preceding_comment
+            preceding_comment = "" if code else f"{preceding_comment} {comment}".strip()
+    return {name: comment for name, comment in comments.items() if comment}
 
 
 _KINDS = {int: "int", bool: "bool", str: "text", bytes: "bytes"}

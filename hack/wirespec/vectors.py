@@ -14,10 +14,10 @@ from agentworld_core.errors import RETRYABLE_WIRE_CODES, WIRE_CODES
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import CommitCertificate
 from agentworld_core.signing import Ed25519Signer, key_id_of, signed_bytes
-from wirespec.archives import archive, two_blocks
+from wirespec.archives import build_archive, two_blocks
 from wirespec.edge_signatures import edge_signatures
-from wirespec.judged import judged, wrong_genesis
-from wirespec.refusals import refusals, unverifiable
+from wirespec.judged import block_vectors, invalid_genesis_vectors
+from wirespec.refusals import invalid_signature_vectors, refusal_vectors
 from wirespec.samples import EVERY_KIND_OF_DATA, SmallWorld, signer, signers, smallest, world_samples
 from wirespec.schema import all_messages
 
@@ -55,20 +55,20 @@ def vectors() -> dict[str, Any]:
             {"bytes": data.hex(), "content_id": content_id(data)}
             for data in (b"", b"hello-blob", bytes(range(256)) * 8)
         ],
-        "keys": [_key(signer(name), name) for name in ("gov", "a", "ada")],
-        "values": [_value(value) for value in _plain_values()],
+        "keys": [_key_vector(signer(name), name) for name in ("gov", "a", "ada")],
+        "values": [_value_vector(value) for value in _plain_values()],
         "messages": [
-            {"number": message.number, "name": message.name, "case": case, **_message(value)}
+            {"number": message.number, "name": message.name, "case": case, **_message_vector(value)}
             for message in messages.values()
             for case, value in [*by_type[message.cls], ("the smallest that the rules allow", smallest(message))]
         ],
-        "unverifiable": list(unverifiable(world)),
+        "unverifiable": list(invalid_signature_vectors(world)),
         "edge_signatures": list(edge_signatures()),
         "blocks": [encode(bundle).hex() for bundle in two_blocks(world)],
-        "judged_blocks": list(judged(world)),
-        "wrong_genesis": list(wrong_genesis(world)),
-        "archive": {"file": ARCHIVE, "archive_hash": content_id(archive(world))},
-        "refusals": list(refusals(world)),
+        "judged_blocks": list(block_vectors(world)),
+        "wrong_genesis": list(invalid_genesis_vectors(world)),
+        "archive": {"file": ARCHIVE, "archive_hash": content_id(build_archive(world))},
+        "refusals": list(refusal_vectors(world)),
     }
 
 
@@ -99,38 +99,40 @@ def _plain_values() -> Iterator[Any]:
     yield EVERY_KIND_OF_DATA
 
 
-def _value(value: Any) -> dict[str, Any]:
+def _value_vector(value: Any) -> dict[str, Any]:
     data = encode_value(value)
     return {"value": as_json(value), "encoding": data.hex(), "content_id": content_id(data)}
 
 
-def _message(value: Any) -> dict[str, Any]:
+def _message_vector(value: Any) -> dict[str, Any]:
     data = encode(value)
     result = {"value": as_json(value), "encoding": data.hex(), "content_id": content_id(data)}
-    signatures = list(_signatures(value))
+    signatures = list(_signature_vectors(value))
     return {**result, "signatures": signatures} if signatures else result
 
 
-def _signatures(value: Any) -> Iterator[dict[str, str]]:
+def _signature_vectors(value: Any) -> Iterator[dict[str, str]]:
     """Yield a vector for each of the message's own signatures, with the key and the signed bytes.
 
     The votes of a commit certificate are included, but the signatures of other nested messages are not.
     """
     if isinstance(value, CommitCertificate):
         for vote in value.votes:
-            yield _signature(signers()[vote.key_id], signed_bytes(vote_from_certificate(value, vote)), vote.signature)
+            yield _signature_vector(
+                signers()[vote.key_id], signed_bytes(vote_from_certificate(value, vote)), vote.signature
+            )
     elif hasattr(value, "signatures"):
         for item in value.signatures:
-            yield _signature(signers()[item.key_id], signed_bytes(value), item.signature)
+            yield _signature_vector(signers()[item.key_id], signed_bytes(value), item.signature)
     elif hasattr(value, "world_id") and hasattr(value, "signature") and value.signature:
         key_id = value.key_id if hasattr(value, "key_id") else key_id_of(value.public_key)
-        yield _signature(signers()[key_id], signed_bytes(value), value.signature)
+        yield _signature_vector(signers()[key_id], signed_bytes(value), value.signature)
 
 
-def _signature(key: Ed25519Signer, covered: bytes, signature: bytes) -> dict[str, str]:
-    return {**_key(key), "signed_bytes": covered.hex(), "signature": signature.hex()}
+def _signature_vector(key: Ed25519Signer, message: bytes, signature: bytes) -> dict[str, str]:
+    return {**_key_vector(key), "signed_bytes": message.hex(), "signature": signature.hex()}
 
 
-def _key(key: Ed25519Signer, name: str | None = None) -> dict[str, str]:
-    known = {"seed": key.seed.hex(), "public_key": key.public_key.hex(), "key_id": key.key_id}
-    return known if name is None else {"name": name, **known}
+def _key_vector(key: Ed25519Signer, name: str | None = None) -> dict[str, str]:
+    fields = {"seed": key.seed.hex(), "public_key": key.public_key.hex(), "key_id": key.key_id}
+    return fields if name is None else {"name": name, **fields}

@@ -5,9 +5,9 @@ from __future__ import annotations
 import hashlib
 import random
 
-from wirespec.edge_signatures import BASE, OF_ORDER_8, ORDER, P, add, encoded, point_at, times
+from wirespec.edge_signatures import BASE, OF_ORDER_8, ORDER, P, add, encode_point, multiply, point_at
 
-OF_SMALL_ORDER = [times(factor, OF_ORDER_8) for factor in range(8)]
+OF_SMALL_ORDER = [multiply(factor, OF_ORDER_8) for factor in range(8)]
 
 
 def _sign(data: bytes, *, key: bytes, commitment: bytes, secret: int, nonce: int, extra_orders: int = 0) -> bytes:
@@ -24,12 +24,12 @@ def mixed_signatures(seed: int) -> list[tuple[bytes, bytes, bytes]]:
     """
     rng = random.Random(seed)
     secret, nonce = rng.randrange(ORDER), rng.randrange(ORDER)
-    own, first = times(secret, BASE), times(nonce, BASE)
+    own, first = multiply(secret, BASE), multiply(nonce, BASE)
     found = []
     for in_key in OF_SMALL_ORDER:
         for in_point in OF_SMALL_ORDER:
             data = rng.randbytes(rng.choice((0, 1, 40)))
-            key, point = encoded(add(own, in_key)), encoded(add(first, in_point))
+            key, point = encode_point(add(own, in_key)), encode_point(add(first, in_point))
             found.append((key, _sign(data, key=key, commitment=point, secret=secret, nonce=nonce), data))
     return found
 
@@ -39,8 +39,8 @@ class CraftedSigner:
 
     def __init__(self, secret: int, nonce: int, *, in_key: int, in_commitment: int):
         self._secret, self._nonce = secret, nonce
-        self.public_key = encoded(add(times(secret, BASE), OF_SMALL_ORDER[in_key]))
-        self._commitment = encoded(add(times(nonce, BASE), OF_SMALL_ORDER[in_commitment]))
+        self.public_key = encode_point(add(multiply(secret, BASE), OF_SMALL_ORDER[in_key]))
+        self._commitment = encode_point(add(multiply(nonce, BASE), OF_SMALL_ORDER[in_commitment]))
 
     def sign(self, data: bytes, *, extra_orders: int = 0) -> bytes:
         """Return a signature that is valid up to the cofactor. With ``extra_orders``, its scalar is not canonical."""
@@ -58,4 +58,4 @@ def odd_encodings() -> list[bytes]:
     """Returns points whose y is small, also written as y plus the prime, with either sign, and those of small order."""
     low = [y for y in range(19) if point_at(y) is not None]
     found = [(y + more | sign << 255).to_bytes(32, "little") for y in low for more in (0, P) for sign in (0, 1)]
-    return [*found, *map(encoded, OF_SMALL_ORDER)]
+    return [*found, *map(encode_point, OF_SMALL_ORDER)]

@@ -15,7 +15,7 @@ from tests.prerequisites import needs_native
 from tests.unit.core.curve import OF_SMALL_ORDER, ORDER, CraftedSigner, mixed_signatures, odd_encodings
 from tests.unit.core.test_ed25519 import SIGNATURES
 from tests.unit.core.world.agents import WORLD, register
-from wirespec.edge_signatures import P, encoded
+from wirespec.edge_signatures import P, encode_point
 
 pytestmark = needs_native
 
@@ -24,7 +24,7 @@ def y_coordinate(point):
     return int.from_bytes(point, "little") % 2**255 % P
 
 
-SMALL_ORDER_Y = {y_coordinate(encoded(point)) for point in OF_SMALL_ORDER}
+SMALL_ORDER_Y = {y_coordinate(encode_point(point)) for point in OF_SMALL_ORDER}
 
 
 def expected_verdict(key, signature, data):
