@@ -11,7 +11,7 @@ from agentworld_client.source import Tip
 from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.ledger.validate import replay_bundle
 from agentworld_core.messages import BlockBundle, Genesis
-from wirespec.judged import make_bundle
+from wirespec.block_vectors import make_bundle
 from wirespec.samples import SmallWorld, make_signed_action
 
 

@@ -22,7 +22,7 @@ from agentworld_core.world import errors as world_errors
 from agentworld_core.world.actions import action_id_of, envelope_id
 from agentworld_node.network import interface
 from agentworld_node.storage import errors as storage_errors
-from wirespec.journeys import GOSSIP, HTTP, NETWORK_LIMITS, RAW_BODIES, REQUESTS, ROUTES, SIGNERS
+from wirespec.routes import GOSSIP, HTTP, NETWORK_LIMITS, RAW_BODIES, REQUESTS, ROUTES, SIGNERS
 from wirespec.samples import signer, worked_action
 from wirespec.schema import Message, all_messages
 
@@ -57,7 +57,7 @@ def wire_sections() -> dict[str, str]:
     known = {message.name for message in all_messages().values()}
     unknown = {*ROUTES, *itertools.chain(*REQUESTS.values())} - {*known, *RAW_BODIES}
     if unknown:
-        raise SystemExit(f"hack/wirespec/journeys.py speaks of {sorted(unknown)}, which are no messages")
+        raise SystemExit(f"hack/wirespec/routes.py speaks of {sorted(unknown)}, which are no messages")
     return {
         "limits": _table(("what", "limit"), _limit_rows()),
         "topics": _table(("topic", "message"), _route_rows(GOSSIP)),
@@ -80,7 +80,7 @@ def message_sections() -> dict[str, str]:
     """
     signed = {message.name for message in all_messages().values() if message.is_signed}
     if signed != SIGNERS.keys():
-        raise SystemExit(f"hack/wirespec/journeys.py: who signs {sorted(signed ^ SIGNERS.keys())}?")
+        raise SystemExit(f"hack/wirespec/routes.py: who signs {sorted(signed ^ SIGNERS.keys())}?")
     return {
         "wire codes": _wire_codes(),
         "errors": _table(("code", "wire code", "HTTP status", "meaning"), _error_rows()),

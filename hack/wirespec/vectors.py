@@ -15,8 +15,8 @@ from agentworld_core.hashing import content_id
 from agentworld_core.messages import CommitCertificate
 from agentworld_core.signing import Ed25519Signer, key_id_of, signed_bytes
 from wirespec.archives import build_archive, two_blocks
+from wirespec.block_vectors import block_vectors, invalid_genesis_vectors
 from wirespec.edge_signatures import edge_signatures
-from wirespec.judged import block_vectors, invalid_genesis_vectors
 from wirespec.refusals import invalid_signature_vectors, refusal_vectors
 from wirespec.samples import EVERY_KIND_OF_DATA, SmallWorld, signer, signers, smallest, world_samples
 from wirespec.schema import all_messages

@@ -94,7 +94,7 @@ def sections() -> dict[str, str]:
 def _event_lines(examples: dict[str, WorldEvent]) -> Iterator[str]:
     """Yield a Markdown list item for each event kind. Exit if a kind has no description or no example."""
     if differing := {*EVENT_DESCRIPTIONS} ^ {*EVENT_KINDS} or {*EVENT_DESCRIPTIONS} - {*examples}:
-        raise SystemExit(f"hack/wirespec/happenings.py: no sentence for, or no example of {sorted(differing)}")
+        raise SystemExit(f"hack/wirespec/events.py: no sentence for, or no example of {sorted(differing)}")
     for kind, meaning in EVENT_DESCRIPTIONS.items():
         yield " ".join(filter(None, [f"- `{kind}`:", meaning, f"`{_format_payload(examples[kind].payload)}`"]))
 
@@ -111,7 +111,7 @@ def _key_lines(module: ModuleType, examples: dict[str, Any]) -> Iterator[str]:
         patterns = [re.sub(r"\{[^}]*\}", part, kind.KEY) for part in ("[^/]+", ".+")]
         example = next((key for pattern in patterns for key in examples if re.fullmatch(pattern, key)), None)
         if example is None:
-            raise SystemExit(f"hack/wirespec/happenings.py: nothing is under a key like {kind.KEY}")
+            raise SystemExit(f"hack/wirespec/events.py: nothing is under a key like {kind.KEY}")
         key = re.sub(r"\{[^}]*\}", lambda match: _KEY_PLACEHOLDERS[match[0]], kind.KEY)
         summary = str(kind.__doc__).partition("\n")[0].replace("``", "`").rstrip(".")
         fields = ", ".join(f"`{field}`" for field in examples[example]) if isinstance(examples[example], dict) else ""
