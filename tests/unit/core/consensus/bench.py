@@ -1,4 +1,4 @@
-"""A bench for one engine: it answers disks at once (or not), and lets the test play all other validators."""
+"""A test harness for one consensus engine. It simulates storage and execution; the test plays the other validators."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ E = TypeVar("E")
 def make_block(
     proposer: str, round_: Round, *, height: int = 1, mark: str = "", directory: Directory = FOUR
 ) -> tuple[WorldBlock, ActionBatch]:
-    """A signed block and batch; ``mark`` tells blocks of one round apart."""
+    """Return a signed block and its empty batch. Different values of ``mark`` give different blocks in one round."""
     header = {"height": height, "term": round_.term, "proposer_id": proposer, "timestamp_ms": 7}
     batch = sign(draft_batch(WORLD, (), **header), signer(proposer))  # type: ignore[arg-type]
     root = content_id(f"{height} {mark}".encode())
@@ -86,7 +86,10 @@ def proposal(
     height: int = 1,
     mark: str = "",
 ) -> ProposalBody:
-    """A signed proposal of a new block, or of the block ``of`` another."""
+    """Return a signed proposal of a new block, or of the block in the proposal ``of``.
+
+    ``since`` is the earlier round in which a quorum is claimed to have prevoted the block.
+    """
     made = make_block(proposer, round_, height=height, mark=mark) if of is None else (of.block, of.batch)
     block_hash = content_id(encode(made[0]))
     body = draft_proposal(FOUR, made, block_hash=block_hash, round_=round_, polka_round=since, proposer_id=proposer)
@@ -96,7 +99,10 @@ def proposal(
 def vote(
     name: str, round_: Round, phase: int, value: ProposalBody | str | None, *, height: int = 1, key: str = ""
 ) -> Vote:
-    """A signed vote for the block of a proposal, a hash, or nothing."""
+    """Return a vote of validator ``name`` for a proposal's block, for a block hash, or nil if ``value`` is None.
+
+    The vote is signed with the key of the name ``key``, which defaults to the validator's own.
+    """
     block_hash = value.proposal.block_hash if isinstance(value, ProposalBody) else value
     drafted = draft_vote(FOUR, validator_id=name, height=height, round_=round_, phase=phase, block_hash=block_hash)
     return sign(drafted, signer(key or name))
@@ -104,7 +110,14 @@ def vote(
 
 @dataclass
 class Bench:
-    """One engine with its disk; ``auto`` answers storage, building and judging at once."""
+    """A consensus engine with an in-memory disk, started at height 1.
+
+    - ``own``: the engine's validator id, or None for an observer.
+    - ``holder``: the sequencer (the leader that orders actions) of term 1, or None if no lease has been observed.
+    - ``work``: whether actions are waiting for a block.
+    - ``auto``: whether requests to persist, build and validate are completed immediately.
+    - ``valid``: decides whether a proposal passes validation.
+    """
 
     own: str | None = "a"
     directory: Directory = FOUR
@@ -140,7 +153,7 @@ class Bench:
         self.give(HeightStarted(height, self.directory, self.parent_round))
 
     def give(self, event: Event) -> list[Effect]:
-        """Gives one event and all automatic answers; returns every effect that came of them."""
+        """Deliver an event and all automatic responses to the engine, and return the resulting effects."""
         first = len(self.effects)
         queue: list[Event] = [event]
         while queue:
@@ -153,6 +166,7 @@ class Bench:
         return self.effects[first:]
 
     def answer(self, effect: Effect) -> list[Event]:
+        """Carry out an effect, and return the events that report its completion."""
         match effect:
             case PersistVote(unsigned, lock):
                 signed = sign(unsigned, signer(self.own or ""))
@@ -170,18 +184,20 @@ class Bench:
         return []
 
     def hear(self, *votes: Vote) -> list[Effect]:
+        """Deliver votes from the network, and return the resulting effects."""
         return [effect for item in votes for effect in self.give(VoteReceived(item))]
 
     def propose(self, body: ProposalBody) -> list[Effect]:
+        """Deliver a proposal from the network, and return the resulting effects."""
         return self.give(ProposalReceived(body))
 
     def fire(self, kind: str) -> list[Effect]:
-        """Fires the timer of this kind that was set last."""
+        """Fire the newest timer of the given kind, and return the resulting effects."""
         name = [name for name in self.timers if name.startswith(f"{kind}:")][-1]
         return self.give(TimerFired(name))
 
     def restarted(self, **changes: object) -> Bench:
-        """A new engine with what this one's disk holds."""
+        """Simulate a restart: return a new bench whose engine loads this bench's stored votes, proposals and locks."""
         durable = DurableVotes(
             votes=tuple(item for item, _ in self.disk_votes),
             proposals=tuple(self.disk_proposals),
@@ -191,5 +207,5 @@ class Bench:
 
 
 def only(effects: list[Effect], kind: type[E]) -> list[E]:
-    """The effects of one kind."""
+    """Return the effects of the given type."""
     return [effect for effect in effects if isinstance(effect, kind)]

@@ -1,3 +1,5 @@
+"""Tests for the verification of votes, proposals, commit certificates and equivocation evidence."""
+
 from __future__ import annotations
 
 from dataclasses import replace
@@ -186,7 +188,7 @@ def test_who_is_no_member_proposes_nothing_whatever_the_lease_says() -> None:
 def test_a_certificate_that_is_short_by_one_weight_is_none(
     fault_model: str, short: tuple[str, ...], enough: tuple[str, ...]
 ) -> None:
-    """Weight 7: five decide where some may lie, four where they only crash."""
+    """With a total weight of 7, the quorum is 5 in the Byzantine fault model and 4 in the crash fault model."""
     weights = first_directory({"a": 2, "b": 2, "c": 2, "d": 1}, fault_model=fault_model)
     with pytest.raises(Unauthorized) as caught:
         check_certificate(certificate(*short), weights)

@@ -1,4 +1,4 @@
-"""Offers of large proposals: which batches are fetched, and which are kept, in bounded memory."""
+"""Tests for compact proposals, which omit their batch: fetching and serving the batches in bounded memory."""
 
 from __future__ import annotations
 
@@ -28,7 +28,10 @@ from tests.unit.core.membership.worlds import signer
 
 @functools.cache
 def offered(mark: int = 0, *, height: int = 1, proposer: str = "a") -> tuple[ProposalOffer, bytes]:
-    """An offer and its batch, which is of random bytes, because nothing here looks into it."""
+    """Return a compact proposal and its batch.
+
+    The batch is random bytes, because the code under test never parses it.
+    """
     data = random.Random(mark).randbytes(2 * PART_BYTES + 17)
     body = proposal(proposer, R(1, 0), height=height, mark=str(mark))
     block = dataclasses.replace(body.block, action_root=content_id(data))

@@ -1,4 +1,4 @@
-"""Who proposes two blocks in one round is named, with both proposals; in memory that nobody can fill."""
+"""Tests for detecting a validator that proposes two blocks in one round, in bounded memory."""
 
 from __future__ import annotations
 

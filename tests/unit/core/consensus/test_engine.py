@@ -1,4 +1,8 @@
-"""The rules of one height, with this node as ``a`` and the test as everybody else; ``b`` holds the lease of term 1."""
+"""Tests for the consensus rules within one height.
+
+The engine is validator ``a``, and the test plays the other validators. By default ``b`` holds the lease of term 1,
+which makes it the sequencer (the leader that orders actions).
+"""
 
 from __future__ import annotations
 
@@ -34,7 +38,7 @@ from tests.unit.core.membership.worlds import first_directory, signer
 
 
 def cast(effects: list) -> list[tuple[int, str | None]]:
-    """The votes sent: phase and block."""
+    """Return the phase and block hash of each vote that the effects broadcast."""
     return [(item.vote.phase, item.vote.block_hash) for item in only(effects, BroadcastVote)]
 
 
@@ -286,7 +290,7 @@ def test_a_flood_of_contradictions_is_one_offence_and_takes_no_memory() -> None:
 
 @pytest.mark.slow
 def test_a_flood_in_our_own_name_takes_no_memory() -> None:
-    """Somebody else has our key: what it signs is not contradicted, but neither is all of it remembered."""
+    """Our key was stolen. The engine remembers votes under it so as not to contradict them, but only up to a limit."""
     bench = Bench()
     for attempt in range(1, 1000):
         bench.hear(vote("a", R(1, attempt), PREVOTE, None))

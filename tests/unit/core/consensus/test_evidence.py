@@ -1,4 +1,4 @@
-"""Proofs that a validator voted twice: how many are kept, and a file that proves one by itself."""
+"""Tests for evidence of double voting: the bounded evidence set, and self-contained evidence files."""
 
 from __future__ import annotations
 
@@ -37,6 +37,7 @@ SECOND = next_epoch(GENESIS.directory, members=[member(name) for name in ("v0", 
 def proof(
     name: str = "v1", *, height: int = 5, directory: Directory = GENESIS.directory, key: Ed25519Signer | None = None
 ) -> Equivocation:
+    """Return evidence that a validator precommitted both a block and nil in the same round."""
     votes = [
         sign(
             draft_vote(

@@ -1,4 +1,4 @@
-"""When a validator hurries and when it rests, and what it says again."""
+"""Tests for the engine's timers: idling, rebroadcasts and the block interval."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Votes for a height that is decided here are still compared; timeouts grow with all tries of a height."""
+"""Tests for equivocation checks on votes for decided heights, for duplicate votes, and for timeout backoff."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ OTHER = "f" * 64
 
 
 def decided(bench: Bench, height: int = 1) -> CommitCertificate:
-    """Lets ``b``, ``c`` and the bench's node decide the height, which ``d`` says nothing of; begins the next."""
+    """Commit a block with the votes of ``a``, ``b`` and ``c``, start the next height, and return the certificate."""
     body = proposal("b", R(1, 0), height=height)
     bench.propose(body)
     bench.hear(*(vote(name, R(1, 0), phase, body, height=height) for phase in (PREVOTE, PRECOMMIT) for name in "bc"))
@@ -32,7 +32,7 @@ def decided(bench: Bench, height: int = 1) -> CommitCertificate:
 
 
 def accused(effects: list) -> list[str]:
-    """Who is proven to have voted twice."""
+    """Verify the evidence that the effects record, and return the ids of the offenders."""
     found = [item.evidence for item in only(effects, RecordEvidence)]
     for evidence in found:
         check_equivocation(evidence, FOUR)
@@ -99,6 +99,7 @@ class TestNews:
 
 class TestPatience:
     def wait(self, effects: list) -> int:
+        """Return the delay of the first propose timer that the effects set, in milliseconds."""
         return next(item.delay_ms for item in only(effects, SetTimer) if item.name.startswith("propose:"))
 
     def test_a_lease_that_changes_hands_does_not_make_timeouts_short_again(self) -> None:

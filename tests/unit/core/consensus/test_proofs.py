@@ -1,4 +1,8 @@
-"""A revoked key decides nothing, but what moved others before they knew of the revocation can still be proven."""
+"""Tests for votes and proposals that are signed with a revoked key.
+
+They never lock or commit a block. They still help a validator to follow peers that acted on them before learning of the
+revocation.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +54,7 @@ def test_it_helps_to_leave_a_round_that_others_have_left_because_of_it() -> None
 
 
 def test_it_proves_the_quorum_of_a_past_round() -> None:
-    """``b`` and ``c`` are locked because of ``d``; this node, which knows of the revocation, can still follow them."""
+    """``b`` and ``c`` locked because of the vote of ``d``. This node knows of the revocation but must follow them."""
     bench = Bench()
     bench.propose(BODY)
     bench.hear(vote("b", R(1, 0), PREVOTE, BODY))

@@ -1,6 +1,6 @@
-"""Quorum arithmetic of one to seven validators: weights, two fault models, the threshold.
+"""Tests for quorums of one to seven validators, with weights and in both fault models.
 
-It follows the members both ways, and refusals end a round and not a height.
+The quorum follows membership changes in both directions. Nil votes end a round but not the height.
 """
 
 from __future__ import annotations
@@ -31,19 +31,19 @@ ROUND = R(1, 0)
 
 
 def members(count: int, fault_model: str) -> Directory:
-    """So many validators of weight 1, named a, b, and so on."""
+    """Return a membership directory of ``count`` validators of weight 1, named a, b, and so on."""
     return first_directory(dict.fromkeys("abcdefg"[:count], 1), fault_model=fault_model)
 
 
 def decided(directory: Directory, refusing: int) -> bool:
-    """Lets so many validators refuse the block and all others vote for it; true when it is decided."""
+    """Return whether a block is committed when ``refusing`` validators vote nil and all others vote for it."""
     names = [item.member_id for item in directory.members]
     body = proposal(names[-1], ROUND)
     bench = Bench(directory=directory, holder=names[-1])
     bench.propose(body)
     against = names[len(names) - refusing :]
     for phase in (PREVOTE, PRECOMMIT):
-        # Those who vote for it come last, so that nothing is decided before all have refused who will.
+        # Deliver the nil votes first, so that the block cannot be committed before all of them have arrived.
         for name in (*against, *(name for name in names[1:] if name not in against)):
             bench.hear(vote(name, ROUND, phase, None if name in against else body))
     commits = only(bench.effects, Commit)
@@ -75,7 +75,7 @@ def test_of_one_to_seven_validators_so_many_decide_and_so_many_refusals_are_born
     directory = members(count, fault_model)
     assert quorum_weight(directory) == needed
     borne = count - needed
-    # With one validator alone, its own word is all there is.
+    # A single validator is the engine itself, so no other validator can vote nil.
     refusals = range(count) if count > 1 else [0]
     assert [refusing for refusing in refusals if decided(directory, refusing)] == list(range(borne + 1))
 
@@ -143,7 +143,7 @@ def test_all_validators_are_replaced_at_once_by_force_alone() -> None:
 
 
 def three() -> Bench:
-    """Three validators that may crash and do not lie: two of them decide."""
+    """Return a bench of three validators in the crash fault model, where the quorum is two."""
     return Bench(directory=members(3, CRASH), holder="b")
 
 

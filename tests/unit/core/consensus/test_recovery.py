@@ -1,4 +1,4 @@
-"""A validator that has just started signs only what cannot contradict its forgotten votes."""
+"""Tests for vote recovery: a starting validator signs nothing that could contradict votes that it has lost."""
 
 from __future__ import annotations
 
@@ -41,6 +41,7 @@ def start(record: VoteRecord, *, holder: str = "b") -> Bench:
 
 
 def answer(bench: Bench, names: str, *messages: Vote | Proposal, height: int = HEIGHT, is_new: bool = False) -> None:
+    """Deliver a vote report that lists ``messages`` from each peer in ``names``."""
     votes = tuple(signed for signed in messages if isinstance(signed, Vote))
     proposals = tuple(signed for signed in messages if isinstance(signed, Proposal))
     for name in names:

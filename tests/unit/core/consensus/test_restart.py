@@ -1,4 +1,4 @@
-"""What a validator stored is what it is bound by after a crash."""
+"""Tests that a validator's stored votes, proposals and locks remain binding after a crash."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ def test_what_was_stored_for_another_height_does_not_bind_this_one() -> None:
 
 @pytest.mark.parametrize("name", ["b", "z"])
 def test_what_another_has_stored_is_refused_whether_that_is_a_member_or_not(name: str) -> None:
-    """The folder of another validator, copied or mounted by mistake: its votes are not ours to stand by."""
+    """This happens if the data directory of another validator is copied or mounted by mistake."""
     bench, body = Bench(), proposal("b", R(1, 0))
     votes = (vote("a", R(1, 0), PREVOTE, body), replace(vote("b", R(1, 0), PREVOTE, body), validator_id=name))
     with pytest.raises(StateMismatch, match=name) as refused:
@@ -106,7 +106,7 @@ def test_a_stored_proposal_of_another_is_refused() -> None:
 
 
 def test_a_decision_that_was_not_committed_is_counted_again_from_the_votes() -> None:
-    """No status is stored: what a node stored of its own decides nothing until the votes of the others are back."""
+    """The decision itself is not stored, so the validator must receive the votes of its peers again."""
     bench, body = Bench(), proposal("b", R(1, 0))
     bench.propose(body)
     votes = [vote(name, R(1, 0), phase, body) for phase in (PREVOTE, PRECOMMIT) for name in "bc"]

@@ -1,4 +1,7 @@
-"""Whose turn it is when the holder of the lease decides nothing, and where validators go that have lost each other."""
+"""Tests for round-robin proposing when the sequencer makes no progress, and for catching up with a higher term.
+
+The sequencer is the leader that orders actions. It holds the lease of the current term.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ TURNS = rotation_for_f_plus_1(FOUR)
 
 
 def attempt_fails(bench: Bench) -> None:
-    """All others vote for nothing in the round, and so does this one."""
+    """Fail the current round: deliver nil votes from all other validators, and fire the precommit timer."""
     round_ = here(bench.engine)
     bench.hear(*votes_for_none("bcd", round_))
     bench.fire("precommit")
@@ -34,12 +37,12 @@ def here(engine: ConsensusEngine) -> Round:
 
 
 def said(bench: Bench, round_: Round) -> list[int]:
-    """The phases in which it has voted in the round."""
+    """Return the phases in which the bench's validator has voted in the round."""
     return [item.phase for item, _ in bench.disk_votes if (item.term, item.attempt) == round_]
 
 
 def failed(attempts: int, **given: object) -> Bench:
-    """A validator at height 1, where that many attempts have failed; in its fourth a proposes, in its fifth b."""
+    """Return a bench at height 1 after this many failed attempts. ``a`` proposes in the fourth, ``b`` in the fifth."""
     bench = Bench(**given)  # type: ignore[arg-type]
     for _ in range(attempts):
         attempt_fails(bench)
@@ -101,7 +104,7 @@ def test_timeouts_are_short_again_at_a_height_that_begins_in_turn() -> None:
     assert turns.timers["propose:1:1.3"] == plain.timers["propose:1:1.0"]
 
 
-# The lease of who was passed over
+# Releasing the lease of a bypassed sequencer
 
 
 def test_a_holder_that_others_had_to_propose_for_should_yield_also_when_nothing_is_to_be_done() -> None:
@@ -122,7 +125,7 @@ def test_a_holder_keeps_the_lease_while_others_have_their_turn_and_yields_when_t
 
 
 def test_a_holder_that_sees_no_work_where_others_do_is_passed_over() -> None:
-    """Its clock may be an hour behind: then it refuses actions that all others have, as from the future."""
+    """If its clock is an hour behind, it rejects as future-dated the actions that all other validators accept."""
     bench = failed(SEQUENCER_ATTEMPTS + 1, holder="a", work=False)
     assert cast(bench.propose(proposal("b", R(1, 4))))
 
@@ -142,11 +145,11 @@ def test_after_so_many_turns_an_honest_one_has_had_its_own(weights: tuple[int, .
     assert rotation_for_f_plus_1(directory) == turns
 
 
-# Validators that have lost each other
+# Catching up with validators in a higher term
 
 
 def test_where_too_few_are_here_it_goes_where_another_is() -> None:
-    """Its last vote may have been for a block: without it, and with one that votes for nothing, there is no quorum."""
+    """With one peer in a higher term and another voting nil, no block can reach a quorum in the current term."""
     bench = Bench(holder="b")
     bench.hear(vote("d", R(7, 2), PREVOTE, None), vote("c", R(1, 0), PREVOTE, None))
     assert here(bench.engine) == R(1, 0)
@@ -185,7 +188,7 @@ def test_a_term_that_is_far_away_is_come_near_in_steps() -> None:
 
 
 def test_a_holder_that_has_gone_where_another_is_gives_the_lease_up_instead_of_taking_it_anew() -> None:
-    """It may be cut off from all but a liar, and each new term would end the attempts of the others."""
+    """It may reach only a faulty peer. If it reacquired the lease, each new term would abort the others' rounds."""
     bench = Bench(holder="a")
     bench.hear(vote("d", R(700, 0), PREVOTE, None))
     assert not bench.engine.should_yield
@@ -197,7 +200,7 @@ def test_a_holder_that_has_gone_where_another_is_gives_the_lease_up_instead_of_t
 
 
 def test_of_those_who_are_ahead_each_is_followed_in_turn() -> None:
-    """One of them may be a liar, who would otherwise lead everybody astray each time."""
+    """One of them may be faulty, and would otherwise lure the validator to a wrong term every time."""
     book = VoteBook(first_directory(dict.fromkeys("abcdefg", 1)), own_id="a")
     for name, term in (("c", 900), ("d", 7), ("e", 1)):
         book.add(vote(name, R(term, 0), PREVOTE, None), current=R(1, 0))
@@ -206,7 +209,7 @@ def test_of_those_who_are_ahead_each_is_followed_in_turn() -> None:
 
 
 def test_when_an_honest_one_has_had_a_turn_in_vain_it_goes_where_another_is() -> None:
-    """A quorum of votes is here, and none for a block: one of those who are here may be the liar."""
+    """A quorum votes in the current term, but never for a block, because one of its members may be faulty."""
     bench = Bench(holder="b")
     bench.hear(vote("d", R(7, 0), PREVOTE, None))
     for _ in range(SEQUENCER_ATTEMPTS + TURNS):

@@ -1,4 +1,4 @@
-"""Why a world moves or does not: every sentence, from pictures of a real engine."""
+"""Tests for the status messages that explain the progress of consensus, using snapshots of a real engine."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ FIRST = R(1, 0)
 
 
 def seen(bench: Bench, **changes: Any) -> ProgressVerdict:
-    """The verdict of a node in touch with everybody, but for the changes."""
+    """Return the verdict of a node that is connected to all validators; ``changes`` override snapshot fields."""
     given: dict[str, Any] = {"connected": ALL, "lease": HELD, **changes}
     return verdict(ConsensusSnapshot(view=bench.engine.view(), **given))
 
