@@ -40,7 +40,7 @@ from tests.unit.core.membership.worlds import WORLD, first_directory, signer
 
 FOUR = first_directory({"a": 1, "b": 1, "c": 1, "d": 1})
 R = Round
-NOWHERE = R(0, 0)
+ZERO_ROUND = R(0, 0)
 E = TypeVar("E")
 
 
@@ -128,7 +128,7 @@ class Bench:
     valid: Callable[[ProposalBody], bool] = lambda _: True
     block_interval_ms: int = 0
     durable: DurableVotes = field(default_factory=DurableVotes)
-    parent_round: Round = NOWHERE
+    parent_round: Round = ZERO_ROUND
     now_ms: int = 0
 
     def __post_init__(self) -> None:

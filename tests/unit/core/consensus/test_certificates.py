@@ -34,7 +34,7 @@ def certificate(*names: str) -> CommitCertificate:
     return build_certificate(vote(name, R(1, 0), PRECOMMIT, BODY) for name in names)
 
 
-def test_good_messages_pass() -> None:
+def test_valid_vote_proposal_and_certificate_are_accepted() -> None:
     verify_vote(FOUR, VOTE)
     verify_proposal(FOUR, BODY)
     verify_proposal(FOUR, proposal("c", R(2, 1), of=BODY, since=R(1, 0)))
@@ -57,13 +57,15 @@ def test_good_messages_pass() -> None:
         ({"signature": b""}, InvalidSignature, "signature"),
     ],
 )
-def test_no_field_of_a_vote_can_be_changed(change: dict[str, object], error: type[AgentWorldError], field: str) -> None:
+def test_vote_with_any_changed_field_is_rejected(
+    change: dict[str, object], error: type[AgentWorldError], field: str
+) -> None:
     with pytest.raises(error) as caught:
         verify_vote(FOUR, replace(VOTE, **change))  # type: ignore[arg-type]
     assert caught.value.field == field
 
 
-def test_a_revoked_key_counts_for_certificates_until_the_directory_says_so() -> None:
+def test_revoked_key_is_valid_in_certificates_until_the_directory_lists_it() -> None:
     revoked = signer("a").key_id
     check_certificate(certificate("a", "b", "c"), FOUR)
     listed = successor(
@@ -94,7 +96,7 @@ def test_a_revoked_key_counts_for_certificates_until_the_directory_says_so() -> 
         (replace(BODY, proposal=sign(BODY.proposal, signer("c"))), Unauthorized),
     ],
 )
-def test_a_proposal_carries_the_block_and_round_it_names(body, error: type[AgentWorldError]) -> None:
+def test_proposal_that_does_not_match_its_block_round_or_signer_is_rejected(body, error: type[AgentWorldError]) -> None:
     with pytest.raises(error):
         verify_proposal(FOUR, body)
 
@@ -110,13 +112,13 @@ def test_a_certificate_needs_a_quorum_of_distinct_members() -> None:
 
 
 @pytest.mark.parametrize("change", [{"height": 2}, {"term": 2}, {"attempt": 1}, {"block_hash": "a" * 64}])
-def test_no_field_of_a_certificate_can_be_changed(change: dict[str, object]) -> None:
+def test_certificate_with_any_changed_field_is_rejected(change: dict[str, object]) -> None:
     with pytest.raises(InvalidSignature) as caught:
         check_certificate(replace(certificate("a", "b", "c"), **change), FOUR)  # type: ignore[arg-type]
     assert caught.value.field == "votes[0].signature"
 
 
-def test_a_certificate_is_judged_by_its_own_epoch_and_world() -> None:
+def test_certificate_must_match_the_epoch_world_and_members_of_the_directory() -> None:
     good = certificate("a", "b", "c")
     with pytest.raises(StateMismatch):
         check_certificate(good, successor(FOUR, DirectoryChanges()))
@@ -127,7 +129,7 @@ def test_a_certificate_is_judged_by_its_own_epoch_and_world() -> None:
     assert caught.value.field == "votes[0].validator_id"
 
 
-def test_prevotes_make_no_certificate() -> None:
+def test_certificate_is_built_only_from_precommits_of_one_round() -> None:
     prevotes = [vote(name, R(1, 0), PREVOTE, BODY) for name in "abc"]
     with pytest.raises(InvalidField):
         build_certificate(prevotes)
@@ -137,7 +139,7 @@ def test_prevotes_make_no_certificate() -> None:
         build_certificate([vote("a", R(1, 0), PRECOMMIT, BODY), vote("b", R(1, 1), PRECOMMIT, BODY)])
 
 
-def test_evidence_is_the_same_whichever_vote_came_first_and_proves_itself() -> None:
+def test_evidence_has_a_canonical_vote_order_and_verifies() -> None:
     other = vote("a", R(1, 0), PREVOTE, None)
     found = build_evidence(VOTE, other)
     assert found == build_evidence(other, VOTE)
@@ -150,18 +152,18 @@ def test_evidence_is_the_same_whichever_vote_came_first_and_proves_itself() -> N
     "second",
     [VOTE, vote("a", R(1, 1), PREVOTE, None), vote("a", R(1, 0), PRECOMMIT, None), vote("b", R(1, 0), 1, None)],
 )
-def test_votes_that_do_not_contradict_each_other_are_no_evidence(second) -> None:
+def test_votes_that_do_not_conflict_are_rejected_as_evidence(second) -> None:
     with pytest.raises(StateMismatch):
         check_equivocation(build_evidence(VOTE, second), FOUR)
 
 
-def test_forged_evidence_is_refused() -> None:
+def test_forged_evidence_is_rejected() -> None:
     forged = replace(VOTE, block_hash=None)
     with pytest.raises(InvalidSignature):
         check_equivocation(build_evidence(VOTE, forged), FOUR)
 
 
-def test_who_has_been_removed_votes_no_more_and_its_earlier_votes_stay_what_they_are() -> None:
+def test_removed_member_cannot_vote_but_its_earlier_votes_stay_valid() -> None:
     three = successor(FOUR, DirectoryChanges(members=without_member(FOUR, "d")))
     with pytest.raises(StateMismatch) as caught:
         verify_vote(three, vote("d", R(1, 0), PREVOTE, BODY))
@@ -175,7 +177,7 @@ def test_who_has_been_removed_votes_no_more_and_its_earlier_votes_stay_what_they
         check_certificate(certificate("b", "c", "d"), three)
 
 
-def test_who_is_no_member_proposes_nothing_whatever_the_lease_says() -> None:
+def test_proposal_from_a_non_member_is_rejected() -> None:
     with pytest.raises(Unauthorized) as caught:
         verify_proposal(FOUR, proposal("z", R(1, 0)))
     assert caught.value.field == "member_id"
@@ -185,7 +187,7 @@ def test_who_is_no_member_proposes_nothing_whatever_the_lease_says() -> None:
     ("fault_model", "short", "enough"),
     [(BYZANTINE, ("a", "b"), ("a", "b", "d")), (CRASH, ("a", "d"), ("a", "b"))],
 )
-def test_a_certificate_that_is_short_by_one_weight_is_none(
+def test_certificate_one_weight_short_of_the_quorum_is_rejected(
     fault_model: str, short: tuple[str, ...], enough: tuple[str, ...]
 ) -> None:
     """With a total weight of 7, the quorum is 5 in the Byzantine fault model and 4 in the crash fault model."""

@@ -27,7 +27,7 @@ from tests.unit.core.membership.worlds import signer
 
 
 @functools.cache
-def offered(mark: int = 0, *, height: int = 1, proposer: str = "a") -> tuple[ProposalOffer, bytes]:
+def compact_proposal(mark: int = 0, *, height: int = 1, proposer: str = "a") -> tuple[ProposalOffer, bytes]:
     """Return a compact proposal and its batch.
 
     The batch is random bytes, because the code under test never parses it.
@@ -38,18 +38,18 @@ def offered(mark: int = 0, *, height: int = 1, proposer: str = "a") -> tuple[Pro
     return ProposalOffer(body.proposal, block, len(data), ()), data
 
 
-def begin(batches: OfferedBatches, peer_id: str, offer: ProposalOffer) -> BatchFetch:
+def start_fetch(batches: OfferedBatches, peer_id: str, offer: ProposalOffer) -> BatchFetch:
     fetch = batches.add_offer(peer_id, offer, members=("pa", "pb"))
     assert fetch is not None
     return fetch
 
 
-class TestOffers:
-    def test_with_its_batch_an_offer_is_what_the_proposer_would_have_sent(self) -> None:
+class TestCompactProposals:
+    def test_compact_proposal_with_its_batch_encodes_as_the_full_proposal(self) -> None:
         body = proposal("b", R(1, 0))
         assert encode_full_proposal(ProposalOffer(body.proposal, body.block, 0, ()), encode(body.batch)) == encode(body)
 
-    def test_an_offer_carries_the_block_that_its_proposal_names(self) -> None:
+    def test_compact_proposal_with_a_different_block_is_rejected(self) -> None:
         body = proposal("b", R(1, 0))
         verify_compact_proposal(FOUR, body.proposal, body.block)
         with pytest.raises(HashMismatch):
@@ -57,11 +57,11 @@ class TestOffers:
                 FOUR, sign(dataclasses.replace(body.proposal, block_hash="a" * 64), signer("b")), body.block
             )
 
-    def test_a_batch_is_fetched_once_for_all_proposals_that_have_it(self) -> None:
+    def test_batch_is_fetched_once_for_all_proposals_that_share_it(self) -> None:
         batches = OfferedBatches()
-        offer, data = offered()
+        offer, data = compact_proposal()
         again = dataclasses.replace(offer, proposal=dataclasses.replace(offer.proposal, attempt=1))
-        fetch = begin(batches, "pa", offer)
+        fetch = start_fetch(batches, "pa", offer)
         fetch.lacking.update(("pb", "pc"))
         assert batches.add_offer("pb", again, members=("pa", "pb", "pd")) is None
         assert (list(fetch.offers), fetch.members, fetch.lacking) == (["pa", "pb"], ["pa", "pb", "pd"], {"pc"})
@@ -72,31 +72,31 @@ class TestOffers:
         assert batches.served[offer.block.action_root].data == data
 
 
-class TestBounds:
-    def test_who_floods_pushes_out_its_own_offers_and_nobody_elses(self) -> None:
+class TestMemoryLimits:
+    def test_flooding_peer_evicts_only_its_own_fetches(self) -> None:
         batches = OfferedBatches()
-        honest, data = offered(1000)
-        mine = begin(batches, "pb", honest)
+        honest, data = compact_proposal(1000)
+        mine = start_fetch(batches, "pb", honest)
         batches.add_offer("pa", honest, members=())
-        flood = [begin(batches, "pa", offered(mark)[0]) for mark in range(20)]
-        given = [mark for mark, fetch in enumerate(flood) if batches.finish_fetch(fetch, offered(mark)[1])]
+        flood = [start_fetch(batches, "pa", compact_proposal(mark)[0]) for mark in range(20)]
+        given = [mark for mark, fetch in enumerate(flood) if batches.finish_fetch(fetch, compact_proposal(mark)[1])]
         assert given == list(range(20))[-FETCHES_PER_PEER:]
         assert batches.finish_fetch(mine, data) == [encode_full_proposal(honest, data)]
 
-    def test_of_each_proposer_the_newest_batches_are_served(self) -> None:
+    def test_only_the_newest_batches_of_each_proposer_are_served(self) -> None:
         batches = OfferedBatches()
-        made = [offered(99, proposer="b"), *map(offered, range(5))]
+        made = [compact_proposal(99, proposer="b"), *map(compact_proposal, range(5))]
         for offer, data in made:
             batches.serve(offer.block, data)
         newest = made[-SERVED_PER_PROPOSER:]
         assert list(batches.served) == [offer.block.action_root for offer, _ in (made[0], *newest)]
 
-    def test_a_decided_height_is_fetched_no_more_and_served_until_the_next(self) -> None:
+    def test_decided_height_cancels_fetches_and_is_served_until_the_next_decision(self) -> None:
         batches = OfferedBatches()
-        offer, data = offered()
-        later, next_data = offered(5, height=2)
-        now, then = begin(batches, "pb", offer), begin(batches, "pa", later)
-        own, own_data = offered(6)
+        offer, data = compact_proposal()
+        later, next_data = compact_proposal(5, height=2)
+        now, then = start_fetch(batches, "pb", offer), start_fetch(batches, "pa", later)
+        own, own_data = compact_proposal(6)
         batches.serve(own.block, own_data)
         batches.note_decided(1)
         assert not now.members, "nobody else is asked"

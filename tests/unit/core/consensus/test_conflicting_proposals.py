@@ -27,7 +27,7 @@ ONE, OTHER = proposal("b", R(1, 0), mark="one"), proposal("b", R(1, 0), mark="ot
 PROOF = build_evidence(ONE.proposal, OTHER.proposal)
 
 
-def test_the_second_proposal_of_a_round_is_evidence_once() -> None:
+def test_conflicting_proposal_is_recorded_as_evidence_once() -> None:
     bench = Bench()
     assert not only(bench.propose(ONE), RecordEvidence)
     assert not only(bench.propose(ONE), RecordEvidence)
@@ -38,7 +38,7 @@ def test_the_second_proposal_of_a_round_is_evidence_once() -> None:
     assert slot_of(PROOF.first) == (1, 1, 0, PROPOSING)
 
 
-def test_it_does_not_matter_whose_turn_it_was_or_that_the_height_is_the_next() -> None:
+def test_conflict_is_detected_out_of_turn_and_at_the_next_height() -> None:
     bench = Bench()
     for height in (1, 2):
         bench.propose(proposal("d", R(9, 2), mark="one", height=height))
@@ -46,13 +46,13 @@ def test_it_does_not_matter_whose_turn_it_was_or_that_the_height_is_the_next() -
         assert [offender_of(item.evidence) for item in found] == ["d"]
 
 
-def test_the_same_block_again_is_no_offence() -> None:
+def test_reproposing_a_block_in_a_later_round_is_not_evidence() -> None:
     bench = Bench()
     bench.propose(ONE)
     assert not only(bench.propose(proposal("b", R(1, 1), since=R(1, 0), of=ONE)), RecordEvidence)
 
 
-def test_nobody_fills_the_memory_and_a_decided_height_is_forgotten() -> None:
+def test_detector_memory_is_bounded_and_cleared_after_a_decision() -> None:
     offers = ProposalEquivocationDetector()
     for attempt in range(500):
         offers.note(dataclasses.replace(ONE.proposal, attempt=attempt))
@@ -64,7 +64,7 @@ def test_nobody_fills_the_memory_and_a_decided_height_is_forgotten() -> None:
     assert (bench.engine._proposal_checker._seen, bench.engine._proposal_checker._reported) == ({}, {})
 
 
-def test_a_proof_is_kept_beside_those_of_votes_and_read_back() -> None:
+def test_proposal_and_vote_evidence_are_stored_separately_and_round_trip() -> None:
     votes = build_evidence(*(vote("b", R(1, 0), PREVOTE, value) for value in (ONE, None)))
     held = EvidenceSet([PROOF, votes])
     assert len(held) == 2
@@ -84,13 +84,13 @@ def test_a_proof_is_kept_beside_those_of_votes_and_read_back() -> None:
         (Equivocation(PROOF.first, dataclasses.replace(PROOF.second, world_id="mars")), AgentWorldError),
     ],
 )
-def test_what_proves_nothing_is_refused(proof: Equivocation, kind: type[AgentWorldError]) -> None:
+def test_invalid_proposal_evidence_is_rejected(proof: Equivocation, kind: type[AgentWorldError]) -> None:
     with pytest.raises(kind):
         check_equivocation(proof, FOUR)
 
 
 @pytest.mark.slow
-def test_anything_but_votes_and_proposals_has_no_encoding() -> None:
+def test_evidence_can_contain_only_votes_and_proposals() -> None:
     with pytest.raises(MalformedEncoding) as refused:
         encode(Equivocation(ONE, ONE))  # type: ignore[arg-type]
     assert refused.value.field == "first"

@@ -37,17 +37,17 @@ from tests.unit.core.consensus.bench import FOUR, Bench, R, make_block, only, pr
 from tests.unit.core.membership.worlds import first_directory, signer
 
 
-def cast(effects: list) -> list[tuple[int, str | None]]:
+def sent_votes(effects: list) -> list[tuple[int, str | None]]:
     """Return the phase and block hash of each vote that the effects broadcast."""
     return [(item.vote.phase, item.vote.block_hash) for item in only(effects, BroadcastVote)]
 
 
-def test_a_proposal_is_judged_prevoted_precommitted_and_committed() -> None:
+def test_valid_proposal_is_prevoted_precommitted_and_committed() -> None:
     bench, body = Bench(), proposal("b", R(1, 0))
     block = body.proposal.block_hash
-    assert cast(bench.propose(body)) == [(PREVOTE, block)]
-    assert cast(bench.hear(vote("b", R(1, 0), PREVOTE, body))) == []
-    assert cast(bench.hear(vote("c", R(1, 0), PREVOTE, body))) == [(PRECOMMIT, block)]
+    assert sent_votes(bench.propose(body)) == [(PREVOTE, block)]
+    assert sent_votes(bench.hear(vote("b", R(1, 0), PREVOTE, body))) == []
+    assert sent_votes(bench.hear(vote("c", R(1, 0), PREVOTE, body))) == [(PRECOMMIT, block)]
     bench.hear(vote("b", R(1, 0), PRECOMMIT, body))
     commit = only(bench.hear(vote("d", R(1, 0), PRECOMMIT, body)), Commit)[0]
     assert (commit.certificate.height, commit.certificate.block_hash, commit.body.block) == (1, block, body.block)
@@ -55,7 +55,7 @@ def test_a_proposal_is_judged_prevoted_precommitted_and_committed() -> None:
     assert [item.validator_id for item in commit.certificate.votes] == ["a", "b", "d"]
 
 
-def test_the_order_of_arrival_does_not_matter() -> None:
+def test_block_is_committed_when_the_votes_arrive_before_the_proposal() -> None:
     bench, body = Bench(), proposal("b", R(1, 0))
     bench.hear(*(vote(name, R(1, 0), phase, body) for phase in (PRECOMMIT, PREVOTE) for name in "bcd"))
     assert not only(bench.effects, Commit)
@@ -63,7 +63,7 @@ def test_the_order_of_arrival_does_not_matter() -> None:
     assert only(bench.propose(body), Commit)
 
 
-def test_a_vote_is_sent_only_when_it_is_on_disk() -> None:
+def test_vote_is_broadcast_only_after_it_is_persisted() -> None:
     bench = Bench(auto=False)
     body = proposal("b", R(1, 0))
     assert only(bench.propose(body), ValidateProposal)
@@ -73,7 +73,7 @@ def test_a_vote_is_sent_only_when_it_is_on_disk() -> None:
     assert only(bench.give(VoteDurable(signed)), BroadcastVote) == [BroadcastVote(signed)]
 
 
-def test_the_precommit_is_stored_with_the_block_and_the_prevotes_it_stands_on() -> None:
+def test_precommit_is_persisted_with_the_locked_block_and_its_prevotes() -> None:
     bench, body = Bench(), proposal("b", R(1, 0))
     bench.propose(body)
     persist = only(bench.hear(vote("b", R(1, 0), PREVOTE, body), vote("c", R(1, 0), PREVOTE, body)), PersistVote)[-1]
@@ -83,27 +83,27 @@ def test_the_precommit_is_stored_with_the_block_and_the_prevotes_it_stands_on() 
     assert bench.disk_votes[0][1] is None
 
 
-def test_an_invalid_block_gets_a_vote_for_nothing() -> None:
+def test_invalid_block_gets_a_nil_prevote() -> None:
     bench = Bench(valid=lambda _: False)
-    assert cast(bench.propose(proposal("b", R(1, 0)))) == [(PREVOTE, None)]
+    assert sent_votes(bench.propose(proposal("b", R(1, 0)))) == [(PREVOTE, None)]
 
 
-def test_without_a_proposal_it_votes_for_nothing_twice_and_tries_again() -> None:
+def test_missing_proposal_leads_to_nil_votes_and_the_next_attempt() -> None:
     bench = Bench()
-    assert cast(bench.fire("propose")) == [(PREVOTE, None)]
-    assert cast(bench.hear(vote("c", R(1, 0), PREVOTE, None))) == []
-    assert cast(bench.hear(vote("d", R(1, 0), PREVOTE, None))) == [(PRECOMMIT, None)]
+    assert sent_votes(bench.fire("propose")) == [(PREVOTE, None)]
+    assert sent_votes(bench.hear(vote("c", R(1, 0), PREVOTE, None))) == []
+    assert sent_votes(bench.hear(vote("d", R(1, 0), PREVOTE, None))) == [(PRECOMMIT, None)]
     bench.hear(vote("c", R(1, 0), PRECOMMIT, None), vote("d", R(1, 0), PRECOMMIT, None))
     assert bench.engine.round == R(1, 0)
     bench.fire("precommit")
     assert bench.engine.round == R(1, 1)
 
 
-def test_a_split_vote_times_out() -> None:
+def test_split_prevotes_time_out_with_a_nil_precommit() -> None:
     bench, body = Bench(), proposal("b", R(1, 0))
     bench.propose(body)
     bench.hear(vote("c", R(1, 0), PREVOTE, None), vote("d", R(1, 0), PREVOTE, None))
-    assert cast(bench.fire("prevote")) == [(PRECOMMIT, None)]
+    assert sent_votes(bench.fire("prevote")) == [(PRECOMMIT, None)]
 
 
 def test_timeouts_grow_with_the_attempt() -> None:
@@ -118,23 +118,23 @@ def test_timeouts_grow_with_the_attempt() -> None:
     assert delays == sorted(set(delays))
 
 
-def test_the_holder_builds_stores_and_sends_its_proposal() -> None:
+def test_sequencer_builds_persists_and_broadcasts_its_proposal() -> None:
     bench = Bench(holder="a")
     kinds = [type(effect) for effect in bench.effects]
     assert kinds.index(BuildBlock) < kinds.index(PersistProposal) < kinds.index(BroadcastProposal)
     sent = only(bench.effects, BroadcastProposal)[0].body
-    assert cast(bench.effects) == [(PREVOTE, sent.proposal.block_hash)]
+    assert sent_votes(bench.effects) == [(PREVOTE, sent.proposal.block_hash)]
     assert not only(bench.effects, ValidateProposal)
 
 
-def test_a_block_that_comes_too_late_is_not_proposed() -> None:
+def test_block_built_after_a_term_change_is_not_proposed() -> None:
     bench = Bench(holder="a", auto=False)
     assert only(bench.effects, BuildBlock)
     bench.give(LeaseObserved(2, "b"))
     assert not only(bench.give(BlockBuilt(1, R(1, 0), make_block("a", R(1, 0)))), PersistProposal)
 
 
-def test_a_holder_that_has_lost_its_lease_proposes_nothing() -> None:
+def test_sequencer_builds_no_block_while_its_lease_has_lapsed() -> None:
     bench = Bench(holder="a", work=False)
     bench.give(LeaseObserved(1, None))
     assert not only(bench.give(WorkPending(True)), BuildBlock)
@@ -173,60 +173,60 @@ def test_a_block_finished_during_a_lapse_of_the_lease_is_not_proposed_in_the_nex
     assert not only(effects, PersistProposal)
 
 
-def test_nobody_but_the_holder_is_listened_to() -> None:
+def test_proposal_from_a_validator_other_than_the_sequencer_is_ignored() -> None:
     bench = Bench()
-    assert cast(bench.propose(proposal("c", R(1, 0)))) == []
-    assert cast(bench.propose(proposal("b", R(1, 0)))) != []
+    assert sent_votes(bench.propose(proposal("c", R(1, 0)))) == []
+    assert sent_votes(bench.propose(proposal("b", R(1, 0)))) != []
 
 
-def test_the_lease_service_has_the_last_word_on_who_holds_a_term() -> None:
+def test_latest_lease_observation_determines_the_sequencer_of_a_term() -> None:
     bench = Bench()
     bench.give(LeaseObserved(1, "c"))
-    assert cast(bench.propose(proposal("b", R(1, 0)))) == []
-    assert cast(bench.propose(proposal("c", R(1, 0)))) != []
+    assert sent_votes(bench.propose(proposal("b", R(1, 0)))) == []
+    assert sent_votes(bench.propose(proposal("c", R(1, 0)))) != []
 
 
-def test_a_proposal_of_an_unseen_term_waits_for_the_lease() -> None:
+def test_proposal_for_an_unknown_term_waits_until_the_lease_is_observed() -> None:
     bench, body = Bench(), proposal("c", R(2, 0))
-    assert cast(bench.propose(body)) == []
-    assert cast(bench.give(LeaseObserved(2, "c"))) == [(PREVOTE, body.proposal.block_hash)]
+    assert sent_votes(bench.propose(body)) == []
+    assert sent_votes(bench.give(LeaseObserved(2, "c"))) == [(PREVOTE, body.proposal.block_hash)]
     assert bench.engine.round == R(2, 0)
 
 
-def test_others_can_vouch_for_a_holder_that_is_not_seen_here() -> None:
+def test_f_plus_1_prevotes_validate_a_sequencer_whose_lease_was_not_observed() -> None:
     bench, body = Bench(), proposal("c", R(2, 0))
     bench.propose(body)
     bench.hear(vote("c", R(2, 0), PREVOTE, body))
     assert bench.engine.round == R(1, 0)
-    assert cast(bench.hear(vote("d", R(2, 0), PREVOTE, body)))[0] == (PREVOTE, body.proposal.block_hash)
+    assert sent_votes(bench.hear(vote("d", R(2, 0), PREVOTE, body)))[0] == (PREVOTE, body.proposal.block_hash)
 
 
-def test_terms_below_the_parents_are_fenced_off() -> None:
+def test_blocks_from_terms_below_the_parent_block_get_no_vote() -> None:
     bench = Bench(parent_round=R(3, 0), holder="b")
     assert bench.engine.round == R(3, 0)
     assert bench.engine.highest_term == 3
-    assert cast(bench.propose(proposal("b", R(1, 0)))) == []
+    assert sent_votes(bench.propose(proposal("b", R(1, 0)))) == []
     old = proposal("b", R(2, 0))
     bench.give(LeaseObserved(4, "c"))
     again = proposal("c", R(4, 0), since=R(3, 0), of=old)
     bench.hear(*(vote(name, R(3, 0), PREVOTE, old) for name in "bcd"))
-    assert cast(bench.propose(again)) == []
+    assert sent_votes(bench.propose(again)) == []
 
 
-def test_a_lock_holds_against_a_new_block_and_yields_to_a_later_quorum() -> None:
+def test_lock_rejects_other_blocks_until_a_later_prevote_quorum() -> None:
     bench, first = Bench(), proposal("b", R(1, 0))
     bench.propose(first)
     bench.hear(vote("b", R(1, 0), PREVOTE, first), vote("c", R(1, 0), PREVOTE, first))
     bench.give(LeaseObserved(2, "c"))
     other = proposal("c", R(2, 0), mark="other")
-    assert cast(bench.propose(other)) == [(PREVOTE, None)]
+    assert sent_votes(bench.propose(other)) == [(PREVOTE, None)]
     bench.hear(*(vote(name, R(2, 0), PREVOTE, other) for name in "bcd"))
-    assert cast(bench.effects)[-1] == (PRECOMMIT, other.proposal.block_hash)
+    assert sent_votes(bench.effects)[-1] == (PRECOMMIT, other.proposal.block_hash)
     bench.give(LeaseObserved(3, "d"))
-    assert cast(bench.propose(proposal("d", R(3, 0), of=first, since=R(1, 0)))) == [(PREVOTE, None)]
+    assert sent_votes(bench.propose(proposal("d", R(3, 0), of=first, since=R(1, 0)))) == [(PREVOTE, None)]
 
 
-def test_a_lock_yields_to_a_proposal_that_proves_a_later_quorum() -> None:
+def test_lock_is_released_by_a_reproposal_with_a_later_prevote_quorum() -> None:
     bench, first = Bench(), proposal("b", R(1, 0))
     bench.propose(first)
     bench.hear(vote("b", R(1, 0), PREVOTE, first), vote("c", R(1, 0), PREVOTE, first))
@@ -234,12 +234,12 @@ def test_a_lock_yields_to_a_proposal_that_proves_a_later_quorum() -> None:
     bench.give(LeaseObserved(3, "d"))
     other = proposal("c", R(2, 0), mark="other")
     again = proposal("d", R(3, 0), of=other, since=R(2, 0))
-    assert cast(bench.propose(again)) == []
+    assert sent_votes(bench.propose(again)) == []
     votes = [vote(name, R(2, 0), PREVOTE, other) for name in "bcd"]
-    assert cast(bench.hear(*votes)) == [(PREVOTE, other.proposal.block_hash)]
+    assert sent_votes(bench.hear(*votes)) == [(PREVOTE, other.proposal.block_hash)]
 
 
-def test_the_holder_proposes_again_what_a_quorum_has_prevoted() -> None:
+def test_sequencer_reproposes_a_block_that_a_quorum_prevoted() -> None:
     bench, first = Bench(), proposal("b", R(1, 0))
     bench.propose(first)
     bench.hear(vote("b", R(1, 0), PREVOTE, first), vote("c", R(1, 0), PREVOTE, first))
@@ -249,7 +249,7 @@ def test_the_holder_proposes_again_what_a_quorum_has_prevoted() -> None:
     assert not only(bench.effects, BuildBlock)
 
 
-def test_votes_of_more_than_may_lie_move_it_to_their_round() -> None:
+def test_f_plus_1_votes_in_later_rounds_advance_the_round() -> None:
     bench = Bench()
     bench.hear(vote("b", R(1, 5), PREVOTE, None))
     assert bench.engine.round == R(1, 0)
@@ -257,7 +257,7 @@ def test_votes_of_more_than_may_lie_move_it_to_their_round() -> None:
     assert bench.engine.round == R(1, 4)
 
 
-def test_a_decision_in_an_earlier_round_still_decides() -> None:
+def test_precommit_quorum_from_an_earlier_round_commits_the_block() -> None:
     bench, body = Bench(), proposal("b", R(1, 0))
     bench.propose(body)
     bench.give(LeaseObserved(2, "c"))
@@ -265,7 +265,7 @@ def test_a_decision_in_an_earlier_round_still_decides() -> None:
     assert commit[0].certificate.term == 1
 
 
-def test_one_vote_per_phase_and_evidence_of_more() -> None:
+def test_double_vote_is_recorded_as_evidence_once() -> None:
     bench, body = Bench(), proposal("b", R(1, 0))
     bench.hear(vote("d", R(1, 0), PREVOTE, None))
     found = only(bench.hear(vote("d", R(1, 0), PREVOTE, body)), RecordEvidence)
@@ -274,7 +274,7 @@ def test_one_vote_per_phase_and_evidence_of_more() -> None:
     assert not only(bench.hear(vote("d", R(1, 0), PREVOTE, "e" * 64)), RecordEvidence)
 
 
-def test_a_flood_of_contradictions_is_one_offence_and_takes_no_memory() -> None:
+def test_flood_of_double_votes_records_one_proof_in_bounded_memory() -> None:
     bench = Bench()
     found = [
         effect
@@ -289,7 +289,7 @@ def test_a_flood_of_contradictions_is_one_offence_and_takes_no_memory() -> None:
 
 
 @pytest.mark.slow
-def test_a_flood_in_our_own_name_takes_no_memory() -> None:
+def test_flood_of_votes_under_our_own_key_uses_bounded_memory() -> None:
     """Our key was stolen. The engine remembers votes under it so as not to contradict them, but only up to a limit."""
     bench = Bench()
     for attempt in range(1, 1000):
@@ -299,24 +299,24 @@ def test_a_flood_in_our_own_name_takes_no_memory() -> None:
     assert len(voting.own.votes) <= MAX_OWN_VOTES
 
 
-def test_who_votes_twice_cannot_hide_a_quorum() -> None:
+def test_double_voting_validator_cannot_hide_a_quorum() -> None:
     bench, body = Bench(), proposal("b", R(1, 0))
     bench.propose(body)
     bench.hear(vote("d", R(1, 0), PREVOTE, "e" * 64), vote("d", R(1, 0), PREVOTE, None))
     bench.hear(vote("b", R(1, 0), PREVOTE, body))
-    assert cast(bench.hear(vote("d", R(1, 0), PREVOTE, body))) == [(PRECOMMIT, body.proposal.block_hash)]
+    assert sent_votes(bench.hear(vote("d", R(1, 0), PREVOTE, body))) == [(PRECOMMIT, body.proposal.block_hash)]
 
 
-def test_it_never_contradicts_a_vote_of_its_own_that_it_has_forgotten() -> None:
+def test_validator_does_not_contradict_its_own_vote_received_from_a_peer() -> None:
     bench, body = Bench(), proposal("b", R(1, 0))
     (forgotten,) = only(bench.hear(vote("a", R(1, 0), PREVOTE, "e" * 64)), OwnVoteHeard)
     assert forgotten.vote.block_hash == "e" * 64
     assert only(bench.hear(vote("a", R(1, 0), PREVOTE, "e" * 64)), OwnVoteHeard) == []
-    assert cast(bench.propose(body)) == []
+    assert sent_votes(bench.propose(body)) == []
     assert not only(bench.fire("propose") if any(n.startswith("propose") for n in bench.timers) else [], PersistVote)
 
 
-def test_strangers_and_other_worlds_epochs_and_keys_do_not_count() -> None:
+def test_votes_with_a_wrong_validator_world_epoch_key_or_phase_are_ignored() -> None:
     bench, body = Bench(), proposal("b", R(1, 0))
     bench.propose(body)
     good = vote("c", R(1, 0), PREVOTE, body)
@@ -328,20 +328,20 @@ def test_strangers_and_other_worlds_epochs_and_keys_do_not_count() -> None:
         replace(good, phase=3),
     ]
     bench.hear(vote("b", R(1, 0), PREVOTE, body), *wrong)
-    assert (PRECOMMIT, body.proposal.block_hash) not in cast(bench.effects)
-    assert (PRECOMMIT, body.proposal.block_hash) in cast(bench.hear(good))
+    assert (PRECOMMIT, body.proposal.block_hash) not in sent_votes(bench.effects)
+    assert (PRECOMMIT, body.proposal.block_hash) in sent_votes(bench.hear(good))
 
 
-def test_what_came_early_for_the_next_height_is_used_there() -> None:
+def test_messages_for_the_next_height_are_buffered_until_it_starts() -> None:
     bench, body = Bench(), proposal("b", R(1, 0), height=2)
     bench.propose(body)
     bench.hear(*(vote(name, R(1, 0), PREVOTE, body, height=2) for name in "bc"))
-    assert cast(bench.effects) == []
+    assert sent_votes(bench.effects) == []
     bench.start_height(2)
-    assert cast(bench.effects) == [(PREVOTE, body.proposal.block_hash), (PRECOMMIT, body.proposal.block_hash)]
+    assert sent_votes(bench.effects) == [(PREVOTE, body.proposal.block_hash), (PRECOMMIT, body.proposal.block_hash)]
 
 
-def test_it_asks_for_blocks_when_enough_others_are_ahead() -> None:
+def test_sync_is_requested_when_f_plus_1_validators_are_ahead() -> None:
     bench = Bench()
     assert not only(bench.hear(vote("b", R(1, 0), PREVOTE, None, height=9)), RequestSync)
     asked = only(bench.hear(vote("c", R(1, 0), PREVOTE, None, height=5)), RequestSync)
@@ -357,15 +357,15 @@ def test_a_single_validator_decides_alone() -> None:
     check_certificate(commit[0].certificate, one)
 
 
-def test_weights_count_not_heads() -> None:
+def test_quorum_is_counted_by_weight() -> None:
     heavy = first_directory({"a": 1, "b": 5, "c": 1, "d": 1})
     bench, body = Bench(directory=heavy), proposal("b", R(1, 0))
     bench.propose(body)
-    assert cast(bench.hear(vote("b", R(1, 0), PREVOTE, body))) == [(PRECOMMIT, body.proposal.block_hash)]
+    assert sent_votes(bench.hear(vote("b", R(1, 0), PREVOTE, body))) == [(PRECOMMIT, body.proposal.block_hash)]
     assert only(bench.hear(vote("b", R(1, 0), PRECOMMIT, body)), Commit)
 
 
-def test_the_crash_model_needs_a_majority_only() -> None:
+def test_crash_fault_model_needs_only_a_majority() -> None:
     three = first_directory({"a": 1, "b": 1, "c": 1}, fault_model=CRASH)
     bench, body = Bench(directory=three), proposal("b", R(1, 0))
     bench.propose(body)
@@ -374,28 +374,28 @@ def test_the_crash_model_needs_a_majority_only() -> None:
 
 
 @pytest.mark.parametrize("own", [None, "z"])
-def test_who_is_no_member_only_watches_and_still_learns_the_decision(own: str | None) -> None:
+def test_non_member_commits_the_block_without_voting(own: str | None) -> None:
     bench, body = Bench(own=own), proposal("b", R(1, 0))
     bench.propose(body)
     bench.hear(*(vote(name, R(1, 0), phase, body) for phase in (PREVOTE, PRECOMMIT) for name in "bcd"))
     assert [type(effect) for effect in bench.effects] == [Commit]
 
 
-def test_without_leases_the_proposer_rotates() -> None:
+def test_proposer_rotates_in_leaseless_mode() -> None:
     bench = Bench(leaseless=True)
     assert bench.engine.round == R(0, 0)
     expected = FOUR.members[1].member_id
     body = proposal(expected, R(0, 0))
-    assert cast(bench.propose(proposal("c", R(0, 0)))) == []
-    assert cast(bench.propose(body)) == [(PREVOTE, body.proposal.block_hash)]
-    assert cast(bench.propose(proposal("b", R(3, 0)))) == []
+    assert sent_votes(bench.propose(proposal("c", R(0, 0)))) == []
+    assert sent_votes(bench.propose(body)) == [(PREVOTE, body.proposal.block_hash)]
+    assert sent_votes(bench.propose(proposal("b", R(3, 0)))) == []
     first = len(bench.effects)
     bench.start_height(4)
     assert only(bench.effects[first:], BuildBlock) == [BuildBlock(4, R(0, 0))]
 
 
 @pytest.mark.slow
-def test_votes_in_memory_stay_bounded_whatever_one_validator_sends() -> None:
+def test_stored_votes_stay_bounded_when_one_validator_floods() -> None:
     bench = Bench(work=False)
     for attempt in range(1, 400):
         bench.give(VoteReceived(vote("d", R(1, attempt), PREVOTE, None)))

@@ -50,8 +50,8 @@ def proof(
     return build_evidence(*votes)
 
 
-class TestSet:
-    def test_one_proof_for_each_place_and_a_few_for_each_validator(self) -> None:
+class TestEvidenceSet:
+    def test_set_keeps_one_proof_per_slot_and_a_limited_number_per_validator(self) -> None:
         held = EvidenceSet([proof()])
         assert held.add(proof()) is False
         other = dataclasses.replace(proof(), second=dataclasses.replace(proof().second, block_hash="c" * 64))
@@ -61,12 +61,12 @@ class TestSet:
         assert len(held) == MAX_PROOFS_PER_VALIDATOR
         assert held.add(proof("v2")), "one cheat leaves room for another"
 
-    def test_the_whole_is_bounded(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_total_number_of_proofs_is_bounded(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(evidence_module, "MAX_EVIDENCE", 2)
         held = EvidenceSet(proof(name) for name in ("v0", "v1", "v2"))
         assert len(held) == 2
 
-    def test_who_votes_three_ways_leaves_no_two_nodes_apart_for_ever(self) -> None:
+    def test_sets_with_different_proofs_for_the_same_slot_converge(self) -> None:
         third = dataclasses.replace(proof(), second=dataclasses.replace(proof().second, block_hash="c" * 64))
         one, two = EvidenceSet([proof(), proof("v2")]), EvidenceSet([third])
         assert one.hash != two.hash, "one lacks what the other has"
@@ -74,18 +74,18 @@ class TestSet:
         assert not any(one.would_add(item) for _, item in two.items())
         assert one.hash == two.hash
 
-    def test_enough_is_enough_whichever_proofs_they_are(self) -> None:
+    def test_sets_hash_the_same_once_a_validator_has_the_maximum_number_of_proofs(self) -> None:
         one = EvidenceSet(proof(height=height) for height in range(1, MAX_PROOFS_PER_VALIDATOR + 1))
         two = EvidenceSet(proof(height=height) for height in range(101, MAX_PROOFS_PER_VALIDATOR + 100))
         assert one.hash != two.hash
         two.add(proof(height=1))
         assert one.hash == two.hash
 
-    def test_a_full_set_is_like_any_other_full_one(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_all_full_sets_hash_the_same(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(evidence_module, "MAX_EVIDENCE", 2)
         assert EvidenceSet([proof(), proof("v2")]).hash == EvidenceSet([proof("v0"), proof("v2")]).hash
 
-    def test_it_is_told_in_one_order_and_found_by_hash(self) -> None:
+    def test_set_is_independent_of_insertion_order_and_finds_proofs_by_id(self) -> None:
         one, two = EvidenceSet([proof(), proof("v2")]), EvidenceSet([proof("v2"), proof()])
         assert one.as_message("aurora") == two.as_message("aurora")
         assert one.hash == two.hash != EvidenceSet([proof()]).hash
@@ -94,7 +94,7 @@ class TestSet:
         assert decode(Evidence, encode(one.as_message("aurora"))).items == tuple(item for _, item in one.items())
 
 
-def test_a_cheat_that_climbs_through_the_rounds_fills_no_memory() -> None:
+def test_double_votes_in_many_rounds_are_reported_once() -> None:
     book = VoteBook(GENESIS.directory, own_id="v0")
     found = 0
     for attempt in range(500):
@@ -112,13 +112,13 @@ def test_a_cheat_that_climbs_through_the_rounds_fills_no_memory() -> None:
     assert book._reported == {"v3"}
 
 
-class TestFile:
-    def test_a_proof_convinces_anybody_who_has_the_genesis(self) -> None:
+class TestEvidenceFile:
+    def test_evidence_file_verifies_against_the_genesis(self) -> None:
         file = EvidenceFile(genesis=GENESIS, directories=(), evidence=proof())
         assert check_evidence_file(decode(EvidenceFile, encode(file))) == GENESIS.directory
         assert check_evidence_file(file, trusted_genesis=genesis_hash(GENESIS)) == GENESIS.directory
 
-    def test_a_later_epoch_is_followed_from_the_genesis(self) -> None:
+    def test_later_epoch_is_verified_through_the_chain_of_directories(self) -> None:
         file = EvidenceFile(genesis=GENESIS, directories=(SECOND,), evidence=proof(directory=SECOND))
         assert check_evidence_file(file) == SECOND
 
@@ -150,13 +150,15 @@ class TestFile:
             ),
         ],
     )  # fmt: skip
-    def test_what_proves_nothing_is_refused(self, file: EvidenceFile, kind: type[AgentWorldError], field: str) -> None:
+    def test_invalid_evidence_file_is_rejected_with_its_field(
+        self, file: EvidenceFile, kind: type[AgentWorldError], field: str
+    ) -> None:
         with pytest.raises(kind) as refused:
             check_evidence_file(file)
         assert refused.value.field == field
 
     @pytest.mark.slow
-    def test_another_genesis_than_the_trusted_one_is_refused(self) -> None:
+    def test_file_whose_genesis_is_not_the_trusted_one_is_rejected(self) -> None:
         file = EvidenceFile(genesis=GENESIS, directories=(), evidence=proof())
         with pytest.raises(HashMismatch):
             check_evidence_file(file, trusted_genesis="0" * 64)

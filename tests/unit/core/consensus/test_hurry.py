@@ -12,28 +12,28 @@ from agentworld_core.consensus.events import (
 )
 from agentworld_core.messages import PRECOMMIT, PREVOTE
 from tests.unit.core.consensus.bench import Bench, R, only, proposal, vote
-from tests.unit.core.consensus.test_engine import cast
+from tests.unit.core.consensus.test_engine import sent_votes
 
 
-def test_an_idle_world_stands_still() -> None:
+def test_idle_engine_does_nothing_until_work_arrives() -> None:
     bench = Bench(work=False, holder="a")
     assert bench.effects == []
     bench.give(WorkPending(True))
     assert only(bench.effects, BuildBlock)
 
 
-def test_one_liar_cannot_wake_an_idle_world() -> None:
+def test_one_faulty_validator_cannot_wake_an_idle_engine() -> None:
     bench = Bench(work=False)
     assert bench.hear(vote("d", R(1, 0), PREVOTE, None), vote("d", R(1, 3), PRECOMMIT, None)) == []
     assert only(bench.hear(vote("c", R(1, 0), PREVOTE, None)), SetTimer)
 
 
-def test_work_without_a_holder_is_voted_on_so_that_others_learn_the_round() -> None:
+def test_pending_work_without_a_sequencer_leads_to_a_nil_prevote() -> None:
     bench = Bench(holder=None)
-    assert cast(bench.fire("propose")) == [(PREVOTE, None)]
+    assert sent_votes(bench.fire("propose")) == [(PREVOTE, None)]
 
 
-def test_when_the_work_goes_away_so_do_the_timers() -> None:
+def test_timers_are_cancelled_when_no_work_is_pending() -> None:
     bench = Bench()
     running = {item.name for item in only(bench.effects, SetTimer)}
     cancelled = {effect.name for effect in bench.give(WorkPending(False)) if hasattr(effect, "name")}
@@ -41,11 +41,11 @@ def test_when_the_work_goes_away_so_do_the_timers() -> None:
     assert bench.give(TimerFired(next(iter(running)))) == []
 
 
-def test_it_repeats_its_votes_its_proposal_and_then_what_others_need() -> None:
+def test_rebroadcast_sends_own_votes_first_then_the_proposal_with_backoff() -> None:
     bench, body = Bench(), proposal("b", R(1, 0))
     bench.propose(body)
     repeated = bench.fire("rebroadcast")
-    assert cast(repeated) == [(PREVOTE, body.proposal.block_hash)]
+    assert sent_votes(repeated) == [(PREVOTE, body.proposal.block_hash)]
     assert not only(repeated, BroadcastProposal)
     again = bench.fire("rebroadcast")
     assert only(again, BroadcastProposal)
@@ -53,7 +53,7 @@ def test_it_repeats_its_votes_its_proposal_and_then_what_others_need() -> None:
     assert delays == sorted(set(delays))
 
 
-def test_it_repeats_why_it_left_the_last_round_and_what_it_is_locked_on() -> None:
+def test_rebroadcast_includes_the_locked_block_and_the_votes_of_the_last_round() -> None:
     bench, body = Bench(), proposal("b", R(1, 0))
     bench.propose(body)
     bench.hear(vote("b", R(1, 0), PREVOTE, body), vote("c", R(1, 0), PREVOTE, body))
@@ -66,7 +66,7 @@ def test_it_repeats_why_it_left_the_last_round_and_what_it_is_locked_on() -> Non
     assert sent >= {(name, phase) for name in "abc" for phase in (PREVOTE, PRECOMMIT)}
 
 
-def test_blocks_are_paced_only_while_there_is_work() -> None:
+def test_block_interval_timer_runs_only_while_work_is_pending() -> None:
     bench = Bench(holder="a", block_interval_ms=1000)
     assert only(bench.effects, BuildBlock)
     bench.now_ms = 200

@@ -21,7 +21,7 @@ from tests.unit.core.consensus.bench import FOUR, Bench, R, only, proposal, vote
 OTHER = "f" * 64
 
 
-def decided(bench: Bench, height: int = 1) -> CommitCertificate:
+def decide_height(bench: Bench, height: int = 1) -> CommitCertificate:
     """Commit a block with the votes of ``a``, ``b`` and ``c``, start the next height, and return the certificate."""
     body = proposal("b", R(1, 0), height=height)
     bench.propose(body)
@@ -40,16 +40,16 @@ def accused(effects: list) -> list[str]:
 
 
 class TestDecidedHeights:
-    def test_a_late_vote_that_contradicts_one_that_was_counted_is_evidence(self) -> None:
+    def test_late_vote_that_conflicts_with_a_counted_vote_is_evidence(self) -> None:
         bench = Bench()
-        decided(bench)
+        decide_height(bench)
         assert accused(bench.hear(vote("c", R(1, 0), PRECOMMIT, OTHER))) == ["c"]
         assert accused(bench.hear(vote("c", R(1, 0), PREVOTE, None))) == [], "one proof at a height is enough"
         assert accused(bench.hear(vote("b", R(1, 0), PREVOTE, None))) == ["b"]
 
-    def test_what_contradicts_nothing_is_not_worth_its_signature(self) -> None:
+    def test_late_vote_without_a_conflict_is_skipped_before_verification(self) -> None:
         bench = Bench()
-        certificate = decided(bench)
+        certificate = decide_height(bench)
         for late in (
             vote("c", R(1, 0), PRECOMMIT, certificate.block_hash),
             vote("d", R(1, 0), PRECOMMIT, OTHER),
@@ -60,21 +60,21 @@ class TestDecidedHeights:
             assert bench.hear(late) == []
         assert bench.engine.should_process_vote(vote("c", R(1, 0), PRECOMMIT, OTHER))
 
-    def test_the_votes_of_a_certificate_are_compared_with_those_that_were_heard(self) -> None:
+    def test_certificate_votes_are_checked_against_received_votes(self) -> None:
         bench = Bench()
         bench.hear(vote("c", R(1, 0), PRECOMMIT, OTHER))
-        certificate = decided(Bench())
+        certificate = decide_height(Bench())
         assert accused(bench.give(HeightStarted(2, FOUR, R(1, 0), certificate))) == ["c"]
 
-    def test_a_vote_that_contradicts_a_certificate_is_evidence_where_nothing_else_was_heard(self) -> None:
+    def test_late_vote_that_conflicts_only_with_a_certificate_is_evidence(self) -> None:
         bench = Bench()
-        bench.give(HeightStarted(2, FOUR, R(1, 0), decided(Bench())))
+        bench.give(HeightStarted(2, FOUR, R(1, 0), decide_height(Bench())))
         assert accused(bench.hear(vote("c", R(1, 0), PRECOMMIT, OTHER))) == ["c"]
 
-    def test_it_is_kept_for_a_few_heights_and_does_not_grow(self) -> None:
+    def test_votes_are_kept_for_a_limited_number_of_heights_in_bounded_memory(self) -> None:
         bench = Bench()
         for height in range(1, HEIGHTS_KEPT + 2):
-            decided(bench, height)
+            decide_height(bench, height)
         assert not bench.engine.should_process_vote(vote("c", R(1, 0), PRECOMMIT, OTHER, height=1))
         assert bench.engine.should_process_vote(vote("c", R(1, 0), PRECOMMIT, OTHER, height=2))
         for attempt in range(500):
@@ -84,8 +84,8 @@ class TestDecidedHeights:
         assert sum(len(list(tally.all_votes())) for tally in books[2]._tallies.values()) <= 7
 
 
-class TestNews:
-    def test_a_vote_that_is_counted_is_no_news(self) -> None:
+class TestDuplicateVotes:
+    def test_counted_vote_is_not_processed_again(self) -> None:
         bench, heard = Bench(), vote("c", R(1, 0), PREVOTE, OTHER)
         assert bench.engine.should_process_vote(heard)
         bench.hear(heard)
@@ -97,23 +97,23 @@ class TestNews:
         assert bench.engine.should_process_vote(vote("c", R(1, 0), PREVOTE, OTHER, height=2))
 
 
-class TestPatience:
+class TestTimeoutBackoff:
     def wait(self, effects: list) -> int:
         """Return the delay of the first propose timer that the effects set, in milliseconds."""
         return next(item.delay_ms for item in only(effects, SetTimer) if item.name.startswith("propose:"))
 
-    def test_a_lease_that_changes_hands_does_not_make_timeouts_short_again(self) -> None:
+    def test_timeouts_keep_growing_when_the_sequencer_changes(self) -> None:
         bench, timeouts = Bench(), Timeouts()
         assert self.wait(bench.effects) == timeouts.propose(0)
         for term in range(2, 6):
             assert self.wait(bench.give(LeaseObserved(term, "b" if term % 2 else "c"))) == timeouts.propose(term - 1)
 
-    def test_attempts_of_an_earlier_term_count_too(self) -> None:
+    def test_attempts_in_an_earlier_term_increase_the_timeout(self) -> None:
         bench, timeouts = Bench(), Timeouts()
         bench.hear(*(vote(name, R(1, 4), PREVOTE, None) for name in "cd"))
         assert self.wait(bench.give(LeaseObserved(2, "c"))) == timeouts.propose(5)
 
-    def test_terms_in_which_nothing_was_to_be_decided_count_for_nothing(self) -> None:
+    def test_idle_terms_do_not_increase_the_timeout(self) -> None:
         bench, timeouts = Bench(work=False), Timeouts()
         for term in range(2, 6):
             bench.give(LeaseObserved(term, "b"))
@@ -121,7 +121,7 @@ class TestPatience:
         assert self.wait(bench.effects) == timeouts.propose(0)
 
     @pytest.mark.slow
-    def test_a_decided_height_ends_it(self) -> None:
+    def test_new_height_resets_the_timeout(self) -> None:
         bench, timeouts = Bench(), Timeouts()
         bench.give(LeaseObserved(2, "c"))
         bench.give(LeaseObserved(3, "b"))

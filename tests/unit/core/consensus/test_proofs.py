@@ -15,14 +15,14 @@ from agentworld_core.consensus.events import BroadcastProposal, Commit, LeaseObs
 from agentworld_core.errors import InvalidSignature
 from agentworld_core.messages import PRECOMMIT, PREVOTE
 from tests.unit.core.consensus.bench import FOUR, Bench, R, only, proposal, vote
-from tests.unit.core.consensus.test_engine import cast
+from tests.unit.core.consensus.test_engine import sent_votes
 from tests.unit.core.membership.worlds import signer
 
 REVOKED = [signer("d").key_id]
 BODY = proposal("b", R(1, 0))
 
 
-def test_live_messages_are_marked_when_their_key_is_revoked() -> None:
+def test_received_messages_are_flagged_if_their_key_is_revoked() -> None:
     mine = vote("d", R(1, 0), PREVOTE, BODY)
     assert receive_vote(FOUR, (), mine) == VoteReceived(mine)
     assert receive_vote(FOUR, REVOKED, mine) == VoteReceived(mine, revoked=True)
@@ -30,30 +30,30 @@ def test_live_messages_are_marked_when_their_key_is_revoked() -> None:
     assert receive_proposal(FOUR, REVOKED, BODY) == ProposalReceived(BODY)
 
 
-def test_a_forged_proof_is_no_proof() -> None:
+def test_signature_under_a_revoked_key_is_still_verified() -> None:
     with pytest.raises(InvalidSignature):
         receive_vote(FOUR, REVOKED, replace(vote("d", R(1, 0), PREVOTE, BODY), attempt=1))
 
 
-def test_a_vote_under_a_revoked_key_locks_and_decides_nothing() -> None:
+def test_vote_under_a_revoked_key_neither_locks_nor_commits() -> None:
     bench = Bench()
     bench.propose(BODY)
     bench.hear(vote("b", R(1, 0), PREVOTE, BODY))
-    assert cast(bench.give(VoteReceived(vote("d", R(1, 0), PREVOTE, BODY), revoked=True))) == []
+    assert sent_votes(bench.give(VoteReceived(vote("d", R(1, 0), PREVOTE, BODY), revoked=True))) == []
     bench.hear(vote("c", R(1, 0), PREVOTE, BODY), vote("b", R(1, 0), PRECOMMIT, BODY))
     assert not only(bench.give(VoteReceived(vote("d", R(1, 0), PRECOMMIT, BODY), revoked=True)), Commit)
     commit = only(bench.hear(vote("c", R(1, 0), PRECOMMIT, BODY)), Commit)[0]
     assert [item.validator_id for item in commit.certificate.votes] == ["a", "b", "c"]
 
 
-def test_it_helps_to_leave_a_round_that_others_have_left_because_of_it() -> None:
+def test_nil_vote_under_a_revoked_key_helps_to_end_a_round() -> None:
     bench = Bench()
     bench.fire("propose")
     bench.hear(vote("b", R(1, 0), PREVOTE, None))
-    assert cast(bench.give(VoteReceived(vote("d", R(1, 0), PREVOTE, None), revoked=True))) == [(PRECOMMIT, None)]
+    assert sent_votes(bench.give(VoteReceived(vote("d", R(1, 0), PREVOTE, None), revoked=True))) == [(PRECOMMIT, None)]
 
 
-def test_it_proves_the_quorum_of_a_past_round() -> None:
+def test_vote_under_a_revoked_key_completes_the_prevote_quorum_of_a_past_round() -> None:
     """``b`` and ``c`` locked because of the vote of ``d``. This node knows of the revocation but must follow them."""
     bench = Bench()
     bench.propose(BODY)
@@ -65,8 +65,8 @@ def test_it_proves_the_quorum_of_a_past_round() -> None:
     assert (sent[0].body.proposal.valid_term, sent[0].body.proposal.valid_attempt) == (1, 0)
 
 
-def test_a_proposal_under_a_revoked_key_is_never_voted_on_but_its_block_is_kept_if_others_voted_for_it() -> None:
+def test_proposal_under_a_revoked_key_gets_no_vote_but_supplies_a_decided_block() -> None:
     bench = Bench()
-    assert cast(bench.give(ProposalReceived(BODY, revoked=True))) == []
+    assert sent_votes(bench.give(ProposalReceived(BODY, revoked=True))) == []
     bench.hear(*(vote(name, R(1, 0), PRECOMMIT, BODY) for name in "bcd"))
     assert len(bench.give(ProposalReceived(BODY, revoked=True))) > 0

@@ -30,12 +30,12 @@ from tests.unit.core.membership.worlds import first_directory, member, signed, s
 ROUND = R(1, 0)
 
 
-def members(count: int, fault_model: str) -> Directory:
+def directory_of(count: int, fault_model: str) -> Directory:
     """Return a membership directory of ``count`` validators of weight 1, named a, b, and so on."""
     return first_directory(dict.fromkeys("abcdefg"[:count], 1), fault_model=fault_model)
 
 
-def decided(directory: Directory, refusing: int) -> bool:
+def is_committed(directory: Directory, refusing: int) -> bool:
     """Return whether a block is committed when ``refusing`` validators vote nil and all others vote for it."""
     names = [item.member_id for item in directory.members]
     body = proposal(names[-1], ROUND)
@@ -69,15 +69,15 @@ def decided(directory: Directory, refusing: int) -> bool:
         pytest.param(7, CRASH, 4),
     ],
 )
-def test_of_one_to_seven_validators_so_many_decide_and_so_many_refusals_are_borne(
+def test_quorum_size_and_tolerated_nil_votes_for_one_to_seven_validators(
     count: int, fault_model: str, needed: int
 ) -> None:
-    directory = members(count, fault_model)
+    directory = directory_of(count, fault_model)
     assert quorum_weight(directory) == needed
     borne = count - needed
     # A single validator is the engine itself, so no other validator can vote nil.
     refusals = range(count) if count > 1 else [0]
-    assert [refusing for refusing in refusals if decided(directory, refusing)] == list(range(borne + 1))
+    assert [refusing for refusing in refusals if is_committed(directory, refusing)] == list(range(borne + 1))
 
 
 @pytest.mark.parametrize(
@@ -90,7 +90,9 @@ def test_of_one_to_seven_validators_so_many_decide_and_so_many_refusals_are_born
         ((10**18, 10**18, 10**18), BYZANTINE, 2 * 10**18 + 1),
     ],
 )
-def test_it_is_weight_that_counts_in_integers(weights: tuple[int, ...], fault_model: str, needed: int) -> None:
+def test_weighted_quorums_are_exact_integers_and_always_intersect(
+    weights: tuple[int, ...], fault_model: str, needed: int
+) -> None:
     directory = first_directory(dict(zip("abcd", weights, strict=False)), fault_model=fault_model)
     assert quorum_weight(directory) == needed
     for size in range(len(weights) + 1):
@@ -102,36 +104,36 @@ def test_it_is_weight_that_counts_in_integers(weights: tuple[int, ...], fault_mo
                 assert rest < f_plus_1_weight(directory)
 
 
-def joined(current: Directory, name: str) -> Directory:
+def after_joining(current: Directory, name: str) -> Directory:
     return successor(current, DirectoryChanges(members=with_member(current, member(name))))
 
 
-def left(current: Directory, name: str) -> Directory:
+def after_leaving(current: Directory, name: str) -> Directory:
     return successor(current, DirectoryChanges(members=without_member(current, name)))
 
 
 @pytest.mark.parametrize(("fault_model", "thresholds"), [(CRASH, [2, 3, 2, 2, 2, 1]), (BYZANTINE, [3, 3, 3, 3, 2, 1])])
-def test_the_threshold_follows_the_members_up_and_down(fault_model: str, thresholds: list[int]) -> None:
-    chain = [members(3, fault_model)]
-    chain.append(joined(chain[-1], "d"))
-    chain.append(left(chain[-1], "d"))
+def test_quorum_follows_members_joining_and_leaving(fault_model: str, thresholds: list[int]) -> None:
+    chain = [directory_of(3, fault_model)]
+    chain.append(after_joining(chain[-1], "d"))
+    chain.append(after_leaving(chain[-1], "d"))
     chain.append(successor(chain[-1], DirectoryChanges(members=tuple(member(name) for name in "xyz"))))
-    chain.append(left(chain[-1], "z"))
-    chain.append(left(chain[-1], "y"))
+    chain.append(after_leaving(chain[-1], "z"))
+    chain.append(after_leaving(chain[-1], "y"))
     for before, after in itertools.pairwise(chain):
         check_next_directory(before, after)
     assert [quorum_weight(item) for item in chain] == thresholds
     assert [len(item.members) for item in chain] == [3, 4, 3, 3, 2, 1]
 
 
-def test_the_last_one_stays_whoever_asks() -> None:
-    step = plan_members([], members(1, CRASH), None, force=True)
+def test_last_member_cannot_be_removed_even_by_force() -> None:
+    step = plan_members([], directory_of(1, CRASH), None, force=True)
     assert isinstance(step, RefusedChange)
     assert step.reason == "LastMember"
 
 
-def test_all_validators_are_replaced_at_once_by_force_alone() -> None:
-    current = members(3, BYZANTINE)
+def test_replacing_all_validators_in_one_change_requires_force() -> None:
+    current = directory_of(3, BYZANTINE)
     wanted = [WantedMember(member(name), synced=True) for name in "xyz"]
     assert isinstance(plan_members(wanted, current, None), RefusedChange)
     step = plan_members(wanted, current, None, force=True)
@@ -142,13 +144,13 @@ def test_all_validators_are_replaced_at_once_by_force_alone() -> None:
     assert quorum_weight(proposed) == 3
 
 
-def three() -> Bench:
+def crash_bench() -> Bench:
     """Return a bench of three validators in the crash fault model, where the quorum is two."""
-    return Bench(directory=members(3, CRASH), holder="b")
+    return Bench(directory=directory_of(3, CRASH), holder="b")
 
 
-def test_of_three_the_first_vote_decides_nothing_and_the_second_does() -> None:
-    bench, body = three(), proposal("b", ROUND)
+def test_two_of_three_precommits_commit_in_the_crash_model() -> None:
+    bench, body = crash_bench(), proposal("b", ROUND)
     bench.propose(body)
     assert not only(bench.effects, Commit), "its own vote alone"
     bench.hear(vote("b", ROUND, PREVOTE, body))
@@ -157,8 +159,8 @@ def test_of_three_the_first_vote_decides_nothing_and_the_second_does() -> None:
     assert [item.validator_id for item in commit.certificate.votes] == ["a", "b"]
 
 
-def test_two_refusals_of_three_end_the_round_and_the_height_goes_on() -> None:
-    bench, body = three(), proposal("b", ROUND)
+def test_two_nil_votes_of_three_end_the_round_and_the_next_round_commits() -> None:
+    bench, body = crash_bench(), proposal("b", ROUND)
     bench.propose(body)
     bench.hear(*(vote(name, ROUND, phase, None) for phase in (PREVOTE, PRECOMMIT) for name in "bc"))
     bench.fire("precommit")
@@ -171,15 +173,15 @@ def test_two_refusals_of_three_end_the_round_and_the_height_goes_on() -> None:
     assert commit.certificate.block_hash == again.proposal.block_hash
 
 
-def test_another_block_of_the_same_round_gets_no_vote_and_the_same_one_no_second() -> None:
-    bench, body = three(), proposal("b", ROUND)
+def test_repeated_or_conflicting_proposal_gets_no_second_vote() -> None:
+    bench, body = crash_bench(), proposal("b", ROUND)
     assert only(bench.propose(body), BroadcastVote)
     assert not only(bench.propose(body), BroadcastVote)
     assert not only(bench.propose(proposal("b", ROUND, mark="another")), BroadcastVote)
 
 
-def test_what_is_said_of_a_decided_height_changes_nothing() -> None:
-    bench, body = three(), proposal("b", ROUND)
+def test_messages_for_a_decided_height_produce_at_most_evidence() -> None:
+    bench, body = crash_bench(), proposal("b", ROUND)
     bench.propose(body)
     bench.hear(*(vote("b", ROUND, phase, body) for phase in (PREVOTE, PRECOMMIT)))
     bench.start_height(2)
@@ -189,7 +191,7 @@ def test_what_is_said_of_a_decided_height_changes_nothing() -> None:
     assert bench.engine.height == 2
 
 
-def test_a_vote_counts_once_however_often_it_comes() -> None:
+def test_duplicate_vote_is_counted_once() -> None:
     bench, body = Bench(), proposal("b", ROUND)
     bench.propose(body)
     for _ in range(3):

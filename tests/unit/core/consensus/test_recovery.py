@@ -40,7 +40,9 @@ def start(record: VoteRecord, *, holder: str = "b") -> Bench:
     return bench
 
 
-def answer(bench: Bench, names: str, *messages: Vote | Proposal, height: int = HEIGHT, is_new: bool = False) -> None:
+def deliver_reports(
+    bench: Bench, names: str, *messages: Vote | Proposal, height: int = HEIGHT, is_new: bool = False
+) -> None:
     """Deliver a vote report that lists ``messages`` from each peer in ``names``."""
     votes = tuple(signed for signed in messages if isinstance(signed, Vote))
     proposals = tuple(signed for signed in messages if isinstance(signed, Proposal))
@@ -55,60 +57,62 @@ def signed_values(bench: Bench) -> list[str | None]:
 @pytest.mark.parametrize(
     ("record", "enough"), [(INTACT, "bc"), (EMPTY, "bcd"), (replace(INTACT, is_complete=False), "bcd")]
 )
-def test_a_complete_record_needs_a_quorum_and_any_other_all_members(record: VoteRecord, enough: str) -> None:
+def test_complete_record_needs_reports_from_a_quorum_and_others_from_all_members(
+    record: VoteRecord, enough: str
+) -> None:
     bench, body = start(record), proposal("b", R(1, 0), height=HEIGHT)
-    answer(bench, enough[:-1])
+    deliver_reports(bench, enough[:-1])
     bench.propose(body)
     bench.fire("propose")
     assert signed_values(bench) == []
-    answer(bench, enough[-1])
+    deliver_reports(bench, enough[-1])
     assert signed_values(bench) == [body.proposal.block_hash]
 
 
-def test_a_vote_that_is_newer_than_the_record_exposes_an_old_backup() -> None:
+def test_reported_vote_newer_than_the_record_requires_reports_from_all_members() -> None:
     bench = start(replace(INTACT, last_height=3))
-    answer(bench, "bc", vote("a", R(1, 0), PREVOTE, None, height=4))
+    deliver_reports(bench, "bc", vote("a", R(1, 0), PREVOTE, None, height=4))
     assert (bench.engine.recovery_state, bench.engine.recovery.missing) == (RecoveryState.WAITING, ("d",))
     bench.give(MissingReportsWaived())
     assert bench.engine.recovery_state is RecoveryState.DONE
 
 
-def test_a_peer_that_is_ahead_does_not_vouch_for_this_height() -> None:
+def test_report_from_a_peer_that_is_ahead_is_valid_only_from_its_height() -> None:
     bench = start(INTACT)
-    answer(bench, "bcd", height=HEIGHT + 1)
+    deliver_reports(bench, "bcd", height=HEIGHT + 1)
     assert bench.engine.recovery_state is RecoveryState.WAITING
     bench.start_height(HEIGHT + 1)
     assert bench.engine.recovery_state is RecoveryState.DONE
 
 
-def test_without_one_member_it_abstains_for_two_heights() -> None:
+def test_validator_abstains_for_two_heights_if_one_report_is_missing() -> None:
     bench = start(EMPTY)
-    answer(bench, "bc")
+    deliver_reports(bench, "bc")
     bench.start_height(HEIGHT + 1)
     assert bench.engine.recovery_state is RecoveryState.WAITING
     bench.start_height(HEIGHT + 2)
     assert bench.engine.recovery_state is RecoveryState.DONE
 
 
-def test_a_quorum_without_earlier_votes_starts_without_the_last_member() -> None:
+def test_quorum_that_has_never_voted_starts_without_the_last_member() -> None:
     bench = start(EMPTY)
-    answer(bench, "bc", is_new=True)
+    deliver_reports(bench, "bc", is_new=True)
     assert bench.engine.recovery_state is RecoveryState.DONE
 
 
-def test_it_does_not_propose_again_in_the_round_of_a_forgotten_proposal() -> None:
+def test_validator_does_not_propose_again_in_the_round_of_a_forgotten_proposal() -> None:
     bench = start(EMPTY, holder="a")
-    answer(bench, "bcd", proposal("a", R(1, 0), height=HEIGHT, mark="forgotten").proposal)
+    deliver_reports(bench, "bcd", proposal("a", R(1, 0), height=HEIGHT, mark="forgotten").proposal)
     bench.fire("standby")
     assert (bench.engine.recovery_state, bench.disk_proposals) == (RecoveryState.REPLAYING, [])
     bench.give(LeaseObserved(2, "a"))
     assert len(bench.disk_proposals) == 1
 
 
-def test_a_forgotten_precommit_is_repeated_and_acts_as_a_lock() -> None:
+def test_forgotten_precommit_is_rebroadcast_and_acts_as_a_lock() -> None:
     bench = start(EMPTY)
     precommit = vote("a", R(1, 0), PRECOMMIT, "e" * 64, height=HEIGHT)
-    answer(bench, "bcd", precommit)
+    deliver_reports(bench, "bcd", precommit)
     bench.fire("standby")
     bench.propose(proposal("b", R(1, 0), height=HEIGHT))
     effects = bench.hear(*(vote(name, R(1, 0), PREVOTE, None, height=HEIGHT) for name in "bc"))
@@ -133,13 +137,13 @@ def test_a_forgotten_precommit_is_repeated_and_acts_as_a_lock() -> None:
     ],
     ids=["of another validator", "under another key", "changed", "of an unknown epoch"],
 )
-def test_a_report_of_votes_that_the_validator_never_signed_is_refused(wrong: Vote) -> None:
+def test_report_of_votes_that_the_validator_never_signed_is_rejected(wrong: Vote) -> None:
     verify_report(VoteReport(1, True, (vote("a", R(1, 0), PREVOTE, None),), ()), "a", lambda _height: FOUR)
     with pytest.raises(AgentWorldError):
         verify_report(VoteReport(1, True, (wrong,), ()), "a", lambda _height: FOUR)
 
 
-def test_a_report_of_a_vote_under_an_epoch_that_had_ended_is_refused() -> None:
+def test_report_of_a_vote_from_an_ended_epoch_is_rejected() -> None:
     report = VoteReport(HEIGHT, True, (vote("a", R(1, 0), PREVOTE, None, height=HEIGHT),), ())
     with pytest.raises(AgentWorldError, match="at this height"):
         verify_report(report, "a", lambda _height: replace(FOUR, epoch=FOUR.epoch + 1))
@@ -147,7 +151,7 @@ def test_a_report_of_a_vote_under_an_epoch_that_had_ended_is_refused() -> None:
 
 def test_an_empty_record_is_marked_incomplete_before_the_first_vote_of_a_replay() -> None:
     bench = start(EMPTY)
-    answer(bench, "bcd", vote("a", R(1, 0), PRECOMMIT, None, height=HEIGHT))
+    deliver_reports(bench, "bcd", vote("a", R(1, 0), PRECOMMIT, None, height=HEIGHT))
     bench.propose(proposal("b", R(1, 0), height=HEIGHT))
     bench.fire("standby")
     first, second, *_ = (effect for effect in bench.effects if isinstance(effect, MarkVoteRecord | PersistVote))
@@ -156,7 +160,7 @@ def test_an_empty_record_is_marked_incomplete_before_the_first_vote_of_a_replay(
     assert only(bench.effects, MarkVoteRecord) == [first, MarkVoteRecord(is_complete=True, height=HEIGHT + 1)]
 
 
-def test_a_second_start_recalls_the_votes_that_a_replay_has_repeated_but_not_stored() -> None:
+def test_second_restart_recovers_votes_that_were_replayed_but_not_stored() -> None:
     repeated = vote("a", R(1, 0), PRECOMMIT, "e" * 64, height=HEIGHT)
     stored = vote("a", R(2, 0), PREVOTE, None, height=HEIGHT)
     record = VoteRecord(is_complete=False, first_height=HEIGHT, last_height=HEIGHT)

@@ -17,34 +17,34 @@ from agentworld_core.consensus.events import (
 from agentworld_core.errors import StateMismatch
 from agentworld_core.messages import PRECOMMIT, PREVOTE
 from tests.unit.core.consensus.bench import Bench, R, only, proposal, vote
-from tests.unit.core.consensus.test_engine import cast
+from tests.unit.core.consensus.test_engine import sent_votes
 
 
-def test_it_does_not_vote_again_in_a_round_it_has_voted_in() -> None:
+def test_restarted_validator_does_not_vote_twice_in_a_round() -> None:
     bench, body = Bench(), proposal("b", R(1, 0))
     bench.propose(body)
     again = bench.restarted()
     assert again.engine.round == R(1, 0)
-    assert cast(again.propose(proposal("b", R(1, 0), mark="other"))) == []
+    assert sent_votes(again.propose(proposal("b", R(1, 0), mark="other"))) == []
     assert not any(name.startswith("propose") for name in again.timers)
-    assert cast(again.fire("rebroadcast")) == [(PREVOTE, body.proposal.block_hash)]
+    assert sent_votes(again.fire("rebroadcast")) == [(PREVOTE, body.proposal.block_hash)]
 
 
-def test_a_vote_that_was_stored_but_not_sent_is_still_binding() -> None:
+def test_vote_that_was_stored_but_not_sent_is_binding() -> None:
     bench, body = Bench(auto=False), proposal("b", R(1, 0))
     persist = [effect for e in bench.propose(body) for effect in bench.give(bench.answer(e)[0])]
     bench.answer(only(persist, PersistVote)[0])
     again = bench.restarted(auto=True)
-    assert cast(again.propose(proposal("b", R(1, 0), mark="other"))) == []
+    assert sent_votes(again.propose(proposal("b", R(1, 0), mark="other"))) == []
 
 
-def test_it_keeps_its_lock_and_proves_it_when_it_proposes() -> None:
+def test_restarted_validator_keeps_its_lock_and_reproposes_the_locked_block() -> None:
     bench, body = Bench(), proposal("b", R(1, 0))
     bench.propose(body)
     bench.hear(vote("b", R(1, 0), PREVOTE, body), vote("c", R(1, 0), PREVOTE, body))
     again = bench.restarted()
     again.give(LeaseObserved(2, "c"))
-    assert cast(again.propose(proposal("c", R(2, 0), mark="other"))) == [(PREVOTE, None)]
+    assert sent_votes(again.propose(proposal("c", R(2, 0), mark="other"))) == [(PREVOTE, None)]
     sent = only(again.give(LeaseObserved(3, "a")), BroadcastProposal)[0].body
     assert (sent.block, sent.proposal.valid_term) == (body.block, 1)
     again.fire("rebroadcast")
@@ -52,7 +52,7 @@ def test_it_keeps_its_lock_and_proves_it_when_it_proposes() -> None:
     assert repeated >= {"a", "b", "c"}
 
 
-def test_it_does_not_propose_twice_in_a_round() -> None:
+def test_restarted_validator_does_not_propose_twice_in_a_round() -> None:
     bench = Bench(holder="a")
     assert len(bench.disk_proposals) == 1
     again = bench.restarted()
@@ -60,7 +60,7 @@ def test_it_does_not_propose_twice_in_a_round() -> None:
     assert only(again.fire("rebroadcast"), BroadcastProposal)[0].body == bench.disk_proposals[0]
 
 
-def test_it_continues_in_the_last_round_it_has_voted_in() -> None:
+def test_restarted_validator_resumes_in_the_last_round_it_voted_in() -> None:
     bench = Bench()
     for attempt in range(2):
         bench.fire("propose")
@@ -69,10 +69,10 @@ def test_it_continues_in_the_last_round_it_has_voted_in() -> None:
     bench.fire("propose")
     again = bench.restarted()
     assert again.engine.round == R(1, 2)
-    assert cast(again.propose(proposal("b", R(1, 2)))) == []
+    assert sent_votes(again.propose(proposal("b", R(1, 2)))) == []
 
 
-def test_without_the_lock_of_its_precommit_it_refuses_to_start() -> None:
+def test_engine_does_not_start_if_a_stored_precommit_has_no_lock() -> None:
     bench, body = Bench(), proposal("b", R(1, 0))
     bench.propose(body)
     bench.hear(vote("b", R(1, 0), PREVOTE, body), vote("c", R(1, 0), PREVOTE, body))
@@ -82,16 +82,16 @@ def test_without_the_lock_of_its_precommit_it_refuses_to_start() -> None:
         replace(bench, durable=DurableVotes(votes=votes))
 
 
-def test_what_was_stored_for_another_height_does_not_bind_this_one() -> None:
+def test_stored_votes_of_another_height_are_not_binding() -> None:
     bench, body = Bench(), proposal("b", R(1, 0), height=2)
     bench.propose(proposal("b", R(1, 0)))
     again = bench.restarted()
     again.start_height(2)
-    assert cast(again.propose(body)) == [(PREVOTE, body.proposal.block_hash)]
+    assert sent_votes(again.propose(body)) == [(PREVOTE, body.proposal.block_hash)]
 
 
 @pytest.mark.parametrize("name", ["b", "z"])
-def test_what_another_has_stored_is_refused_whether_that_is_a_member_or_not(name: str) -> None:
+def test_stored_votes_of_another_validator_are_rejected(name: str) -> None:
     """This happens if the data directory of another validator is copied or mounted by mistake."""
     bench, body = Bench(), proposal("b", R(1, 0))
     votes = (vote("a", R(1, 0), PREVOTE, body), replace(vote("b", R(1, 0), PREVOTE, body), validator_id=name))
@@ -100,12 +100,12 @@ def test_what_another_has_stored_is_refused_whether_that_is_a_member_or_not(name
     assert refused.value.field == "validator_id"
 
 
-def test_a_stored_proposal_of_another_is_refused() -> None:
+def test_stored_proposal_of_another_validator_is_rejected() -> None:
     with pytest.raises(StateMismatch, match="b"):
         replace(Bench(), durable=DurableVotes(proposals=(proposal("b", R(1, 0)),)))
 
 
-def test_a_decision_that_was_not_committed_is_counted_again_from_the_votes() -> None:
+def test_uncommitted_decision_is_reached_again_from_received_votes() -> None:
     """The decision itself is not stored, so the validator must receive the votes of its peers again."""
     bench, body = Bench(), proposal("b", R(1, 0))
     bench.propose(body)
