@@ -1,4 +1,4 @@
-"""Signed actions and small states for tests of the world."""
+"""Signed actions and a minimal world for tests of the kernel."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ WORLD = "aurora"
 
 
 def signer(name: str) -> Ed25519Signer:
-    """The key that a name always has."""
+    """Return a signing key that is derived from the name."""
     return Ed25519Signer(digest(name.encode()))
 
 
 def action(
     actor: str, kind: str, payload: Mapping[str, Any], nonce: int, *, key: str = "", world: str = WORLD
 ) -> ActionEnvelope:
-    """A signed action; the key is that of the actor's name unless another is named."""
+    """Return a signed action. It is signed with the actor's key, unless ``key`` gives another name."""
     draft = make_action(
         world_id=world, actor_id=actor, kind=kind, payload=payload, nonce=nonce, timestamp_ms=1_000 + nonce
     )
@@ -33,12 +33,12 @@ def action(
 
 
 def register(actor: str, nonce: int = 0, *, at: tuple[int, int] = (0, 0), key: str = "") -> ActionEnvelope:
-    """The action by which an agent enters the world."""
+    """Return a signed ``agent.register`` action."""
     return action(actor, "agent.register", {"position": list(at)}, nonce, key=key)
 
 
 def empty_world(*, rules: int = 0, beat_ms: int = 0) -> Tree:
-    """A state before its first step."""
+    """Return the state before the first step. ``rules`` is the protocol version."""
     draft = StateDraft(Tree.empty())
     draft.put(Meta(tick=0, time_ms=0, next_event=1))
     if rules:
@@ -49,7 +49,10 @@ def empty_world(*, rules: int = 0, beat_ms: int = 0) -> Tree:
 
 
 class World:
-    """A state that steps; remembers everything that happened."""
+    """A world without modules or consensus.
+
+    It keeps its initial state and all events, so that tests can replay them.
+    """
 
     def __init__(self, *, rules: int = 0) -> None:
         self.first = self.tree = empty_world(rules=rules)
@@ -57,7 +60,7 @@ class World:
         self.events: list[WorldEvent] = []
 
     def step(self, *actions: ActionEnvelope) -> StepResult:
-        """Takes one step with these actions."""
+        """Execute one step with these actions."""
         self.height += 1
         given = StepInput(height=self.height, time_ms=self.height * 100, prev_block_hash=EMPTY_HASH, actions=actions)
         result = step(self.tree, given)
@@ -66,13 +69,13 @@ class World:
         return result
 
     def do(self, *actions: ActionEnvelope) -> list[Receipt]:
-        """Takes one step and returns the receipts."""
+        """Execute one step with these actions and return the receipts."""
         return list(self.step(*actions).receipts)
 
 
 def check_admission(
     state: Tree, envelope: ActionEnvelope, *, world_id: str, now_ms: int | None = None, register_pending: bool = False
 ) -> None:
-    """Judges an action as a gateway does: by itself, then by the state."""
+    """Run a gateway's checks of an action: first the stateless ones, then those against the state."""
     actions.check_envelope(envelope, world_id)
     actions.check_admission(actions.ActorCache(state), envelope, now_ms=now_ms, register_pending=register_pending)

@@ -206,7 +206,7 @@ def test_a_small_payload_is_decoded_once_and_a_refused_one_stays_refused():
         parse_payload(dataclasses.replace(envelope, action_kind="dragon.summon"))
     custom = dataclasses.replace(envelope, action_kind="dragon.summon")
     assert parse_payload(custom, custom=True) == parse_payload(envelope)
-    with pytest.raises(ActionRefused):  # whether modules take it may change from step to step
+    with pytest.raises(ActionRefused):  # the set of kinds that modules handle may change between steps
         parse_payload(custom)
 
 

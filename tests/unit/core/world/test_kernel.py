@@ -140,7 +140,7 @@ def test_a_nonce_counts_once(repeat, place):
 
 
 def test_a_refused_action_is_spent_too():
-    """Else a refusal could turn into a success when somebody sends the same action again."""
+    """Otherwise anyone could submit a refused action again later, when it might succeed."""
     world = World()
     early = action("ada", "agent.move", {"to": [1, 1]}, 7)
     assert codes(world.do(early)) == ["not_found"]

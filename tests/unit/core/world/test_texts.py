@@ -1,4 +1,7 @@
-"""The texts of refusals and failures are part of blocks: to correct one would split every world that has it."""
+"""The texts of refusals and failures must not change.
+
+They are hashed into blocks. After a text was reworded, a node could not replay an existing block that contains it.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,7 @@ KNOWN = Path(__file__).with_name("texts.json")
 
 
 def _texts() -> list[str]:
-    """What errors of the kernel and of modules say, which blocks may hold; ``{}`` stands for what varies."""
+    """Return the string arguments of the errors that can end up in blocks, with ``{}`` for each f-string field."""
     found = set()
     for file in WORLD.rglob("*.py"):
         for call in ast.walk(ast.parse(file.read_text(encoding="utf-8"))):

@@ -29,14 +29,14 @@ from agentworld_core.world.tree import (
 
 pytestmark = pytest.mark.usefixtures("with_and_without_native")
 
-# Few letters, so that keys share prefixes and are prefixes of each other; values large enough to split leaves soon.
+# A small alphabet makes keys share prefixes and be prefixes of each other. Large values make leaves split early.
 KEYS = st.binary(min_size=1, max_size=8) | st.text("ab/", min_size=1, max_size=12).map(str.encode)
 VALUES = st.binary(max_size=40) | st.integers(300, 1500).map(bytes)
 CONTENTS = st.dictionaries(KEYS, VALUES, max_size=60)
 
 
 def nodes_of(tree: Tree) -> dict[str, bytes]:
-    """The encodings of all nodes by content id."""
+    """Return the encodings of all nodes by content id."""
     found = {}
     stack = list(tree.subtrees(2**63))
     while stack:
@@ -86,7 +86,7 @@ def test_an_update_is_what_the_same_edits_of_a_dict_are(before, changes):
     assert all(tree.get(key) == expected.get(key) for key in [*before, *changes])
 
 
-# Prefixes within prefixes, and values of which a few fill a leaf: nodes split, join and fold at every level.
+# Nested prefixes, and values so large that a few fill a leaf, make nodes split and collapse at every level.
 SPLITTING = st.lists(
     st.dictionaries(
         st.text("ab", min_size=1, max_size=9).map(str.encode),
@@ -189,7 +189,8 @@ def test_the_cost_of_an_edit_does_not_follow_the_size():
 
 @pytest.mark.slow
 def test_no_choice_of_keys_makes_an_insertion_rewrite_its_neighbours():
-    # Keys whose hash ends no chunk, for any tree that would cut where the low bits of a hash are zero.
+    # The worst case for content-defined chunking: a tree that ended a chunk where the low bits of a key's hash are zero
+    # would find no boundary among these keys.
     keys = [b"agent/%08d" % number for number in range(2, 42_000, 2)]
     ground = [key for key in keys if int(content_id(key)[:2], 16) & 31 != 0 and int(content_id(key)[-2:], 16) & 31 != 0]
     tree = Tree.of(dict.fromkeys(ground, b"value" * 8))
