@@ -62,8 +62,10 @@ class World:
     def step(self, *actions: ActionEnvelope) -> StepResult:
         """Execute one step with these actions."""
         self.height += 1
-        given = StepInput(height=self.height, time_ms=self.height * 100, prev_block_hash=EMPTY_HASH, actions=actions)
-        result = step(self.tree, given)
+        step_input = StepInput(
+            height=self.height, time_ms=self.height * 100, prev_block_hash=EMPTY_HASH, actions=actions
+        )
+        result = step(self.tree, step_input)
         self.tree = result.tree
         self.events.extend(result.events)
         return result

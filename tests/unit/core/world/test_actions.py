@@ -46,7 +46,7 @@ pytestmark = pytest.mark.usefixtures("with_and_without_native")
 GOOD = register("ada")
 
 
-def test_a_signed_action_passes_and_its_id_covers_all_but_the_signature():
+def test_a_signed_action_is_valid_and_its_id_covers_everything_but_the_signature():
     check_envelope(GOOD, WORLD)
     assert GOOD.action_id == content_id(encode(dataclasses.replace(GOOD, action_id="", signature=b"")))
     assert action_id_of(dataclasses.replace(GOOD, signature=bytes(64))) == GOOD.action_id
@@ -85,19 +85,19 @@ def test_an_action_changed_in_any_field_is_refused(field):
         (dataclasses.replace(GOOD, signature=b""), InvalidSignature, "signature"),
     ],
 )
-def test_what_is_wrong_is_named(changed, error, field):
+def test_an_invalid_envelope_raises_an_error_that_names_the_field(changed, error, field):
     with pytest.raises(error) as caught:
         check_envelope(changed, WORLD)
     assert caught.value.field == field
 
 
-def test_the_signature_of_another_key_is_refused_though_the_id_is_right():
+def test_a_signature_by_another_key_is_refused_even_if_the_id_is_correct():
     stolen = dataclasses.replace(GOOD, signature=signer("eve").sign(signed_bytes(GOOD)))
     with pytest.raises(InvalidSignature):
         check_envelope(stolen, WORLD)
 
 
-def test_admission_knows_the_actor_its_key_and_its_nonces():
+def test_admission_checks_the_world_id_and_the_key_and_nonce_of_the_actor():
     world = World()
     world.step(GOOD, action("ada", "agent.move", {"to": [1, 1]}, 1))
     move = action("ada", "agent.move", {"to": [2, 2]}, 2)
@@ -112,7 +112,7 @@ def test_admission_knows_the_actor_its_key_and_its_nonces():
         check_admission(world.tree, move, world_id="borealis")
 
 
-def test_an_unknown_actor_may_register_and_act_when_its_registration_waits():
+def test_an_unknown_actor_may_act_only_while_its_registration_is_pending():
     move = action("bob", "agent.move", {"to": [2, 2]}, 2)
     check_admission(empty_world(), register("bob"), world_id=WORLD)
     with pytest.raises(Unauthorized):
@@ -120,7 +120,7 @@ def test_an_unknown_actor_may_register_and_act_when_its_registration_waits():
     check_admission(empty_world(), move, world_id=WORLD, register_pending=True)
 
 
-def test_admission_bounds_the_time_only_when_it_is_given():
+def test_admission_refuses_a_future_timestamp_only_if_it_is_given_the_current_time():
     late = dataclasses.replace(GOOD, timestamp_ms=10 + MAX_CLOCK_AHEAD_MS)
     late = sign_action(late, signer("ada"))
     check_admission(empty_world(), late, world_id=WORLD)
@@ -189,13 +189,13 @@ def test_wrong_missing_and_unknown_fields_are_refused(kind, payload):
 @pytest.mark.parametrize(
     "data", [b"", b"\xff", b"\xa1", b"\xa1\x61a\xf9\x00\x00", b"\xbf\xff", b"\xa2\x61b\x01\x61a\x01"]
 )
-def test_payloads_that_are_not_deterministic_encodings_are_refused(data):
+def test_payloads_that_are_not_deterministic_cbor_are_refused(data):
     with pytest.raises(ActionRefused) as caught:
         parse_payload(dataclasses.replace(GOOD, payload_cbor=data))
     assert caught.value.reason_code == "invalid_field"
 
 
-def test_a_small_payload_is_decoded_once_and_a_refused_one_stays_refused():
+def test_only_small_payloads_are_cached_and_the_cache_does_not_bypass_the_kind_check():
     envelope = dataclasses.replace(GOOD)
     assert parse_payload(envelope) is parse_payload(envelope)
     large = action("ada", "object.create", {"object_id": "o", "data": [{}] * 300}, 0)
@@ -210,7 +210,7 @@ def test_a_small_payload_is_decoded_once_and_a_refused_one_stays_refused():
         parse_payload(custom)
 
 
-def test_sizes_are_bounded_by_their_encoding():
+def test_size_limits_apply_to_the_encoded_value():
     fits = {"object_id": "o", "data": bytes(16 * 1024 - 3)}
     assert parse_payload(action("ada", "object.create", fits, 0)) == fits
     too_large: list[tuple[str, dict[str, Any]]] = [
@@ -229,14 +229,14 @@ def test_kinds_without_a_rule_are_unsupported():
     assert caught.value.reason_code == "unsupported"
 
 
-def test_refusal_codes_are_a_closed_list():
+def test_an_unknown_refusal_code_raises_an_error():
     assert sorted(REFUSALS) == list(REFUSALS)
     with pytest.raises(ValueError, match="unknown refusal code"):
         ActionRefused("made_up", "no")
 
 
 @pytest.mark.parametrize("kind", EXAMPLES)
-def test_the_schema_of_a_payload_and_the_kernel_take_the_same_fields(kind):
+def test_the_payload_schema_and_the_kernel_accept_the_same_fields(kind):
     payload = json.loads(EXAMPLES[kind])
     for changed in (payload, {**payload, "more": 1}, {}):
         taken = not refusal(kind, payload_schemas_for(MAX_PROTOCOL_VERSION)[kind], changed)

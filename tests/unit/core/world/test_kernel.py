@@ -39,7 +39,7 @@ def a_world_of(*names: str) -> World:
     return world
 
 
-def test_a_step_without_actions_raises_the_tick_and_is_one_event():
+def test_an_empty_step_advances_the_tick_and_emits_one_event():
     world = World()
     result = world.step()
     assert [(event.kind, event.event_id, event.tick) for event in result.events] == [("step.started", 1, 1)]
@@ -49,7 +49,7 @@ def test_a_step_without_actions_raises_the_tick_and_is_one_event():
     assert world.tree != world.first
 
 
-def test_registration_binds_the_key_and_sets_the_place():
+def test_registration_stores_the_public_key_and_the_position():
     world = World()
     result = world.step(register("ada", at=(3, -4)))
     assert [event.kind for event in result.events] == ["step.started", "agent.registered", "nonces.used"]
@@ -69,7 +69,7 @@ def test_registering_again_and_acting_unregistered_are_refused():
     assert codes(world.do(register("ada", 5, key="eve"))) == ["unauthorized"]
 
 
-def test_a_move_says_from_where_to_where():
+def test_a_move_event_contains_the_old_and_the_new_position():
     world = a_world_of("ada")
     event = world.step(action("ada", "agent.move", {"to": [5, 6]}, 1)).events[1]
     assert (event.kind, event.payload) == ("agent.moved", {"agent_id": "ada", "from": [0, 0], "to": [5, 6]})
@@ -78,7 +78,7 @@ def test_a_move_says_from_where_to_where():
     assert agent.position == [5, 6]
 
 
-def test_objects_belong_to_who_made_them():
+def test_only_the_creator_of_an_object_can_update_it():
     world = a_world_of("ada", "bob")
     make = {"object_id": "lamp", "data": {"lit": False}}
     assert codes(world.do(action("ada", "object.create", make, 1))) == [""]
@@ -91,7 +91,7 @@ def test_objects_belong_to_who_made_them():
     assert dataclasses.astuple(lamp) == ("ada", 2, [1, b"x"])
 
 
-def test_messages_arrive_in_order_and_are_cleared_by_their_reader():
+def test_messages_arrive_in_order_and_the_recipient_can_clear_them():
     world = a_world_of("ada", "bob")
     world.do(*[action("ada", "message.send", {"to": "bob", "body": f"m{n}"}, n) for n in (1, 2, 3)])
     assert [key for key, _ in world.tree.items(b"mail/bob/")] == [MailRecord.key("bob", n) for n in (1, 2, 3)]
@@ -104,7 +104,7 @@ def test_messages_arrive_in_order_and_are_cleared_by_their_reader():
     assert codes(world.do(action("ada", "message.send", {"to": "carl", "body": ""}, 9))) == ["not_found"]
 
 
-def test_a_mailbox_is_bounded_and_works_again_once_cleared():
+def test_a_full_mailbox_refuses_messages_until_it_is_cleared_in_version_0():
     world = a_world_of("ada", "bob")
     sends = [action("ada", "message.send", {"to": "bob", "body": n}, n + 1) for n in range(MAILBOX_LIMIT + 1)]
     assert codes(world.do(*sends)) == [""] * MAILBOX_LIMIT + ["mailbox_full"]
@@ -115,7 +115,7 @@ def test_a_mailbox_is_bounded_and_works_again_once_cleared():
     assert codes(world.do(*after)) == ["", ""]
 
 
-def test_by_the_newest_rules_who_never_clears_his_mailbox_has_the_newest_messages():
+def test_a_full_mailbox_drops_its_oldest_messages_in_the_latest_protocol_version():
     world = World(rules=MAX_PROTOCOL_VERSION)
     world.do(register("ada"), register("bob"))
     sends = [action("ada", "message.send", {"to": "bob", "body": n}, n) for n in range(1, MAILBOX_LIMIT + 45)]
@@ -128,7 +128,7 @@ def test_by_the_newest_rules_who_never_clears_his_mailbox_has_the_newest_message
 
 @pytest.mark.parametrize("repeat", ["same action", "same nonce"])
 @pytest.mark.parametrize("place", ["same step", "later step"])
-def test_a_nonce_counts_once(repeat, place):
+def test_a_nonce_can_be_used_only_once(repeat, place):
     world = a_world_of("ada")
     first = action("ada", "agent.move", {"to": [1, 1]}, 1)
     second = first if repeat == "same action" else action("ada", "agent.move", {"to": [2, 2]}, 1)
@@ -139,7 +139,7 @@ def test_a_nonce_counts_once(repeat, place):
     assert agent.position == [1, 1]
 
 
-def test_a_refused_action_is_spent_too():
+def test_a_refused_action_uses_up_its_nonce():
     """Otherwise anyone could submit a refused action again later, when it might succeed."""
     world = World()
     early = action("ada", "agent.move", {"to": [1, 1]}, 7)
@@ -147,7 +147,7 @@ def test_a_refused_action_is_spent_too():
     assert codes(world.do(register("ada"), early)) == ["", "nonce_used"]
 
 
-def test_a_wrong_key_uses_up_nothing_of_the_actor():
+def test_an_action_signed_with_the_wrong_key_does_not_use_up_a_nonce_of_the_actor():
     world = a_world_of("ada")
     assert codes(world.do(action("ada", "agent.move", {"to": [9, 9]}, 1, key="eve"))) == ["unauthorized"]
     assert codes(world.do(action("ada", "agent.move", {"to": [1, 1]}, 1))) == [""]
@@ -162,7 +162,7 @@ def test_nonces_below_the_window_are_refused():
 
 
 @pytest.mark.parametrize("place", ["same step", "later step"])
-def test_an_action_that_comes_after_a_later_one_of_its_agent_is_refused(place):
+def test_with_ordered_nonces_a_lower_nonce_is_refused_after_a_higher_one(place):
     world = World(rules=ORDERED_NONCES)
     world.do(register("ada"))
     older, newer = (action("ada", "agent.move", {"to": [nonce, 0]}, nonce) for nonce in (7, 8))
@@ -191,7 +191,7 @@ def test_a_failing_action_does_not_stop_the_step():
     assert all(receipt.message for receipt in result.receipts if not receipt.ok)
 
 
-def test_event_ids_go_on_over_steps_and_receipts_point_to_their_events():
+def test_event_ids_are_consecutive_across_steps_and_receipts_point_to_their_events():
     world = a_world_of("ada", "bob")
     for nonce in range(1, 5):
         result = world.step(*[action(name, "agent.move", {"to": [nonce, 0]}, nonce) for name in ("ada", "bob")])
@@ -201,7 +201,7 @@ def test_event_ids_go_on_over_steps_and_receipts_point_to_their_events():
     assert [event.event_id for event in world.events] == list(range(1, len(world.events) + 1))
 
 
-def test_the_deepest_data_that_fits_a_payload_goes_through():
+def test_object_data_at_the_maximum_nesting_depth_is_accepted():
     world = a_world_of("ada")
     data: object = 1
     for _ in range(15):
@@ -212,7 +212,7 @@ def test_the_deepest_data_that_fits_a_payload_goes_through():
     assert found.data == data
 
 
-def test_a_directory_is_recorded_in_the_state():
+def test_a_membership_directory_change_is_recorded_in_the_state():
     change = DirectoryChange(epoch=2, directory_hash="a" * 64, effective_height=7)
     given = StepInput(height=1, time_ms=0, prev_block_hash=EMPTY_HASH, actions=(), directory_change=change)
     result = step(empty_world(), given)
@@ -244,7 +244,7 @@ ACTIONS = st.builds(
 
 @pytest.mark.slow
 @given(st.lists(st.lists(ACTIONS, max_size=8), max_size=5))
-def test_the_events_alone_rebuild_the_state_and_no_action_succeeds_twice(batches):
+def test_replaying_the_events_rebuilds_the_state_and_no_action_succeeds_twice(batches):
     world = World()
     succeeded = []
     for batch in batches:
@@ -258,7 +258,7 @@ def test_the_events_alone_rebuild_the_state_and_no_action_succeeds_twice(batches
 
 @pytest.mark.slow
 @given(st.lists(ACTIONS, max_size=8), st.lists(ACTIONS, max_size=8))
-def test_a_step_is_a_function_of_state_and_input(before, batch):
+def test_the_same_state_and_input_give_the_same_result(before, batch):
     worlds = [World(), World()]
     for world in worlds:
         world.step(*before)
@@ -288,14 +288,14 @@ def _changed(events, index, **fields):
         (3, {"kind": "mailbox.cleared", "payload": {"agent_id": "ada", "first": 1, "last": 1}}, StateMismatch),
     ],
 )
-def test_an_event_that_does_not_follow_from_the_state_is_refused(index, fields, error):
+def test_replay_rejects_an_event_that_is_malformed_or_inconsistent_with_the_state(index, fields, error):
     world = World()
     world.step(register("ada"), action("ada", "agent.move", {"to": [1, 1]}, 1))
     with pytest.raises(error):
         replay_events(world.first, _changed(world.events, index, **fields))
 
 
-def test_a_gap_in_the_journal_is_refused():
+def test_replay_rejects_a_gap_in_the_event_ids():
     world = a_world_of("ada")
     world.step()
     draft = StateDraft(world.first)
@@ -305,6 +305,6 @@ def test_a_gap_in_the_journal_is_refused():
 
 
 @pytest.mark.slow
-def test_a_tree_without_counters_is_no_world():
+def test_reading_a_state_without_the_meta_record_fails():
     with pytest.raises(MalformedEncoding):
         read_meta(a_world_of("ada").tree.update({b"meta": None}))

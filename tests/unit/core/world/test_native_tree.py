@@ -53,7 +53,7 @@ def describe_tree(tree: Tree) -> list[tuple[Any, ...]]:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_random_edits_give_the_same_nodes_and_answers(seed: int) -> None:
+def test_random_edits_give_the_same_nodes_and_query_results_in_rust_and_python(seed: int) -> None:
     rng = random.Random(seed)
     rust = python = Tree.empty()
     for _ in range(40):
@@ -84,7 +84,7 @@ def test_random_edits_give_the_same_nodes_and_answers(seed: int) -> None:
         {b"key": bytearray(3)},
     ],
 )
-def test_an_invalid_change_is_refused_with_the_same_error(changes: dict[Any, Any]) -> None:
+def test_an_invalid_change_raises_the_same_error_in_rust_and_python(changes: dict[Any, Any]) -> None:
     with pytest.raises(InvalidField) as in_rust:
         Tree.of({b"a": b"1"}).update(changes)
     with pytest.raises(InvalidField) as in_python:

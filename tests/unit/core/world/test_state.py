@@ -41,7 +41,7 @@ RECORDS = st.one_of(
 
 @pytest.mark.slow
 @given(RECORDS)
-def test_every_record_has_one_deterministic_encoding_and_reads_back(record):
+def test_every_record_round_trips_through_its_encoding(record):
     encoded = record.encode()
     assert decode_value(encoded) == record.to_value()
     assert type(record).decode(encoded) == record
@@ -51,7 +51,7 @@ def test_every_record_has_one_deterministic_encoding_and_reads_back(record):
     "kind", [Meta, AgentRecord, NonceWindow, MailRecord, ObjectRecord, WorldRecord, DirectoryRecord]
 )
 @pytest.mark.parametrize("value", [None, {}, [], {"tick": "1"}, {"a": 1, "b": 2, "c": 3}])
-def test_another_value_is_not_taken_for_a_record(kind, value):
+def test_a_value_of_the_wrong_shape_does_not_decode_as_a_record(kind, value):
     with pytest.raises(MalformedEncoding):
         kind.decode(encode_value(value))
 
@@ -83,12 +83,12 @@ def test_a_record_with_one_wrong_field_is_refused(kind, value):
         kind.decode(encode_value(value))
 
 
-def test_bytes_that_are_no_value_are_refused():
+def test_truncated_cbor_does_not_decode_as_a_record():
     with pytest.raises(MalformedEncoding):
         Meta.decode(b"\x82\x01")
 
 
-def test_the_keys_of_the_state():
+def test_record_keys_have_a_fixed_format_and_fit_the_key_limit():
     longest = "a" * 63
     assert AgentRecord.key("ada") == b"agent/ada"
     assert ObjectRecord.key("lamp") == b"object/lamp"
@@ -98,11 +98,11 @@ def test_the_keys_of_the_state():
     assert max(map(len, (NonceWindow.key(longest, "0" * 32), MailRecord.key(longest, 2**64 - 1)))) <= MAX_KEY_BYTES
 
 
-def test_a_message_names_its_sender_as_the_state_does():
+def test_a_mail_record_stores_its_sender_under_the_key_from():
     assert MailRecord("ada", "hello", 7).to_value() == {"from": "ada", "body": "hello", "tick": 7}
 
 
-def test_a_draft_shows_its_changes_and_leaves_its_base_alone():
+def test_a_draft_sees_its_own_changes_and_does_not_modify_its_base_tree():
     before = StateDraft(Tree.empty())
     before.put(ObjectRecord("ada", 1, None), "lamp")
     before.put(ObjectRecord("ada", 1, None), "door")

@@ -15,23 +15,23 @@ KNOWN = Path(__file__).with_name("texts.json")
 
 def _texts() -> list[str]:
     """Return the string arguments of the errors that can end up in blocks, with ``{}`` for each f-string field."""
-    found = set()
+    texts = set()
     for file in WORLD.rglob("*.py"):
         for call in ast.walk(ast.parse(file.read_text(encoding="utf-8"))):
             if not isinstance(call, ast.Call) or not isinstance(call.func, ast.Name):
                 continue
             if call.func.id in ("ActionRefused", "ModuleFailed", "InvalidField", "MalformedEncoding", "NotFound"):
-                found |= {_shown(text) for text in call.args if isinstance(text, ast.Constant | ast.JoinedStr)}
-    return sorted(found)
+                texts |= {_template_of(text) for text in call.args if isinstance(text, ast.Constant | ast.JoinedStr)}
+    return sorted(texts)
 
 
-def _shown(text: ast.expr) -> str:
+def _template_of(text: ast.expr) -> str:
     if isinstance(text, ast.JoinedStr):
         return "".join(str(part.value) if isinstance(part, ast.Constant) else "{}" for part in text.values)
     return str(text.value) if isinstance(text, ast.Constant) else ""
 
 
-def test_no_text_that_blocks_hold_has_changed() -> None:
+def test_error_texts_that_are_hashed_into_blocks_are_unchanged() -> None:
     missing = set(json.loads(KNOWN.read_text(encoding="utf-8"))) - set(_texts())
     assert not missing, "a text may change only by another number of the rules of worlds; new ones join texts.json"
     assert _texts() == json.loads(KNOWN.read_text(encoding="utf-8"))

@@ -37,14 +37,14 @@ CONTENTS = st.dictionaries(KEYS, VALUES, max_size=60)
 
 def nodes_of(tree: Tree) -> dict[str, bytes]:
     """Return the encodings of all nodes by content id."""
-    found = {}
+    encodings = {}
     stack = list(tree.subtrees(2**63))
     while stack:
         node = stack.pop()
-        found[node.digest.hex()] = node.encoding()
+        encodings[node.digest.hex()] = node.encoding()
         if not node.is_leaf:
             stack.extend(node.children.values())
-    return found
+    return encodings
 
 
 def numbered(count: int, *, start: int = 0) -> dict[bytes, bytes]:
@@ -53,7 +53,7 @@ def numbered(count: int, *, start: int = 0) -> dict[bytes, bytes]:
 
 @pytest.mark.slow
 @given(CONTENTS, st.randoms(use_true_random=False))
-def test_the_same_content_by_any_order_of_edits_has_the_same_root(contents, chance):
+def test_the_root_does_not_depend_on_the_order_of_edits(contents, chance):
     straight = Tree.of(contents)
     keys = list(contents)
     chance.shuffle(keys)
@@ -72,7 +72,7 @@ def test_the_same_content_by_any_order_of_edits_has_the_same_root(contents, chan
 
 @pytest.mark.slow
 @given(CONTENTS, CONTENTS)
-def test_an_update_is_what_the_same_edits_of_a_dict_are(before, changes):
+def test_an_update_gives_the_same_content_as_the_same_edits_of_a_dict(before, changes):
     edits: dict[bytes, bytes | None] = {key: None if len(value) < 20 else value for key, value in changes.items()}
     expected = dict(before)
     for key, value in edits.items():
@@ -100,7 +100,7 @@ SPLITTING = st.lists(
 
 @pytest.mark.slow
 @given(SPLITTING)
-def test_every_edit_ends_at_the_one_tree_of_its_content(edits):
+def test_incremental_updates_give_the_same_root_as_building_the_tree_from_scratch(edits):
     tree = Tree.empty()
     contents: dict[bytes, bytes] = {}
     for changes in edits:
@@ -112,7 +112,7 @@ def test_every_edit_ends_at_the_one_tree_of_its_content(edits):
 
 @pytest.mark.slow
 @given(SPLITTING, SPLITTING)
-def test_two_trees_differ_where_their_contents_do(edits, others):
+def test_changes_lists_exactly_the_keys_that_differ_between_two_trees(edits, others):
     one, other = Tree.empty(), Tree.empty()
     for edit in edits:
         one = one.update(edit)
@@ -125,7 +125,7 @@ def test_two_trees_differ_where_their_contents_do(edits, others):
         assert list(after.changes(before)) == [(key, had.get(key), has.get(key)) for key in keys]
 
 
-def test_one_edit_may_fold_a_branching_and_add_beside_it():
+def test_one_update_can_collapse_an_inner_node_and_add_keys_next_to_it():
     before: dict[bytes, bytes | None] = {b"object/%d" % number: bytes(1_500) for number in range(4)}
     folded = {**dict.fromkeys(before), b"object/0": bytes(1_500), b"agent": b"x", b"zebra": b"y"}
     tree = Tree.of({b"object/%d" % number: bytes(1_500) for number in range(4)}).update(folded)
@@ -143,20 +143,20 @@ def test_different_content_has_a_different_root(contents):
 
 @pytest.mark.slow
 @given(CONTENTS, st.binary(max_size=4) | st.text("ab/", max_size=5).map(str.encode))
-def test_items_yields_what_begins_with_the_prefix_in_order(contents, prefix):
+def test_items_yields_the_keys_with_a_prefix_in_order(contents, prefix):
     expected = sorted((key, value) for key, value in contents.items() if key.startswith(prefix))
     assert list(Tree.of(contents).items(prefix)) == expected
 
 
 @pytest.mark.slow
 @given(CONTENTS, st.data())
-def test_items_go_on_behind_a_key_that_is_there_or_not(contents, data):
+def test_items_resumes_after_a_key_whether_or_not_the_key_exists(contents, data):
     tree = Tree.of(contents)
     after = data.draw(st.sampled_from([*sorted(contents), b"", b"a", b"~"]) | st.binary(max_size=4))
     assert list(tree.items(after=after)) == sorted((key, value) for key, value in contents.items() if key > after)
 
 
-def test_the_empty_tree():
+def test_the_empty_tree_has_a_fixed_root_and_no_items():
     tree = Tree.empty()
     assert tree.root == EMPTY_ROOT == content_id(encode(TreeLeaf(keys=(), values=())))
     assert list(tree.items()) == []
@@ -164,7 +164,7 @@ def test_the_empty_tree():
     assert tree == Tree.of({b"a": b"1"}).update({b"a": None})
 
 
-def test_the_root_is_fixed_for_ever():
+def test_roots_match_their_pinned_values():
     assert Tree.of({b"a": b"1", b"b": b"2"}).root == (
         content_id(bytes.fromhex("831828" + "82" + "4161" + "4162" + "82" + "4131" + "4132"))
     )
@@ -178,7 +178,7 @@ def test_an_update_that_changes_nothing_returns_the_same_tree():
 
 
 @pytest.mark.slow
-def test_the_cost_of_an_edit_does_not_follow_the_size():
+def test_an_edit_rewrites_only_a_few_nodes_even_in_a_large_tree():
     for size in (1_000, 20_000):
         tree = Tree.of(numbered(size))
         before, after = nodes_of(tree), nodes_of(tree.update({b"agent/000500": b"moved"}))
@@ -188,7 +188,7 @@ def test_the_cost_of_an_edit_does_not_follow_the_size():
 
 
 @pytest.mark.slow
-def test_no_choice_of_keys_makes_an_insertion_rewrite_its_neighbours():
+def test_an_insertion_rewrites_only_a_few_nodes_even_with_adversarial_keys():
     # The worst case for content-defined chunking: a tree that ended a chunk where the low bits of a key's hash are zero
     # would find no boundary among these keys.
     keys = [b"agent/%08d" % number for number in range(2, 42_000, 2)]
@@ -198,7 +198,7 @@ def test_no_choice_of_keys_makes_an_insertion_rewrite_its_neighbours():
     assert len(set(nodes_of(after)) - set(nodes_of(tree))) <= 9
 
 
-def test_leaves_are_bounded_in_bytes_and_a_large_value_stands_alone():
+def test_a_leaf_exceeds_the_size_limit_only_if_it_has_a_single_entry():
     tree = Tree.of({**numbered(3_000), b"object/x": bytes(MAX_VALUE_BYTES)})
     for data in nodes_of(tree).values():
         node = parse_node(data)
@@ -206,13 +206,13 @@ def test_leaves_are_bounded_in_bytes_and_a_large_value_stands_alone():
             assert sum(len(key) + len(value) for key, value in zip(node.keys, node.values, strict=True)) <= LEAF_LIMIT
 
 
-def test_nodes_encode_as_their_messages():
+def test_node_encodings_match_the_codec():
     for data in nodes_of(Tree.of(numbered(2_000))).values():
         assert encode(parse_node(data)) == data
 
 
 @pytest.mark.slow
-def test_a_chain_of_branchings_as_deep_as_a_key_can_be():
+def test_a_tree_that_branches_at_every_half_byte_of_the_longest_key_can_be_edited():
     path = bytes(range(1, MAX_KEY_BYTES + 1))
     entries = {path: b"end"}
     for depth in range(MAX_KEY_BYTES):
@@ -241,7 +241,7 @@ INNER = TreeInner(depth=1, prefix=b"\x60", slots=0b1100, children=bytes(64))
 
 
 @pytest.mark.parametrize("node", [LEAF, INNER])
-def test_nodes_are_read_as_they_are_written(node):
+def test_nodes_round_trip_through_their_encoding(node):
     assert parse_node(encode(node)) == node
 
 
@@ -258,12 +258,12 @@ def test_nodes_are_read_as_they_are_written(node):
         pytest.param(replace(INNER, slots=0b1110), id="digest missing"),
     ],
 )
-def test_nodes_that_no_tree_has_are_refused(node):
+def test_malformed_nodes_are_rejected(node):
     with pytest.raises(MalformedEncoding):
         parse_node(encode(node))
 
 
-def test_subtrees_cut_the_content_whatever_its_history():
+def test_subtrees_partition_the_content_independently_of_the_edit_history():
     contents = numbered(3_000)
     keys = list(contents)
     random.Random(7).shuffle(keys)
@@ -278,14 +278,14 @@ def test_subtrees_cut_the_content_whatever_its_history():
         assert node.is_leaf or not tree.has_subtree(next(iter(node.children.values())), 64 * 1024)
 
 
-def test_a_sorted_list_makes_the_same_tree():
+def test_tree_from_sorted_builds_the_same_tree_and_rejects_unsorted_input():
     contents = numbered(700)
     assert tree_from_sorted(sorted(contents.items())) == Tree.of(contents)
     with pytest.raises(MalformedEncoding):
         tree_from_sorted([(b"b", b""), (b"a", b"")])
 
 
-def test_half_bytes():
+def test_the_half_byte_helpers_compute_slots_depths_and_prefixes():
     assert [slot_of(b"\x6a", depth) for depth in (0, 1, 2)] == [7, 11, 0]
     assert common_depth(b"ab", b"ab") == common_depth(b"ab", b"abc") == 4
     assert common_depth(b"\x61", b"\x62") == 1

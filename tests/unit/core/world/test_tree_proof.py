@@ -24,7 +24,7 @@ def large_tree(with_and_without_native):
 
 
 @given(CONTENTS, KEYS)
-def test_a_proof_says_what_the_tree_says(contents, other):
+def test_a_proof_yields_the_value_of_a_key_or_none_if_it_is_absent(contents, other):
     tree = Tree.of(contents)
     for key in [*contents, other]:
         proof = decode(StateProof, encode(tree.prove(key)))
@@ -45,7 +45,7 @@ def test_a_proof_changed_in_any_byte_is_refused(contents, data):
 
 @pytest.mark.slow
 @given(CONTENTS, CONTENTS, KEYS)
-def test_a_proof_of_one_state_proves_nothing_of_another(contents, others, key):
+def test_a_proof_does_not_verify_against_another_root(contents, others, key):
     one, other = Tree.of(contents), Tree.of(others)
     if one == other:
         return
@@ -54,7 +54,7 @@ def test_a_proof_of_one_state_proves_nothing_of_another(contents, others, key):
 
 
 @pytest.mark.parametrize("key", [b"agent/0400", b"agent/9999", b"agent/04000", b"zebra", b"agent"])
-def test_missing_and_extra_nodes_are_refused(large_tree, key):
+def test_a_proof_with_missing_extra_or_reordered_nodes_is_refused(large_tree, key):
     proof = large_tree.prove(key)
     expected = large_tree.get(key)
     assert verify_proof(large_tree.root, key, proof) == expected
@@ -69,21 +69,21 @@ def test_missing_and_extra_nodes_are_refused(large_tree, key):
             verify_proof(large_tree.root, key, dataclasses.replace(proof, nodes=proof.nodes[::-1]))
 
 
-def test_the_proof_of_another_key_is_refused_where_the_paths_part(large_tree):
+def test_a_proof_for_a_key_on_another_path_is_refused(large_tree):
     with pytest.raises(AgentWorldError):
         verify_proof(large_tree.root, b"agent/0799", large_tree.prove(b"agent/0000"))
 
 
-def test_the_empty_state_proves_absence():
+def test_the_empty_tree_has_a_proof_of_absence():
     assert verify_proof(Tree.empty().root, b"a", Tree.empty().prove(b"a")) is None
 
 
-def test_a_node_that_is_no_tree_node_is_refused():
+def test_a_proof_with_a_malformed_node_is_refused():
     with pytest.raises(MalformedEncoding):
         verify_proof(content_id(b"\x80"), b"a", StateProof(nodes=(b"\x80",)))
 
 
 @pytest.mark.slow
-def test_proofs_are_short():
+def test_a_proof_in_a_tree_of_20000_keys_is_smaller_than_8_kib():
     tree = Tree.of({b"agent/%06d" % number: b"value-%d" % number * 10 for number in range(20_000)})
     assert len(encode(tree.prove(b"agent/012345"))) < 8 * 1024
