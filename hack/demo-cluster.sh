@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# The demo on Kubernetes. CLUSTER=current takes the cluster of your KUBECONFIG; otherwise kind where a Docker daemon
-# answers, else a local cluster that hack/cluster builds (about 15 minutes, once) and starts.
+# Run the Kubernetes demo. CLUSTER=current uses the cluster in your KUBECONFIG. Otherwise hack/cluster starts one: with
+# kind if Docker is running, or else with the local provider, whose first build takes about 15 minutes.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 exec "$VENV/bin/python" hack/demo_cluster.py "$@"

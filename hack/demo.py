@@ -1,7 +1,8 @@
-"""The demo on one machine: a town that lives until one ends it, and whose rules can be edited meanwhile.
+"""Run the example town on this machine (`make demo`), and redeploy its rules whenever the user edits them.
 
-Every command that a reader could type is printed before it is run. In a terminal the town ends with Ctrl-C. Without one
-it goes on in the background, and the last line is ``demo: ok ...``. A failure is said on standard error, exit code 1.
+Each command is printed before it runs, so that the user can repeat it. In a terminal, the town runs until Ctrl-C.
+Without a terminal, it keeps running in the background and the last line of output is ``demo: ok ...``. On failure, the
+reason goes to standard error and the exit code is 1.
 """
 
 from __future__ import annotations
@@ -31,15 +32,15 @@ STOP_SECONDS = 40.0
 
 
 class DemoFailed(Exception):
-    """A step of the demo did not do what it should; the text says which and what was seen."""
+    """A step of the demo failed. The message names the step and the observed result."""
 
 
 def main() -> int:
-    """Runs the demo in the folder that the command line names; returns the exit code."""
+    """Run the demo in the directory given as the first command-line argument, and return the exit code."""
     folder = Path(sys.argv[1]).absolute()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     signal.signal(signal.SIGHUP, signal.default_int_handler)
-    # What was edited there stays, as does the town's past.
+    # Copy only missing files, to preserve the user's edits and the town's history.
     shutil.copytree(EXAMPLE, folder, copy_function=copy_missing, dirs_exist_ok=True)
     os.chdir(folder)
     os.environ["AGENTWORLD_DATA"] = str(folder / "world")
@@ -62,7 +63,8 @@ def main() -> int:
     finally:
         if not stays and is_running(folder / "world"):
             run("agentworld", "down")
-        fcntl.flock(lock, fcntl.LOCK_UN)  # what is left in the background would keep it
+        # Unlock explicitly, because the forked watcher inherits the descriptor and would keep the lock.
+        fcntl.flock(lock, fcntl.LOCK_UN)
     if not stays:
         print(f"\nThe town has stopped. `make demo` goes on where it was; to begin again, delete {folder}.")
         print("To run a town of your own and change its rules, follow docs/town.md.")
@@ -70,7 +72,10 @@ def main() -> int:
 
 
 def play(folder: Path) -> bool:
-    """Lets the town live; returns whether it goes on in the background, or else when somebody has ended it."""
+    """Start the town, its rules and its agents, and return whether they were left running in the background.
+
+    In a terminal, this blocks until the user stops the demo. Otherwise it verifies the town and returns True.
+    """
     if is_running(folder / "world"):
         run("agentworld", "down")
     if not Path("world.yaml").exists():
@@ -78,7 +83,7 @@ def play(folder: Path) -> bool:
     say("A town starts on this machine")
     started = run("agentworld", "up", "--detach", "--port", str(PORT if is_free(PORT) else 0), "--output", "json")
     gateway = os.environ["AGENTWORLD_GATEWAY"] = json.loads(started)["gateway"]
-    # The first time the rules come in before anybody watches; the people go by them.
+    # Deploy the rules before the agents start, because the agents' actions depend on them.
     rules = start("agentworld", "dev", *RULES, log="rules.log")
     try:
         asyncio.run(until(gateway, "active/", len(RULES), rules))
@@ -104,7 +109,7 @@ def play(folder: Path) -> bool:
                 if rules.returncode:
                     raise DemoFailed(f"`agentworld dev` has ended with exit code {rules.returncode}")
             finally:
-                end(rules)  # and not killed: it has the terminal to set right
+                end(rules)  # Terminate instead of killing, so that it can restore the terminal.
         else:
             report = json.loads(run("agentworld", "verify", "--replay", "--output", "json"))
             down = shlex.join([str(Path(sys.executable).with_name("agentworld")), "down", "--data", f"{folder}/world"])
@@ -119,7 +124,10 @@ def play(folder: Path) -> bool:
 
 
 async def until(gateway: str, prefix: str, count: int, process: subprocess.Popen[bytes]) -> None:
-    """Returns when a process has brought it about that so many keys of the state begin so."""
+    """Wait until the world state has at least ``count`` keys that start with ``prefix``.
+
+    ``process`` is the command that should create them. Raise DemoFailed if it exits first, or on timeout.
+    """
     deadline = time.monotonic() + START_SECONDS
     async with GatewayClient(gateway, patience=60.0) as client:
         while len(await client.state_entries(prefix, most=count)) < count:
@@ -131,10 +139,10 @@ async def until(gateway: str, prefix: str, count: int, process: subprocess.Popen
 
 
 def end_with(world: Path, process: subprocess.Popen[bytes]) -> None:
-    """Leaves behind a process that ends another one when a world stops."""
+    """Fork a background watcher that terminates ``process`` when the world in the data directory ``world`` stops."""
     if os.fork() == 0:
         os.setsid()
-        os.closerange(0, 3)  # whoever reads what the demo prints would wait for this process, too
+        os.closerange(0, 3)  # Otherwise a reader of the demo's output would also wait for the watcher to exit.
         try:
             while is_running(world):
                 time.sleep(0.2)
@@ -144,29 +152,29 @@ def end_with(world: Path, process: subprocess.Popen[bytes]) -> None:
 
 
 def copy_missing(source: str, target: str) -> None:
-    """Copies a file unless it is there."""
+    """Copy a file unless the target exists."""
     if not Path(target).exists():
         shutil.copy(source, target)
 
 
 def last_line(log: str) -> str:
-    """Returns what a command that was started has said last."""
+    """Return the last line of a log file."""
     return Path(log).read_text(encoding="utf-8", errors="replace").strip().rpartition("\n")[2]
 
 
 def say(title: str, *lines: str) -> None:
-    """Prints a heading and what stands below it."""
+    """Print a heading, followed by the given lines."""
     print(f"\n── {title}", *lines, sep="\n", flush=True)
 
 
 def shown(program: str, *words: str) -> list[str]:
-    """Prints a command as a reader would type it, and returns what runs it with this interpreter."""
+    """Print a command as the user would type it, and return the argv that runs it with this Python interpreter."""
     print(f"\n$ {shlex.join([program, *words])}", flush=True)
     return [sys.executable, *(["-m", "agentworld_node"] if program == "agentworld" else []), *words]
 
 
 def run(*words: str) -> str:
-    """Runs a command and returns its output; DemoFailed when it fails."""
+    """Print and run a command, and return its standard output. Raise DemoFailed if it fails."""
     result = subprocess.run(shown(*words), capture_output=True, text=True, stdin=subprocess.DEVNULL, check=False)
     if result.returncode:
         raise DemoFailed(f"exit code {result.returncode}: {result.stderr.strip() or result.stdout.strip()}")
@@ -174,14 +182,14 @@ def run(*words: str) -> str:
 
 
 def start(*words: str, log: str) -> subprocess.Popen[bytes]:
-    """Starts a command in the background, as a reader would in another terminal."""
+    """Print a command and start it in the background, with its output in the file ``log``."""
     with Path(log).open("wb") as file:
         nothing = subprocess.DEVNULL
         return subprocess.Popen(shown(*words), stdout=file, stderr=file, stdin=nothing, start_new_session=True)
 
 
 def end(process: subprocess.Popen[bytes]) -> None:
-    """Ends a command that was started."""
+    """Send SIGTERM to a process and wait for it to exit."""
     process.terminate()
     process.wait(STOP_SECONDS)
 

@@ -1,8 +1,8 @@
-"""The demo on Kubernetes: install the operator, make a world, act in it, verify it, rotate and revoke a key.
+"""Run the Kubernetes demo: install the operator, create a World, submit and verify actions, rotate and revoke a key.
 
-It can be run again: the world of an earlier run is used as it is, and its keys are rotated once more. Every command
-that a reader could type is printed before it is run. The last line is ``demo-cluster: ok ...``, or a reason with exit
-code 1.
+The demo can be repeated. It then reuses the existing World and rotates the key again. Each command is printed before it
+runs, so that the user can repeat it. On success, the last line of output is ``demo-cluster: ok ...``. On failure, it is
+the reason, and the exit code is 1.
 """
 
 from __future__ import annotations
@@ -36,11 +36,11 @@ LOCAL_IMAGES = {"node": "localhost/agent-world/node:dev", "operator": "localhost
 
 
 class DemoFailed(Exception):
-    """A step of the demo did not do what it should; the text says which and what was seen."""
+    """A step of the demo failed. The message names the step and the observed result."""
 
 
 class Cluster:
-    """Runs kubectl and helm against the cluster that was chosen."""
+    """Runs kubectl and helm against the user's current context if ``current`` is set, or else against hack/cluster."""
 
     def __init__(self, *, current: bool):
         self.current = current
@@ -50,7 +50,10 @@ class Cluster:
             raise DemoFailed("CLUSTER=current needs kubectl and helm on the PATH")
 
     def prepare(self) -> dict[str, str]:
-        """Starts the cluster, builds and loads the images, and returns their names by target."""
+        """Start the cluster, build and load the images, and return the image names by Dockerfile target.
+
+        With the user's own cluster, only read the names from NODE_IMAGE and OPERATOR_IMAGE.
+        """
         if self.current:
             names = {target: os.environ.get(f"{target.upper()}_IMAGE", "") for target in LOCAL_IMAGES}
             if not all(names.values()):
@@ -63,12 +66,15 @@ class Cluster:
         return LOCAL_IMAGES
 
     def kubectl(self, *words: str, show: bool = True) -> str:
-        """Runs kubectl in the demo's namespace and returns its output; printed as a reader would type it."""
+        """Run kubectl in the demo's namespace and return its output.
+
+        With ``show``, print the command and the output.
+        """
         command = [*self._kubectl, "-n", NAMESPACE, *words]
         return shown(command, says=f"kubectl -n {NAMESPACE} {' '.join(quoted(word) for word in words)}", show=show)
 
     def install(self, images: dict[str, str]) -> None:
-        """Installs or upgrades the chart and makes the namespace of the demo, restricted from the start."""
+        """Install or upgrade the chart, and create the demo's namespace with the restricted Pod Security level."""
         say("The operator, with helm")
         settings: list[str] = []
         for target, prefix in (("operator", "image"), ("node", "node.image")):
@@ -77,7 +83,7 @@ class Cluster:
         chart = str(ROOT / "charts/agent-world")
         install = ["upgrade", "--install", "agent-world", chart, "-n", SYSTEM_NAMESPACE, "--create-namespace"]
         shown([*self._helm, *install, *settings, "--wait", "--timeout", "180s"], says="helm " + " ".join(install))
-        # An image that was built again under the same name is taken up only by a new pod.
+        # Restart the operator, because only a new pod picks up an image that was rebuilt under the same tag.
         restart = [*self._kubectl, "-n", SYSTEM_NAMESPACE, "rollout"]
         shown([*restart, "restart", "deployment/agent-world"], show=False)
         shown([*restart, "status", "deployment/agent-world", "--timeout=180s"], show=False)
@@ -89,11 +95,14 @@ class Cluster:
         subprocess.run([*self._kubectl, "apply", "-f", "-"], input=json.dumps(namespace), text=True, check=True)
 
     def get(self, kind: str, name: str) -> dict[str, Any]:
-        """Returns an object as it is now."""
+        """Fetch a Kubernetes object from the demo's namespace."""
         return dict(json.loads(self.kubectl("get", kind, name, "-o", "json", show=False)))
 
     def wait(self, what: str, check: Callable[[], bool], *, seconds: float = 180) -> float:
-        """Waits until the check holds and returns how long that took; DemoFailed says what was waited for."""
+        """Poll until ``check`` returns True, and return the elapsed seconds.
+
+        On timeout, print the state of the World and raise DemoFailed with the ``description``.
+        """
         started = time.monotonic()
         while not check():
             if time.monotonic() - started > seconds:
@@ -106,12 +115,12 @@ class Cluster:
         return took
 
     def world(self) -> dict[str, Any]:
-        """Returns the status of the world."""
+        """Return the status of the demo's World, or an empty dict if it has none yet."""
         return dict(self.get("aw", WORLD).get("status") or {})
 
     @contextmanager
     def gateway(self) -> Iterator[str]:
-        """Forwards a local port to the gateway Service and yields its URL."""
+        """Forward a local port to the gateway Service, and yield its URL."""
         command = [*self._kubectl, "-n", NAMESPACE, "port-forward", f"service/{WORLD}-gateway", ":8080"]
         print(f"\n$ kubectl -n {NAMESPACE} port-forward service/{WORLD}-gateway :8080 &", flush=True)
         process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, start_new_session=True)
@@ -127,7 +136,7 @@ class Cluster:
 
 
 def main() -> int:
-    """Runs the demo; returns the exit code."""
+    """Run the demo and return the exit code."""
     try:
         cluster = Cluster(current=os.environ.get("CLUSTER") == "current")
         cluster.install(cluster.prepare())
@@ -156,7 +165,7 @@ def main() -> int:
 
 @contextmanager
 def make_world(cluster: Cluster) -> Iterator[str]:
-    """Applies the six-line World, waits until it is ready, and yields the URL of its gateway."""
+    """Apply the example World, wait until it is Ready, and yield the URL of its gateway."""
     say("A world of four validators")
     manifest = ROOT / "examples/kubernetes/world.yaml"
     print(manifest.read_text(), end="")
@@ -168,7 +177,7 @@ def make_world(cluster: Cluster) -> Iterator[str]:
 
 
 def act_and_verify(cluster: Cluster, url: str) -> str:
-    """Submits signed actions through the gateway, waits for them, and replays the world from genesis."""
+    """Submit signed actions, verify the world by replaying it from genesis, and return the verified state root."""
     say(f"{ACTIONS} signed actions of {AGENTS} agents")
     took = asyncio.run(act(url))
     print(f"  committed, each exactly once, in {took:.1f} s", flush=True)
@@ -181,7 +190,10 @@ def act_and_verify(cluster: Cluster, url: str) -> str:
 
 
 async def act(url: str) -> float:
-    """Returns the seconds until the last action was committed; DemoFailed if one was refused."""
+    """Register agents and move them, and return the seconds until the last action was committed.
+
+    Raise DemoFailed if any action was refused or not committed.
+    """
     async with GatewayClient(url, patience=60) as client:
         world_id = (await client.genesis()).world_id
         stamp = time.time_ns() // 1_000_000
@@ -197,7 +209,10 @@ async def act(url: str) -> float:
 
 
 def rotate(cluster: Cluster) -> int:
-    """Rotates a validator's key by its generation and returns the directory epoch after it; no pod restarts."""
+    """Rotate a validator's key by incrementing its generation, and return the new membership directory epoch.
+
+    Raise DemoFailed if the rotation restarts a pod.
+    """
     say("A new generation of a validator's key: the only thing to edit is a number")
     before = cluster.get("awk", KEY)
     restarts = pod_starts(cluster)
@@ -214,7 +229,7 @@ def rotate(cluster: Cluster) -> int:
 
 
 def revoke(cluster: Cluster) -> None:
-    """Revokes the oldest key that is still trusted but no longer signs, and waits until every node has confirmed it."""
+    """Revoke the validator's oldest inactive key that is still trusted, and wait until all nodes confirm it."""
     say("Revocation of the old key, which cannot be taken back")
     key = cluster.get("awk", KEY)
     active = key["status"]["activeKeyId"]
@@ -232,12 +247,12 @@ def revoke(cluster: Cluster) -> None:
 
 
 def head_of(cluster: Cluster) -> dict[str, Any]:
-    """Returns the head in the status of the world."""
+    """Return ``status.head`` of the demo's World, or an empty dict if it has none yet."""
     return dict(cluster.world().get("head") or {})
 
 
 def pod_starts(cluster: Cluster) -> dict[str, Any]:
-    """Returns when each validator pod was started and how often."""
+    """Return the restart counts of the containers of each validator pod, by pod UID."""
     pods = json.loads(cluster.kubectl("get", "pods", "-l", "agentworld.dev/validator", "-o", "json", show=False))
     return {
         pod["metadata"]["uid"]: [row["restartCount"] for row in pod["status"].get("containerStatuses", [])]
@@ -246,7 +261,7 @@ def pod_starts(cluster: Cluster) -> dict[str, Any]:
 
 
 def has_condition(found: dict[str, Any], kind: str) -> bool:
-    """True when a condition of an object is True for its present generation."""
+    """Return whether an object's condition of type ``kind`` is True for the object's current generation."""
     rows = (found.get("status") or {}).get("conditions", [])
     wanted = found["metadata"]["generation"]
     return any(
@@ -256,12 +271,15 @@ def has_condition(found: dict[str, Any], kind: str) -> bool:
 
 
 def say(text: str) -> None:
-    """Prints a heading."""
+    """Print a heading."""
     print(f"\n── {text}", flush=True)
 
 
 def shown(command: list[str], *, says: str = "", show: bool = True) -> str:
-    """Prints a command as a reader would type it, runs it, prints and returns its output."""
+    """Run a command and return its standard output. Raise DemoFailed if it fails.
+
+    With ``show``, print the command (or ``display`` in its place) and then its output.
+    """
     if show:
         print(
             f"\n$ {says or ' '.join(quoted(Path(word).name if word == TOOL else word) for word in command)}", flush=True
@@ -275,7 +293,7 @@ def shown(command: list[str], *, says: str = "", show: bool = True) -> str:
 
 
 def quoted(word: str) -> str:
-    """Returns a word as it would be typed in a shell."""
+    """Quote a word for a shell, if it needs quoting."""
     return word if re.fullmatch(r"[\w@%+=:,./-]+", word) else "'" + word.replace("'", "'\\''") + "'"
 
 

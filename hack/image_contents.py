@@ -1,6 +1,9 @@
-"""What an image contains, as CycloneDX. Usage: hack/image_contents.py IMAGE.tar >IMAGE.cdx.json
+"""Print a CycloneDX software bill of materials (SBOM) for a container image.
 
-It reads the archive itself: the packages of Debian, those of Python, and what the latter say was compiled into them.
+Usage: hack/image_contents.py IMAGE.tar >IMAGE.cdx.json
+
+The script reads the image archive directly. It lists the Debian packages, the Python packages, and the components that
+the Python packages declare in their own SBOMs.
 """
 
 from __future__ import annotations
@@ -18,14 +21,14 @@ WANTED = re.compile(r"var/lib/dpkg/status(\.d/.*)?|.*\.dist-info/(METADATA|sboms
 
 
 def main() -> None:
-    """Prints the list for an archive as `docker save` writes it."""
+    """Print the SBOM of the `docker save` archive that is named on the command line."""
     found = {component["purl"]: component for component in components(files_of(Path(sys.argv[1])))}
     document = {"bomFormat": "CycloneDX", "specVersion": "1.6", "version": 1}
     print(json.dumps(document | {"components": [found[purl] for purl in sorted(found)]}, indent=1))
 
 
 def files_of(image: Path) -> dict[str, bytes]:
-    """Returns the files that name packages, as the last layer leaves them."""
+    """Return the package metadata files of an image by path, after applying all layers and their whiteouts."""
     files: dict[str, bytes] = {}
     with tarfile.open(image) as archive:
         for layer in json.loads(_read(archive, "manifest.json"))[0]["Layers"]:
@@ -33,7 +36,7 @@ def files_of(image: Path) -> dict[str, bytes]:
                 for member in content:
                     path = member.name.removeprefix("./")
                     folder, _, name = path.rpartition("/")
-                    if name == ".wh..wh..opq":  # the folder hides what earlier layers had there
+                    if name == ".wh..wh..opq":  # An opaque whiteout hides the directory's contents in earlier layers.
                         files = {old: data for old, data in files.items() if not old.startswith(f"{folder}/")}
                     elif name.startswith(".wh."):
                         gone = f"{folder}/{name.removeprefix('.wh.')}"
@@ -44,7 +47,7 @@ def files_of(image: Path) -> dict[str, bytes]:
 
 
 def components(files: dict[str, bytes]) -> list[Component]:
-    """Returns the packages that these files name."""
+    """Return a CycloneDX component for each package that the metadata files describe."""
     found: list[Component] = []
     for path, data in files.items():
         if path.endswith(".json"):
@@ -61,7 +64,7 @@ def components(files: dict[str, bytes]) -> list[Component]:
 
 
 def _component(name: str, version: str, purl: str) -> Component:
-    # What follows a question mark is where somebody built it.
+    # Drop the purl's qualifiers, which record where the package was built.
     return {"type": "library", "name": name, "version": version, "purl": purl.partition("?")[0]}
 
 
