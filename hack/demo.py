@@ -37,14 +37,14 @@ class DemoFailed(Exception):
 
 def main() -> int:
     """Run the demo in the directory given as the first command-line argument, and return the exit code."""
-    folder = Path(sys.argv[1]).absolute()
+    demo_dir = Path(sys.argv[1]).absolute()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     signal.signal(signal.SIGHUP, signal.default_int_handler)
     # Copy only missing files, to preserve the user's edits and the town's history.
-    shutil.copytree(EXAMPLE, folder, copy_function=copy_missing, dirs_exist_ok=True)
-    os.chdir(folder)
-    os.environ["AGENTWORLD_DATA"] = str(folder / "world")
-    lock = os.open(folder, os.O_RDONLY)
+    shutil.copytree(EXAMPLE, demo_dir, copy_function=copy_missing, dirs_exist_ok=True)
+    os.chdir(demo_dir)
+    os.environ["AGENTWORLD_DATA"] = str(demo_dir / "world")
+    lock = os.open(demo_dir, os.O_RDONLY)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -52,78 +52,84 @@ def main() -> int:
             "demo: it runs already, in another terminal, which says its address; Ctrl-C there ends it", file=sys.stderr
         )
         return 1
-    stays = False
+    in_background = False
     try:
-        stays = play(folder)
+        in_background = run_town(demo_dir)
     except (DemoFailed, AgentWorldError, OSError, subprocess.SubprocessError) as error:
-        print(f"\ndemo: failed: {error}\nlogs: {folder}/*.log and {folder}/world/nodes/*/log", file=sys.stderr)
+        print(f"\ndemo: failed: {error}\nlogs: {demo_dir}/*.log and {demo_dir}/world/nodes/*/log", file=sys.stderr)
         return 1
     except KeyboardInterrupt:
         print()
     finally:
-        if not stays and is_running(folder / "world"):
+        if not in_background and is_running(demo_dir / "world"):
             run("agentworld", "down")
         # Unlock explicitly, because the forked watcher inherits the descriptor and would keep the lock.
         fcntl.flock(lock, fcntl.LOCK_UN)
-    if not stays:
-        print(f"\nThe town has stopped. `make demo` goes on where it was; to begin again, delete {folder}.")
+    if not in_background:
+        print(f"\nThe town has stopped. `make demo` goes on where it was; to begin again, delete {demo_dir}.")
         print("To run a town of your own and change its rules, follow docs/town.md.")
     return 0
 
 
-def play(folder: Path) -> bool:
+def run_town(demo_dir: Path) -> bool:
     """Start the town, its rules and its agents, and return whether they were left running in the background.
 
     In a terminal, this blocks until the user stops the demo. Otherwise it verifies the town and returns True.
     """
-    if is_running(folder / "world"):
+    if is_running(demo_dir / "world"):
         run("agentworld", "down")
     if not Path("world.yaml").exists():
         run("agentworld", "init", "town")
-    say("A town starts on this machine")
+    print_heading("A town starts on this machine")
     started = run("agentworld", "up", "--detach", "--port", str(PORT if is_free(PORT) else 0), "--output", "json")
     gateway = os.environ["AGENTWORLD_GATEWAY"] = json.loads(started)["gateway"]
     # Deploy the rules before the agents start, because the agents' actions depend on them.
     rules = start("agentworld", "dev", *RULES, log="rules.log")
     try:
-        asyncio.run(until(gateway, "active/", len(RULES), rules))
+        asyncio.run(wait_for_keys(gateway, "active/", len(RULES), rules))
     finally:
-        end(rules)
-    folk = start("python", "folk.py", log="folk.log")
-    stays = False
+        stop(rules)
+    agents = start("python", "folk.py", log="folk.log")
+    in_background = False
     try:
-        asyncio.run(until(gateway, "row/town/people/", 1, folk))
-        say(
+        asyncio.run(wait_for_keys(gateway, "row/town/people/", 1, agents))
+        print_heading(
             "Forty people live in it. See them in your browser:",
             f"\n    {gateway}\n",
             "  `Join` makes you one of them, and the slider goes back in time.",
         )
         if sys.stdin.isatty() and sys.stdout.isatty():
-            print(f"  Its laws are in {folder / RULES[0]}: each save is in force a moment later. Ctrl-C ends the town.")
-            rules = subprocess.Popen(shown("agentworld", "dev", *RULES, "--quiet"))
+            print(
+                f"  Its laws are in {demo_dir / RULES[0]}: each save is in force a moment later. Ctrl-C ends the town."
+            )
+            rules = subprocess.Popen(echo_command("agentworld", "dev", *RULES, "--quiet"))
             try:
                 while rules.poll() is None:
-                    if folk.poll() is not None:
+                    if agents.poll() is not None:
                         raise DemoFailed(f"the people have stopped: {last_line('folk.log')}")
                     time.sleep(0.2)
                 if rules.returncode:
                     raise DemoFailed(f"`agentworld dev` has ended with exit code {rules.returncode}")
             finally:
-                end(rules)  # Terminate instead of killing, so that it can restore the terminal.
+                stop(rules)  # Terminate instead of killing, so that it can restore the terminal.
         else:
             report = json.loads(run("agentworld", "verify", "--replay", "--output", "json"))
-            down = shlex.join([str(Path(sys.executable).with_name("agentworld")), "down", "--data", f"{folder}/world"])
-            say("There is no terminal, so the town lives on in the background. This ends it:", f"\n    {down}\n")
+            down = shlex.join(
+                [str(Path(sys.executable).with_name("agentworld")), "down", "--data", f"{demo_dir}/world"]
+            )
+            print_heading(
+                "There is no terminal, so the town lives on in the background. This ends it:", f"\n    {down}\n"
+            )
             print(f"demo: ok height={report['height']} state_root={report['state_root']}", flush=True)
-            end_with(folder / "world", folk)
-            stays = True
+            stop_with_world(demo_dir / "world", agents)
+            in_background = True
     finally:
-        if not stays:
-            end(folk)
-    return stays
+        if not in_background:
+            stop(agents)
+    return in_background
 
 
-async def until(gateway: str, prefix: str, count: int, process: subprocess.Popen[bytes]) -> None:
+async def wait_for_keys(gateway: str, prefix: str, count: int, process: subprocess.Popen[bytes]) -> None:
     """Wait until the world state has at least ``count`` keys that start with ``prefix``.
 
     ``process`` is the command that should create them. Raise DemoFailed if it exits first, or on timeout.
@@ -138,7 +144,7 @@ async def until(gateway: str, prefix: str, count: int, process: subprocess.Popen
             await asyncio.sleep(0.3)
 
 
-def end_with(world: Path, process: subprocess.Popen[bytes]) -> None:
+def stop_with_world(world: Path, process: subprocess.Popen[bytes]) -> None:
     """Fork a background watcher that terminates ``process`` when the world in the data directory ``world`` stops."""
     if os.fork() == 0:
         os.setsid()
@@ -162,33 +168,35 @@ def last_line(log: str) -> str:
     return Path(log).read_text(encoding="utf-8", errors="replace").strip().rpartition("\n")[2]
 
 
-def say(title: str, *lines: str) -> None:
+def print_heading(title: str, *lines: str) -> None:
     """Print a heading, followed by the given lines."""
     print(f"\n── {title}", *lines, sep="\n", flush=True)
 
 
-def shown(program: str, *words: str) -> list[str]:
+def echo_command(program: str, *arguments: str) -> list[str]:
     """Print a command as the user would type it, and return the argv that runs it with this Python interpreter."""
-    print(f"\n$ {shlex.join([program, *words])}", flush=True)
-    return [sys.executable, *(["-m", "agentworld_node"] if program == "agentworld" else []), *words]
+    print(f"\n$ {shlex.join([program, *arguments])}", flush=True)
+    return [sys.executable, *(["-m", "agentworld_node"] if program == "agentworld" else []), *arguments]
 
 
-def run(*words: str) -> str:
+def run(*command: str) -> str:
     """Print and run a command, and return its standard output. Raise DemoFailed if it fails."""
-    result = subprocess.run(shown(*words), capture_output=True, text=True, stdin=subprocess.DEVNULL, check=False)
+    result = subprocess.run(
+        echo_command(*command), capture_output=True, text=True, stdin=subprocess.DEVNULL, check=False
+    )
     if result.returncode:
         raise DemoFailed(f"exit code {result.returncode}: {result.stderr.strip() or result.stdout.strip()}")
     return result.stdout
 
 
-def start(*words: str, log: str) -> subprocess.Popen[bytes]:
+def start(*command: str, log: str) -> subprocess.Popen[bytes]:
     """Print a command and start it in the background, with its output in the file ``log``."""
     with Path(log).open("wb") as file:
-        nothing = subprocess.DEVNULL
-        return subprocess.Popen(shown(*words), stdout=file, stderr=file, stdin=nothing, start_new_session=True)
+        devnull = subprocess.DEVNULL
+        return subprocess.Popen(echo_command(*command), stdout=file, stderr=file, stdin=devnull, start_new_session=True)
 
 
-def end(process: subprocess.Popen[bytes]) -> None:
+def stop(process: subprocess.Popen[bytes]) -> None:
     """Send SIGTERM to a process and wait for it to exit."""
     process.terminate()
     process.wait(STOP_SECONDS)

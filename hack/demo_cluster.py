@@ -59,34 +59,38 @@ class Cluster:
             if not all(names.values()):
                 raise DemoFailed("CLUSTER=current needs NODE_IMAGE and OPERATOR_IMAGE that the cluster can pull")
             return names
-        say("A cluster, and the images of node and operator in it")
-        shown([TOOL, "up"])
-        shown([TOOL, "image", *LOCAL_IMAGES])
-        shown([TOOL, "load", *LOCAL_IMAGES.values()])
+        print_heading("A cluster, and the images of node and operator in it")
+        run_command([TOOL, "up"])
+        run_command([TOOL, "image", *LOCAL_IMAGES])
+        run_command([TOOL, "load", *LOCAL_IMAGES.values()])
         return LOCAL_IMAGES
 
-    def kubectl(self, *words: str, show: bool = True) -> str:
+    def kubectl(self, *arguments: str, show: bool = True) -> str:
         """Run kubectl in the demo's namespace and return its output.
 
         With ``show``, print the command and the output.
         """
-        command = [*self._kubectl, "-n", NAMESPACE, *words]
-        return shown(command, says=f"kubectl -n {NAMESPACE} {' '.join(quoted(word) for word in words)}", show=show)
+        command = [*self._kubectl, "-n", NAMESPACE, *arguments]
+        return run_command(
+            command, display=f"kubectl -n {NAMESPACE} {' '.join(quoted(argument) for argument in arguments)}", show=show
+        )
 
     def install(self, images: dict[str, str]) -> None:
         """Install or upgrade the chart, and create the demo's namespace with the restricted Pod Security level."""
-        say("The operator, with helm")
+        print_heading("The operator, with helm")
         settings: list[str] = []
         for target, prefix in (("operator", "image"), ("node", "node.image")):
             repository, _, tag = images[target].rpartition(":")
             settings += ["--set", f"{prefix}.repository={repository}", "--set", f"{prefix}.tag={tag}"]
         chart = str(ROOT / "charts/agent-world")
         install = ["upgrade", "--install", "agent-world", chart, "-n", SYSTEM_NAMESPACE, "--create-namespace"]
-        shown([*self._helm, *install, *settings, "--wait", "--timeout", "180s"], says="helm " + " ".join(install))
+        run_command(
+            [*self._helm, *install, *settings, "--wait", "--timeout", "180s"], display="helm " + " ".join(install)
+        )
         # Restart the operator, because only a new pod picks up an image that was rebuilt under the same tag.
         restart = [*self._kubectl, "-n", SYSTEM_NAMESPACE, "rollout"]
-        shown([*restart, "restart", "deployment/agent-world"], show=False)
-        shown([*restart, "status", "deployment/agent-world", "--timeout=180s"], show=False)
+        run_command([*restart, "restart", "deployment/agent-world"], show=False)
+        run_command([*restart, "status", "deployment/agent-world", "--timeout=180s"], show=False)
         namespace = {
             "apiVersion": "v1",
             "kind": "Namespace",
@@ -98,7 +102,7 @@ class Cluster:
         """Fetch a Kubernetes object from the demo's namespace."""
         return dict(json.loads(self.kubectl("get", kind, name, "-o", "json", show=False)))
 
-    def wait(self, what: str, check: Callable[[], bool], *, seconds: float = 180) -> float:
+    def wait(self, description: str, check: Callable[[], bool], *, seconds: float = 180) -> float:
         """Poll until ``check`` returns True, and return the elapsed seconds.
 
         On timeout, print the state of the World and raise DemoFailed with the ``description``.
@@ -108,11 +112,11 @@ class Cluster:
             if time.monotonic() - started > seconds:
                 self.kubectl("get", "aw,awv,awk,pods")
                 self.kubectl("describe", "aw", WORLD)
-                raise DemoFailed(f"after {seconds:.0f} s still waiting for: {what}")
+                raise DemoFailed(f"after {seconds:.0f} s still waiting for: {description}")
             time.sleep(0.5)
-        took = time.monotonic() - started
-        print(f"  {what}: {took:.1f} s", flush=True)
-        return took
+        elapsed = time.monotonic() - started
+        print(f"  {description}: {elapsed:.1f} s", flush=True)
+        return elapsed
 
     def world(self) -> dict[str, Any]:
         """Return the status of the demo's World, or an empty dict if it has none yet."""
@@ -126,10 +130,10 @@ class Cluster:
         process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, start_new_session=True)
         try:
             line = process.stdout.readline() if process.stdout is not None else ""
-            found = re.search(r"127\.0\.0\.1:(\d+)", line)
-            if found is None:
+            match = re.search(r"127\.0\.0\.1:(\d+)", line)
+            if match is None:
                 raise DemoFailed(f"port-forward said: {line.strip() or 'nothing'}")
-            yield f"http://127.0.0.1:{found.group(1)}"
+            yield f"http://127.0.0.1:{match.group(1)}"
         finally:
             process.terminate()
             process.wait()
@@ -140,13 +144,13 @@ def main() -> int:
     try:
         cluster = Cluster(current=os.environ.get("CLUSTER") == "current")
         cluster.install(cluster.prepare())
-        with make_world(cluster) as url:
+        with create_world(cluster) as url:
             root = act_and_verify(cluster, url)
             epoch = rotate(cluster)
             revoke(cluster)
-            say("Blocks go on, and everything since genesis still verifies")
+            print_heading("Blocks go on, and everything since genesis still verifies")
             root = act_and_verify(cluster, url)
-        say("What happened, as the cluster tells it")
+        print_heading("What happened, as the cluster tells it")
         cluster.kubectl("get", "events", "--field-selector", "reportingComponent=agentworld-operator")
         cluster.kubectl("get", "aw,awv,awk")
         height = cluster.world()["head"]["height"]
@@ -164,9 +168,9 @@ def main() -> int:
 
 
 @contextmanager
-def make_world(cluster: Cluster) -> Iterator[str]:
+def create_world(cluster: Cluster) -> Iterator[str]:
     """Apply the example World, wait until it is Ready, and yield the URL of its gateway."""
-    say("A world of four validators")
+    print_heading("A world of four validators")
     manifest = ROOT / "examples/kubernetes/world.yaml"
     print(manifest.read_text(), end="")
     cluster.kubectl("apply", "-f", str(manifest))
@@ -178,12 +182,12 @@ def make_world(cluster: Cluster) -> Iterator[str]:
 
 def act_and_verify(cluster: Cluster, url: str) -> str:
     """Submit signed actions, verify the world by replaying it from genesis, and return the verified state root."""
-    say(f"{ACTIONS} signed actions of {AGENTS} agents")
-    took = asyncio.run(act(url))
-    print(f"  committed, each exactly once, in {took:.1f} s", flush=True)
-    say("Verification from outside: every hash, signature, certificate and state root from genesis on")
+    print_heading(f"{ACTIONS} signed actions of {AGENTS} agents")
+    elapsed = asyncio.run(act(url))
+    print(f"  committed, each exactly once, in {elapsed:.1f} s", flush=True)
+    print_heading("Verification from outside: every hash, signature, certificate and state root from genesis on")
     command = [sys.executable, "-m", "agentworld_node", "verify", "--replay", "--gateway", url, "--output", "json"]
-    report = json.loads(shown(command, says=f"agentworld verify --replay --gateway {url} --output json"))
+    report = json.loads(run_command(command, display=f"agentworld verify --replay --gateway {url} --output json"))
     cluster.wait("status shows the verified head", lambda: head_of(cluster).get("stateRoot") == report["state_root"])
     cluster.kubectl("get", "aw", WORLD, "-o", "wide")
     return str(report["state_root"])
@@ -202,9 +206,9 @@ async def act(url: str) -> float:
         actions += [agents[n % AGENTS].act("agent.move", {"to": [n, n]}) for n in range(ACTIONS - AGENTS)]
         started = time.monotonic()
         receipts = await submit_all(client, actions, wait=True)
-        bad = [item for item in receipts if item.get("status") != "committed" or not item.get("ok")]
-        if bad:
-            raise DemoFailed(f"{len(bad)} of {len(actions)} actions were not committed, for instance {bad[0]}")
+        failed = [receipt for receipt in receipts if receipt.get("status") != "committed" or not receipt.get("ok")]
+        if failed:
+            raise DemoFailed(f"{len(failed)} of {len(actions)} actions were not committed, for instance {failed[0]}")
         return time.monotonic() - started
 
 
@@ -213,16 +217,18 @@ def rotate(cluster: Cluster) -> int:
 
     Raise DemoFailed if the rotation restarts a pod.
     """
-    say("A new generation of a validator's key: the only thing to edit is a number")
-    before = cluster.get("awk", KEY)
-    restarts = pod_starts(cluster)
+    print_heading("A new generation of a validator's key: the only thing to edit is a number")
+    key = cluster.get("awk", KEY)
+    restarts = pod_restart_counts(cluster)
     epoch = int(cluster.world()["directory"]["epoch"])
-    generation = before["spec"].get("generation", 1) + 1
+    generation = key["spec"].get("generation", 1) + 1
     cluster.kubectl("patch", "awk", KEY, "--type=merge", "-p", json.dumps({"spec": {"generation": generation}}))
-    old = before["status"]["activeKeyId"]
-    cluster.wait("a new key signs", lambda: cluster.get("awk", KEY)["status"].get("activeKeyId") not in (old, None))
+    old_key_id = key["status"]["activeKeyId"]
+    cluster.wait(
+        "a new key signs", lambda: cluster.get("awk", KEY)["status"].get("activeKeyId") not in (old_key_id, None)
+    )
     cluster.wait("the directory epoch moved on", lambda: int(cluster.world()["directory"]["epoch"]) > epoch)
-    if pod_starts(cluster) != restarts:
+    if pod_restart_counts(cluster) != restarts:
         raise DemoFailed("a pod was restarted by the rotation")
     cluster.kubectl("get", "awk")
     return int(cluster.world()["directory"]["epoch"])
@@ -230,18 +236,20 @@ def rotate(cluster: Cluster) -> int:
 
 def revoke(cluster: Cluster) -> None:
     """Revoke the validator's oldest inactive key that is still trusted, and wait until all nodes confirm it."""
-    say("Revocation of the old key, which cannot be taken back")
+    print_heading("Revocation of the old key, which cannot be taken back")
     key = cluster.get("awk", KEY)
     active = key["status"]["activeKeyId"]
     revoked = key["spec"].get("revoked", [])
-    known = {item["keyId"] for item in revoked}
-    old = [row["keyId"] for row in key["status"]["keys"] if row["keyId"] != active and row["keyId"] not in known]
-    entries = [*revoked, {"keyId": old[0], "reason": "demonstration"}]
+    revoked_ids = {item["keyId"] for item in revoked}
+    candidates = [
+        row["keyId"] for row in key["status"]["keys"] if row["keyId"] != active and row["keyId"] not in revoked_ids
+    ]
+    entries = [*revoked, {"keyId": candidates[0], "reason": "demonstration"}]
     cluster.kubectl("patch", "awk", KEY, "--type=merge", "-p", json.dumps({"spec": {"revoked": entries}}))
 
     def confirmed() -> bool:
         rows = {row["keyId"]: row for row in cluster.world().get("revocations", [])}
-        return old[0] in rows and not rows[old[0]].get("pendingNodes")
+        return candidates[0] in rows and not rows[candidates[0]].get("pendingNodes")
 
     cluster.wait("every node has confirmed it", confirmed)
 
@@ -251,7 +259,7 @@ def head_of(cluster: Cluster) -> dict[str, Any]:
     return dict(cluster.world().get("head") or {})
 
 
-def pod_starts(cluster: Cluster) -> dict[str, Any]:
+def pod_restart_counts(cluster: Cluster) -> dict[str, Any]:
     """Return the restart counts of the containers of each validator pod, by pod UID."""
     pods = json.loads(cluster.kubectl("get", "pods", "-l", "agentworld.dev/validator", "-o", "json", show=False))
     return {
@@ -260,29 +268,32 @@ def pod_starts(cluster: Cluster) -> dict[str, Any]:
     }
 
 
-def has_condition(found: dict[str, Any], kind: str) -> bool:
+def has_condition(resource: dict[str, Any], kind: str) -> bool:
     """Return whether an object's condition of type ``kind`` is True for the object's current generation."""
-    rows = (found.get("status") or {}).get("conditions", [])
-    wanted = found["metadata"]["generation"]
+    conditions = (resource.get("status") or {}).get("conditions", [])
+    generation = resource["metadata"]["generation"]
     return any(
-        row["type"] == kind and row["status"] == "True" and row.get("observedGeneration", wanted) == wanted
-        for row in rows
+        condition["type"] == kind
+        and condition["status"] == "True"
+        and condition.get("observedGeneration", generation) == generation
+        for condition in conditions
     )
 
 
-def say(text: str) -> None:
+def print_heading(text: str) -> None:
     """Print a heading."""
     print(f"\n── {text}", flush=True)
 
 
-def shown(command: list[str], *, says: str = "", show: bool = True) -> str:
+def run_command(command: list[str], *, display: str = "", show: bool = True) -> str:
     """Run a command and return its standard output. Raise DemoFailed if it fails.
 
     With ``show``, print the command (or ``display`` in its place) and then its output.
     """
     if show:
         print(
-            f"\n$ {says or ' '.join(quoted(Path(word).name if word == TOOL else word) for word in command)}", flush=True
+            f"\n$ {display or ' '.join(quoted(Path(word).name if word == TOOL else word) for word in command)}",
+            flush=True,
         )
     result = subprocess.run(command, stdout=subprocess.PIPE, text=True, stdin=subprocess.DEVNULL, check=False)
     if show and result.stdout:

@@ -17,17 +17,17 @@ from pathlib import Path
 from typing import Any
 
 Component = dict[str, Any]
-WANTED = re.compile(r"var/lib/dpkg/status(\.d/.*)?|.*\.dist-info/(METADATA|sboms/.*\.json)")
+METADATA_PATH = re.compile(r"var/lib/dpkg/status(\.d/.*)?|.*\.dist-info/(METADATA|sboms/.*\.json)")
 
 
 def main() -> None:
     """Print the SBOM of the `docker save` archive that is named on the command line."""
-    found = {component["purl"]: component for component in components(files_of(Path(sys.argv[1])))}
+    by_purl = {component["purl"]: component for component in components(read_metadata_files(Path(sys.argv[1])))}
     document = {"bomFormat": "CycloneDX", "specVersion": "1.6", "version": 1}
-    print(json.dumps(document | {"components": [found[purl] for purl in sorted(found)]}, indent=1))
+    print(json.dumps(document | {"components": [by_purl[purl] for purl in sorted(by_purl)]}, indent=1))
 
 
-def files_of(image: Path) -> dict[str, bytes]:
+def read_metadata_files(image: Path) -> dict[str, bytes]:
     """Return the package metadata files of an image by path, after applying all layers and their whiteouts."""
     files: dict[str, bytes] = {}
     with tarfile.open(image) as archive:
@@ -35,32 +35,34 @@ def files_of(image: Path) -> dict[str, bytes]:
             with tarfile.open(fileobj=archive.extractfile(layer)) as content:
                 for member in content:
                     path = member.name.removeprefix("./")
-                    folder, _, name = path.rpartition("/")
+                    directory, _, name = path.rpartition("/")
                     if name == ".wh..wh..opq":  # An opaque whiteout hides the directory's contents in earlier layers.
-                        files = {old: data for old, data in files.items() if not old.startswith(f"{folder}/")}
+                        files = {old: data for old, data in files.items() if not old.startswith(f"{directory}/")}
                     elif name.startswith(".wh."):
-                        gone = f"{folder}/{name.removeprefix('.wh.')}"
-                        files = {old: data for old, data in files.items() if not f"{old}/".startswith(f"{gone}/")}
-                    elif member.isfile() and WANTED.fullmatch(path):
+                        deleted_path = f"{directory}/{name.removeprefix('.wh.')}"
+                        files = {
+                            old: data for old, data in files.items() if not f"{old}/".startswith(f"{deleted_path}/")
+                        }
+                    elif member.isfile() and METADATA_PATH.fullmatch(path):
                         files[path] = _read(content, member)
     return files
 
 
 def components(files: dict[str, bytes]) -> list[Component]:
     """Return a CycloneDX component for each package that the metadata files describe."""
-    found: list[Component] = []
+    packages: list[Component] = []
     for path, data in files.items():
         if path.endswith(".json"):
             parts = json.loads(data).get("components", [])
-            found += [_component(part["name"], part["version"], part["purl"]) for part in parts if "purl" in part]
+            packages += [_component(part["name"], part["version"], part["purl"]) for part in parts if "purl" in part]
             continue
         kind = "pypi" if path.endswith("METADATA") else "deb/debian"
         for paragraph in [data.decode()] if kind == "pypi" else data.decode().split("\n\n"):
             fields = HeaderParser().parsestr(paragraph)
             name, version = fields["Name"] or fields["Package"], fields["Version"]
             if name and version:
-                found.append(_component(name, version, f"pkg:{kind}/{name.lower()}@{version}"))
-    return found
+                packages.append(_component(name, version, f"pkg:{kind}/{name.lower()}@{version}"))
+    return packages
 
 
 def _component(name: str, version: str, purl: str) -> Component:

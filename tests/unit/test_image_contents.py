@@ -7,7 +7,7 @@ import json
 import tarfile
 from pathlib import Path
 
-from image_contents import components, files_of
+from image_contents import components, read_metadata_files
 
 
 def tar(files: dict[str, str | bytes]) -> bytes:
@@ -42,7 +42,7 @@ def test_it_names_packages_of_debian_and_python_and_what_is_compiled_into_them(t
     )
     image = tmp_path / "node.tar"
     image.write_bytes(tar({"a.tar": base, "b.tar": ours, "manifest.json": '[{"Layers": ["a.tar", "b.tar"]}]'}))
-    assert sorted(component["purl"] for component in components(files_of(image))) == [
+    assert sorted(component["purl"] for component in components(read_metadata_files(image))) == [
         "pkg:deb/debian/libc6@2.36-9",
         "pkg:generic/openssl@4.0",
         "pkg:pypi/cryptography@50.0",
