@@ -1,4 +1,4 @@
-"""Founders of a shared world that have keys and cards, and a genesis that nobody has signed yet."""
+"""The founding parties of a shared world, with their keys, their cards and an unsigned genesis."""
 
 from __future__ import annotations
 
@@ -25,6 +25,7 @@ class Founders:
         return self.parties[name]
 
     def signed(self, *names: str, draft: Draft | None = None) -> Draft:
+        """Return the draft (by default the unsigned genesis) after the named parties have signed it in turn."""
         return functools.reduce(Draft.signed, (self[name].signer for name in names), draft or self.draft)
 
     def complete(self, first: str, second: str, third: str) -> Draft:

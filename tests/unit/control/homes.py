@@ -1,4 +1,8 @@
-"""Worlds under the membership driver: one in memory, and the two real homes over their stand-ins."""
+"""Three control planes that run the membership reconciler behind one interface for tests.
+
+``InMemory`` runs only the reconciler, on a dictionary. ``OnOneMachine`` and ``OnKubernetes`` run the real supervisor
+and the real operator against their fakes.
+"""
 
 from __future__ import annotations
 
@@ -25,37 +29,42 @@ from tests.unit.operator.harness import Harness
 
 
 class Home(abc.ABC):
-    """A world and its nodes: those ``away`` do not answer, those ``behind`` have not caught up."""
+    """A control plane with one world and its fake nodes.
+
+    Nodes in ``away`` are unreachable, and nodes in ``behind`` have not caught up.
+    """
 
     def __init__(self) -> None:
         self.chain = Chain()
         self.away, self.behind = self.chain.silent, self.chain.behind
         self.now_ms = 1_700_000_000_000
         self.seen = MembershipResult()
-        """What the last pass has found."""
+        """The result of the latest reconcile."""
 
     @abc.abstractmethod
     def edit(self, *manifests: dict[str, Any]) -> None:
-        """Applies manifests."""
+        """Apply manifests."""
 
     @abc.abstractmethod
     def restart(self) -> None:
-        """Forgets what is not stored."""
+        """Restart the control plane, which discards all state that it has not stored."""
 
     @abc.abstractmethod
     async def once(self) -> None:
-        """Lets the driver take a pass, and the nodes a step."""
+        """Run one reconcile, then advance the nodes by one step."""
 
     async def begin(self, *manifests: dict[str, Any]) -> None:
+        """Apply the first manifests and wait until the world has converged."""
         self.edit(*manifests)
         await self.settle()
 
     async def passes(self, count: int) -> None:
+        """Run ``count`` reconciles."""
         for _ in range(count):
             await self.once()
 
     async def settle(self) -> None:
-        """Lets time pass until nothing changes any more."""
+        """Reconcile until the result and the number of epochs are the same three times in a row."""
         found: list[Any] = []
         while len(found) < 3 or found[-3:] != found[-1:] * 3:
             assert len(found) < 60, f"not settled: {self.seen}"
@@ -64,29 +73,30 @@ class Home(abc.ABC):
 
     @property
     def directories(self) -> list[Directory]:
-        """All that have been in force."""
+        """All membership directories that have been active, oldest first."""
         return self.chain.directories
 
     def revoked(self, node: str) -> dict[str, Revocation]:
-        """Returns what a node knows, to look at or to add to."""
+        """Return a node's revocations by key id. A test may add to the returned dictionary."""
         return self.chain.revoked.setdefault(node, {})
 
 
 class Killed(BaseException):
-    """The home is killed here."""
+    """Simulates a crash of the control plane."""
 
 
 class Store:
-    """The driver's home (``home.Home``) as a dictionary; it may be killed before or after any write."""
+    """A control-plane backend that stores everything in a dictionary and can crash before or after any write."""
 
     def __init__(self, chain: Chain):
         self.entries: dict[tuple[Any, ...], Any] = {}
         self.writes = 0
         self.killed_at = 0.0
-        """A write has a whole number, and the moment after it the next half."""
+        """When to raise Killed: ``n`` means before write number n, ``n + 0.5`` after it, and 0 never."""
         self._chain = chain
 
     def write(self, value: Any, *place: Any) -> None:
+        """Store a value under the key ``place``. Storing an unchanged value does not count as a write."""
         if self.entries.get(place) != value:
             self.writes += 1
             if self.writes == self.killed_at:
@@ -147,7 +157,7 @@ class Store:
 
 
 class InMemory(Home):
-    """Nothing but the driver, its store, and nodes that decide while the keys of a quorum count."""
+    """The membership reconciler alone, with fake nodes that commit while a quorum has valid keys."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -198,7 +208,7 @@ class InMemory(Home):
 
 
 class OnOneMachine(Home):
-    """The supervisor's driver over a folder."""
+    """The supervisor's reconciler on a real data directory, with fake nodes."""
 
     def __init__(self, folder: Path):
         super().__init__()
@@ -220,7 +230,7 @@ class OnOneMachine(Home):
 
 
 class OnKubernetes(Home):
-    """The operator's reconciler over an API server in memory."""
+    """The operator's reconciler on an in-memory API server, with fake nodes."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -242,7 +252,7 @@ class OnKubernetes(Home):
 
     async def settle(self) -> None:
         await self.once()
-        await self._harness.settle()  # pods take longer than the driver
+        await self._harness.settle()  # Pods converge later than the membership does.
         self.now_ms = self._harness.now_ms
         await self.once()
 

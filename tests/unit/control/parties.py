@@ -1,4 +1,7 @@
-"""Parties of a shared world, each the supervisor's driver over a folder of its own, with one chain in memory."""
+"""The parties of a shared world, for tests.
+
+Each party runs the supervisor's reconciler on its own data directory. All of them share one in-memory chain.
+"""
 
 from __future__ import annotations
 
@@ -27,21 +30,24 @@ FOUR = ("ada", "bo", "cy", "di")
 
 
 def party(name: str, replicas: int = 1, *, pinned: str = "", port: int = 4001, **spec: Any) -> dict[str, Any]:
+    """Return the World manifest of a party. ``pinned`` is the genesis hash that it expects."""
     join = {"genesisHash": pinned, "addresses": [f"{name}.example:{port}"]}
     spec = {"worldId": "aurora", "validators": {"replicas": replicas}, "gateway": {"replicas": 0}, "join": join, **spec}
     return resource("World", name, **spec)
 
 
 def key_of(name: str, **spec: Any) -> dict[str, Any]:
+    """Return the MembershipKey manifest of a party's first validator."""
     return resource("MembershipKey", f"{name}-0", world=name, validator=f"{name}-0", **spec)
 
 
 def governance_of(name: str, **spec: Any) -> dict[str, Any]:
+    """Return the MembershipKey manifest of a party's governance key."""
     return resource("MembershipKey", f"{name}-governance", world=name, purpose="Governance", **spec)
 
 
 class SharedChain(Chain):
-    """Its nodes pass drafts on, which they keep for a few rounds."""
+    """A fake chain whose nodes gossip drafts and keep them for a few rounds."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -49,6 +55,7 @@ class SharedChain(Chain):
         self.round = 0
 
     def offer(self, document: Directory | Revocation) -> None:
+        """Gossip a draft, merging its signatures with those of an earlier copy."""
         before = self.board.get(unsigned(document), (document, 0))[0]
         signatures = {item.key_id: item for item in (*before.signatures, *document.signatures)}
         merged = dataclasses.replace(document, signatures=tuple(signatures[name] for name in sorted(signatures)))
@@ -64,7 +71,7 @@ class SharedClient(FakeClient):
 
     async def publish_revocation(self, statement: Revocation, *, force: bool = False) -> dict[str, Any]:
         await super().publish_revocation(statement, force=force)
-        for member in self._chain.current.members:  # by gossip
+        for member in self._chain.current.members:  # Simulates gossip.
             self._chain.revoked.setdefault(member.member_id, {}).setdefault(statement.key_id, statement)
         return {}
 
@@ -82,7 +89,7 @@ class SharedPoller(FakePoller):
 
 
 class Party(OneMachine):
-    """One home; it has its keys at once, and runs when it is given a genesis."""
+    """The supervisor of one party. It creates its keys immediately, and can start once it has a genesis."""
 
     def __init__(self, folder: Path, chain: SharedChain, *manifests: dict[str, Any]):
         self.home, self.chain, self.declared = WorldDir(folder), chain, declared(*manifests)
@@ -108,20 +115,22 @@ class Party(OneMachine):
         return governance_signers(self.home, self.declared.topology())[-1]
 
     def waiting(self) -> list[Draft]:
+        """Return the drafts that are waiting for signatures in this party's data directory."""
         return [read_draft(data, file=name) for name, data in self.home.unsigned().items()]
 
     def sign(self, draft: Draft) -> None:
-        """What a person does with ``agentworld governance sign``."""
+        """Sign a draft as an administrator does with ``agentworld governance sign``."""
         file = self.home.folder / UNSIGNED_DIR / draft.file_name
         file.parent.mkdir(exist_ok=True)
         file.write_bytes(draft.signed(self.signer).encode())
 
     def condition(self, kind: str) -> tuple[str, str]:
+        """Return the reason and the message of the condition of type ``kind``."""
         return next((row["reason"], row["message"]) for row in self.base.conditions if row["type"] == kind)
 
 
 class Shared:
-    """A world that these parties have founded."""
+    """A running shared world that the named parties have founded. Index it by name to get a party."""
 
     def __init__(self, folder: Path, names: tuple[str, ...] = FOUR):
         self.folder, self.chain, self.now_ms = folder, SharedChain(), 1_700_000_000_000
@@ -139,6 +148,7 @@ class Shared:
         return self.homes[name]
 
     def join(self, name: str, *manifests: dict[str, Any]) -> Party:
+        """Start the supervisor of another party with this world's genesis. This does not admit the party."""
         self.homes[name] = Party(self.folder / name, self.chain, *(manifests or [party(name)]))
         self._begin(self.homes[name])
         return self.homes[name]
@@ -148,7 +158,7 @@ class Shared:
         home.restart()
 
     async def rounds(self, count: int = 12) -> None:
-        """Lets every home that is there take so many passes, in turn."""
+        """Run ``count`` rounds of one second, in which each reachable party reconciles once."""
         for _ in range(count):
             self.now_ms += 1_000
             self.chain.round += 1
@@ -157,18 +167,22 @@ class Shared:
 
     @property
     def members(self) -> dict[str, list[int]]:
+        """The trusted key generations of each member of the active membership directory."""
         return {member.member_id: [key.generation for key in member.keys] for member in self.chain.current.members}
 
     def draft(self, changes: DirectoryChanges) -> Draft:
+        """Return an unsigned draft of the next membership directory with the given changes."""
         proposed = next_directory(self.chain.current, changes, now_ms=self.now_ms)
         proposed = dataclasses.replace(proposed, expires_at_ms=self.now_ms + DRAFT_LIFETIME_MS)
         return Draft(document=proposed, current=self.chain.current)
 
     def admitting(self, card: Card) -> Draft:
+        """Return an unsigned draft that admits the party of a card."""
         current = self.chain.current
         members, keys = [*current.members, *card.members], [*current.governance, card.governance]
         return self.draft(DirectoryChanges(members=members, governance=keys, governance_threshold=majority(len(keys))))
 
     def removing(self, name: str) -> Draft:
+        """Return an unsigned draft that removes a party."""
         changes = removal_changes(self.chain.current, [name])
         return self.draft(dataclasses.replace(changes, governance_threshold=majority(len(changes.governance))))

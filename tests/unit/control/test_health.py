@@ -1,4 +1,7 @@
-"""One judge for every world: a table of situations, and what is said of each."""
+"""Tests of the health evaluation that the operator and the supervisor share.
+
+A table maps each observed situation to the conditions that it must produce.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +49,10 @@ STUCK = ProgressVerdict(state="NoWriter", message="no validator holds the writer
 def situation(
     *, silent: Collection[str] = (), membership: Mapping[str, Any] = {}, spec: Mapping[str, Any] = {}, **known: Any
 ) -> ObservedWorld:
-    """Four validators of which one may fail, all well but for what is given; ``said`` is what nodes say otherwise."""
+    """Return an observed world of four validators, which is healthy except for the given arguments.
+
+    ``silent`` names unresponsive validators. ``said`` overrides fields of the node statuses, by node id.
+    """
     healthy = {"sync_state": IN_SYNC, "voting": True, "directory": Epoch(epoch=1), "progress": IDLE}
     said, validators = known.pop("said", {}), known.pop("validators", ())
     answers = {name: NodeStatus(**{"node_id": name, **healthy, **said.get(name, {})}) for name in NAMES}
@@ -62,11 +68,13 @@ def situation(
 
 
 def compared(state: str, *, by_now: str = "1" * 64) -> dict[str, Any]:
+    """Return the arguments of a situation in which aurora-0 has found the revocations of aurora-3 in ``state``."""
     found = Reconciliation(compared_ms=1, members=(MemberRevocations(node_id="aurora-3", state=state),))
     return {"comparer": "aurora-0", "said": {"aurora-0": {"reconciliation": found, "revoked_set_hash": by_now}}}
 
 
-# What happens, and the conditions that differ from those of a healthy world, each with its reason.
+# For each situation: the arguments of ``situation``, and the type and reason of every condition that differs from a
+# healthy world's.
 SITUATIONS: dict[str, tuple[dict[str, Any], str]] = {
     "all is well": ({}, ""),
     "one is suspended": (
@@ -160,13 +168,14 @@ SITUATIONS: dict[str, tuple[dict[str, Any], str]] = {
 
 
 def told(now: ObservedWorld, before: Any = None, **found: Any) -> dict[str, Condition]:
-    """The conditions of a world that was well before, unless ``before`` says something else."""
+    """Return the conditions of a world by type. The previous conditions are healthy unless ``before`` is given."""
     return {
         item.type: item for item in merge_findings(evaluate_health(now, WELL if before is None else before, **found))
     }
 
 
 def written(conditions: Mapping[str, Condition], *, now_ms: int = NOW_MS) -> dict[str, dict[str, Any]]:
+    """Return the conditions by type as they are stored in a status."""
     return {row["type"]: row for row in serialize_conditions(conditions.values(), {}, now_ms=now_ms)}
 
 
@@ -179,7 +188,7 @@ def test_each_situation_has_its_reasons_and_says_more(name: str) -> None:
     unusual = {kind: item for kind, item in told(situation(**known)).items() if item.reason != "AsExpected"}
     assert {kind: item.reason for kind, item in unusual.items()} == dict(re.findall(r"(\w+) (\w+)", expected))
     assert all(item.message for item in unusual.values())
-    # While something waits for a person, no change is under way.
+    # Progressing may keep its healthy status: no change is in progress while the world waits for an administrator.
     assert all(item.status != WELL[kind]["status"] or kind == "Progressing" for kind, item in unusual.items())
 
 
@@ -214,7 +223,7 @@ def test_nobody_is_told_to_go_on_without_blocks_that_somebody_may_bring_back() -
 
 
 def test_of_a_lost_quorum_those_are_away_who_do_not_answer() -> None:
-    """The others only wait for them."""
+    """A lagging validator is only waiting for the unreachable ones."""
     now = situation(silent=["aurora-0", "aurora-1", "aurora-3"], said={"aurora-2": {"sync_state": "lagging"}})
     assert "away: aurora-0, aurora-1, aurora-3; not able to yet: aurora-2. No" in told(now)["Ready"].message
 

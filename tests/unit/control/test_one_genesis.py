@@ -1,4 +1,7 @@
-"""The hash of a genesis covers its signatures, so a complete genesis must never gain or lose one."""
+"""Tests that all founders of a shared world end up with the same genesis.
+
+The hash of a genesis covers its signatures, so a complete genesis must never gain or lose one.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,7 @@ def founders(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Founders:
 
 
 class Collecting:
-    """The ``found`` command of ada, with direct calls in place of a network."""
+    """The signature collection of ada's ``found`` command, with direct calls in place of a network."""
 
     def __init__(self, founders: Founders):
         self.home, self.handlers = founders["ada"].home, {}
@@ -47,6 +50,7 @@ class Collecting:
 
 
 async def second_round(founders: Founders, founder: Collecting) -> Draft:
+    """Collect the signatures of bo and cy, and return the draft, which is one signature short of complete."""
     for name in ("bo", "cy"):
         draft = await founder.send(founders.signed(name, draft=await founder.send()))
     return draft

@@ -1,4 +1,4 @@
-"""Homes that share a world: what each does by itself, what it leaves to people, and what is never possible."""
+"""Tests of the parties of a shared world: safety properties, automatic changes, and changes that need approval."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def founded(given: list[Any], threshold: int | None = None) -> Any:
 
 
 async def with_guest(folder: Path) -> tuple[OneMachine, Member]:
-    """A world of one home, in which a directory that was made by hand has a validator that runs elsewhere."""
+    """Return a single-owner world whose membership directory was edited to add a validator that runs elsewhere."""
     machine = OneMachine(folder, declared(own_world(3)))
     await machine.settle()
     key, current = key_entry(signer("guest").public_key, 1), machine.chain.current
@@ -71,7 +71,7 @@ async def with_guest(folder: Path) -> tuple[OneMachine, Member]:
     return machine, guest
 
 
-# What is never possible
+# Safety properties
 
 
 @pytest.mark.slow
@@ -80,7 +80,7 @@ async def test_no_home_makes_a_key_or_an_identity_for_a_validator_that_it_does_n
 ) -> None:
     with pytest.raises(RefusedManifests, match="is no id of this party"):
         world["ada"].edit(resource("Validator", "mine", world="ada", validatorId="bo-0"))
-    # A second home that calls itself like a party.
+    # A second supervisor uses the name of an existing party.
     other = world.join("twin", party("bo"))
     await world.rounds()
     assert list(other.home.signers("bo-0")) == [1]
@@ -124,7 +124,7 @@ async def test_no_party_reaches_a_quorum_or_the_threshold(world: Shared, tmp_pat
     ):
         with pytest.raises(InvalidField):
             draft.signed(world["ada"].signer)
-        # Nor does any home take it for its people to sign.
+        # If it is gossiped anyway, no other party may present it to its administrator for signing.
         world.chain.offer(add_signature(draft.document, world["ada"].signer))
     world["ada"].edit(party("ada", 7))
     await world.rounds()
@@ -177,7 +177,7 @@ async def test_no_lease_of_a_home_counts_in_a_shared_world(world: Shared) -> Non
         check_shared_genesis(leased, world_id="aurora", pinned=genesis_hash(leased))
 
 
-# What homes do by themselves
+# Changes that the parties sign automatically
 
 
 @pytest.mark.slow
@@ -204,6 +204,7 @@ async def test_a_party_revokes_its_own_key_and_gets_another(world: Shared, kind:
 
 
 def revoke(home: Party) -> str:
+    """Revoke the first key of a party's validator, and return the key id."""
     stolen = home.home.signers(f"{home.name}-0")[1].key_id
     home.edit(key_of(home.name, revoked=[{"keyId": stolen}]))
     return stolen
@@ -226,7 +227,7 @@ async def test_a_revocation_is_signed_again_when_a_key_that_signed_it_goes_befor
     statement = functools.reduce(add_signature, keys, Revocation("aurora", first, "stolen", world.now_ms, "bo-0", ()))
     for name in AT_FIRST:
         world.chain.revoked.setdefault(name, {})[first] = statement
-    # The home of ada alone has heard of it in time, and can still check it.
+    # Only ada has stored the revocation while its signers were valid, so only ada can still verify it.
     world["ada"].home.save_signed(SignedDocuments(revocations={first: statement}))
     world["ada"].edit(key_of("ada", generation=2, **AT_ONCE))
     await world.rounds()
@@ -259,7 +260,7 @@ async def test_a_party_moves_and_the_others_dial_it_there_also_after_a_restart(w
 
 
 def hostile(world: Shared) -> dict[str, Any]:
-    """What ada may try to pass off as her own business."""
+    """Return documents that ada might present as her own change although they affect other parties."""
     current, new = world.chain.current, key_entry(signer("new").public_key, 2)
     ada, bo, *rest = current.members
     theirs = governance_keys(current)["bo"]
@@ -313,7 +314,7 @@ async def test_a_paused_home_signs_nothing(world: Shared) -> None:
     assert "1 more of" in world["ada"].condition("Progressing")[1]
 
 
-# What people decide
+# Changes that administrators must sign
 
 
 async def test_each_document_that_waits_is_told_with_the_command_that_signs_it(world: Shared) -> None:
@@ -421,7 +422,8 @@ async def test_who_is_to_leave_cannot_void_that_by_a_rotation_that_lacks_its_own
     await world.rounds(1)
     world["ada"].sign(world.removing("eve"))
     await world.rounds(2)
-    # Three homes sign her rotation as her own business, and she hands it in without her old key.
+    # Three parties sign eve's rotation automatically, because it affects only her. She submits it without a signature
+    # of her old key.
     new, current = signer("eve's next"), world.chain.current
     members = [*current.members[:4], with_party_labels(current.members[4], governance=new.key_id, address="")]
     keys = [*removal_changes(current, ["eve"]).governance, key_entry(new.public_key, 2)]
@@ -443,12 +445,13 @@ async def test_an_old_signature_does_not_admit_a_party_again(world: Shared) -> N
             world[name].sign(draft)
         await world.rounds()
     for name in FOUR:
-        world[name].sign(admission)  # the same bytes as then, which whoever writes to the folder may have kept
+        world[name].sign(admission)  # Anyone with write access to the data directory may have kept a copy.
     await world.rounds()
     assert (world.members, len(world.chain.directories)) == (AT_FIRST, 3)
 
 
 def replacing(world: Shared, card: Any, *also: str) -> Any:
+    """Return a draft that replaces the card's party with the card, and removes the parties in ``also``."""
     rest = removal_changes(world.chain.current, [card.party, *also])
     members, keys = [*rest.members, *card.members], [*rest.governance, card.governance]
     return world.draft(DirectoryChanges(members=members, governance=keys))
@@ -521,7 +524,7 @@ async def test_another_validator_of_a_party_is_for_people_and_holds_up_no_rotati
     assert world.members == AT_FIRST | {"ada-0": [2], "ada-1": [1]}
 
 
-# Status and rolls
+# Status and rolling restarts
 
 
 async def test_the_status_speaks_of_the_quorum_of_all(world: Shared) -> None:

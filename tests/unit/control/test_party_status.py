@@ -1,4 +1,4 @@
-"""The status of a party names the parties that are away, a wrong clock, and the proposals that wait."""
+"""Tests that a party's status reports unreachable parties, clock skew and open proposals."""
 
 from __future__ import annotations
 

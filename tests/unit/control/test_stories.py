@@ -1,7 +1,10 @@
-"""What the membership driver does for a world, in memory; some stories on each real home too, which shows its wiring.
+"""Scenario tests of the membership reconciler: rotation, joining and leaving, revocation, and crashes.
 
-Each decision by itself is in ``tests/unit/core``, and what only one home has, such as conditions or files, in
-``tests/unit/operator`` and ``tests/unit/node/supervisor``.
+All scenarios run in memory. Those marked ``on_all_backends`` also run on the supervisor and the operator, which checks
+their wiring.
+
+The individual decisions are tested in ``tests/unit/core``. Features of a single backend, such as conditions or files,
+are tested in ``tests/unit/operator`` and ``tests/unit/node/supervisor``.
 """
 
 from __future__ import annotations
@@ -52,23 +55,23 @@ everywhere = pytest.mark.parametrize("home", few_of(["memory", "machine", "Kuber
 
 
 def states(home: Home, name: str = "aurora-0") -> dict[int, str]:
-    """The stage of each generation of a key."""
+    """Return the state of each generation of a key."""
     assert home.seen.plan is not None
     return {entry.generation: state.value for entry, state in home.seen.plan.rotations[name].keys}
 
 
 def trusted(home: Home) -> dict[str, list[int]]:
-    """The generations that the directory in force trusts, by member."""
+    """Return the key generations that the active membership directory trusts, by member."""
     return {member.member_id: [key.generation for key in member.keys] for member in home.directories[-1].members}
 
 
 def governing(home: Home) -> list[list[int]]:
-    """The generations of the governance keys of each epoch."""
+    """Return the generations of the governance keys in each epoch."""
     return [sorted(key.generation for key in item.governance) for item in home.directories]
 
 
 def check(home: Home) -> None:
-    """Each epoch follows from the one before it."""
+    """Verify that each membership directory is a valid successor of the previous one."""
     check_first_directory(home.directories[0])
     for before, after in zip(home.directories, home.directories[1:], strict=False):
         check_next_directory(before, after)
@@ -116,7 +119,7 @@ async def test_an_old_governance_key_ends_with_the_epoch_that_brings_the_new_one
 
 @pytest.mark.parametrize("replicas", [1, 2])
 async def test_two_keys_of_one_person_in_force_become_one_with_the_next_epoch(home: InMemory, replicas: int) -> None:
-    """Earlier releases let both govern for a while."""
+    """Earlier releases kept the old and the new generation valid together for a while."""
     await home.begin(world(1), governance())
     home.edit(governance(generation=2), world(replicas))
     await home.once()
@@ -134,7 +137,7 @@ async def test_two_keys_of_one_person_in_force_become_one_with_the_next_epoch(ho
     check(home)
 
 
-# Members and rules
+# Members, fault model and governance
 
 
 @everywhere
@@ -300,7 +303,7 @@ async def test_a_revoked_governance_key_signs_only_where_the_others_are_too_few(
     assert stolen not in [item.key_id for item in listed.signatures]
 
 
-# Directories on their way
+# Pending membership directories
 
 
 async def test_a_directory_that_all_refuse_for_good_is_not_offered_again_for_a_while(home: Home) -> None:
@@ -353,7 +356,7 @@ async def test_no_other_is_signed_for_an_epoch_that_a_block_has_announced(home: 
     assert home.seen.pending is None
 
 
-# Killed anywhere
+# Crash recovery
 
 EDITS: dict[str, tuple[int, dict[str, Any]]] = {
     "rotation": (2, key(generation=2, **HOURLY)),
@@ -362,7 +365,7 @@ EDITS: dict[str, tuple[int, dict[str, Any]]] = {
     "shrinking": (2, world(1, annotations={FORCE_REMOVE: "true"})),
     "revocation": (2, key(revoked=revoked(signer("aurora-1 1").key_id))),
 }
-"""How many validators there are, and what is applied then."""
+"""For each scenario: the initial number of validators, and the manifest that is then applied."""
 
 
 @pytest.mark.slow

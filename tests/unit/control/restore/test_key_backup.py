@@ -1,4 +1,4 @@
-"""The keys of a world are encrypted for people, again only after a change, and opened by them alone."""
+"""Tests of the key backup: encryption for its recipients, its format, and merging with older backups."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ RECIPIENTS = (str(PERSON.to_public()),)
 
 @pytest.fixture
 def kept() -> KeyBackup:
-    """A key in its second generation; of the first one only the public half is left."""
+    """Return a backup of one key in its second generation. The private key of the first generation is gone."""
     ring = KeyRing(
         generations=(key_entry(OLD.public_key, 1), key_entry(NEW.public_key, 2)),
         asked={1: 1, 2: 1},
