@@ -40,7 +40,7 @@ from agentworld_core.signing import Ed25519Signer
 from agentworld_node.api.status import StatusReporter
 from agentworld_node.node import Node
 from tests.simulation.kernel import Violation
-from tests.unit.control.homes import Killed, Store
+from tests.unit.control.homes import Killed, MemoryBackend
 from tests.unit.node.material import WORLD, identity, peer_id, signer
 from tests.unit.node.supervisor.fakes import declared, resource
 
@@ -108,7 +108,7 @@ class NodeClient:
         await self._ask(lambda node: node.membership.submit_revocation(statement, force=force))
 
 
-class Party(Store):
+class Party(MemoryBackend):
     """One home (``home.Home``) with its manifests; it is killed now and then, in the middle of a pass."""
 
     def __init__(self, world: World, name: str, validators: list[str]):

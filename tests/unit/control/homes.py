@@ -28,7 +28,7 @@ from tests.unit.node.supervisor.fakes import Chain, FakeClient, OneMachine, decl
 from tests.unit.operator.harness import Harness
 
 
-class Home(abc.ABC):
+class ControlPlane(abc.ABC):
     """A control plane with one world and its fake nodes.
 
     Nodes in ``away`` are unreachable, and nodes in ``behind`` have not caught up.
@@ -65,11 +65,11 @@ class Home(abc.ABC):
 
     async def settle(self) -> None:
         """Reconcile until the result and the number of epochs are the same three times in a row."""
-        found: list[Any] = []
-        while len(found) < 3 or found[-3:] != found[-1:] * 3:
-            assert len(found) < 60, f"not settled: {self.seen}"
+        history: list[Any] = []
+        while len(history) < 3 or history[-3:] != history[-1:] * 3:
+            assert len(history) < 60, f"not settled: {self.seen}"
             await self.once()
-            found.append((self.seen, len(self.directories)))
+            history.append((self.seen, len(self.directories)))
 
     @property
     def directories(self) -> list[Directory]:
@@ -85,7 +85,7 @@ class Killed(BaseException):
     """Simulates a crash of the control plane."""
 
 
-class Store:
+class MemoryBackend:
     """A control-plane backend that stores everything in a dictionary and can crash before or after any write."""
 
     def __init__(self, chain: Chain):
@@ -106,11 +106,11 @@ class Store:
                 raise Killed
 
     def ring(self, key: str) -> KeyRing:
-        made = sorted((place[2], value) for place, value in self.entries.items() if place[:2] == ("key", key))
+        entries = sorted((place[2], value) for place, value in self.entries.items() if place[:2] == ("key", key))
         progress, active = self.entries.get(("rotation", key), (RotationProgress(), ""))
         return KeyRing(
-            generations=tuple(entry for _, (entry, _) in made),
-            asked={number: asked for number, (_, asked) in made},
+            generations=tuple(entry for _, (entry, _) in entries),
+            asked={number: asked for number, (_, asked) in entries},
             active_key_id=active,
             progress=progress,
         )
@@ -124,9 +124,9 @@ class Store:
     async def make_key(self, key: MembershipKey, generation: int) -> None:
         public_key = bytes.fromhex(key.spec.public_key)
         if not public_key:
-            made = signer(f"{key.name} {generation}")
-            self.write(made, "private", key.name, generation)
-            public_key = made.public_key
+            new_signer = signer(f"{key.name} {generation}")
+            self.write(new_signer, "private", key.name, generation)
+            public_key = new_signer.public_key
         self.write((key_entry(public_key, generation), key.spec.generation), "key", key.name, generation)
 
     async def save_rotation(self, key: str, progress: RotationProgress, active_key_id: str) -> None:
@@ -136,8 +136,8 @@ class Store:
         self.write(([item.key_id for item in signers.values()], active_key_id), "folder", node.name)
 
     async def destroy_keys(self, key: str, key_ids: Collection[str]) -> None:
-        for number, made in self.signers(key).items():
-            if made.key_id in key_ids:
+        for number, key_signer in self.signers(key).items():
+            if key_signer.key_id in key_ids:
                 self.write(None, "private", key, number)
 
     def signed(self) -> SignedDocuments:
@@ -156,12 +156,12 @@ class Store:
         return FakeClient(node, self._chain)
 
 
-class InMemory(Home):
+class InMemory(ControlPlane):
     """The membership reconciler alone, with fake nodes that commit while a quorum has valid keys."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.store = Store(self.chain)
+        self.store = MemoryBackend(self.chain)
         self.genesis: Any = None
         self.declared: Any = None
 
@@ -192,10 +192,10 @@ class InMemory(Home):
 
     def _status(self, node: str) -> NodeStatus:
         current, announced = self.directories[-1], self.chain.announced
-        found, active = self.store.entries["folder", node]
+        key_ids, active = self.store.entries["folder", node]
         member = find_member(current, node)
         trusted = [] if member is None else [key.key_id for key in member.keys]
-        usable = [key_id for key_id in found if key_id in trusted and key_id not in self.revoked(node)]
+        usable = [key_id for key_id in key_ids if key_id in trusted and key_id not in self.revoked(node)]
         return NodeStatus(
             node_id=node,
             peer_id=f"peer-{node}",
@@ -207,7 +207,7 @@ class InMemory(Home):
         )
 
 
-class OnOneMachine(Home):
+class OnOneMachine(ControlPlane):
     """The supervisor's reconciler on a real data directory, with fake nodes."""
 
     def __init__(self, folder: Path):
@@ -229,7 +229,7 @@ class OnOneMachine(Home):
         self.seen = (await self._machine.driver.run_once()).observed.membership
 
 
-class OnKubernetes(Home):
+class OnKubernetes(ControlPlane):
     """The operator's reconciler on an in-memory API server, with fake nodes."""
 
     def __init__(self) -> None:

@@ -129,29 +129,31 @@ class Party(OneMachine):
         return next((row["reason"], row["message"]) for row in self.base.conditions if row["type"] == kind)
 
 
-class Shared:
+class SharedWorld:
     """A running shared world that the named parties have founded. Index it by name to get a party."""
 
     def __init__(self, folder: Path, names: tuple[str, ...] = FOUR):
         self.folder, self.chain, self.now_ms = folder, SharedChain(), 1_700_000_000_000
-        self.homes = {name: Party(folder / name, self.chain, party(name)) for name in names}
-        cards, world = [home.card() for home in self.homes.values()], declared(party("aurora")).world
+        self.parties = {name: Party(folder / name, self.chain, party(name)) for name in names}
+        cards, world = [home.card() for home in self.parties.values()], declared(party("aurora")).world
         draft = Draft(
             document=build_shared_genesis(world, cards, threshold=None, created_at_ms=self.now_ms, modules=())
         )
-        self.genesis = functools.reduce(Draft.signed, [home.signer for home in self.homes.values()] * 2, draft).document
+        self.genesis = functools.reduce(
+            Draft.signed, [home.signer for home in self.parties.values()] * 2, draft
+        ).document
         self.pinned = genesis_hash(self.genesis)
-        for home in self.homes.values():
+        for home in self.parties.values():
             self._begin(home)
 
     def __getitem__(self, name: str) -> Party:
-        return self.homes[name]
+        return self.parties[name]
 
     def join(self, name: str, *manifests: dict[str, Any]) -> Party:
         """Start the supervisor of another party with this world's genesis. This does not admit the party."""
-        self.homes[name] = Party(self.folder / name, self.chain, *(manifests or [party(name)]))
-        self._begin(self.homes[name])
-        return self.homes[name]
+        self.parties[name] = Party(self.folder / name, self.chain, *(manifests or [party(name)]))
+        self._begin(self.parties[name])
+        return self.parties[name]
 
     def _begin(self, home: Party) -> None:
         home.home.save_genesis(self.genesis)
@@ -162,7 +164,7 @@ class Shared:
         for _ in range(count):
             self.now_ms += 1_000
             self.chain.round += 1
-            for home in [home for home in self.homes.values() if f"{home.name}-0" not in self.chain.silent]:
+            for home in [home for home in self.parties.values() if f"{home.name}-0" not in self.chain.silent]:
                 await home.once()
 
     @property

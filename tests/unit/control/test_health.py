@@ -167,76 +167,79 @@ SITUATIONS: dict[str, tuple[dict[str, Any], str]] = {
 }
 
 
-def told(now: ObservedWorld, before: Any = None, **found: Any) -> dict[str, Condition]:
+def conditions_of(now: ObservedWorld, before: Any = None, **found: Any) -> dict[str, Condition]:
     """Return the conditions of a world by type. The previous conditions are healthy unless ``before`` is given."""
     return {
-        item.type: item for item in merge_findings(evaluate_health(now, WELL if before is None else before, **found))
+        item.type: item for item in merge_findings(evaluate_health(now, HEALTHY if before is None else before, **found))
     }
 
 
-def written(conditions: Mapping[str, Condition], *, now_ms: int = NOW_MS) -> dict[str, dict[str, Any]]:
+def serialized(conditions: Mapping[str, Condition], *, now_ms: int = NOW_MS) -> dict[str, dict[str, Any]]:
     """Return the conditions by type as they are stored in a status."""
     return {row["type"]: row for row in serialize_conditions(conditions.values(), {}, now_ms=now_ms)}
 
 
-WELL = written(told(situation(), {}))
+HEALTHY = serialized(conditions_of(situation(), {}))
 
 
 @pytest.mark.parametrize("name", SITUATIONS)
-def test_each_situation_has_its_reasons_and_says_more(name: str) -> None:
+def test_each_situation_has_the_expected_reasons_and_a_message(name: str) -> None:
     known, expected = SITUATIONS[name]
-    unusual = {kind: item for kind, item in told(situation(**known)).items() if item.reason != "AsExpected"}
+    unusual = {kind: item for kind, item in conditions_of(situation(**known)).items() if item.reason != "AsExpected"}
     assert {kind: item.reason for kind, item in unusual.items()} == dict(re.findall(r"(\w+) (\w+)", expected))
     assert all(item.message for item in unusual.values())
     # Progressing may keep its healthy status: no change is in progress while the world waits for an administrator.
-    assert all(item.status != WELL[kind]["status"] or kind == "Progressing" for kind, item in unusual.items())
+    assert all(item.status != HEALTHY[kind]["status"] or kind == "Progressing" for kind, item in unusual.items())
 
 
 @pytest.mark.parametrize("name", SITUATIONS)
-def test_what_is_wrong_stands_first(name: str) -> None:
+def test_unhealthy_conditions_come_first(name: str) -> None:
     """``kubectl describe`` shows conditions in this order."""
-    found = told(situation(**SITUATIONS[name][0]))
-    well = [item.status == WELL[kind]["status"] for kind, item in found.items()]
+    found = conditions_of(situation(**SITUATIONS[name][0]))
+    well = [item.status == HEALTHY[kind]["status"] for kind, item in found.items()]
     assert well == sorted(well)
     assert found["Degraded"].status == "False" or next(iter(found)) == "Degraded"
 
 
 @pytest.mark.parametrize("silent", [NAMES[:2], NAMES])
-def test_a_quorum_is_lost_only_where_there_was_one(silent: list[str]) -> None:
-    for before, reason in ((WELL, "QuorumLost"), ({}, "Starting")):
-        conditions = told(situation(silent=silent), before)
+def test_quorum_is_reported_lost_only_if_the_world_had_one(silent: list[str]) -> None:
+    for before, reason in ((HEALTHY, "QuorumLost"), ({}, "Starting")):
+        conditions = conditions_of(situation(silent=silent), before)
         assert [conditions[kind].reason for kind in ("Ready", "QuorumAvailable")] == [reason, reason]
 
 
-def test_who_may_still_have_the_blocks_is_named_and_no_alarm_raised_while_others_start() -> None:
+def test_blocks_lost_names_unreachable_nodes_and_is_not_reported_without_a_quorum() -> None:
     empty = {"reached": 7, "said": dict.fromkeys(NAMES, EMPTY)}
-    assert "Bring back aurora-3, which may have them" in told(situation(silent=["aurora-3"], **empty))["Ready"].message
-    assert told(situation(silent=NAMES[:2], **empty))["Ready"].reason == "QuorumLost"
+    assert (
+        "Bring back aurora-3, which may have them"
+        in conditions_of(situation(silent=["aurora-3"], **empty))["Ready"].message
+    )
+    assert conditions_of(situation(silent=NAMES[:2], **empty))["Ready"].reason == "QuorumLost"
 
 
-def test_nobody_is_told_to_go_on_without_blocks_that_somebody_may_bring_back() -> None:
+def test_continue_at_is_not_suggested_while_an_unreachable_node_may_have_the_blocks() -> None:
     older = {"reached": 7, "said": {name: {"head": Head(height=5), "sync_state": "lagging"} for name in NAMES}}
-    assert 'continue-at: "5"' in told(situation(**older))["Ready"].message
-    drained = told(situation(silent=["aurora-3"], **older))["Ready"].message
+    assert 'continue-at: "5"' in conditions_of(situation(**older))["Ready"].message
+    drained = conditions_of(situation(silent=["aurora-3"], **older))["Ready"].message
     assert "Bring back aurora-3, which may have them" in drained
     assert "continue-at" not in drained
 
 
-def test_of_a_lost_quorum_those_are_away_who_do_not_answer() -> None:
+def test_quorum_lost_lists_unreachable_and_lagging_validators_separately() -> None:
     """A lagging validator is only waiting for the unreachable ones."""
     now = situation(silent=["aurora-0", "aurora-1", "aurora-3"], said={"aurora-2": {"sync_state": "lagging"}})
-    assert "away: aurora-0, aurora-1, aurora-3; not able to yet: aurora-2. No" in told(now)["Ready"].message
+    assert "away: aurora-0, aurora-1, aurora-3; not able to yet: aurora-2. No" in conditions_of(now)["Ready"].message
 
 
-def test_a_revocation_that_is_not_confirmed_for_long_is_stalled() -> None:
+def test_revocation_is_reported_as_stalled_if_unconfirmed_for_too_long() -> None:
     now = situation(membership=REVOKED)
-    waiting = written(told(now), now_ms=NOW_MS - STALLED_MS)
-    assert told(now, waiting)["RevocationsConverged"].reason == "RevocationStalled"
+    waiting = serialized(conditions_of(now), now_ms=NOW_MS - STALLED_MS)
+    assert conditions_of(now, waiting)["RevocationsConverged"].reason == "RevocationStalled"
 
 
 @pytest.mark.slow
-def test_none_of_several_faults_hides_another_and_those_of_the_home_come_first() -> None:
+def test_degraded_lists_all_faults_with_those_of_the_backend_first() -> None:
     now = situation(silent=["aurora-1"], lost_keys={"MembershipKey x": InvalidField("is gone")})
-    degraded = told(now, found=[true("Degraded", "NodeCrashing", "aurora-1 does not stay up")])["Degraded"]
+    degraded = conditions_of(now, found=[true("Degraded", "NodeCrashing", "aurora-1 does not stay up")])["Degraded"]
     says = "aurora-1 does not stay up. Also InvalidKey: MembershipKey x: is gone"
     assert (degraded.reason, degraded.message) == ("NodeCrashing", says)

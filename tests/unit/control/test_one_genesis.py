@@ -30,7 +30,7 @@ def founders(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Founders:
     return Founders(tmp_path)
 
 
-class Collecting:
+class CollectingFounder:
     """The signature collection of ada's ``found`` command, with direct calls in place of a network."""
 
     def __init__(self, founders: Founders):
@@ -49,50 +49,50 @@ class Collecting:
         return read_draft(self.home.unsigned()["genesis.cbor"], file="stored")
 
 
-async def second_round(founders: Founders, founder: Collecting) -> Draft:
+async def second_round(founders: Founders, founder: CollectingFounder) -> Draft:
     """Collect the signatures of bo and cy, and return the draft, which is one signature short of complete."""
     for name in ("bo", "cy"):
         draft = await founder.send(founders.signed(name, draft=await founder.send()))
     return draft
 
 
-def test_a_complete_genesis_takes_no_further_signature(founders: Founders) -> None:
+def test_complete_genesis_accepts_no_further_signature(founders: Founders) -> None:
     complete = founders.complete("ada", "bo", "cy")
     late = founders.signed("ada", "bo", "cy", "di")
     assert founders.signed("di", draft=complete) == complete
     assert complete.merged(late) == complete
 
 
-def test_an_incomplete_copy_adopts_a_complete_one_unchanged(founders: Founders) -> None:
+def test_incomplete_copy_adopts_a_complete_genesis_unchanged(founders: Founders) -> None:
     complete = founders.complete("ada", "bo", "cy")
     for copy in (founders.signed("ada", "bo", "cy", "di"), founders.signed("bo", "cy", "di")):
         assert copy.merged(complete).document == complete.document
 
 
-def test_a_complete_genesis_of_other_content_is_not_adopted(founders: Founders) -> None:
+def test_complete_genesis_with_different_content_is_not_adopted(founders: Founders) -> None:
     other = Draft(document=dataclasses.replace(founders.draft.document, created_at_ms=2))
     complete = founders.signed("ada", "bo", "cy", "ada", "bo", draft=other)
     assert founders.draft.merged(complete).lacks()
 
 
-async def test_parties_that_join_at_the_same_moment_get_the_same_genesis(founders: Founders) -> None:
-    founder = Collecting(founders)
+async def test_parties_that_sign_concurrently_get_the_same_genesis(founders: Founders) -> None:
+    founder = CollectingFounder(founders)
     draft = await second_round(founders, founder)
     answers = [await founder.send(founders.signed(name, draft=draft)) for name in ("bo", "di")]
     assert [genesis_hash(answer.document) for answer in answers] == [genesis_hash(await founder.task)] * 2
 
 
-async def test_the_founder_stores_a_complete_genesis_before_it_answers(founders: Founders) -> None:
+async def test_founder_stores_a_complete_genesis_before_responding(founders: Founders) -> None:
     """Otherwise a founder that crashes after the answer would complete another genesis when it is restarted."""
-    founder = Collecting(founders)
+    founder = CollectingFounder(founders)
     answer = await founder.send(founders.signed("bo", draft=await second_round(founders, founder)))
     founder.task.cancel()
     assert not answer.lacks()
     assert founder.stored().document == answer.document
 
 
-async def test_one_signature_on_a_copy_cannot_complete_a_rival_genesis(founders: Founders) -> None:
-    founder = Collecting(founders)
+async def test_one_signature_on_a_copy_cannot_complete_a_second_genesis(founders: Founders) -> None:
+    founder = CollectingFounder(founders)
     draft = await second_round(founders, founder)
     founder.task.cancel()
     assert founders.signed("di", draft=draft).lacks()

@@ -32,18 +32,18 @@ from agentworld_node.cli.commands import governance
 from agentworld_node.config_files import read_peers
 from agentworld_node.supervisor import reconciler
 from agentworld_node.supervisor.manifests import RefusedManifests
-from tests.unit.control.parties import FOUR, Party, Shared, SharedChain, SharedClient, governance_of, key_of, party
+from tests.unit.control.parties import FOUR, Party, SharedChain, SharedClient, SharedWorld, governance_of, key_of, party
 from tests.unit.core.membership.worlds import signer
 from tests.unit.node.supervisor.fakes import OneMachine, declared, resource
 from tests.unit.node.supervisor.fakes import world as own_world
 
-AT_FIRST = {f"{name}-0": [1] for name in FOUR}
-AT_ONCE: dict[str, Any] = {"rotation": {"overlap": "1s"}}
+INITIAL_MEMBERS = {f"{name}-0": [1] for name in FOUR}
+SHORT_OVERLAP: dict[str, Any] = {"rotation": {"overlap": "1s"}}
 
 
 @pytest.fixture
-async def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Shared:
-    made = Shared(tmp_path)
+async def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> SharedWorld:
+    made = SharedWorld(tmp_path)
     monkeypatch.setattr(reconciler, "unix_ms", lambda: made.now_ms)
     await made.rounds(3)
     return made
@@ -59,7 +59,7 @@ def founded(given: list[Any], threshold: int | None = None) -> Any:
     )
 
 
-async def with_guest(folder: Path) -> tuple[OneMachine, Member]:
+async def world_with_external_validator(folder: Path) -> tuple[OneMachine, Member]:
     """Return a single-owner world whose membership directory was edited to add a validator that runs elsewhere."""
     machine = OneMachine(folder, declared(own_world(3)))
     await machine.settle()
@@ -75,9 +75,7 @@ async def with_guest(folder: Path) -> tuple[OneMachine, Member]:
 
 
 @pytest.mark.slow
-async def test_no_home_makes_a_key_or_an_identity_for_a_validator_that_it_does_not_run(
-    world: Shared, tmp_path: Path
-) -> None:
+async def test_party_creates_no_key_for_a_validator_that_it_does_not_run(world: SharedWorld, tmp_path: Path) -> None:
     with pytest.raises(RefusedManifests, match="is no id of this party"):
         world["ada"].edit(resource("Validator", "mine", world="ada", validatorId="bo-0"))
     # A second supervisor uses the name of an existing party.
@@ -87,7 +85,7 @@ async def test_no_home_makes_a_key_or_an_identity_for_a_validator_that_it_does_n
     assert "that name is taken" in other.condition("Degraded")[1]
     assert (len(world.chain.directories), world.chain.board) == (1, {})
 
-    machine, guest = await with_guest(tmp_path / "one")
+    machine, guest = await world_with_external_validator(tmp_path / "one")
     machine.edit(resource("Validator", "guest", world="aurora", suspend=True))
     state = await machine.passes(8)
     assert find_member(machine.chain.current, "guest") == guest
@@ -96,12 +94,14 @@ async def test_no_home_makes_a_key_or_an_identity_for_a_validator_that_it_does_n
 
 
 @pytest.mark.slow
-async def test_silence_in_a_manifest_removes_nobody_elses_validator(world: Shared, tmp_path: Path) -> None:
+async def test_validators_of_others_are_not_removed_for_being_absent_from_the_manifest(
+    world: SharedWorld, tmp_path: Path
+) -> None:
     await world.rounds()
-    assert (world.members, world.chain.board) == (AT_FIRST, {})
-    assert all(home.base.settled and home.base.voting == 4 for home in world.homes.values())
+    assert (world.members, world.chain.board) == (INITIAL_MEMBERS, {})
+    assert all(home.base.settled and home.base.voting == 4 for home in world.parties.values())
 
-    machine, guest = await with_guest(tmp_path / "one")
+    machine, guest = await world_with_external_validator(tmp_path / "one")
     assert find_member(machine.chain.current, "guest") == guest
     machine.edit(own_world(4))
     await machine.passes(8)
@@ -109,7 +109,9 @@ async def test_silence_in_a_manifest_removes_nobody_elses_validator(world: Share
 
 
 @pytest.mark.slow
-async def test_no_party_reaches_a_quorum_or_the_threshold(world: Shared, tmp_path: Path) -> None:
+async def test_no_single_party_can_reach_the_quorum_or_the_governance_threshold(
+    world: SharedWorld, tmp_path: Path
+) -> None:
     with pytest.raises(InvalidField, match="solo would have 1 of 1 votes"):
         founded(cards(tmp_path, solo=1))
     with pytest.raises(InvalidField, match="big would have 3 of 4 votes"):
@@ -129,11 +131,11 @@ async def test_no_party_reaches_a_quorum_or_the_threshold(world: Shared, tmp_pat
     world["ada"].edit(party("ada", 7))
     await world.rounds()
     assert "ada would have 7 of 10 votes" in world["ada"].condition("Degraded")[1]
-    assert (world.members, world["bo"].waiting()) == (AT_FIRST, [])
+    assert (world.members, world["bo"].waiting()) == (INITIAL_MEMBERS, [])
 
 
 @pytest.mark.slow
-async def test_no_private_key_leaves_its_home(world: Shared) -> None:
+async def test_private_keys_never_leave_their_party(world: SharedWorld) -> None:
     world["ada"].edit(key_of("ada", generation=2), governance_of("ada", generation=2))
     seeds = {one.seed for one in (*world["ada"].home.all_signers(), world["ada"].home.identity("ada-0"))}
     texts = {CARD: world["ada"].card().text(), INVITATION: build_invitation(world.chain.current, world.pinned).text()}
@@ -149,10 +151,10 @@ async def test_no_private_key_leaves_its_home(world: Shared) -> None:
     assert not [seed for seed in seeds for data in sent if seed in data or seed.hex().encode() in data]
 
 
-async def test_no_home_joins_under_another_genesis_than_it_was_given(world: Shared, tmp_path: Path) -> None:
+async def test_party_accepts_only_the_pinned_genesis_and_never_creates_one(world: SharedWorld, tmp_path: Path) -> None:
     check_shared_genesis(world.genesis, world_id="aurora", pinned=world.pinned)
     with pytest.raises(HashMismatch):
-        check_shared_genesis(Shared(tmp_path / "again").genesis, world_id="aurora", pinned=world.pinned)
+        check_shared_genesis(SharedWorld(tmp_path / "again").genesis, world_id="aurora", pinned=world.pinned)
     with pytest.raises(WrongWorld):
         check_shared_genesis(world.genesis, world_id="borealis", pinned=world.pinned)
     alone = Party(tmp_path / "alone", SharedChain(), party("alone"))
@@ -160,18 +162,18 @@ async def test_no_home_joins_under_another_genesis_than_it_was_given(world: Shar
         alone.restart()
 
 
-async def test_no_world_that_one_party_founded_passes_for_nobodys(tmp_path: Path) -> None:
+async def test_genesis_of_a_single_owner_world_is_rejected_as_a_shared_one(tmp_path: Path) -> None:
     genesis = OneMachine(tmp_path, declared(own_world(4))).home.genesis()
     with pytest.raises(InvalidField, match="belongs to one home"):
         check_shared_genesis(genesis, world_id="aurora", pinned=genesis_hash(genesis))
 
 
-async def test_no_lease_of_a_home_counts_in_a_shared_world(world: Shared) -> None:
+async def test_shared_world_uses_no_lease_and_rejects_a_genesis_with_one(world: SharedWorld) -> None:
     assert world.genesis.parameters.leaseless
-    assert [config.lease.kind for home in world.homes.values() for config in home.fleet.configs] == ["none"] * 4
+    assert [config.lease.kind for home in world.parties.values() for config in home.fleet.configs] == ["none"] * 4
     parameters = dataclasses.replace(world.genesis.parameters, leaseless=False)
     leased = dataclasses.replace(world.genesis, parameters=parameters, signatures=())
-    for home in world.homes.values():
+    for home in world.parties.values():
         leased = add_signature(leased, home.signer)
     with pytest.raises(InvalidField, match="belongs to one home"):
         check_shared_genesis(leased, world_id="aurora", pinned=genesis_hash(leased))
@@ -181,18 +183,18 @@ async def test_no_lease_of_a_home_counts_in_a_shared_world(world: Shared) -> Non
 
 
 @pytest.mark.slow
-async def test_all_parties_rotate_all_their_keys_at_once_and_nobody_signs_by_hand(world: Shared) -> None:
-    for name, home in world.homes.items():
-        home.edit(key_of(name, generation=2, **AT_ONCE), governance_of(name, generation=2))
+async def test_all_parties_rotate_all_keys_concurrently_without_manual_signatures(world: SharedWorld) -> None:
+    for name, home in world.parties.items():
+        home.edit(key_of(name, generation=2, **SHORT_OVERLAP), governance_of(name, generation=2))
     await world.rounds(40)
     assert world.members == {f"{name}-0": [2] for name in FOUR}
-    assert governance_keys(world.chain.current) == {name: home.signer.key_id for name, home in world.homes.items()}
-    assert all(home.base.settled and not home.waiting() for home in world.homes.values())
+    assert governance_keys(world.chain.current) == {name: home.signer.key_id for name, home in world.parties.items()}
+    assert all(home.base.settled and not home.waiting() for home in world.parties.values())
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["validator", "governance"])
-async def test_a_party_revokes_its_own_key_and_gets_another(world: Shared, kind: str) -> None:
+async def test_party_revokes_its_own_key_and_gets_a_new_one(world: SharedWorld, kind: str) -> None:
     home = world["bo"]
     name, manifest = ("bo-0", key_of) if kind == "validator" else ("bo-governance", governance_of)
     stolen = home.home.signers(name)[1].key_id
@@ -200,7 +202,7 @@ async def test_a_party_revokes_its_own_key_and_gets_another(world: Shared, kind:
     await world.rounds(20)
     assert [item.key_id for item in world.chain.current.revoked] == [stolen]
     assert list(home.home.signers(name)) == [2]
-    assert all(home.base.settled for home in world.homes.values())
+    assert all(home.base.settled for home in world.parties.values())
 
 
 def revoke(home: Party) -> str:
@@ -211,34 +213,34 @@ def revoke(home: Party) -> str:
 
 
 @pytest.mark.slow
-async def test_parties_that_revoke_their_keys_at_once_keep_the_quorum(world: Shared) -> None:
-    stolen = [revoke(home) for home in world.homes.values()]
+async def test_concurrent_revocations_by_all_parties_keep_the_quorum(world: SharedWorld) -> None:
+    stolen = [revoke(home) for home in world.parties.values()]
     await world.rounds(30)
     assert [item.key_id for item in world.chain.current.revoked] == sorted(stolen)
-    assert world.members == {name: [2] for name in AT_FIRST}
+    assert world.members == {name: [2] for name in INITIAL_MEMBERS}
 
 
 @pytest.mark.slow
-async def test_a_revocation_is_signed_again_when_a_key_that_signed_it_goes_before_it_is_listed(world: Shared) -> None:
-    world["bo"].edit(key_of("bo", generation=2, **AT_ONCE))
+async def test_revocation_is_signed_again_if_a_signing_key_retires_before_it_is_listed(world: SharedWorld) -> None:
+    world["bo"].edit(key_of("bo", generation=2, **SHORT_OVERLAP))
     first, keys = world["bo"].home.signers("bo-0")[1].key_id, [world[name].signer for name in ("ada", "bo", "cy")]
     world["ada"].edit(governance_of("ada", generation=2))
     await world.rounds(20)
     statement = functools.reduce(add_signature, keys, Revocation("aurora", first, "stolen", world.now_ms, "bo-0", ()))
-    for name in AT_FIRST:
+    for name in INITIAL_MEMBERS:
         world.chain.revoked.setdefault(name, {})[first] = statement
     # Only ada has stored the revocation while its signers were valid, so only ada can still verify it.
     world["ada"].home.save_signed(SignedDocuments(revocations={first: statement}))
-    world["ada"].edit(key_of("ada", generation=2, **AT_ONCE))
+    world["ada"].edit(key_of("ada", generation=2, **SHORT_OVERLAP))
     await world.rounds()
     assert world.members["ada-0"] == [2], "it proposes nothing that the others cannot check"
-    world["bo"].edit(key_of("bo", generation=2, revoked=[{"keyId": first}], **AT_ONCE))
+    world["bo"].edit(key_of("bo", generation=2, revoked=[{"keyId": first}], **SHORT_OVERLAP))
     await world.rounds()
     assert [item.key_id for item in world.chain.current.revoked] == [first]
 
 
 @pytest.mark.slow
-async def test_what_a_person_has_signed_outlasts_a_revocation(world: Shared) -> None:
+async def test_manually_signed_draft_survives_a_revocation(world: SharedWorld) -> None:
     world["ada"].sign(world.removing("di"))
     revoke(world["bo"])
     await world.rounds(20)
@@ -246,11 +248,11 @@ async def test_what_a_person_has_signed_outlasts_a_revocation(world: Shared) -> 
         world[name].sign(*world[name].waiting())
     await world.rounds()
     assert list(world.members) == ["ada-0", "bo-0", "cy-0"]
-    assert [home.waiting() for home in world.homes.values()] == [[]] * 4
+    assert [home.waiting() for home in world.parties.values()] == [[]] * 4
 
 
 @pytest.mark.slow
-async def test_a_party_moves_and_the_others_dial_it_there_also_after_a_restart(world: Shared) -> None:
+async def test_new_address_of_a_party_is_used_by_the_others_after_a_restart(world: SharedWorld) -> None:
     world["cy"].edit(party("cy", port=4002))
     await world.rounds()
     assert address_of(find_member(world.chain.current, "cy-0")) == "cy.example:4002"
@@ -259,7 +261,7 @@ async def test_a_party_moves_and_the_others_dial_it_there_also_after_a_restart(w
     assert [peer.addresses for peer in peers if peer.node_id == "cy-0"] == [("cy.example:4002",)]
 
 
-def hostile(world: Shared) -> dict[str, Any]:
+def overreaching_drafts(world: SharedWorld) -> dict[str, Any]:
     """Return documents that ada might present as her own change although they affect other parties."""
     current, new = world.chain.current, key_entry(signer("new").public_key, 2)
     ada, bo, *rest = current.members
@@ -290,8 +292,8 @@ def hostile(world: Shared) -> dict[str, Any]:
 
 
 @pytest.mark.slow
-async def test_homes_sign_nothing_by_themselves_that_concerns_more_than_who_asks(world: Shared) -> None:
-    tried = hostile(world)
+async def test_drafts_that_affect_other_parties_are_not_signed_automatically(world: SharedWorld) -> None:
+    tried = overreaching_drafts(world)
     for document in tried.values():
         world.chain.offer(add_signature(document, world["ada"].signer))
     await world.rounds(3)
@@ -305,19 +307,19 @@ async def test_homes_sign_nothing_by_themselves_that_concerns_more_than_who_asks
 
 
 @pytest.mark.slow
-async def test_a_paused_home_signs_nothing(world: Shared) -> None:
+async def test_paused_party_signs_nothing(world: SharedWorld) -> None:
     for name in ("cy", "di"):
         world[name].edit(party(name, paused=True))
     world["ada"].edit(key_of("ada", generation=2))
     await world.rounds()
-    assert world.members == AT_FIRST
+    assert world.members == INITIAL_MEMBERS
     assert "1 more of" in world["ada"].condition("Progressing")[1]
 
 
 # Changes that administrators must sign
 
 
-async def test_each_document_that_waits_is_told_with_the_command_that_signs_it(world: Shared) -> None:
+async def test_each_pending_draft_is_reported_with_the_command_that_signs_it(world: SharedWorld) -> None:
     drafts = {"ada": world.removing("di"), "bo": world.removing("ada")}
     for name, draft in drafts.items():
         world[name].sign(draft)
@@ -328,8 +330,8 @@ async def test_each_document_that_waits_is_told_with_the_command_that_signs_it(w
         assert (says.count("waits for signatures"), other.file_name in says) == (1, False)
 
 
-async def test_a_document_stays_to_be_signed_while_the_node_does_not_say_which_ones_wait(
-    world: Shared, monkeypatch: pytest.MonkeyPatch
+async def test_pending_draft_is_kept_while_listing_the_drafts_times_out(
+    world: SharedWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def silent(_self: SharedClient) -> None:
         raise TimedOut("no answer")
@@ -343,14 +345,14 @@ async def test_a_document_stays_to_be_signed_while_the_node_does_not_say_which_o
     assert world["bo"].waiting() == [draft]
 
 
-async def test_what_is_submitted_while_the_world_has_no_quorum_reaches_the_others_afterwards(
-    world: Shared, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+async def test_draft_submitted_without_a_quorum_reaches_the_other_parties_later(
+    world: SharedWorld, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     draft, file = world.removing("di").signed(world["ada"].signer), tmp_path / "remove.cbor"
     file.write_bytes(draft.encode())
     monkeypatch.setattr(governance, "world_dir_for_gateway", lambda _gateway: world["ada"].home.folder)
     monkeypatch.setattr(governance, "GatewayClient", lambda _at: nullcontext(SharedClient("ada-0", world.chain)))
-    world.chain.behind.update(AT_FIRST)
+    world.chain.behind.update(INITIAL_MEMBERS)
     done = await asyncio.to_thread(CliRunner().invoke, app, ["governance", "submit", str(file)])
     assert done.exit_code == 0, done.output
     await world.rounds(6)
@@ -359,7 +361,7 @@ async def test_what_is_submitted_while_the_world_has_no_quorum_reaches_the_other
     assert [one.document for one in world["bo"].waiting()] == [draft.document]
 
 
-async def test_people_are_told_once_who_has_to_sign_and_not_to_sign_again(world: Shared) -> None:
+async def test_missing_signers_are_listed_and_only_they_are_asked_to_sign(world: SharedWorld) -> None:
     draft = world.admitting(world.join("eve").card())
     assert draft.missing() == "3 more of ada, bo, cy, di must sign; eve signs by joining"
     world["ada"].sign(draft)
@@ -368,7 +370,7 @@ async def test_people_are_told_once_who_has_to_sign_and_not_to_sign_again(world:
 
 
 @pytest.mark.slow
-async def test_a_party_that_was_removed_is_told_so(world: Shared) -> None:
+async def test_removed_party_reports_its_removal(world: SharedWorld) -> None:
     draft = world.removing("di")
     for name in ("ada", "bo", "cy"):
         world[name].sign(draft)
@@ -377,7 +379,7 @@ async def test_a_party_that_was_removed_is_told_so(world: Shared) -> None:
 
 
 @pytest.mark.slow
-async def test_a_newcomer_counts_when_the_threshold_has_signed_and_it_is_in_step(world: Shared) -> None:
+async def test_new_party_is_admitted_once_the_threshold_has_signed_and_it_is_in_sync(world: SharedWorld) -> None:
     eve = world.join("eve")
     world.chain.behind.add("eve-0")
     world["ada"].sign(world.admitting(eve.card()))
@@ -386,24 +388,24 @@ async def test_a_newcomer_counts_when_the_threshold_has_signed_and_it_is_in_step
         assert "governance sign" in world[name].condition("Progressing")[1]
         world[name].sign(*world[name].waiting())
     await world.rounds()
-    assert world.members == AT_FIRST
+    assert world.members == INITIAL_MEMBERS
     assert eve.condition("Progressing")[0] == "NotAdmitted"
     world.chain.behind.clear()
     await world.rounds()
-    assert world.members == AT_FIRST | {"eve-0": [1]}
-    assert all(home.base.settled and home.base.voting == 5 for home in world.homes.values())
+    assert world.members == INITIAL_MEMBERS | {"eve-0": [1]}
+    assert all(home.base.settled and home.base.voting == 5 for home in world.parties.values())
 
 
 @pytest.mark.slow
-async def test_what_people_have_signed_outlasts_rotations_and_who_is_to_leave_cannot_void_it(world: Shared) -> None:
+async def test_pending_removal_survives_rotations_and_the_leaving_party_cannot_void_it(world: SharedWorld) -> None:
     world["ada"].sign(world.removing("di"))
-    world["di"].edit(key_of("di", generation=2, **AT_ONCE))
+    world["di"].edit(key_of("di", generation=2, **SHORT_OVERLAP))
     world["ada"].edit(governance_of("ada", generation=2))
     await world.rounds(20)
     assert world.members["di-0"] == [2]
     world["bo"].sign(*world["bo"].waiting())
     await world.rounds(2)
-    world["di"].edit(key_of("di", generation=3, **AT_ONCE))
+    world["di"].edit(key_of("di", generation=3, **SHORT_OVERLAP))
     await world.rounds()
     assert world.members["di-0"] == [2]
     world["cy"].sign(next(draft for draft in world["cy"].waiting() if len(draft.document.members) == 3))
@@ -414,10 +416,10 @@ async def test_what_people_have_signed_outlasts_rotations_and_who_is_to_leave_ca
 
 
 @pytest.mark.slow
-async def test_who_is_to_leave_cannot_void_that_by_a_rotation_that_lacks_its_own_signature(
+async def test_leaving_party_cannot_void_its_removal_with_a_rotation_that_it_has_not_signed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    world = Shared(tmp_path, (*FOUR, "eve"))
+    world = SharedWorld(tmp_path, (*FOUR, "eve"))
     monkeypatch.setattr(reconciler, "unix_ms", lambda: world.now_ms)
     await world.rounds(1)
     world["ada"].sign(world.removing("eve"))
@@ -437,7 +439,7 @@ async def test_who_is_to_leave_cannot_void_that_by_a_rotation_that_lacks_its_own
 
 
 @pytest.mark.slow
-async def test_an_old_signature_does_not_admit_a_party_again(world: Shared) -> None:
+async def test_replayed_admission_does_not_readmit_a_removed_party(world: SharedWorld) -> None:
     admission = world.admitting(world.join("eve").card())
     for make in (lambda: admission, lambda: world.removing("eve")):
         draft = make()
@@ -447,10 +449,10 @@ async def test_an_old_signature_does_not_admit_a_party_again(world: Shared) -> N
     for name in FOUR:
         world[name].sign(admission)  # Anyone with write access to the data directory may have kept a copy.
     await world.rounds()
-    assert (world.members, len(world.chain.directories)) == (AT_FIRST, 3)
+    assert (world.members, len(world.chain.directories)) == (INITIAL_MEMBERS, 3)
 
 
-def replacing(world: Shared, card: Any, *also: str) -> Any:
+def replacing(world: SharedWorld, card: Any, *also: str) -> Any:
     """Return a draft that replaces the card's party with the card, and removes the parties in ``also``."""
     rest = removal_changes(world.chain.current, [card.party, *also])
     members, keys = [*rest.members, *card.members], [*rest.governance, card.governance]
@@ -458,10 +460,10 @@ def replacing(world: Shared, card: Any, *also: str) -> Any:
 
 
 @pytest.mark.slow
-async def test_a_party_is_replaced_although_the_thief_of_its_key_goes_on_rotating(world: Shared) -> None:
+async def test_compromised_party_is_replaced_although_the_attacker_keeps_rotating(world: SharedWorld) -> None:
     new = world.join("new", party("di"))
     world["ada"].sign(replacing(world, new.card()))
-    world["di"].edit(key_of("di", generation=2, **AT_ONCE))
+    world["di"].edit(key_of("di", generation=2, **SHORT_OVERLAP))
     await world.rounds()
     for name in ("bo", "cy"):
         world[name].sign(*(draft for draft in world[name].waiting() if draft.may_sign(new.signer.key_id)))
@@ -474,10 +476,10 @@ async def test_a_party_is_replaced_although_the_thief_of_its_key_goes_on_rotatin
 
 
 @pytest.mark.slow
-async def test_what_a_newcomer_signed_by_itself_is_no_decision_of_its_people(
+async def test_automatic_signature_of_a_new_party_does_not_count_as_its_approval(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    world = Shared(tmp_path, ("ada", "bo", "cy"))
+    world = SharedWorld(tmp_path, ("ada", "bo", "cy"))
     monkeypatch.setattr(reconciler, "unix_ms", lambda: world.now_ms)
     await world.rounds(2)
     new = world.join("new", party("cy"))
@@ -493,10 +495,10 @@ async def test_what_a_newcomer_signed_by_itself_is_no_decision_of_its_people(
 
 
 @pytest.mark.slow
-async def test_a_change_of_weight_that_outlasts_a_rotation_brings_no_old_key_back(world: Shared) -> None:
+async def test_weight_change_carried_over_a_rotation_does_not_restore_the_old_key(world: SharedWorld) -> None:
     ada, *rest = world.chain.current.members
     world["bo"].sign(world.draft(DirectoryChanges(members=[dataclasses.replace(ada, weight=2), *rest])))
-    world["ada"].edit(key_of("ada", generation=2, **AT_ONCE))
+    world["ada"].edit(key_of("ada", generation=2, **SHORT_OVERLAP))
     await world.rounds()
     (draft,) = world["cy"].waiting()
     assert draft.document.members[0] == dataclasses.replace(world.chain.current.members[0], weight=2)
@@ -504,30 +506,30 @@ async def test_a_change_of_weight_that_outlasts_a_rotation_brings_no_old_key_bac
 
 
 @pytest.mark.slow
-async def test_a_document_that_too_few_sign_expires(world: Shared) -> None:
+async def test_draft_with_too_few_signatures_expires(world: SharedWorld) -> None:
     world["ada"].sign(world.removing("di"))
     await world.rounds()
-    assert all(len(home.waiting()) == 1 for home in world.homes.values())
+    assert all(len(home.waiting()) == 1 for home in world.parties.values())
     world.now_ms += DRAFT_LIFETIME_MS
     await world.rounds(2)
-    assert not any(home.waiting() for home in world.homes.values())
+    assert not any(home.waiting() for home in world.parties.values())
 
 
 @pytest.mark.slow
-async def test_another_validator_of_a_party_is_for_people_and_holds_up_no_rotation(world: Shared) -> None:
-    world["ada"].edit(party("ada", 2), key_of("ada", generation=2, **AT_ONCE))
+async def test_adding_a_validator_needs_manual_signatures_and_does_not_block_a_rotation(world: SharedWorld) -> None:
+    world["ada"].edit(party("ada", 2), key_of("ada", generation=2, **SHORT_OVERLAP))
     await world.rounds(20)
-    assert world.members == AT_FIRST | {"ada-0": [2]}
+    assert world.members == INITIAL_MEMBERS | {"ada-0": [2]}
     for name in ("bo", "cy"):
         world[name].sign(*world[name].waiting())
     await world.rounds()
-    assert world.members == AT_FIRST | {"ada-0": [2], "ada-1": [1]}
+    assert world.members == INITIAL_MEMBERS | {"ada-0": [2], "ada-1": [1]}
 
 
 # Status and rolling restarts
 
 
-async def test_the_status_speaks_of_the_quorum_of_all(world: Shared) -> None:
+async def test_status_reports_the_quorum_across_all_parties(world: SharedWorld) -> None:
     ada = world["ada"]
     world.chain.silent.add("di-0")
     await world.rounds(2)
@@ -544,7 +546,7 @@ async def test_the_status_speaks_of_the_quorum_of_all(world: Shared) -> None:
     assert "away: cy-0, di-0" in ada.condition("QuorumAvailable")[1]
 
 
-async def test_of_a_node_of_an_earlier_release_its_connections_tell_who_is_there(world: Shared) -> None:
+async def test_connected_peers_count_as_in_sync_if_an_older_node_reports_no_members(world: SharedWorld) -> None:
     directory = world.chain.current
     earlier = NodeStatus(sync_state=IN_SYNC, connected_peers=(directory.members[1].peer_id, "a stranger"))
     assert in_step([earlier], directory) == ["bo-0"]
@@ -554,7 +556,7 @@ async def test_of_a_node_of_an_earlier_release_its_connections_tell_who_is_there
 
 
 @pytest.mark.slow
-async def test_a_validator_starts_anew_in_its_turn_and_not_while_another_is_away(world: Shared) -> None:
+async def test_validator_restarts_only_in_its_turn_and_while_no_other_is_unreachable(world: SharedWorld) -> None:
     ada, round_ms = world["ada"], 4 * PARTY_TURN_MS
     world.now_ms += round_ms - world.now_ms % round_ms
     world.chain.silent.add("di-0")
@@ -571,8 +573,8 @@ async def test_a_validator_starts_anew_in_its_turn_and_not_while_another_is_away
 
 
 @pytest.mark.slow
-async def test_two_parties_never_begin_within_half_a_minute_however_their_clocks_differ(world: Shared) -> None:
-    present, directory = list(AT_FIRST), world.chain.current
+async def test_restart_turns_of_parties_are_30_seconds_apart_despite_a_minute_of_clock_skew(world: SharedWorld) -> None:
+    present, directory = list(INITIAL_MEMBERS), world.chain.current
     seconds = range(2 * 4 * PARTY_TURN_MS // 1000)
     begins = {
         name: [

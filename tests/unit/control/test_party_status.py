@@ -10,7 +10,7 @@ import pytest
 from agentworld_client.status import LAGGING, NOT_COMPARED, MemberSeen, OpenProposal
 from agentworld_core.consensus.status import ProgressVerdict
 from agentworld_node.supervisor.status import WorldState
-from tests.unit.control.parties import Party, Shared
+from tests.unit.control.parties import Party, SharedWorld
 from tests.unit.control.test_parties import world as world  # noqa: PLC0414 - a fixture
 
 
@@ -21,7 +21,7 @@ async def status_with(party: Party, **fields: Any) -> WorldState:
     return await party.passes(2)
 
 
-async def test_without_a_quorum_one_note_names_the_parties_that_are_away(world: Shared) -> None:
+async def test_lost_quorum_gives_one_note_that_names_the_unreachable_parties(world: SharedWorld) -> None:
     keys = world["ada"].base.keys
     world.chain.silent.update(("cy-0", "di-0"))
     stalled = ProgressVerdict(state="NoQuorum", message="2 of 4 validators are in touch", stalled=True)
@@ -41,7 +41,9 @@ async def test_without_a_quorum_one_note_names_the_parties_that_are_away(world: 
         ((0, 0, -600), "the clock of di-0 is 10 minutes behind ada-0, bo-0, cy-0", "FaultTolerant"),
     ],
 )
-async def test_a_wrong_clock_is_a_note(world: Shared, offsets_s: tuple[int, ...], expected: str, kind: str) -> None:
+async def test_clock_skew_is_reported_in_a_note(
+    world: SharedWorld, offsets_s: tuple[int, ...], expected: str, kind: str
+) -> None:
     members = tuple(
         MemberSeen(node_id=name, connected=True, in_step=True, clock_offset_ms=1000 * seconds)
         for name, seconds in zip(("bo-0", "cy-0", "di-0"), offsets_s, strict=True)
@@ -60,8 +62,8 @@ async def test_a_wrong_clock_is_a_note(world: Shared, offsets_s: tuple[int, ...]
         ("approved", ["bo", "cy", "di"], "`agentworld proposal apply 7`"),
     ],
 )
-async def test_an_open_proposal_is_a_note_with_the_next_command(
-    world: Shared, proposal_state: str, signers: list[str], expected: str
+async def test_open_proposal_is_reported_with_the_next_command(
+    world: SharedWorld, proposal_state: str, signers: list[str], expected: str
 ) -> None:
     proposal = OpenProposal(number=7, state=proposal_state, key_ids=tuple(world[n].signer.key_id for n in signers))
     state = await status_with(world["ada"], open_proposals=(proposal,))

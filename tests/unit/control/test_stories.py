@@ -33,7 +33,7 @@ from agentworld_core.planning.revocations import FORCE_REVOKE
 from agentworld_core.signing import Ed25519Signer, add_signature
 from agentworld_node.supervisor import reconciler
 from tests.effort import few_of
-from tests.unit.control.homes import Home, InMemory, Killed, OnKubernetes, OnOneMachine
+from tests.unit.control.homes import ControlPlane, InMemory, Killed, OnKubernetes, OnOneMachine
 from tests.unit.core.membership.worlds import signer
 from tests.unit.node.supervisor.fakes import governance, key, world
 
@@ -44,33 +44,33 @@ GOVERNANCE = "aurora-governance"
 
 
 @pytest.fixture
-def home(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Home:
+def home(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ControlPlane:
     where = getattr(request, "param", "memory")
     found = {"memory": InMemory, "machine": lambda: OnOneMachine(tmp_path), "Kubernetes": OnKubernetes}[where]()
     monkeypatch.setattr(reconciler, "unix_ms", lambda: found.now_ms)
     return found
 
 
-everywhere = pytest.mark.parametrize("home", few_of(["memory", "machine", "Kubernetes"]), indirect=True)
+on_all_backends = pytest.mark.parametrize("home", few_of(["memory", "machine", "Kubernetes"]), indirect=True)
 
 
-def states(home: Home, name: str = "aurora-0") -> dict[int, str]:
+def states(home: ControlPlane, name: str = "aurora-0") -> dict[int, str]:
     """Return the state of each generation of a key."""
     assert home.seen.plan is not None
     return {entry.generation: state.value for entry, state in home.seen.plan.rotations[name].keys}
 
 
-def trusted(home: Home) -> dict[str, list[int]]:
+def trusted(home: ControlPlane) -> dict[str, list[int]]:
     """Return the key generations that the active membership directory trusts, by member."""
     return {member.member_id: [key.generation for key in member.keys] for member in home.directories[-1].members}
 
 
-def governing(home: Home) -> list[list[int]]:
+def governing(home: ControlPlane) -> list[list[int]]:
     """Return the generations of the governance keys in each epoch."""
     return [sorted(key.generation for key in item.governance) for item in home.directories]
 
 
-def check(home: Home) -> None:
+def check_directory_chain(home: ControlPlane) -> None:
     """Verify that each membership directory is a valid successor of the previous one."""
     check_first_directory(home.directories[0])
     for before, after in zip(home.directories, home.directories[1:], strict=False):
@@ -84,8 +84,8 @@ def revoked(*key_ids: str) -> list[dict[str, str]]:
 # Rotation
 
 
-@everywhere
-async def test_a_key_is_rotated_by_a_person_and_by_the_clock(home: Home) -> None:
+@on_all_backends
+async def test_key_is_rotated_on_request_and_on_schedule(home: ControlPlane) -> None:
     spec: dict[str, Any] = {"rotation": {"overlap": "1h", "interval": "48h"}}
     await home.begin(world(4), key(**spec))
     home.edit(key(generation=2, **spec))
@@ -100,11 +100,11 @@ async def test_a_key_is_rotated_by_a_person_and_by_the_clock(home: Home) -> None
     home.edit(key(generation=3, **spec))
     await home.settle()
     assert trusted(home)["aurora-0"] == [2, 3, 4], "the clock has not swallowed the wish"
-    check(home)
+    check_directory_chain(home)
 
 
-@everywhere
-async def test_an_old_governance_key_ends_with_the_epoch_that_brings_the_new_one(home: Home) -> None:
+@on_all_backends
+async def test_governance_key_is_replaced_within_one_epoch(home: ControlPlane) -> None:
     await home.begin(world(1), governance(**HOURLY))
     home.edit(governance(generation=2, **HOURLY))
     await home.settle()
@@ -114,11 +114,13 @@ async def test_an_old_governance_key_ends_with_the_epoch_that_brings_the_new_one
     home.edit(key(generation=2))
     await home.settle()
     assert states(home)[2] == "Active", "the new key signs alone"
-    check(home)
+    check_directory_chain(home)
 
 
 @pytest.mark.parametrize("replicas", [1, 2])
-async def test_two_keys_of_one_person_in_force_become_one_with_the_next_epoch(home: InMemory, replicas: int) -> None:
+async def test_overlapping_generations_of_a_governance_key_end_with_the_next_epoch(
+    home: InMemory, replicas: int
+) -> None:
     """Earlier releases kept the old and the new generation valid together for a while."""
     await home.begin(world(1), governance())
     home.edit(governance(generation=2), world(replicas))
@@ -134,14 +136,14 @@ async def test_two_keys_of_one_person_in_force_become_one_with_the_next_epoch(ho
     await home.settle()
     assert governing(home) == [[1], [1, 2], [2]]
     assert len(trusted(home)) == replicas
-    check(home)
+    check_directory_chain(home)
 
 
 # Members, fault model and governance
 
 
-@everywhere
-async def test_a_validator_joins_once_it_has_caught_up_and_may_come_back(home: Home) -> None:
+@on_all_backends
+async def test_validator_joins_once_it_has_caught_up_and_can_rejoin(home: ControlPlane) -> None:
     await home.begin(world(4))
     home.behind.add("aurora-4")
     home.edit(world(5))
@@ -152,10 +154,10 @@ async def test_a_validator_joins_once_it_has_caught_up_and_may_come_back(home: H
         home.edit(world(replicas))
         await home.settle()
         assert [*trusted(home)] == [f"aurora-{n}" for n in range(replicas)]
-    check(home)
+    check_directory_chain(home)
 
 
-async def test_the_fault_model_stays_while_those_who_are_there_could_not_decide_under_another(home: Home) -> None:
+async def test_fault_model_is_not_changed_if_the_reachable_validators_would_lose_the_quorum(home: ControlPlane) -> None:
     await home.begin(world(3, **CRASH))
     home.away.add("aurora-1")
     home.edit(world(3, consensus={"faultModel": "Byzantine"}))
@@ -167,7 +169,7 @@ async def test_the_fault_model_stays_while_those_who_are_there_could_not_decide_
     assert home.directories[-1].fault_model == "Byzantine"
 
 
-async def test_whoever_replaces_a_person_of_governance_comes_as_that_person_goes(home: Home) -> None:
+async def test_governance_member_and_its_replacement_are_swapped_in_one_epoch(home: ControlPlane) -> None:
     await home.begin(world(4), governance())
     home.edit(governance("root"), world(4, governance={"keys": [GOVERNANCE, "root"], "threshold": 2}, **CRASH))
     await home.settle()
@@ -178,14 +180,14 @@ async def test_whoever_replaces_a_person_of_governance_comes_as_that_person_goes
     wanted = {home.seen.active[name] for name in ("root", "late")}
     assert {entry.key_id for entry in home.directories[-1].governance} == wanted
     assert {len(item.governance) for item in home.directories[1:]} == {2}, "never three, of whom two must sign"
-    check(home)
+    check_directory_chain(home)
 
 
 # Revocation
 
 
-@everywhere
-async def test_a_revoked_key_is_replaced_at_once_and_whoever_was_away_hears_of_it(home: Home) -> None:
+@on_all_backends
+async def test_revoked_key_is_replaced_and_an_unreachable_node_learns_of_it_later(home: ControlPlane) -> None:
     await home.begin(world(7))
     stolen = home.seen.active["aurora-1"]
     home.away.add("aurora-3")
@@ -198,11 +200,11 @@ async def test_a_revoked_key_is_replaced_at_once_and_whoever_was_away_hears_of_i
     home.away.clear()
     await home.settle()
     assert stolen in home.revoked("aurora-3")
-    check(home)
+    check_directory_chain(home)
 
 
-@everywhere
-async def test_a_revocation_that_governance_gave_to_one_node_reaches_all_and_no_node_is_believed(home: Home) -> None:
+@on_all_backends
+async def test_signed_revocation_spreads_from_one_node_and_a_forged_one_does_not(home: ControlPlane) -> None:
     ada = Ed25519Signer(b"a" * 32)
     rules = {"keys": [GOVERNANCE, "ada"]}
     await home.begin(world(4, governance=rules), governance(), governance("ada", publicKey=ada.public_key.hex()))
@@ -217,7 +219,7 @@ async def test_a_revocation_that_governance_gave_to_one_node_reaches_all_and_no_
     assert states(home, "aurora-1") == {1: "Revoked", 2: "Active"}
 
 
-async def test_several_keys_that_are_revoked_at_once_are_all_replaced(home: Home) -> None:
+async def test_keys_revoked_together_are_all_replaced(home: ControlPlane) -> None:
     await home.begin(world(7))
     stolen = [home.seen.active[f"aurora-{n}"] for n in (1, 2)]
     home.edit(key("aurora-1", "aurora-1", revoked=revoked(*stolen)))
@@ -226,7 +228,7 @@ async def test_several_keys_that_are_revoked_at_once_are_all_replaced(home: Home
     assert trusted(home)["aurora-1"] == trusted(home)["aurora-2"] == [2]
 
 
-async def test_a_key_without_which_nothing_is_decided_is_replaced_before_it_is_revoked(home: Home) -> None:
+async def test_key_of_the_only_validator_is_replaced_before_it_is_revoked(home: ControlPlane) -> None:
     await home.begin(world(1))
     stolen = home.seen.active["aurora-0"]
     home.edit(key(revoked=revoked(stolen)))
@@ -237,7 +239,7 @@ async def test_a_key_without_which_nothing_is_decided_is_replaced_before_it_is_r
     assert states(home) == {1: "Revoked", 2: "Active"}
 
 
-async def test_a_key_that_is_needed_while_another_validator_is_away_is_replaced_first(home: Home) -> None:
+async def test_key_needed_for_the_quorum_during_an_outage_is_replaced_before_it_is_revoked(home: ControlPlane) -> None:
     await home.begin(world(4))
     stolen = home.seen.active["aurora-1"]
     home.away.add("aurora-3")
@@ -247,7 +249,7 @@ async def test_a_key_that_is_needed_while_another_validator_is_away_is_replaced_
     assert stolen in home.revoked("aurora-0")
 
 
-async def test_a_thousand_revoked_keys_reach_the_nodes_in_portions_and_ids_of_nobody_never(home: InMemory) -> None:
+async def test_many_revocations_are_sent_in_batches_and_unknown_key_ids_are_skipped(home: InMemory) -> None:
     await home.begin(world(4))
     made = [signer(f"old {number}") for number in range(150)]
     for number, one in enumerate(made, 2):
@@ -264,7 +266,7 @@ async def test_a_thousand_revoked_keys_reach_the_nodes_in_portions_and_ids_of_no
     assert home.seen.revocations.unknown == ("f" * 32,)
 
 
-async def test_a_key_revoked_before_its_validator_joined_is_replaced_and_stops_nothing_else(home: Home) -> None:
+async def test_key_revoked_before_its_validator_joins_is_replaced_and_blocks_no_rotation(home: ControlPlane) -> None:
     await home.begin(world(4))
     home.behind.add("aurora-4")
     home.edit(world(5))
@@ -277,7 +279,7 @@ async def test_a_key_revoked_before_its_validator_joined_is_replaced_and_stops_n
     assert (states(home, "aurora-4"), trusted(home)["aurora-4"]) == ({1: "Revoked", 2: "Active"}, [2])
 
 
-async def test_the_last_governance_key_is_revoked_when_there_is_another_or_when_forced(home: Home) -> None:
+async def test_last_governance_key_is_revoked_only_with_a_successor_or_by_force(home: ControlPlane) -> None:
     await home.begin(world(4), governance())
     first = home.seen.active[GOVERNANCE]
     home.edit(governance(revoked=revoked(first)))
@@ -293,7 +295,7 @@ async def test_the_last_governance_key_is_revoked_when_there_is_another_or_when_
     assert last in home.revoked("aurora-0")
 
 
-async def test_a_revoked_governance_key_signs_only_where_the_others_are_too_few(home: Home) -> None:
+async def test_revoked_governance_key_does_not_sign_if_the_other_keys_suffice(home: ControlPlane) -> None:
     await home.begin(world(4, governance={"keys": ["one", "two"]}), governance("one"), governance("two"))
     stolen, other = (home.seen.active[name] for name in ("one", "two"))
     home.edit(governance("one", revoked=revoked(stolen)))
@@ -306,7 +308,7 @@ async def test_a_revoked_governance_key_signs_only_where_the_others_are_too_few(
 # Pending membership directories
 
 
-async def test_a_directory_that_all_refuse_for_good_is_not_offered_again_for_a_while(home: Home) -> None:
+async def test_directory_rejected_by_all_nodes_is_resubmitted_only_after_a_delay(home: ControlPlane) -> None:
     await home.begin(world(4))
     home.chain.refuses = StateMismatch("is not what follows")
     home.edit(key(generation=2))
@@ -318,7 +320,7 @@ async def test_a_directory_that_all_refuse_for_good_is_not_offered_again_for_a_w
     assert states(home)[2] == "Active"
 
 
-async def test_a_directory_that_nodes_fail_to_take_is_submitted_again(home: Home) -> None:
+async def test_directory_is_resubmitted_after_an_internal_error_of_the_nodes(home: ControlPlane) -> None:
     await home.begin(world(4))
     home.chain.refuses = GatewayError({"code": "internal", "message": "the disk is full"}, status=500)
     home.edit(key(generation=2))
@@ -329,8 +331,8 @@ async def test_a_directory_that_nodes_fail_to_take_is_submitted_again(home: Home
     assert home.directories[1] == waiting
 
 
-@everywhere
-async def test_a_directory_that_waits_is_submitted_again_as_it_was_whatever_is_wished_for_since(home: Home) -> None:
+@on_all_backends
+async def test_pending_directory_is_resubmitted_unchanged_after_a_restart_and_an_edit(home: ControlPlane) -> None:
     await home.begin(world(4))
     home.behind |= {"aurora-1", "aurora-2"}
     home.edit(key(generation=2))
@@ -345,7 +347,7 @@ async def test_a_directory_that_waits_is_submitted_again_as_it_was_whatever_is_w
     assert home.directories[1] == waiting, "no epoch gets a second document"
 
 
-async def test_no_other_is_signed_for_an_epoch_that_a_block_has_announced(home: Home) -> None:
+async def test_no_second_directory_is_signed_for_an_announced_epoch(home: ControlPlane) -> None:
     await home.begin(world(4))
     home.edit(key(generation=2))
     while home.chain.announced is None:
@@ -370,7 +372,7 @@ EDITS: dict[str, tuple[int, dict[str, Any]]] = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("edit", few_of(EDITS, 2))
-async def test_killed_before_or_after_any_write_it_arrives_at_the_same(edit: str) -> None:
+async def test_crash_before_or_after_any_write_leads_to_the_same_result(edit: str) -> None:
     async def outcome(killed_at: float) -> tuple[Any, int]:
         home = InMemory()
         await home.begin(world(EDITS[edit][0]))
@@ -384,7 +386,7 @@ async def test_killed_before_or_after_any_write_it_arrives_at_the_same(edit: str
                 home.restart()
                 await home.settle()
             home.now_ms += HOUR_MS
-        check(home)
+        check_directory_chain(home)
         assert len({*map(directory_hash, home.chain.offered)}) == len(home.directories) - 1, "one document for an epoch"
         return (states(home), states(home, GOVERNANCE), trusted(home), len(home.directories)), home.store.writes - begun
 

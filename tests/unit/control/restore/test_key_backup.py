@@ -41,7 +41,7 @@ def kept() -> KeyBackup:
     )
 
 
-def test_whoever_is_named_opens_what_was_kept(kept: KeyBackup) -> None:
+def test_only_a_recipient_can_decrypt_the_backup(kept: KeyBackup) -> None:
     sealed = seal(kept, RECIPIENTS, before=SealedKeys(), now_ms=5)
     assert sealed.name.startswith("000000000000005-")
     found = unseal(base64.b64decode(sealed.data), f"# created: 2026\n{PERSON}\n")
@@ -55,7 +55,7 @@ def test_whoever_is_named_opens_what_was_kept(kept: KeyBackup) -> None:
         unseal(base64.b64decode(sealed.data), "age1nothing")
 
 
-def test_it_is_encrypted_again_only_after_a_change(kept: KeyBackup) -> None:
+def test_backup_is_encrypted_again_only_if_its_content_or_recipients_change(kept: KeyBackup) -> None:
     sealed = seal(kept, RECIPIENTS, before=SealedKeys(), now_ms=5)
     assert seal(kept, RECIPIENTS, before=sealed, now_ms=9) is sealed
     rotated = dataclasses.replace(kept, identities={})
@@ -64,18 +64,18 @@ def test_it_is_encrypted_again_only_after_a_change(kept: KeyBackup) -> None:
     assert seal(kept, (), before=sealed, now_ms=9) == SealedKeys()
 
 
-def test_a_newer_copy_is_named(kept: KeyBackup) -> None:
+def test_backup_in_a_newer_format_is_rejected(kept: KeyBackup) -> None:
     with pytest.raises(NewerFormat):
         KeyBackup.decode(kept.encode().replace(b'"format": 1', b'"format": 2'))
 
 
-def test_without_the_library_it_says_what_to_install(kept: KeyBackup, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_pyrage_is_reported_with_the_install_command(kept: KeyBackup, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "pyrage", None)
     with pytest.raises(NotAvailable, match=r"is not installed; .*pip install pyrage"):
         seal(kept, RECIPIENTS, before=SealedKeys(), now_ms=5)
 
 
-def test_an_object_of_a_cluster_becomes_a_manifest() -> None:
+def test_strip_to_manifest_removes_the_status_and_cluster_metadata() -> None:
     stored = {
         "apiVersion": "agentworld.dev/v1alpha1",
         "kind": "World",
@@ -91,7 +91,7 @@ def test_an_object_of_a_cluster_becomes_a_manifest() -> None:
     }
 
 
-def test_keys_that_were_lost_come_from_an_older_copy(kept: KeyBackup) -> None:
+def test_missing_keys_are_taken_from_an_older_backup(kept: KeyBackup) -> None:
     member = Member(
         member_id="aurora-0",
         peer_id=peer_id_of(IDENTITY.public_key),

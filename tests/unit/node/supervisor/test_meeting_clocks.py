@@ -11,7 +11,7 @@ from agentworld_node.network.interface import Peer
 from agentworld_node.supervisor.shared_genesis import GenesisExchange
 from agentworld_node.sync.clocks import GET_TIME
 from tests.memory_network import MemoryHub
-from tests.unit.control.parties import Shared
+from tests.unit.control.parties import SharedWorld
 
 
 @pytest.mark.parametrize(
@@ -24,7 +24,7 @@ from tests.unit.control.parties import Shared
     ],
 )
 async def test_a_clock_that_differs_is_named(tmp_path: Path, offset_ms: int | None, expected: list[str]) -> None:
-    joiner, hub = Shared(tmp_path)["di"], MemoryHub()
+    joiner, hub = SharedWorld(tmp_path)["di"], MemoryHub()
     directory = joiner.home.genesis().directory
     founder, own = hub.network(directory.members[0].peer_id), hub.network(directory.members[3].peer_id)
 

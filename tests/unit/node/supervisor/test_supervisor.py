@@ -8,7 +8,7 @@ from agentworld_core.errors import InvalidField
 from agentworld_node.supervisor.manifests import RefusedManifests, parse_documents
 from agentworld_node.supervisor.reconciler import ReconcileResult
 from agentworld_node.supervisor.supervisor import Supervisor
-from tests.unit.control.parties import Shared, party
+from tests.unit.control.parties import SharedWorld, party
 from tests.unit.node.supervisor.fakes import OneMachine, declared, key, world
 
 
@@ -98,7 +98,7 @@ async def test_where_the_manifests_are_lost_others_take_no_validator_and_no_key_
     [("0.0.0.0:4001", "wildcard address"), ("127.0.0.1:4001", "loopback address"), ("ada.example:4002", "")],
 )
 def test_a_party_that_moves_to_an_undialable_address_is_warned(tmp_path: Path, address: str, warning: str) -> None:
-    shared = Shared(tmp_path)
+    shared = SharedWorld(tmp_path)
     supervisor = Supervisor(shared["ada"].home.folder)
     moved = party("ada", join={"genesisHash": shared.pinned, "addresses": [address]})
     supervisor._declared, supervisor._directory = declared(party("ada", pinned=shared.pinned)), shared.genesis.directory

@@ -24,7 +24,7 @@ from agentworld_node.sync import genesis_check, peer_discovery
 from agentworld_node.sync.genesis_check import FOUNDING, GenesisCheck
 from tests.memory_network import MemoryHub
 from tests.unit.control.founders import Founders
-from tests.unit.control.parties import Shared, SharedPoller
+from tests.unit.control.parties import SharedPoller, SharedWorld
 from tests.unit.node.material import PARAMETERS, Material, next_epoch, peer_id, registrations, signer
 from tests.unit.node.running import eventually, memory_world
 
@@ -117,7 +117,7 @@ async def test_the_status_of_a_party_names_the_mismatch(tmp_path: Path, monkeypa
         return status and dataclasses.replace(status, members=(member,))
 
     monkeypatch.setattr(SharedPoller, "_report", report_with_mismatch)
-    world = Shared(tmp_path, ("ada", "bo"))
+    world = SharedWorld(tmp_path, ("ada", "bo"))
     await world.rounds(2)
     reason, message = world["ada"].condition("Degraded")
     assert reason == "GenesisMismatch"

@@ -25,7 +25,7 @@ from agentworld_node.cli.app import FAILED, NO_ANSWER, app
 from agentworld_node.cli.card_files import load_card
 from agentworld_node.supervisor import shared_genesis
 from agentworld_node.supervisor.ports import free_port
-from tests.unit.control.parties import Party, Shared, SharedChain, party
+from tests.unit.control.parties import Party, SharedChain, SharedWorld, party
 
 
 @pytest.fixture(autouse=True)
@@ -194,7 +194,7 @@ def test_who_joins_again_is_sent_to_her_party_and_gets_no_second_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(shared_genesis, "RESPONSE_TIMEOUT_SECONDS", 0.3)
-    shared = Shared(tmp_path / "home" / "agentworld", ("ada", "bo"))
+    shared = SharedWorld(tmp_path / "home" / "agentworld", ("ada", "bo"))
     shutil.rmtree(shared["bo"].home.folder)
     shared["ada"].home.save_manifests([party("ada")])
     for pinned in (shared.pinned, genesis_hash(strip_signatures(shared.genesis))):
@@ -207,7 +207,7 @@ def test_who_joins_again_is_sent_to_her_party_and_gets_no_second_one(
 def test_a_founder_that_returns_with_rotated_keys_is_not_told_to_replace_itself(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_own_keys: bool
 ) -> None:
-    shared = Shared(tmp_path / "lost")
+    shared = SharedWorld(tmp_path / "lost")
     for key in ("di-0", "di-governance"):
         shared["di"].home.make_key(key, 2, asked=2)
     if has_own_keys:
