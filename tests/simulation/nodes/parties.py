@@ -40,7 +40,7 @@ from agentworld_core.signing import Ed25519Signer
 from agentworld_node.api.status import StatusReporter
 from agentworld_node.node import Node
 from tests.simulation.kernel import Violation
-from tests.unit.control.homes import Killed, MemoryBackend
+from tests.unit.control.control_planes import Killed, MemoryBackend
 from tests.unit.node.material import WORLD, identity, peer_id, signer
 from tests.unit.node.supervisor.fakes import declared, resource
 

@@ -33,7 +33,7 @@ from agentworld_core.planning.revocations import FORCE_REVOKE
 from agentworld_core.signing import Ed25519Signer, add_signature
 from agentworld_node.supervisor import reconciler
 from tests.effort import few_of
-from tests.unit.control.homes import ControlPlane, InMemory, Killed, OnKubernetes, OnOneMachine
+from tests.unit.control.control_planes import ControlPlane, InMemory, Killed, OnKubernetes, OnOneMachine
 from tests.unit.core.membership.worlds import signer
 from tests.unit.node.supervisor.fakes import governance, key, world
 
