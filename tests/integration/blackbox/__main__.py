@@ -1,4 +1,4 @@
-"""`make blackbox` and `make handover`: a world of real processes under faults, and a judge of what was seen of it."""
+"""`make blackbox` and `make handover`: inject faults into a world of real processes, and check the recorded history."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ SHORT_SECONDS = 1.0
 
 
 def main(arguments: list[str]) -> int:
-    """Does what the arguments say; returns 0 when all went well, 1 for a violation, 2 where it cannot run."""
+    """Run the black-box test. Return 0 on success, 1 for a violation, and 2 if it cannot run on this machine."""
     options = parse(arguments)
     if not isolation.is_inside():
         reason = isolation.prepare()
@@ -46,7 +46,7 @@ def main(arguments: list[str]) -> int:
 
 
 def parse(arguments: list[str]) -> argparse.Namespace:
-    """Returns the options; argparse ends the process for wrong ones."""
+    """Parse and validate the options. Exit with a usage error if they are invalid."""
     parser = argparse.ArgumentParser(
         prog="python -m tests.integration.blackbox",
         description=__doc__,
@@ -100,7 +100,7 @@ def default_kinds(options: argparse.Namespace) -> tuple[str, ...]:
 
 
 async def run(path: Path, options: argparse.Namespace) -> int:
-    """Runs a world in a folder and judges it; prints as it goes, and a summary at the end."""
+    """Run a world in `path`, check its history, and print a report. Return 1 if there is a violation, else 0."""
     began = time.monotonic()
 
     def say(text: str) -> None:
@@ -145,13 +145,13 @@ async def run(path: Path, options: argparse.Namespace) -> int:
 
 
 async def storm(world: Running, options: argparse.Namespace, say) -> None:
-    """Brings faults about, for the minutes of the options or each of them once."""
+    """Inject faults for `--minutes`, or each kind of fault once with `--once`."""
     kinds = options.kinds
     faults = plan(options.seed, tuple(world.cluster.nodes), kinds)
     raging = Storm(world, options.patience, say)
     if options.restart_every:
         raging.every = options.restart_every
-        # The first gateway runs all the time, so that it shows what only grows in one process.
+        # The first gateway is never restarted, because a restart would hide its resource leaks.
         turns = restarts([name for name in world.cluster.nodes if name != "g0"])
         await raging.rage(turns, until_time=time.monotonic() + 60 * options.minutes)
     elif options.once:
@@ -165,7 +165,7 @@ async def storm(world: Running, options: argparse.Namespace, say) -> None:
 
 
 def summary(world: Running, options: argparse.Namespace, *, violations: int, seconds: float) -> str:
-    """Returns the last line: what was run, and whether all went well."""
+    """Return the last line of the report: the verdict and the size of the run."""
     history = world.history
     verdict = "ok" if not violations else f"violations={violations}"
     acknowledged = {ack.action_id for ack in history.acknowledged}

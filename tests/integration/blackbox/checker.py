@@ -1,6 +1,7 @@
-"""Judges a history: names every way in which it is not that of one ledger to which each acknowledged action went once.
+"""Check a recorded history for violations of safety and liveness.
 
-It knows nothing of how nodes decide, and reads nothing but the history.
+A correct history is consistent with a single ledger that contains every acknowledged action exactly once. The checker
+reads only the history, and knows nothing about how nodes reach consensus.
 """
 
 from __future__ import annotations
@@ -39,24 +40,24 @@ CHECKS = {
     "GROWS": "a gateway that keeps a window of the blocks takes ever more memory, disk or descriptors",
 }
 LONG_SECONDS = 900.0
-"""Before, caches and windows are still being filled, and growth means nothing."""
+"""Minimum duration for the growth check. In a shorter run, caches and retention windows are still filling up."""
 ALLOWED = {"memory": 16, "disk": 176, "descriptors": 16}
-"""How much more the second half of a long run may take than the first, besides a tenth.
+"""Allowed growth of the peak usage from the first half of a run to the second, on top of 10% (MiB, or descriptors).
 
-The log drops blocks by segments of 16 MiB, and with them go blobs of twice that size. Small blobs that are gone leave
-the disk when their pack of 128 MiB is full.
+The block log is pruned in segments of 16 MiB, each of which releases blobs of twice that size. Deleted small blobs
+leave the disk only when their pack of 128 MiB is full.
 """
 # These faults leave all nodes running and connected, so the world must keep committing blocks while they last.
 OVERLOAD_KINDS = ("expensive", "beat", "starve")
 # A light action should be in one of the next three blocks. Two more are allowed because the runner sees blocks late.
 MAX_BLOCKS_WAITED = 5
 FEW = 5
-"""Violations of one kind that are named; one mistake may show in ten thousand places."""
+"""Maximum number of violations reported per check. A single bug can cause thousands."""
 
 
 @dataclass(frozen=True)
 class Violation:
-    """Something that must not be: one of CHECKS, and where."""
+    """A failed check (a key of CHECKS), with a description of where it failed."""
 
     check: str
     says: str
@@ -66,9 +67,9 @@ class Violation:
 
 
 def judge(history: History, *, patience: float) -> list[Violation]:
-    """Returns the violations of a history, a few of each kind; none when all is right.
+    """Return the violations in a history, at most MAX_REPORTED for each check.
 
-    ``patience`` is for how many seconds after the end of the last fault nothing needs to be acknowledged.
+    ``patience`` is the time in seconds that the world may take to acknowledge an action after a fault has been healed.
     """
     ledger = max(history.ledgers.values(), key=len, default=[])
     found: list[Violation] = []
@@ -115,7 +116,7 @@ def _actions(history: History, ledger: Sequence[Block]) -> Iterator[Violation]:
 
 
 def _order(history: History) -> Iterator[Violation]:
-    """Real time: what was acknowledged before an action was first sent is in an earlier block."""
+    """Check real-time order: an action that is first sent after another was acknowledged must be in a later block."""
     acks = sorted(history.acknowledged, key=lambda ack: ack.ended)
     ends = [ack.ended for ack in acks]
     highest = list(itertools.accumulate((ack.height for ack in acks), max))
@@ -126,7 +127,7 @@ def _order(history: History) -> Iterator[Violation]:
 
 
 def late_ones(signed: Sequence[str], places: Mapping[str, int]) -> list[str]:
-    """Returns those of an agent's actions that stand in the ledger behind any that it has signed later."""
+    """Return the actions of an agent that are positioned in the ledger after an action that it signed later."""
     found = [one for one in signed if one in places]
     earliest = list(itertools.accumulate([places[one] for one in reversed(found)], min))[::-1]
     return [one for one, first in zip(found, earliest, strict=True) if first < places[one]]
@@ -153,7 +154,7 @@ def _forks(history: History) -> Iterator[Violation]:
 
 
 def _backwards(reads: Sequence[Read]) -> Iterator[Violation]:
-    """For each node: a read that began after another had ended shows no less."""
+    """Check monotonic reads: the height and term of a node never decrease between reads that do not overlap."""
     for node in sorted({read.node for read in reads}):
         own = [read for read in reads if read.node == node]
         ended = sorted(own, key=lambda read: read.ended)
@@ -265,13 +266,16 @@ def _first_seen(history: History) -> dict[int, float]:
 
 
 def longest_block_gap(history: History, trouble: Trouble) -> float:
-    """Return the longest time during a trouble in which no client saw a new block, in seconds."""
+    """Return the longest time during a fault in which no client saw a new block, in seconds."""
     times = sorted(at for at in _first_seen(history).values() if trouble.began < at < trouble.healed)
     return max(later - earlier for earlier, later in itertools.pairwise([trouble.began, *times, trouble.healed]))
 
 
 def _growing(usage: Sequence[Usage]) -> Iterator[Violation]:
-    """Compares the most that a node took in each half of a run: both have full windows, and restarts."""
+    """Check for leaks by comparing each node's peak usage in the two halves of a run.
+
+    Both halves include full retention windows and restarts, so their peaks should be similar.
+    """
     for node in sorted({item.node for item in usage}):
         own = [item for item in usage if item.node == node]
         began, ended = own[0].at, own[-1].at
@@ -287,6 +291,6 @@ def _growing(usage: Sequence[Usage]) -> Iterator[Violation]:
 
 
 def recovery(history: History, trouble: Trouble) -> float | None:
-    """Returns the seconds from the end of a trouble to the next acknowledgement, None when there was none."""
+    """Return the seconds from the healing of a fault to the next acknowledgment, or None if there was none."""
     ends = [ack.ended for ack in history.acknowledged if ack.ended > trouble.healed]
     return min(ends) - trouble.healed if ends else None

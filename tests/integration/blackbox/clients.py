@@ -1,4 +1,4 @@
-"""Clients of a run: each acts, tries everywhere until its action is committed, and notes what it sees."""
+"""Clients that submit actions to random nodes, read from them, and record the results in a history."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ ANSWER_SECONDS = 2.5
 PAUSE_SECONDS = 0.2
 LOOK_SECONDS = 0.5
 RUN = 16
-"""So many actions an agent in a hurry sends one right after the other."""
+"""Number of actions that a fire-and-forget agent sends between two pauses."""
 Errors = (GatewayError, GatewayUnreachable)
 
 
 class Clients:
-    """Agents and readers that note what they see in one history, until they are told to end."""
+    """Agents and readers that record their observations in a shared history until `ended` is set."""
 
     def __init__(self, machines: Mapping[str, Machine], history: History, *, seed: int):
         self.history = history
@@ -34,7 +34,7 @@ class Clients:
         self._rng = random.Random(seed)
 
     async def act(self, agent: Agent, *, pause: float) -> None:
-        """Acts again and again; an action is tried until it is acknowledged, twice at once now and then."""
+        """Submit actions in a loop, waiting for each one to be acknowledged."""
         for number in itertools.count():
             if self.ended.is_set():
                 return
@@ -42,7 +42,7 @@ class Clients:
             await asyncio.sleep(pause)
 
     async def hurry(self, agent: Agent, *, pause: float) -> None:
-        """Acts without waiting for any answer, each time at another node; what is lost is not sent again."""
+        """Submit actions to random nodes without waiting for their commit. Lost actions are not resent."""
         signed = self.history.signed.setdefault(agent.actor_id, [])
         for number in itertools.count():
             if self.ended.is_set():
@@ -63,13 +63,16 @@ class Clients:
                 await asyncio.sleep(pause)
 
     async def settle(self, action: ActionEnvelope) -> bool:
-        """Tries one action at one node after the other until it is committed; False when the run is over before."""
+        """Submit an action to random nodes, sometimes to two at once, until it is committed.
+
+        Return False if the run ends first.
+        """
         self.history.sent.setdefault(action.action_id, time.monotonic())
         while not self.ended.is_set():
             names = self._rng.sample(list(self._machines), 2 if self._rng.random() < 0.1 else 1)
             done = await asyncio.gather(*(self._try(name, action) for name in names))
             if any(done):
-                if self._rng.random() < 0.1:  # a client that did not get the answer asks again, anywhere
+                if self._rng.random() < 0.1:  # simulate a client that retries because the response was lost
                     await self._try(self._rng.choice(list(self._machines)), action)
                 return True
             await asyncio.sleep(PAUSE_SECONDS)
@@ -104,7 +107,7 @@ class Clients:
         self.refusals[code] = self.refusals.get(code, 0) + 1
 
     async def look(self, name: str) -> None:
-        """Reads the head of a node again and again."""
+        """Poll the head of a node until the run ends."""
         while not self.ended.is_set():
             began = time.monotonic()
             try:
@@ -117,7 +120,7 @@ class Clients:
             await asyncio.sleep(LOOK_SECONDS)
 
     async def follow(self, name: str) -> None:
-        """Follows the blocks of a node from the first one on, and goes on where it was when the node comes back."""
+        """Stream the blocks of a node from height 1, and resume after the last one whenever the connection breaks."""
         blocks = self.history.follows.setdefault(name, [])
         while not self.ended.is_set():
             began = time.monotonic()

@@ -1,5 +1,5 @@
-/* A wall clock of one process's own: adds the nanoseconds that a file holds to every reading of the time of day.
-   Monotonic clocks are left alone. LD_PRELOAD this, and name the file in BLACKBOX_CLOCK. */
+/* Shifts the wall clock of a process by an offset in nanoseconds, which is read from a memory-mapped file.
+   Monotonic clocks are not affected. Load this library with LD_PRELOAD, and set BLACKBOX_CLOCK to the file's path. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <fcntl.h>

@@ -1,4 +1,4 @@
-"""The writer handed over, stopped and killed, again and again under load: how long no block comes."""
+"""Measure the downtime when the sequencer is transferred, stopped or killed under load."""
 
 from __future__ import annotations
 
@@ -20,19 +20,20 @@ from tests.unit.node.material import signer
 COMMAND_SECONDS = 300.0
 START_SECONDS = 300.0
 STOP_SECONDS = 60.0
-"""A node bounds its own end by less; a pod has half of it before it is killed, so more is a mistake anyhow."""
+"""Timeout for a node to exit. Its own shutdown timeout is shorter, and a pod is killed after half of this time."""
 PLANNED_GOAL_SECONDS = 2.0
 CRASH_GOAL_SECONDS = 5.0
-"""What comes on top of the lease, which has to expire first."""
+"""Downtime allowed after a crash in addition to the lease duration, since the lease has to expire first."""
 
 Say = Callable[[str], None]
 
 
 @dataclass
 class Measured:
-    """The seconds without a block of one way to change the writer: those of ``planned`` times that there was time for.
+    """The measured downtimes, in seconds, of one way to replace the sequencer.
 
-    ``goal`` is what the 99th percentile is to stay at or below.
+    ``seconds`` has fewer than ``planned`` entries if the run's time was up. ``goal`` is the limit for the 99th
+    percentile.
     """
 
     way: str
@@ -42,10 +43,7 @@ class Measured:
 
 
 async def run(world: Running, *, count: int, until_time: float, lease: LeaseConfig, say: Say) -> list[Measured]:
-    """Transfers the writer so many times, stops it as many times with SIGTERM, and kills it as many with SIGKILL.
-
-    Fewer times when the time is over before.
-    """
+    """Replace the sequencer `count` times each by transfer, by SIGTERM and by SIGKILL, or until `until_time`."""
     ways = {
         "transfer": (transfer, PLANNED_GOAL_SECONDS),
         "SIGTERM": (stop, PLANNED_GOAL_SECONDS),
@@ -64,10 +62,10 @@ async def run(world: Running, *, count: int, until_time: float, lease: LeaseConf
 
 
 async def transfer(world: Running, number: int, say: Say) -> float:
-    """Has the lease transferred to another validator; returns the seconds between the blocks before and after.
+    """Transfer the lease to another validator. Return the seconds between the last old block and the first new one.
 
-    Each time by ``agentworld writer transfer``, a process of its own, as somebody does it who keeps a world. How long
-    that process takes to start does not count: blocks come meanwhile.
+    It runs ``agentworld writer transfer`` in a subprocess, as an administrator would. The startup time of that process
+    is not counted, because blocks are still committed during it.
     """
     writer, term, height = await _writer(world)
     names = [name for name in world.cluster.nodes if name != writer]
@@ -93,20 +91,20 @@ async def _transfer_by_command(world: Running, *, target: str, gateway: str) -> 
 
 
 async def stop(world: Running, number: int, say: Say) -> float:
-    """Stops the writer with SIGTERM; returns the seconds from then to the first block of a later term.
+    """Stop the sequencer with SIGTERM. Return the seconds until the first block of a later term.
 
-    That it does not end, or with a status other than 0, is noted as a violation.
+    A violation is recorded if the process does not exit, or exits with a nonzero status.
     """
     return await _end(world, number, "stop", signal.SIGTERM, say)
 
 
 async def crash(world: Running, number: int, say: Say) -> float:
-    """Kills the writer with SIGKILL; returns the seconds from then to the first block of a later term."""
+    """Kill the sequencer with SIGKILL. Return the seconds until the first block of a later term."""
     return await _end(world, number, "crash", signal.SIGKILL, say)
 
 
 async def _end(world: Running, number: int, kind: str, by: signal.Signals, say: Say) -> float:
-    """Ends the writer by a signal and starts it again; returns the seconds from the signal to the next term's block."""
+    """Signal the sequencer and restart it. Return the seconds from the signal to the first block of a later term."""
     writer, term, height = await _writer(world)
     node = world.cluster[writer]
     began = time.monotonic()
@@ -133,9 +131,10 @@ async def _end(world: Running, number: int, kind: str, by: signal.Signals, say: 
 
 
 async def _writer(world: Running) -> tuple[str, int, int]:
-    """Who writes now, in which term, and the highest block that a follower has seen.
+    """Return the current sequencer, its term, and the highest height that a follower has seen.
 
-    The term is no lower than that block's: a writer of before would be ended, or found over, for nothing.
+    The term is at least that of the newest block. Otherwise we might stop a former sequencer, or mistake an earlier
+    handover for the one that we measure.
     """
     newest = max((blocks[-1] for blocks in world.history.follows.values() if blocks), key=lambda read: read.height)
     writer, term = await world.cluster.writer(over=newest.term - 1)
@@ -143,7 +142,7 @@ async def _writer(world: Running) -> tuple[str, int, int]:
 
 
 async def _first_after(world: Running, term: int, height: int) -> Read:
-    """The first block of a later term above a height, as it was first seen at any node."""
+    """Wait for the first block of a later term from `height` on, and return its earliest sighting at any node."""
     follows = world.history.follows
 
     def look() -> Read | None:
@@ -154,14 +153,14 @@ async def _first_after(world: Running, term: int, height: int) -> Read:
 
 
 def last_before(follows: Mapping[str, Sequence[Read]], first: Read, height: int) -> Read:
-    """Returns the last block that any follower saw of those below ``first``, from a height on."""
+    """Return the most recently seen block that is below ``first`` and at or above ``height``."""
     return max(
         (read for read in first_seen(follows, height) if read.height < first.height), key=lambda read: read.ended
     )
 
 
 def first_seen(follows: Mapping[str, Sequence[Read]], height: int) -> list[Read]:
-    """Returns each block from a height on as the first follower saw it, by height."""
+    """Return the earliest sighting of each block from `height` on, ordered by height."""
     by_height: dict[int, Read] = {}
     for blocks in follows.values():
         for read in reversed(blocks):
@@ -174,7 +173,7 @@ def first_seen(follows: Mapping[str, Sequence[Read]], height: int) -> list[Read]
 
 
 def table(measured: Sequence[Measured]) -> list[str]:
-    """Returns a line for each way: how often, the seconds without a block, and whether the goal is reached."""
+    """Return the result table: for each way, the number of samples, the downtime, and whether the goal is met."""
     lines = [f"{'handover by':<11} {'times':>9}  {'p50':>6} {'p99':>6} {'max':>6}  goal (seconds without a block)"]
     for row in measured:
         times, goal = f"{len(row.seconds)} of {row.planned}", f"p99 <= {row.goal:.2f}"
@@ -189,14 +188,14 @@ def table(measured: Sequence[Measured]) -> list[str]:
 
 
 def p99(seconds: Sequence[float]) -> float:
-    """Returns the 99th percentile, which is the maximum of a hundred or fewer."""
+    """Return the 99th percentile. With up to 100 samples, this is the maximum."""
     ordered = sorted(seconds)
     return ordered[min(len(ordered) - 1, int(0.99 * len(ordered)))]
 
 
 def verdict(violations: Sequence[Violation]) -> str:
-    """Returns one line: how many writes the judge found stale, lost and doubled, and ends that were not clean."""
+    """Return a line with the numbers of stale, lost and duplicated writes, and of unclean exits."""
     found = {check: sum(v.check == check for v in violations) for check in ("STALE", "LOST", "DOUBLED", "EXIT")}
-    # The judge names no more than a few of a kind.
+    # The checker caps the number of violations that it reports for each check.
     stale, lost, doubled, exits = (f"{n} or more" if n >= FEW else str(n) for n in found.values())
     return f"handover: stale writes accepted {stale}, lost {lost}, doubled {doubled}; ends that were not clean {exits}"

@@ -1,4 +1,4 @@
-"""What was seen of a world from outside: actions acknowledged, heads read, faults; times in seconds."""
+"""The history of a run as observed from outside: acknowledgments, reads and faults. Times are in seconds."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 
 @dataclass(frozen=True, kw_only=True)
 class Acknowledged:
-    """A gateway said that an action is committed, in an answer to a request of ``began`` that came at ``ended``.
+    """A gateway's response that an action is committed. The request was sent at ``began`` and answered at ``ended``.
 
     ``refusal`` is the code and message of the receipt if the world refused the action.
     """
@@ -25,7 +25,7 @@ class Acknowledged:
 
 @dataclass(frozen=True, kw_only=True)
 class Read:
-    """A node showed this block as its head, or handed it to a follower, somewhen between ``began`` and ``ended``."""
+    """A block that a node reported as its head, or streamed to a follower, between ``began`` and ``ended``."""
 
     node: str
     height: int
@@ -38,7 +38,7 @@ class Read:
 
 @dataclass(frozen=True, kw_only=True)
 class Block:
-    """A block as a node's ledger has it in the end."""
+    """A block in a node's ledger at the end of the run."""
 
     height: int
     block_hash: str
@@ -52,7 +52,7 @@ class Block:
 
 @dataclass(frozen=True, kw_only=True)
 class Trouble:
-    """A fault, from when it was brought about to when all of it was healed."""
+    """A fault, from its injection until it was completely healed."""
 
     kind: str
     nodes: tuple[str, ...]
@@ -62,7 +62,7 @@ class Trouble:
 
 @dataclass(frozen=True, kw_only=True)
 class Usage:
-    """What a node took at a time: MiB of memory and of disk, and open descriptors."""
+    """A node's resource usage at one time: memory and disk in MiB, and open file descriptors."""
 
     node: str
     at: float
@@ -73,12 +73,14 @@ class Usage:
 
 @dataclass
 class History:
-    """All of a run.
+    """Everything that was recorded during a run.
 
-    ``signed`` has the actions of agents that wait for no answer, in the order in which they signed them.
-    ``expensive`` has the actions of the fault "expensive", and ``set_aside`` the light actions that a node set aside.
-    ``replayed`` is height and state root as ``agentworld verify --replay`` says them; ``noted`` is what the runner saw
-    itself and that must not be: a check's name, and what there was.
+    - ``sent``: the time at which each action was first sent.
+    - ``signed``: the actions of each fire-and-forget agent, in signing order.
+    - ``expensive``: the actions of the fault "expensive".
+    - ``set_aside``: the light actions that a node set aside.
+    - ``replayed``: the height and state root that ``agentworld verify --replay`` reported.
+    - ``noted``: violations that the runner detected itself, as pairs of a check's name and details.
     """
 
     sent: dict[str, float] = field(default_factory=dict)
@@ -95,5 +97,5 @@ class History:
     noted: list[tuple[str, str]] = field(default_factory=list)
 
     def save(self, path: Path) -> None:
-        """Writes all of it as JSON, for whoever looks into a violation."""
+        """Write the history as JSON, so that a violation can be investigated."""
         path.write_text(json.dumps(dataclasses.asdict(self)))

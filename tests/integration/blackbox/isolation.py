@@ -1,7 +1,8 @@
-"""A run in namespaces of its own: the kernel ends its processes, mounts and networks with it, however it ends.
+"""Isolate a run in its own Linux namespaces.
 
-Nothing here has a name outside, so runs do not meet each other, and a killed run leaves only its folder, which it had
-locked; the next start removes folders whose lock is free.
+However the run ends, the kernel removes its processes, mounts and networks. None of them is visible outside, so
+concurrent runs cannot collide. A killed run leaves only its directory behind. Each run holds a lock in its directory,
+and the next run deletes the directories whose lock is free.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ def is_inside() -> bool:
 
 
 def prepare() -> str | None:
-    """Installs what is missing where it may; the reason why a run is not possible here, None when it is."""
+    """Install missing tools if permitted. Return why a run is impossible on this machine, or None if it is possible."""
     missing = provide(TOOLS)
     if missing is not None:
         return missing
@@ -44,7 +45,7 @@ def prepare() -> str | None:
 
 
 def run_inside(module: str, arguments: list[str]) -> int:
-    """Runs a module with these arguments in new namespaces and returns its exit status; it dies with this process."""
+    """Run a Python module in new namespaces and return its exit status. It is killed if this process dies."""
     command = [*_unshare(), sys.executable, "-m", module, *arguments]
     process = subprocess.Popen(command, env=os.environ | {INSIDE: "1"}, preexec_fn=_die_with_parent)  # noqa: PLW1509 - no thread here
     try:
@@ -55,7 +56,7 @@ def run_inside(module: str, arguments: list[str]) -> int:
 
 
 def _unshare() -> list[str]:
-    # Who is not root may be root of a user namespace, where the kernel allows it.
+    # An unprivileged user can be root in a user namespace, if the kernel allows that.
     user = [] if os.geteuid() == 0 else ["--user", "--map-root-user"]
     return ["unshare", *user, *NAMESPACES]
 
@@ -65,7 +66,7 @@ def _die_with_parent() -> None:
 
 
 class RunFolder:
-    """A folder for one run, locked while its process lives; removes those of runs that are over and were not kept."""
+    """A directory for one run, locked while the run lasts. Entering it deletes the leftovers of finished runs."""
 
     LOCK = ".run"
 
@@ -86,12 +87,12 @@ class RunFolder:
         os.close(self._lock)
 
     def keep(self) -> None:
-        """Leaves the folder for people to look at."""
+        """Exempt the directory from cleanup, so that it can be inspected."""
         (self.path / self.LOCK).unlink()
 
 
 def remove_leftovers(parent: Path) -> list[Path]:
-    """Removes the folders of runs that hold their mark and are not locked any more; returns them."""
+    """Delete the run directories whose lock file exists but is not locked, and return their paths."""
     removed = []
     for mark in sorted(parent.glob(f"*/{RunFolder.LOCK}")):
         descriptor = os.open(mark, os.O_RDWR | os.O_CLOEXEC)

@@ -1,4 +1,4 @@
-"""Machines of a run: an address on a network of their own, a disk of limited size, a wall clock that can be set."""
+"""Simulated machines: each has a network namespace, a disk of limited size, and an adjustable wall clock."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.integration.node.cluster_of_nodes import NodeProcess
 
 SOURCE = Path(__file__).with_name("clock.c")
 NAMESPACES = Path("/run/netns")
-# Addresses that are set apart for tests of networks (RFC 2544); the runner is the first.
+# This address range is reserved for network benchmarks (RFC 2544). The runner has the first address.
 RUNNER = "198.18.0.1"
 # The runner's second address, from which floods are sent.
 FLOODER = "198.18.0.2"
@@ -26,21 +26,21 @@ PAGE = 4096
 
 
 def run(*command: str, text: str = "") -> None:
-    """Runs a tool to its end; its own words when it fails."""
+    """Run a command with `text` as its input. Raise RuntimeError with its stderr if it fails."""
     done = subprocess.run(command, input=text, capture_output=True, text=True, check=False)
     if done.returncode:
         raise RuntimeError(f"{' '.join(command)}: {done.stderr.strip()}")
 
 
 def build_clock(folder: Path) -> Path:
-    """Compiles the library that gives a process a wall clock of its own."""
+    """Compile the LD_PRELOAD library that shifts the wall clock of a process, and return its path."""
     library = folder / "clock.so"
     run("cc", "-O1", "-shared", "-fPIC", "-o", str(library), str(SOURCE))
     return library
 
 
 def open_network() -> None:
-    """Makes the bridge that all machines are on; only inside namespaces of our own."""
+    """Create the bridge that connects all machines. Call this only inside the namespaces of the run."""
     NAMESPACES.mkdir(parents=True, exist_ok=True)
     run("mount", "-t", "tmpfs", "none", str(NAMESPACES))
     run("ip", "link", "set", "lo", "up")
@@ -52,14 +52,14 @@ def open_network() -> None:
 
 @dataclass(frozen=True, kw_only=True)
 class Link:
-    """What a machine hears: addresses it hears nothing from, packets lost of a hundred, bytes a second (0: all)."""
+    """Faults on a machine's inbound traffic: blocked sources, packet loss in percent, and a rate limit (0: none)."""
 
     deaf_to: tuple[str, ...] = ()
     loss: int = 0
     bytes_per_second: int = 0
 
     def rules(self) -> str:
-        """The filter's rules for what comes in; the runner is heard unless it is named."""
+        """Return the nftables rules. Loss and rate limit do not apply to the runner; only `deaf_to` can block it."""
         lines = [f"ip saddr {address} drop" for address in self.deaf_to]
         others = f"ip saddr != {{ {RUNNER}, 127.0.0.1 }}"
         if self.loss:
@@ -73,9 +73,9 @@ class Link:
 
 
 class Machine(NodeProcess):
-    """A node on a machine of its own: ``address`` on the network, a disk of ``disk_bytes``, a clock.
+    """A node process with its own network ``address``, a disk of ``disk_bytes``, and its own wall clock.
 
-    Of a hundred packets it always loses ``loss``.
+    ``loss`` is the percentage of inbound packets that is dropped even when no fault is active.
     """
 
     def __init__(self, name: str, number: int, *, folder: Path, clock: Path, disk_bytes: int, loss: int = 0):
@@ -94,7 +94,7 @@ class Machine(NodeProcess):
         return f"http://{self.address}:{self.http_port}"
 
     def plug_in(self) -> None:
-        """Gives the machine its place on the network and its disk."""
+        """Create the machine's network namespace, connect it to the bridge, and mount its disk."""
         port = f"port-{self.name}"
         run("ip", "netns", "add", self.name)
         run("ip", "link", "add", port, "type", "veth", "peer", "name", "eth0", "netns", self.name)
@@ -107,7 +107,7 @@ class Machine(NodeProcess):
         self.hear(Link())
 
     def command(self) -> Sequence[str]:
-        # A session of its own, as a container has: the scheduler shares processors out by sessions.
+        # Give the node its own session, like a container, because the scheduler divides CPU time among sessions.
         return ("setsid", "nsenter", f"--net={NAMESPACES / self.name}", *super().command())
 
     def environment(self) -> dict[str, str]:
@@ -117,14 +117,14 @@ class Machine(NodeProcess):
         run("nsenter", f"--net={NAMESPACES / self.name}", *command, text=text)
 
     async def answers(self) -> bool:
-        """True when the process has begun: it has loaded its data and answers, whatever it says."""
+        """Return whether the node has loaded its data and responds, regardless of its health."""
         status, text = await self.get("/livez")
         return status != 0 and not text.startswith("the node is starting")
 
     # The network
 
     def hear(self, link: Link) -> None:
-        """Makes the link, and what is always lost, the only rule for what the machine hears from now on."""
+        """Replace the inbound packet filter with `link`, keeping at least the machine's constant packet loss."""
         link = dataclasses.replace(link, loss=max(link.loss, self._loss))
         old = "" if self._link is None else "delete table inet blackbox\n"
         self._inside("nft", "-f", "-", text=old + link.rules() + "\n")
@@ -137,36 +137,36 @@ class Machine(NodeProcess):
         return self.disk / "ballast"
 
     def fill_disk(self) -> None:
-        """Leaves no page free; again, for what the node has given back since."""
+        """Allocate all free space on the disk. Call it again to take the space that the node has freed since."""
         with self.ballast.open("ab") as file:
             size = shutil.disk_usage(self.disk).free
             while size >= PAGE:
                 try:
                     os.posix_fallocate(file.fileno(), os.fstat(file.fileno()).st_size, size)
                 except OSError:
-                    size //= 2  # the node took some of it first
+                    size //= 2  # the node took some of the space first
 
     def empty_disk(self) -> None:
-        """Gives back what ``fill_disk`` took."""
+        """Free the space that ``fill_disk`` allocated."""
         self.ballast.unlink(missing_ok=True)
 
     def used_bytes(self) -> int:
         return shutil.disk_usage(self.disk).used
 
     def memory_mb(self) -> int:
-        """What the node has in memory, in MiB; 0 when it does not run."""
+        """Return the node's resident memory in MiB, or 0 if it is not running."""
         if not self.runs:
             return 0
         pages = int(Path(f"/proc/{self.pid}/statm").read_text().split()[1])
         return pages * os.sysconf("SC_PAGE_SIZE") // 2**20
 
     def usage(self) -> Usage | None:
-        """What the node takes now, None when it does not run."""
+        """Return the node's current resource usage, or None if it is not running."""
         if not self.runs:
             return None
         try:
             descriptors, memory = len(os.listdir(f"/proc/{self.pid}/fd")), self.memory_mb()
-        except (FileNotFoundError, ProcessLookupError):  # it has just ended
+        except (FileNotFoundError, ProcessLookupError):  # the process has just exited
             return None
         disk = self.used_bytes() / 2**20
         return Usage(node=self.name, at=time.monotonic(), memory=memory, disk=disk, descriptors=descriptors)
@@ -174,7 +174,7 @@ class Machine(NodeProcess):
     # The clock
 
     def set_clock(self, seconds: int) -> None:
-        """Sets the wall clock so many seconds ahead of the true time, for the node that runs as well."""
+        """Set the wall clock `seconds` ahead of the real time. This also affects a running node."""
         self._clock.parent.mkdir(parents=True, exist_ok=True)
         descriptor = os.open(self._clock, os.O_CREAT | os.O_RDWR)
         try:

@@ -1,4 +1,4 @@
-"""What is done to the machines of a run: faults drawn from a seed, brought about, and healed."""
+"""Draw faults from a seed, inject them into machines, and heal them."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.integration.node.cluster_of_nodes import until
 HOUR = 3600
 START_SECONDS = 300.0
 WRITER = "writer"
-"""In the place of a name: whoever writes when the fault is brought about."""
+"""Placeholder for the name of the node that is the sequencer when the fault is injected."""
 
 KINDS = {
     "kill": "SIGKILL, and a start again",
@@ -51,7 +51,7 @@ SPAN = (4.0, 10.0)
 
 @dataclass(frozen=True, kw_only=True)
 class Fault:
-    """A fault of one of KINDS: whom it befalls (names, or WRITER), for how long, and a number that it may need."""
+    """A fault: its kind (see KINDS), its targets (node names or WRITER), its duration, and its magnitude if any."""
 
     kind: str
     nodes: tuple[str, ...]
@@ -59,7 +59,7 @@ class Fault:
     amount: int = 0
 
     def lasting(self, seconds: float) -> Fault:
-        """The same for so many seconds."""
+        """Return a copy with another duration."""
         return dataclasses.replace(self, seconds=seconds)
 
     def __str__(self) -> str:
@@ -70,7 +70,7 @@ class Fault:
 
 
 def draw(rng: random.Random, kind: str, names: Sequence[str]) -> Fault:
-    """Returns a fault of this kind; the same draws give the same fault."""
+    """Draw the targets, duration and magnitude of a fault of this kind from `rng`."""
     one = WRITER if rng.random() < 0.5 else rng.choice(names)
     many = tuple(rng.sample(list(names), len(names)))
     seconds = round(rng.uniform(*SPANS.get(kind, SPAN)), 1)
@@ -98,7 +98,7 @@ def draw(rng: random.Random, kind: str, names: Sequence[str]) -> Fault:
 
 
 def plan(seed: int, names: Sequence[str], kinds: Sequence[str] = tuple(KINDS)) -> Iterator[tuple[Fault, ...]]:
-    """Yields without end what to do next: one fault, or two at once; every kind comes before one comes again."""
+    """Yield an endless sequence of one or two simultaneous faults. Every kind occurs before any is repeated."""
     rng = random.Random(seed)
     while True:
         for kind in rng.sample(list(kinds), len(kinds)):
@@ -109,14 +109,14 @@ def plan(seed: int, names: Sequence[str], kinds: Sequence[str] = tuple(KINDS)) -
 
 
 def restarts(names: Sequence[str]) -> Iterator[tuple[Fault, ...]]:
-    """Yields without end the restart of one node after the other: in one round they are killed, in the next stopped."""
+    """Yield endless rolling restarts, with SIGKILL and SIGTERM in alternating rounds."""
     for kind in itertools.cycle(("kill", "terminate")):
         for name in names:
             yield (Fault(kind=kind, nodes=(name,), seconds=1.0),)
 
 
 class Nemesis:
-    """Brings faults about on machines; ``heal`` undoes all of them."""
+    """Injects faults into machines. ``heal`` undoes all of them."""
 
     def __init__(self, machines: Mapping[str, Machine]):
         self._machines = machines
@@ -125,15 +125,15 @@ class Nemesis:
         self._throttles: dict[str, Throttle] = {}
 
     def ended(self, name: str) -> bool:
-        """True for a machine whose node was killed or told to end, until all is healed."""
+        """Return whether a fault has killed or stopped this node and is not healed yet."""
         return name in self._restart
 
     def befallen(self, fault: Fault, writer: str) -> tuple[str, ...]:
-        """Whom the fault befalls now, by name."""
+        """Return the names of the fault's targets, with WRITER replaced by `writer`."""
         return tuple(dict.fromkeys(writer if name == WRITER else name for name in fault.nodes))
 
     async def strike(self, fault: Fault, names: Sequence[str]) -> None:
-        """Brings the fault about for these machines."""
+        """Inject the fault into the named machines."""
         chosen = [self._machines[name] for name in names]
         if fault.kind in ("kill", "kill-all", "terminate"):
             self._restart |= dict.fromkeys(names)
@@ -161,20 +161,20 @@ class Nemesis:
                 await asyncio.to_thread(self._machines[name].hear, link)
 
     async def heal(self) -> None:
-        """Undoes everything: all run and answer, all hear each other, disks have room, clocks are right."""
+        """Undo all process, network, disk and clock faults, and wait until the restarted nodes respond."""
         self._unthrottle(list(self._throttles))
         self._frozen.clear()
         for name, machine in self._machines.items():
             if machine.runs:
                 machine.signal(signal.SIGCONT)
-            if name in self._restart and machine.runs:  # it was told to end
+            if name in self._restart and machine.runs:  # it was signaled but has not exited yet
                 await machine.ended()
             await asyncio.to_thread(machine.hear, Link())
             await asyncio.to_thread(machine.empty_disk)
             machine.set_clock(0)
             if not machine.runs:
                 machine.start()
-        # How long a process takes to begin says more about this machine than about the world.
+        # Startup time depends on the test machine, so it must not count as the world's recovery time.
         for name in self._restart:
             await until(self._machines[name].answers, f"{name} answers", seconds=START_SECONDS)
         self._restart.clear()
@@ -185,7 +185,7 @@ class Nemesis:
                 self._throttles.pop(name).stop()
 
     def _links(self, fault: Fault, names: Sequence[str]) -> dict[str, Link]:
-        """What each machine hears while the fault lasts; those that are not named hear everything."""
+        """Return the inbound filter of each machine that a network fault affects."""
         inside = [self._machines[name] for name in names]
         outside = [machine for name, machine in self._machines.items() if name not in names]
         near, far = addresses(inside), addresses(outside)

@@ -1,4 +1,4 @@
-"""Rules of the world of a run: who moves pays whoever is near, so each action reads and changes rows."""
+"""Rules for the black-box world: an agent that moves pays its neighbors, so every action reads and writes rows."""
 
 from agentworld import near, on, rows
 

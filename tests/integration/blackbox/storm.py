@@ -1,4 +1,4 @@
-"""The long run: one fault after the other while clients act, each healed and recovered from before the next."""
+"""Inject a sequence of faults under load, healing each one and waiting for recovery before the next."""
 
 from __future__ import annotations
 
@@ -24,9 +24,10 @@ SLOW_SECONDS = 5.0
 
 @dataclass
 class Storm:
-    """Faults brought about in a world; ``patience`` is the seconds in which it has to be well again after each.
+    """Runs a plan of faults against a world.
 
-    One begins at least ``every`` so many seconds after the one before.
+    ``patience`` is the recovery timeout after each fault, and ``calm`` the delay before the next one. ``every`` is the
+    minimum interval between the starts of two faults. All three are in seconds.
     """
 
     world: Running
@@ -42,7 +43,7 @@ class Storm:
         self._overload = Overload(self.world, timeout=self.patience, say=self.say)
 
     async def rage(self, plan: Iterable[Sequence[Fault]], *, until_time: float) -> None:
-        """Goes through the plan until it or the time is over."""
+        """Inject the faults of the plan until it is exhausted or `until_time` is reached."""
         for faults in plan:
             began = time.monotonic()
             if began >= until_time:
@@ -93,7 +94,7 @@ class Storm:
         self.say(f"{'; '.join(map(str, faults))} (writer {writer}): {quiet}, {well}")
 
     async def _writer(self) -> str:
-        """Who writes as most nodes say now; one of them anyhow when none says it soon."""
+        """Return the sequencer that most nodes report, or the first node if there is no timely answer."""
         with contextlib.suppress(TimeoutError, AssertionError):
             async with asyncio.timeout(WRITER_SECONDS):
                 return (await self.world.cluster.writer())[0]
@@ -120,7 +121,7 @@ class Storm:
 
 
 async def note_accusations(world: Running) -> None:
-    """Notes evidence that a node holds against anybody: all validators of a run are honest."""
+    """Record a violation for any equivocation evidence that a node holds, since all validators are honest."""
     for name, node in world.cluster.nodes.items():
         with contextlib.suppress(GatewayError, GatewayUnreachable):
             async with node.client() as client:
@@ -130,7 +131,7 @@ async def note_accusations(world: Running) -> None:
 
 
 def note_errors(world: Running) -> None:
-    """Notes logs with a traceback: an error that came where none was expected."""
+    """Record a violation for every node log that contains a traceback."""
     for name, node in world.cluster.nodes.items():
         lines = node.log.read_text(errors="replace").splitlines()
         found = [number for number, line in enumerate(lines, 1) if "Traceback (most" in line]
@@ -139,7 +140,7 @@ def note_errors(world: Running) -> None:
 
 
 def silence(world: Running, trouble: Trouble) -> float:
-    """Returns the longest time without an acknowledgement, from the fault to the first one after its healing."""
+    """Return the longest gap between acknowledgments, from the fault until the first one after it was healed."""
     times = sorted(ack.ended for ack in world.history.acknowledged if ack.ended >= trouble.began)
     last = trouble.began
     longest = 0.0
@@ -151,7 +152,7 @@ def silence(world: Running, trouble: Trouble) -> float:
 
 
 def usage_table(world: Running) -> list[str]:
-    """Returns a line for each gateway and thing that it takes: the most in each tenth of the run."""
+    """Return a table of each gateway's peak usage of each resource in every tenth of the run."""
     usage = world.history.usage
     if not usage:
         return []
@@ -167,7 +168,7 @@ def usage_table(world: Running) -> list[str]:
 
 
 def table(world: Running) -> list[str]:
-    """Returns a line for each kind of trouble: how often, seconds of silence, seconds from healing to a commit."""
+    """Return a table with a row for each kind of fault: count, longest silence, and time from healing to a commit."""
     kinds: dict[str, list[Trouble]] = {}
     for trouble in world.history.troubles:
         kinds.setdefault(trouble.kind if "+" not in trouble.kind else "two at once", []).append(trouble)

@@ -1,4 +1,4 @@
-"""The black box itself: a short run goes well, what it does follows from the seed, and it leaves nothing behind."""
+"""Tests of the black-box harness: a short run passes, the seed determines the faults, and nothing is left behind."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def mounts_below(folder: Path) -> list[str]:
 
 
 def processes_about(marks: list[bytes]) -> list[int]:
-    """The processes that have one of the marks in their command line."""
+    """Return the ids of other processes whose command line contains one of the marks."""
     found = []
     for entry in Path("/proc").iterdir():
         if entry.name.isdecimal() and int(entry.name) != os.getpid():

@@ -1,4 +1,4 @@
-"""The judge of histories, given right ones and ones with a mistake planted."""
+"""Tests of the history checker, with valid histories and with planted violations."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ PATIENCE = 10.0
 
 
 def block(height: int, **changes: object) -> Block:
-    """Two actions a block, one term for each five blocks."""
+    """Return a block with two actions. The term changes every five blocks."""
     made = Block(
         height=height,
         block_hash=f"hash-{height}",
@@ -44,7 +44,7 @@ def read(node: str, height: int, at: float, **changes: object) -> Read:
 
 
 def right() -> History:
-    """A history in which a block is committed each second, read by all, and one node was killed."""
+    """Return a valid history: one block per second, which all nodes report, and one killed node."""
     blocks = [block(height) for height in range(1, HEIGHT + 1)]
     history = History()
     for one in blocks:
@@ -62,7 +62,7 @@ def right() -> History:
 
 
 def everywhere(history: History, height: int, **changes: object) -> None:
-    """Changes a block in the ledgers of all nodes, as if it had been decided so."""
+    """Change a block in the ledgers of all nodes, as if it had been committed that way."""
     for ledger in history.ledgers.values():
         ledger[height - 1] = dataclasses.replace(ledger[height - 1], **changes)  # type: ignore[arg-type]
 
@@ -199,7 +199,7 @@ def noted(history: History) -> None:
 
 
 def used(minutes: int, **by_minute: Callable[[int], float]) -> list[Usage]:
-    """What a gateway took in each minute, flat but for what is given."""
+    """Return a gateway's usage for each minute. It is constant except for the resources in `by_minute`."""
     flat = {"memory": 100.0, "disk": 10.0, "descriptors": 50.0}
     return [
         Usage(node="g0", at=60.0 * minute, **flat | {kind: take(minute) for kind, take in by_minute.items()})

@@ -1,4 +1,4 @@
-"""What `make handover` measures and says, given histories and a writer that ends in one way or another."""
+"""Tests of the measurements and the report of `make handover`, with a stub world."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def seen(node: str, height: int, at: float, term: int = 1) -> Read:
 
 
 class StubNode:
-    """A writer that hands over when it is told to end, and ends with a status, or not before it is killed."""
+    """A sequencer that hands over when signaled. It exits with `status`, or hangs until killed if that is None."""
 
     def __init__(self, world: StubWorld, status: int | None):
         self.world = world
@@ -50,7 +50,7 @@ class StubNode:
 
 
 class StubWorld:
-    """What a hand-over needs of a world: blocks that followers have seen, and a writer that can be ended."""
+    """A stand-in for a running world, with followers' blocks and a sequencer that can be signaled."""
 
     def __init__(self, status: int | None = 0):
         self.history = History(follows={name: [seen(name, 1, time.monotonic())] for name in NAMES})
@@ -68,7 +68,7 @@ class StubWorld:
         return "v0", self.term
 
     def next_term(self, *, late: float) -> None:
-        """Has each follower see a block of the old term, and later one of the next."""
+        """Let each follower see one more block of the current term, and `late` seconds later one of the next term."""
         now = max(time.monotonic(), *(blocks[-1].ended for blocks in self.history.follows.values()))
         self.term += 1
         for number, blocks in enumerate(self.history.follows.values()):

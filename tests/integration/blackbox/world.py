@@ -1,4 +1,4 @@
-"""A world on machines of its own, the clients that use it, and the history that is left of it."""
+"""Run a world on simulated machines under client load, and collect its history."""
 
 from __future__ import annotations
 
@@ -30,18 +30,19 @@ from tests.unit.node.material import PARAMETERS, QUICK_LEASE, Material, peer_id,
 START_SECONDS = 300.0
 MEASURE_SECONDS = 5.0
 WINDOW = {"roles": ("gateway",), "retain_snapshots": 2}
-"""What a gateway is that keeps the newest blocks alone."""
+"""Configuration of a gateway that retains only the newest blocks."""
 _NUMBERS = re.compile(r"[0-9]+")
 LONGER = dataclasses.replace(PARAMETERS, snapshot_interval=50, beat_ms=1_000)
-"""What fits worlds of thousands of blocks, in which time passes."""
+"""Parameters for a world with thousands of blocks and with beats."""
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class Setup:
-    """How large a world is: validators, clients, the pause of a client between actions, bytes of each disk.
+    """The size of a world and of its load. ``pause`` is a client's delay between actions, in seconds.
 
-    ``gateways`` keep a window of the blocks. Of a hundred packets between nodes ``loss`` are always lost. Every second
-    node runs with other ``code``, a folder of modules. A ``costly`` world has the modules of ``costly_modules.py``.
+    ``gateways`` retain only a window of recent blocks. ``loss`` is the constant packet loss between nodes, in percent.
+    ``code`` is a directory of Python modules that every second node runs instead of this checkout. A ``costly`` world
+    has the modules of ``costly_modules.py``.
     """
 
     seed: int
@@ -66,7 +67,7 @@ class Setup:
 
 
 def _modules(setup: Setup) -> list[GenesisModule]:
-    """What acts when time passes, and when somebody moves, as far as the rules of the world allow it."""
+    """Return the genesis modules that the setup asks for and that its protocol version supports."""
     found = [clock()] if setup.parameters.beat_ms else []
     if setup.costly:
         found += costly_modules.genesis_modules()
@@ -77,7 +78,7 @@ def _modules(setup: Setup) -> list[GenesisModule]:
 
 
 class MachineMaterial(Material):
-    """What the nodes need, with the addresses of their machines."""
+    """Keys, genesis and configuration for nodes that run on simulated machines."""
 
     def __init__(self, folder: Path, setup: Setup):
         super().__init__(
@@ -90,7 +91,7 @@ class MachineMaterial(Material):
         )
 
     def place(self, machines: list[Machine]) -> None:
-        """Writes the configuration of every node, and whom it talks to."""
+        """Write the peers file and the configuration of every node, with the addresses of the machines."""
         rows = [
             {"node_id": m.name, "peer_id": peer_id(m.name), "addresses": [f"{m.address}:{m.p2p_port}"]}
             for m in machines
@@ -102,7 +103,7 @@ class MachineMaterial(Material):
 
 
 class MachineCluster(Cluster):
-    """All machines of a world; every process that it started ends with it."""
+    """A cluster whose nodes each run on a simulated machine."""
 
     def __init__(self, folder: Path, setup: Setup):
         self.material = MachineMaterial(folder, setup)
@@ -120,7 +121,7 @@ class MachineCluster(Cluster):
         self.material.place(list(self.machines.values()))
 
     async def ledger(self, name: str) -> list[Block]:
-        """The whole ledger of a node."""
+        """Fetch the whole ledger of a node."""
         found: list[Block] = []
         async with self[name].client(patience=30) as client:
             while bundles := await client.blocks(len(found) + 1):
@@ -141,7 +142,7 @@ class MachineCluster(Cluster):
         return found
 
     async def replay(self, name: str) -> tuple[int, str]:
-        """Height and state root, as somebody finds them who executes all blocks of a node again."""
+        """Replay a node's ledger with the CLI, and return the resulting height and state root."""
         words = ("verify", "--replay", "--gateway", self[name].url, "--output", "json")
         code, out, err = await run_cli(*words, seconds=600)
         if code != 0:
@@ -160,7 +161,7 @@ class Running:
         self.unready: dict[str, float] = {}
 
     async def commits_again(self, *, since: float, seconds: float) -> bool:
-        """True as soon as an action is acknowledged after a time; False when that takes longer than so many seconds."""
+        """Wait for an acknowledgment after the time `since`. Return False if none arrives within `seconds`."""
 
         def look() -> bool:
             acks = self.history.acknowledged
@@ -169,7 +170,10 @@ class Running:
         return await _in_time(until(look, "an action is acknowledged", seconds=seconds))
 
     async def all_ready(self, *, seconds: float) -> dict[str, float] | None:
-        """For how many seconds which node was not ready and why, once every node is; None when that takes too long."""
+        """Wait until every node is ready, or return None after `seconds`.
+
+        The result maps each node and reason for being unready to the seconds until that reason was last seen.
+        """
         began = time.monotonic()
         why: dict[str, float] = {}
 
@@ -185,7 +189,7 @@ class Running:
         return why if ready else None
 
     async def measure(self, name: str) -> None:
-        """Notes again and again what a node takes."""
+        """Sample a node's resource usage until the run ends."""
         while not self.clients.ended.is_set():
             usage = self.cluster.machines[name].usage()
             if usage is not None:
@@ -193,18 +197,18 @@ class Running:
             await asyncio.sleep(MEASURE_SECONDS)
 
     async def flows(self) -> None:
-        """Returns when every client had an answer again, or nearly."""
+        """Wait for ten more acknowledgments, by which time nearly every client is being served again."""
         acks = self.history.acknowledged
         enough = len(acks) + 10
         await until(lambda: len(acks) >= enough, "actions flow")
 
     async def finish(self, *, seconds: float) -> None:
-        """Ends the load, lets all nodes come to one head, and takes down what is left in the end.
+        """Stop the load, wait until all nodes have the same head, and record the replay result and the ledgers.
 
-        Beats go on, so it is taken down up to the block that was the newest when a replay ended.
+        Beats keep producing blocks, so the ledgers are cut off at the height that the replay reached.
         """
         self.clients.ended.set()
-        with contextlib.suppress(AssertionError):  # the checker says what is wrong then
+        with contextlib.suppress(AssertionError):  # the checker reports the cause
             await until(self._is_still, "all have the same head", seconds=seconds)
         height, root = await self.cluster.replay(next(iter(self.cluster.nodes)))
         self.history.replayed = (height, root)
@@ -214,7 +218,7 @@ class Running:
         await self._leave_out_refused()
 
     async def _leave_out_refused(self) -> None:
-        """Forgets signed actions that stand behind later ones in the ledger, and were refused there."""
+        """Remove overtaken actions from `signed` if the world refused them, which is the correct outcome."""
         ledger = max(self.history.ledgers.values(), key=len)
         places = {one: place for place, one in enumerate(one for block in ledger for one in block.actions)}
         async with next(iter(self.cluster.nodes.values())).client(patience=30) as client:
@@ -223,7 +227,7 @@ class Running:
                 signed[:] = [one for one in signed if one not in refused]
 
     async def _is_still(self) -> bool:
-        """True when all have one head, and nothing waits that would make another."""
+        """Return whether all nodes have the same head and an empty mempool."""
         statuses = [await node.status() for node in self.cluster.nodes.values()]
         heads = {status["head"]["block_hash"] for status in statuses if status is not None}
         waiting = sum(status["mempool"]["actions"] for status in statuses if status is not None)
@@ -240,7 +244,7 @@ async def _in_time(waiting: object) -> bool:
 
 @contextlib.asynccontextmanager
 async def running(folder: Path, setup: Setup) -> AsyncIterator[Running]:
-    """A world that runs on machines of its own, with clients that act; only inside namespaces of our own."""
+    """Start a world and its clients. Call this only inside the namespaces of the run."""
     cluster = MachineCluster(folder, setup)
     clients = Clients(cluster.machines, History(), seed=setup.seed)
     try:
@@ -266,7 +270,7 @@ async def running(folder: Path, setup: Setup) -> AsyncIterator[Running]:
 
 def _start(tasks: asyncio.TaskGroup, world: Running, agents: list[Agent], setup: Setup) -> Iterator[asyncio.Task[None]]:
     for number, agent in enumerate(agents):
-        # By older rules an action that comes late is executed late.
+        # Older protocol versions execute an action that arrives out of order, which the checker would report.
         in_hurry = number % 3 == 2 and setup.parameters.rules >= ORDERED_NONCES
         act = world.clients.hurry if in_hurry else world.clients.act
         yield tasks.create_task(act(agent, pause=setup.pause))
