@@ -10,7 +10,7 @@ from pathlib import Path
 
 from tests.bench.report import Result
 from tests.integration.blackbox import handover, isolation
-from tests.integration.blackbox.checker import judge
+from tests.integration.blackbox.checker import check_history
 from tests.integration.blackbox.storm import note_accusations, note_errors
 from tests.integration.blackbox.world import Setup, running
 
@@ -42,7 +42,7 @@ async def kill_leaders(work_dir: Path, kills: int) -> list[float]:
         await note_accusations(world)
         await world.finish(seconds=RECOVERY_SECONDS)
     note_errors(world)
-    violations = judge(world.history, patience=RECOVERY_SECONDS)
+    violations = check_history(world.history, patience=RECOVERY_SECONDS)
     assert not violations, "\n".join(map(str, violations))
     return gaps
 

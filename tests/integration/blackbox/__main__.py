@@ -14,13 +14,13 @@ from pathlib import Path
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION, ROWS
 from tests.help_texts import listed
 from tests.integration.blackbox import handover, isolation
-from tests.integration.blackbox.checker import CHECKS, OVERLOAD_KINDS, judge
+from tests.integration.blackbox.checker import CHECKS, OVERLOAD_KINDS, check_history
 from tests.integration.blackbox.nemesis import INPUT_KINDS, KINDS, plan, restarts
 from tests.integration.blackbox.storm import Storm, note_accusations, note_errors, table, usage_table
-from tests.integration.blackbox.world import LONGER, Running, Setup, running
+from tests.integration.blackbox.world import LONG_RUN_PARAMETERS, Running, Setup, running
 
 BUILD = Path(__file__).parents[3] / "build" / "blackbox"
-CANNOT = 2
+EXIT_CANNOT_RUN = 2
 SHORT_SECONDS = 1.0
 
 
@@ -31,7 +31,7 @@ def main(arguments: list[str]) -> int:
         reason = isolation.prepare()
         if reason is not None:
             print(f"blackbox: cannot run: {reason}", file=sys.stderr)
-            return CANNOT
+            return EXIT_CANNOT_RUN
         try:
             return isolation.run_inside("tests.integration.blackbox", arguments)
         finally:
@@ -106,14 +106,14 @@ async def run(path: Path, options: argparse.Namespace) -> int:
     def say(text: str) -> None:
         print(f"{time.monotonic() - began:7.1f}  {text}", flush=True)
 
-    beat_ms = LONGER.beat_ms if options.rules else 0
+    beat_ms = LONG_RUN_PARAMETERS.beat_ms if options.rules else 0
     setup = Setup(
         seed=options.seed,
         validators=options.nodes,
         clients=options.clients,
         gateways=options.gateways,
         loss=options.loss,
-        parameters=dataclasses.replace(LONGER, rules=options.rules, beat_ms=beat_ms),
+        parameters=dataclasses.replace(LONG_RUN_PARAMETERS, rules=options.rules, beat_ms=beat_ms),
         code=str(options.code.absolute()) if options.code else "",
         costly=not options.handover and not options.restart_every and any(k in INPUT_KINDS for k in options.kinds),
     )
@@ -127,41 +127,41 @@ async def run(path: Path, options: argparse.Namespace) -> int:
                 world, count=options.handover, until_time=until_time, lease=setup.lease, say=say
             )
         else:
-            await storm(world, options, say)
+            await inject_faults(world, options, say)
         await note_accusations(world)
         await world.finish(seconds=options.patience)
         used = {name: (node.memory_mb(), node.used_bytes() // 2**20) for name, node in world.cluster.machines.items()}
     note_errors(world)
     world.history.save(path / "history.json")
-    violations = judge(world.history, patience=options.patience)
+    violations = check_history(world.history, patience=options.patience)
     for violation in violations:
         print(f"VIOLATION {violation}")
-    found = [*handover.table(measured), handover.verdict(violations)] if measured else table(world)
-    print("\n".join([*found, *usage_table(world)]))
+    report = [*handover.table(measured), handover.verdict(violations)] if measured else table(world)
+    print("\n".join([*report, *usage_table(world)]))
     print("memory and disk, MiB: " + ", ".join(f"{name} {rss}/{disk}" for name, (rss, disk) in used.items()))
     print("answers other than a commit: " + ", ".join(f"{k} {v}" for k, v in sorted(world.clients.refusals.items())))
     print(summary(world, options, violations=len(violations), seconds=time.monotonic() - began))
     return 1 if violations else 0
 
 
-async def storm(world: Running, options: argparse.Namespace, say) -> None:
+async def inject_faults(world: Running, options: argparse.Namespace, say) -> None:
     """Inject faults for `--minutes`, or each kind of fault once with `--once`."""
     kinds = options.kinds
     faults = plan(options.seed, tuple(world.cluster.nodes), kinds)
-    raging = Storm(world, options.patience, say)
+    runner = Storm(world, options.patience, say)
     if options.restart_every:
-        raging.every = options.restart_every
+        runner.every = options.restart_every
         # The first gateway is never restarted, because a restart would hide its resource leaks.
         turns = restarts([name for name in world.cluster.nodes if name != "g0"])
-        await raging.rage(turns, until_time=time.monotonic() + 60 * options.minutes)
+        await runner.run(turns, until_time=time.monotonic() + 60 * options.minutes)
     elif options.once:
-        raging.calm = 0.0
+        runner.calm = 0.0
         once = [(pair[0].lasting(options.hold or SHORT_SECONDS),) for pair in itertools.islice(faults, len(kinds))]
-        await raging.rage(once, until_time=float("inf"))
+        await runner.run(once, until_time=float("inf"))
     else:
         if options.hold:
             faults = (tuple(fault.lasting(options.hold) for fault in pair) for pair in faults)
-        await raging.rage(faults, until_time=time.monotonic() + 60 * options.minutes)
+        await runner.run(faults, until_time=time.monotonic() + 60 * options.minutes)
 
 
 def summary(world: Running, options: argparse.Namespace, *, violations: int, seconds: float) -> str:

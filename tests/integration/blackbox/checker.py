@@ -39,9 +39,9 @@ CHECKS = {
     "ACCUSED": "an honest validator is accused of having voted twice",
     "GROWS": "a gateway that keeps a window of the blocks takes ever more memory, disk or descriptors",
 }
-LONG_SECONDS = 900.0
+MIN_GROWTH_CHECK_SECONDS = 900.0
 """Minimum duration for the growth check. In a shorter run, caches and retention windows are still filling up."""
-ALLOWED = {"memory": 16, "disk": 176, "descriptors": 16}
+ALLOWED_GROWTH = {"memory": 16, "disk": 176, "descriptors": 16}
 """Allowed growth of the peak usage from the first half of a run to the second, on top of 10% (MiB, or descriptors).
 
 The block log is pruned in segments of 16 MiB, each of which releases blobs of twice that size. Deleted small blobs
@@ -51,7 +51,7 @@ leave the disk only when their pack of 128 MiB is full.
 OVERLOAD_KINDS = ("expensive", "beat", "starve")
 # A light action should be in one of the next three blocks. Two more are allowed because the runner sees blocks late.
 MAX_BLOCKS_WAITED = 5
-FEW = 5
+MAX_REPORTED = 5
 """Maximum number of violations reported per check. A single bug can cause thousands."""
 
 
@@ -60,19 +60,19 @@ class Violation:
     """A failed check (a key of CHECKS), with a description of where it failed."""
 
     check: str
-    says: str
+    detail: str
 
     def __str__(self) -> str:
-        return f"{self.check}: {self.says} ({CHECKS[self.check]})"
+        return f"{self.check}: {self.detail} ({CHECKS[self.check]})"
 
 
-def judge(history: History, *, patience: float) -> list[Violation]:
+def check_history(history: History, *, patience: float) -> list[Violation]:
     """Return the violations in a history, at most MAX_REPORTED for each check.
 
     ``patience`` is the time in seconds that the world may take to acknowledge an action after a fault has been healed.
     """
     ledger = max(history.ledgers.values(), key=len, default=[])
-    found: list[Violation] = []
+    reported: list[Violation] = []
     checks = (
         _actions(history, ledger),
         _order(history),
@@ -88,15 +88,15 @@ def judge(history: History, *, patience: float) -> list[Violation]:
         _delayed(history, ledger),
         _refused(history),
         _growing(history.usage),
-        (Violation(check, says) for check, says in history.noted),
+        (Violation(check, detail) for check, detail in history.noted),
     )
     for violations in checks:
         by_kind: dict[str, int] = {}
         for violation in violations:
             by_kind[violation.check] = by_kind.get(violation.check, 0) + 1
-            if by_kind[violation.check] <= FEW:
-                found.append(violation)
-    return found
+            if by_kind[violation.check] <= MAX_REPORTED:
+                reported.append(violation)
+    return reported
 
 
 def _actions(history: History, ledger: Sequence[Block]) -> Iterator[Violation]:
@@ -126,11 +126,11 @@ def _order(history: History) -> Iterator[Violation]:
             yield Violation("ORDER", f"{ack.action_id} is in {ack.height}, sent after {highest[before - 1]} was seen")
 
 
-def late_ones(signed: Sequence[str], places: Mapping[str, int]) -> list[str]:
+def overtaken_actions(signed: Sequence[str], places: Mapping[str, int]) -> list[str]:
     """Return the actions of an agent that are positioned in the ledger after an action that it signed later."""
-    found = [one for one in signed if one in places]
-    earliest = list(itertools.accumulate([places[one] for one in reversed(found)], min))[::-1]
-    return [one for one, first in zip(found, earliest, strict=True) if first < places[one]]
+    committed = [action_id for action_id in signed if action_id in places]
+    earliest = list(itertools.accumulate([places[action_id] for action_id in reversed(committed)], min))[::-1]
+    return [action_id for action_id, first in zip(committed, earliest, strict=True) if first < places[action_id]]
 
 
 def _overtaken(history: History, ledger: Sequence[Block]) -> Iterator[Violation]:
@@ -149,8 +149,8 @@ def _forks(history: History) -> Iterator[Violation]:
     for node, item in seen:
         first = shown.setdefault(item.height, (item.block_hash, item.state_root, node))
         if first[:2] != (item.block_hash, item.state_root):
-            says = f"{first[0][:12]} at {first[2]}, {item.block_hash[:12]} at {node}"
-            yield Violation("FORK", f"height {item.height}: {says}")
+            detail = f"{first[0][:12]} at {first[2]}, {item.block_hash[:12]} at {node}"
+            yield Violation("FORK", f"height {item.height}: {detail}")
 
 
 def _backwards(reads: Sequence[Read]) -> Iterator[Violation]:
@@ -159,7 +159,7 @@ def _backwards(reads: Sequence[Read]) -> Iterator[Violation]:
         own = [read for read in reads if read.node == node]
         ended = sorted(own, key=lambda read: read.ended)
         ends = [read.ended for read in ended]
-        highest = list(itertools.accumulate(((read.height, read.term) for read in ended), _most))
+        highest = list(itertools.accumulate(((read.height, read.term) for read in ended), _elementwise_max))
         for read in own:
             before = bisect.bisect_left(ends, read.began)
             if before and (read.height < highest[before - 1][0] or read.term < highest[before - 1][1]):
@@ -167,7 +167,7 @@ def _backwards(reads: Sequence[Read]) -> Iterator[Violation]:
                 yield Violation("BACK", f"{node}: {read.height} of term {read.term} after {height} of term {term}")
 
 
-def _most(one: tuple[int, int], other: tuple[int, int]) -> tuple[int, int]:
+def _elementwise_max(one: tuple[int, int], other: tuple[int, int]) -> tuple[int, int]:
     return max(one[0], other[0]), max(one[1], other[1])
 
 
@@ -210,11 +210,13 @@ def _replay(history: History, ledger: Sequence[Block]) -> Iterator[Violation]:
 
 def _stuck(history: History, patience: float) -> Iterator[Violation]:
     for trouble in history.troubles:
-        took = recovery(history, trouble)
-        again = any(trouble.healed < other.began < trouble.healed + (took or patience) for other in history.troubles)
-        if not again and (took is None or took > patience):
-            says = "never" if took is None else f"after {took:.1f} s"
-            yield Violation("STUCK", f"{trouble.kind} of {', '.join(trouble.nodes)}: healed, and {says} an action")
+        took = recovery_seconds(history, trouble)
+        interrupted = any(
+            trouble.healed < other.began < trouble.healed + (took or patience) for other in history.troubles
+        )
+        if not interrupted and (took is None or took > patience):
+            when = "never" if took is None else f"after {took:.1f} s"
+            yield Violation("STUCK", f"{trouble.kind} of {', '.join(trouble.nodes)}: healed, and {when} an action")
 
 
 def _halted(history: History, *, max_gap: float) -> Iterator[Violation]:
@@ -279,9 +281,9 @@ def _growing(usage: Sequence[Usage]) -> Iterator[Violation]:
     for node in sorted({item.node for item in usage}):
         own = [item for item in usage if item.node == node]
         began, ended = own[0].at, own[-1].at
-        if ended - began < LONG_SECONDS:
+        if ended - began < MIN_GROWTH_CHECK_SECONDS:
             continue
-        for kind, allowed in ALLOWED.items():
+        for kind, allowed in ALLOWED_GROWTH.items():
             halves: tuple[list[float], list[float]] = ([], [])
             for item in own:
                 halves[item.at > (began + ended) / 2].append(getattr(item, kind))
@@ -290,7 +292,7 @@ def _growing(usage: Sequence[Usage]) -> Iterator[Violation]:
                 yield Violation("GROWS", f"{node}: {kind} of {first:.0f} at most, and later of {second:.0f}")
 
 
-def recovery(history: History, trouble: Trouble) -> float | None:
+def recovery_seconds(history: History, trouble: Trouble) -> float | None:
     """Return the seconds from the healing of a fault to the next acknowledgment, or None if there was none."""
     ends = [ack.ended for ack in history.acknowledged if ack.ended > trouble.healed]
     return min(ends) - trouble.healed if ends else None

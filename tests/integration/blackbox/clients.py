@@ -15,10 +15,10 @@ from agentworld_core.messages import ActionEnvelope
 from tests.integration.blackbox.history import Acknowledged, History, Read
 from tests.integration.blackbox.machines import Machine
 
-ANSWER_SECONDS = 2.5
-PAUSE_SECONDS = 0.2
-LOOK_SECONDS = 0.5
-RUN = 16
+REQUEST_TIMEOUT_SECONDS = 2.5
+RETRY_DELAY_SECONDS = 0.2
+POLL_SECONDS = 0.5
+BURST_SIZE = 16
 """Number of actions that a fire-and-forget agent sends between two pauses."""
 Errors = (GatewayError, GatewayUnreachable)
 
@@ -38,10 +38,10 @@ class Clients:
         for number in itertools.count():
             if self.ended.is_set():
                 return
-            await self.settle(agent.act("agent.move", {"to": [number, number % 7]}))
+            await self.submit_until_committed(agent.act("agent.move", {"to": [number, number % 7]}))
             await asyncio.sleep(pause)
 
-    async def hurry(self, agent: Agent, *, pause: float) -> None:
+    async def fire_and_forget(self, agent: Agent, *, pause: float) -> None:
         """Submit actions to random nodes without waiting for their commit. Lost actions are not resent."""
         signed = self.history.signed.setdefault(agent.actor_id, [])
         for number in itertools.count():
@@ -52,17 +52,17 @@ class Clients:
             self.history.sent[action.action_id] = time.monotonic()
             machine = self._machines[self._rng.choice(list(self._machines))]
             try:
-                async with machine.client(patience=0, request_timeout=ANSWER_SECONDS) as client:
+                async with machine.client(patience=0, request_timeout=REQUEST_TIMEOUT_SECONDS) as client:
                     (answer,) = await client.submit([action])
             except Errors as error:
                 self._refused(error.code)
             else:
                 if "error" in answer:
                     self._refused(str(answer["error"]["code"]))
-            if number % RUN == 0:
+            if number % BURST_SIZE == 0:
                 await asyncio.sleep(pause)
 
-    async def settle(self, action: ActionEnvelope) -> bool:
+    async def submit_until_committed(self, action: ActionEnvelope) -> bool:
         """Submit an action to random nodes, sometimes to two at once, until it is committed.
 
         Return False if the run ends first.
@@ -75,13 +75,13 @@ class Clients:
                 if self._rng.random() < 0.1:  # simulate a client that retries because the response was lost
                     await self._try(self._rng.choice(list(self._machines)), action)
                 return True
-            await asyncio.sleep(PAUSE_SECONDS)
+            await asyncio.sleep(RETRY_DELAY_SECONDS)
         return False
 
     async def _try(self, name: str, action: ActionEnvelope) -> bool:
         began = time.monotonic()
         try:
-            async with self._machines[name].client(patience=0, request_timeout=ANSWER_SECONDS) as client:
+            async with self._machines[name].client(patience=0, request_timeout=REQUEST_TIMEOUT_SECONDS) as client:
                 (answer,) = await client.submit([action], wait=True)
         except Errors as error:
             self._refused(error.code)
@@ -106,18 +106,18 @@ class Clients:
     def _refused(self, code: str) -> None:
         self.refusals[code] = self.refusals.get(code, 0) + 1
 
-    async def look(self, name: str) -> None:
+    async def poll_head(self, name: str) -> None:
         """Poll the head of a node until the run ends."""
         while not self.ended.is_set():
             began = time.monotonic()
             try:
-                async with self._machines[name].client(patience=0, request_timeout=ANSWER_SECONDS) as client:
+                async with self._machines[name].client(patience=0, request_timeout=REQUEST_TIMEOUT_SECONDS) as client:
                     status = await client.status()
             except Errors:
                 pass
             else:
                 self.history.reads.append(_read(name, status["head"], began))
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(POLL_SECONDS)
 
     async def follow(self, name: str) -> None:
         """Stream the blocks of a node from height 1, and resume after the last one whenever the connection breaks."""
@@ -130,7 +130,7 @@ class Clients:
                         blocks.append(_read(name, block, began))
             except Errors:
                 pass
-            await asyncio.sleep(PAUSE_SECONDS)
+            await asyncio.sleep(RETRY_DELAY_SECONDS)
 
 
 def _read(node: str, block: Mapping[str, Any], began: float) -> Read:

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 from agentworld_client.keys import save
 from agentworld_core.planning.node_config import LeaseConfig
-from tests.integration.blackbox.checker import FEW, Violation
+from tests.integration.blackbox.checker import MAX_REPORTED, Violation
 from tests.integration.blackbox.history import Read, Trouble
 from tests.integration.blackbox.world import Running
 from tests.integration.node.cluster_of_nodes import run_cli, until
@@ -95,15 +95,15 @@ async def stop(world: Running, number: int, say: Say) -> float:
 
     A violation is recorded if the process does not exit, or exits with a nonzero status.
     """
-    return await _end(world, number, "stop", signal.SIGTERM, say)
+    return await _signal_and_restart(world, number, "stop", signal.SIGTERM, say)
 
 
 async def crash(world: Running, number: int, say: Say) -> float:
     """Kill the sequencer with SIGKILL. Return the seconds until the first block of a later term."""
-    return await _end(world, number, "crash", signal.SIGKILL, say)
+    return await _signal_and_restart(world, number, "crash", signal.SIGKILL, say)
 
 
-async def _end(world: Running, number: int, kind: str, by: signal.Signals, say: Say) -> float:
+async def _signal_and_restart(world: Running, number: int, kind: str, by: signal.Signals, say: Say) -> float:
     """Signal the sequencer and restart it. Return the seconds from the signal to the first block of a later term."""
     writer, term, height = await _writer(world)
     node = world.cluster[writer]
@@ -197,5 +197,5 @@ def verdict(violations: Sequence[Violation]) -> str:
     """Return a line with the numbers of stale, lost and duplicated writes, and of unclean exits."""
     found = {check: sum(v.check == check for v in violations) for check in ("STALE", "LOST", "DOUBLED", "EXIT")}
     # The checker caps the number of violations that it reports for each check.
-    stale, lost, doubled, exits = (f"{n} or more" if n >= FEW else str(n) for n in found.values())
+    stale, lost, doubled, exits = (f"{n} or more" if n >= MAX_REPORTED else str(n) for n in found.values())
     return f"handover: stale writes accepted {stale}, lost {lost}, doubled {doubled}; ends that were not clean {exits}"

@@ -104,7 +104,7 @@ class Machine(NodeProcess):
         self._inside("ip", "link", "set", "lo", "up")
         self.disk.mkdir(parents=True)
         run("mount", "-t", "tmpfs", "-o", f"size={self._disk_bytes}", "none", str(self.disk))
-        self.hear(Link())
+        self.set_link(Link())
 
     def command(self) -> Sequence[str]:
         # Give the node its own session, like a container, because the scheduler divides CPU time among sessions.
@@ -123,7 +123,7 @@ class Machine(NodeProcess):
 
     # The network
 
-    def hear(self, link: Link) -> None:
+    def set_link(self, link: Link) -> None:
         """Replace the inbound packet filter with `link`, keeping at least the machine's constant packet loss."""
         link = dataclasses.replace(link, loss=max(link.loss, self._loss))
         old = "" if self._link is None else "delete table inet blackbox\n"

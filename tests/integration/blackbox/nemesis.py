@@ -128,11 +128,11 @@ class Nemesis:
         """Return whether a fault has killed or stopped this node and is not healed yet."""
         return name in self._restart
 
-    def befallen(self, fault: Fault, writer: str) -> tuple[str, ...]:
+    def targets(self, fault: Fault, writer: str) -> tuple[str, ...]:
         """Return the names of the fault's targets, with WRITER replaced by `writer`."""
         return tuple(dict.fromkeys(writer if name == WRITER else name for name in fault.nodes))
 
-    async def strike(self, fault: Fault, names: Sequence[str]) -> None:
+    async def inject(self, fault: Fault, names: Sequence[str]) -> None:
         """Inject the fault into the named machines."""
         chosen = [self._machines[name] for name in names]
         if fault.kind in ("kill", "kill-all", "terminate"):
@@ -158,7 +158,7 @@ class Nemesis:
                 machine.set_clock(fault.amount)
         elif fault.kind not in INPUT_KINDS:
             for name, link in self._links(fault, names).items():
-                await asyncio.to_thread(self._machines[name].hear, link)
+                await asyncio.to_thread(self._machines[name].set_link, link)
 
     async def heal(self) -> None:
         """Undo all process, network, disk and clock faults, and wait until the restarted nodes respond."""
@@ -169,7 +169,7 @@ class Nemesis:
                 machine.signal(signal.SIGCONT)
             if name in self._restart and machine.runs:  # it was signaled but has not exited yet
                 await machine.ended()
-            await asyncio.to_thread(machine.hear, Link())
+            await asyncio.to_thread(machine.set_link, Link())
             await asyncio.to_thread(machine.empty_disk)
             machine.set_clock(0)
             if not machine.runs:

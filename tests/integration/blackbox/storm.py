@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 
 from agentworld_client.errors import GatewayError, GatewayUnreachable
-from tests.integration.blackbox.checker import ALLOWED, OVERLOAD_KINDS, longest_block_gap, recovery
+from tests.integration.blackbox.checker import ALLOWED_GROWTH, OVERLOAD_KINDS, longest_block_gap, recovery_seconds
 from tests.integration.blackbox.history import Trouble
 from tests.integration.blackbox.nemesis import Fault, Nemesis
 from tests.integration.blackbox.overload import Overload
@@ -42,31 +42,31 @@ class Storm:
         self._nemesis = Nemesis(self.world.cluster.machines)
         self._overload = Overload(self.world, timeout=self.patience, say=self.say)
 
-    async def rage(self, plan: Iterable[Sequence[Fault]], *, until_time: float) -> None:
+    async def run(self, plan: Iterable[Sequence[Fault]], *, until_time: float) -> None:
         """Inject the faults of the plan until it is exhausted or `until_time` is reached."""
         for faults in plan:
             began = time.monotonic()
             if began >= until_time:
                 return
-            await self._trouble(faults)
+            await self._inject_and_heal(faults)
             await asyncio.sleep(max(self.calm, began + self.every - time.monotonic()))
             self._note_exits()
 
-    async def _trouble(self, faults: Sequence[Fault]) -> None:
+    async def _inject_and_heal(self, faults: Sequence[Fault]) -> None:
         began = time.monotonic()
         # Input comes first, while the world can still accept it.
         for fault in faults:
             await self._overload.start(fault)
-        struck = time.monotonic()
+        injected_at = time.monotonic()
         writer = await self._writer()
-        befallen: dict[str, None] = {}
+        targets: dict[str, None] = {}
         for fault in faults:
-            names = self._nemesis.befallen(fault, writer)
-            befallen |= dict.fromkeys(names)
-            await self._nemesis.strike(fault, names)
+            names = self._nemesis.targets(fault, writer)
+            targets |= dict.fromkeys(names)
+            await self._nemesis.inject(fault, names)
         if [fault.kind for fault in faults] in (["disk"], ["disks"]):
-            await self._says_full(list(befallen))
-        await asyncio.sleep(max(0.0, struck + max(fault.seconds for fault in faults) - time.monotonic()))
+            await self._expect_disk_full(list(targets))
+        await asyncio.sleep(max(0.0, injected_at + max(fault.seconds for fault in faults) - time.monotonic()))
         self._note_exits()
         await self._nemesis.heal()
         if self._overload.is_active:
@@ -74,7 +74,7 @@ class Storm:
                 await self.world.all_ready(seconds=self.patience)
             await self._overload.finish()
         kind = "+".join(fault.kind for fault in faults)
-        trouble = Trouble(kind=kind, nodes=tuple(befallen), began=began, healed=time.monotonic())
+        trouble = Trouble(kind=kind, nodes=tuple(targets), began=began, healed=time.monotonic())
         history = self.world.history
         history.troubles.append(trouble)
         commits = await self.world.commits_again(since=trouble.healed, seconds=self.patience)
@@ -84,14 +84,14 @@ class Storm:
             waited = (f"{why} (until {seconds:.1f} s)" for why, seconds in self.world.unready.items())
             self.say(f"  was not ready: {'; '.join(waited)}")
         if not ready:
-            history.noted.append(("UNREADY", f"{self.patience:g} s after {kind} of {', '.join(befallen)}"))
-        well = (
+            history.noted.append(("UNREADY", f"{self.patience:g} s after {kind} of {', '.join(targets)}"))
+        outcome = (
             f"{'commits' if commits else 'DOES NOT COMMIT'}, {'all' if ready else 'NOT ALL'} ready {took:.1f} s after"
         )
         quiet = f"longest silence {silence(self.world, trouble):.1f} s"
         if kind in OVERLOAD_KINDS:
             quiet += f", at most {longest_block_gap(history, trouble):.1f} s between blocks"
-        self.say(f"{'; '.join(map(str, faults))} (writer {writer}): {quiet}, {well}")
+        self.say(f"{'; '.join(map(str, faults))} (writer {writer}): {quiet}, {outcome}")
 
     async def _writer(self) -> str:
         """Return the sequencer that most nodes report, or the first node if there is no timely answer."""
@@ -100,7 +100,7 @@ class Storm:
                 return (await self.world.cluster.writer())[0]
         return next(iter(self.world.cluster.nodes))
 
-    async def _says_full(self, names: Sequence[str]) -> None:
+    async def _expect_disk_full(self, names: Sequence[str]) -> None:
         for name in names:
             try:
                 await until(lambda: self._is_full(name), "it says that it is full", seconds=self.patience)  # noqa: B023
@@ -158,12 +158,12 @@ def usage_table(world: Running) -> list[str]:
         return []
     began, span = usage[0].at, usage[-1].at - usage[0].at + 1
     lines = [f"the most that gateways took in each tenth of {span / 60:.0f} minutes (memory and disk in MiB)"]
-    for name, kind in itertools.product(sorted({item.node for item in usage}), ALLOWED):
-        most = [0.0] * 10
+    for name, kind in itertools.product(sorted({item.node for item in usage}), ALLOWED_GROWTH):
+        peaks = [0.0] * 10
         for item in usage:
             tenth = int(10 * (item.at - began) / span)
-            most[tenth] = max(most[tenth], getattr(item, kind) if item.node == name else 0)
-        lines.append(f"{name} {kind:<12}" + "".join(f"{value:>6.0f}" for value in most))
+            peaks[tenth] = max(peaks[tenth], getattr(item, kind) if item.node == name else 0)
+        lines.append(f"{name} {kind:<12}" + "".join(f"{value:>6.0f}" for value in peaks))
     return lines
 
 
@@ -175,7 +175,7 @@ def table(world: Running) -> list[str]:
     lines = [f"{'fault':<12} {'times':>5}  {'silence p50':>11} {'max':>6}  {'recovery p50':>12} {'max':>6}   (seconds)"]
     for kind, troubles in sorted(kinds.items()):
         quiet = [silence(world, trouble) for trouble in troubles]
-        back = [recovery(world.history, trouble) or float("inf") for trouble in troubles]
+        back = [recovery_seconds(world.history, trouble) or float("inf") for trouble in troubles]
         lines.append(
             f"{kind:<12} {len(troubles):>5}  {statistics.median(quiet):>11.1f} {max(quiet):>6.1f}"
             f"  {statistics.median(back):>12.1f} {max(back):>6.1f}"

@@ -9,7 +9,7 @@ import re
 import sys
 from pathlib import Path
 
-from tests.integration.blackbox.checker import ALLOWED
+from tests.integration.blackbox.checker import ALLOWED_GROWTH
 from tests.integration.blackbox.isolation import RunFolder, remove_leftovers
 from tests.integration.blackbox.machines import RUNNER, Link
 from tests.integration.blackbox.nemesis import KINDS, START_SECONDS, plan, restarts
@@ -31,7 +31,7 @@ def inside(folder: Path) -> list[Path]:
     return sorted(folder.iterdir())
 
 
-async def test_a_short_run_of_faults_loses_doubles_and_forks_nothing(tmp_path: Path) -> None:
+async def test_short_run_with_faults_has_no_violations(tmp_path: Path) -> None:
     options = {"--seed": "3", "--kinds": SHORT, "--clients": "3", "--patience": "120", "--folder": str(tmp_path)}
     options |= {"--gateways": "1", "--code": "tests/without_native"}
     process = await start("--once", *itertools.chain.from_iterable(options.items()))
@@ -41,12 +41,12 @@ async def test_a_short_run_of_faults_loses_doubles_and_forks_nothing(tmp_path: P
     assert said.splitlines()[-1].startswith("blackbox: ok seed=3 nodes=4")
     assert "faults=9" in said
     assert "the beat 'fuel' was corrected" in said
-    for kind in ALLOWED:
+    for kind in ALLOWED_GROWTH:
         assert re.search(rf"^g0 {kind}( +[0-9]+){{10}}$", said, re.MULTILINE), said
     assert inside(tmp_path) == []
 
 
-async def test_a_run_that_is_killed_leaves_no_process_and_a_folder_that_the_next_start_removes(tmp_path: Path) -> None:
+async def test_killed_run_leaves_no_processes_and_its_directory_is_cleaned_up_later(tmp_path: Path) -> None:
     process = await start("--once", "--folder", str(tmp_path))
     marks = [str(tmp_path).encode()]
     try:
@@ -79,7 +79,7 @@ def processes_about(marks: list[bytes]) -> list[int]:
     return found
 
 
-def test_a_folder_in_use_or_without_the_mark_is_left_alone(tmp_path: Path) -> None:
+def test_cleanup_skips_locked_and_unrelated_directories(tmp_path: Path) -> None:
     (tmp_path / "of-somebody-else").mkdir()
     with RunFolder(tmp_path, "in-use") as used:
         assert remove_leftovers(tmp_path) == []
@@ -88,7 +88,7 @@ def test_a_folder_in_use_or_without_the_mark_is_left_alone(tmp_path: Path) -> No
     assert [path.name for path in inside(tmp_path)] == ["of-somebody-else"]
 
 
-def test_what_is_done_follows_from_the_seed() -> None:
+def test_fault_plan_is_determined_by_the_seed() -> None:
     def first(seed: int) -> list[str]:
         return [str(fault) for pair in itertools.islice(plan(seed, NAMES), 200) for fault in pair]
 
@@ -96,18 +96,18 @@ def test_what_is_done_follows_from_the_seed() -> None:
     assert first(1) != first(2)
 
 
-def test_every_kind_of_fault_comes_before_one_comes_again() -> None:
+def test_every_fault_kind_occurs_before_any_repeats() -> None:
     kinds = [pair[0].kind for pair in itertools.islice(plan(5, NAMES), 2 * len(KINDS))]
     assert sorted(kinds[: len(KINDS)]) == sorted(kinds[len(KINDS) :]) == sorted(KINDS)
 
 
-def test_restarts_take_turns_and_are_crashes_and_stops() -> None:
+def test_restarts_rotate_through_nodes_and_alternate_kill_and_terminate() -> None:
     (*found,) = itertools.islice(restarts(NAMES), 2 * len(NAMES))
     assert [fault.nodes[0] for (fault,) in found] == [*NAMES, *NAMES]
     assert [fault.kind for (fault,) in found] == ["kill"] * len(NAMES) + ["terminate"] * len(NAMES)
 
 
-def test_a_quota_holds_a_busy_process_to_its_cores_even_after_a_long_idle_time() -> None:
+def test_quota_limits_a_busy_process_even_after_a_long_idle_time() -> None:
     quota = Quota(cores=0.04, wall_seconds=-1000.0, cpu_seconds=0.0)
     poll_seconds, cpu_seconds = 0.01, 0.0
     for poll in range(10_000):
@@ -116,7 +116,7 @@ def test_a_quota_holds_a_busy_process_to_its_cores_even_after_a_long_idle_time()
     assert abs(cpu_seconds - 0.04 * 100) < PERIOD_SECONDS
 
 
-def test_a_link_names_whom_it_does_not_hear_and_spares_the_runner() -> None:
+def test_link_rules_drop_and_limit_traffic_but_exempt_the_runner() -> None:
     assert "ip saddr 198.18.0.11 drop" in Link(deaf_to=("198.18.0.11",)).rules()
     assert f"ip saddr != {{ {RUNNER}, 127.0.0.1 }} numgen random mod 100 < 30 drop" in Link(loss=30).rules()
     assert "limit rate over 10 kbytes/second drop" in Link(bytes_per_second=10_000).rules()

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.integration.blackbox.checker import CHECKS, FEW, judge, late_ones, recovery
+from tests.integration.blackbox.checker import CHECKS, MAX_REPORTED, check_history, overtaken_actions, recovery_seconds
 from tests.integration.blackbox.history import Acknowledged, Block, History, Read, Trouble, Usage
 
 NODES = ("v0", "v1", "v2", "v3")
@@ -43,7 +43,7 @@ def read(node: str, height: int, at: float, **changes: object) -> Read:
     return dataclasses.replace(made, **changes)  # type: ignore[arg-type]
 
 
-def right() -> History:
+def valid_history() -> History:
     """Return a valid history: one block per second, which all nodes report, and one killed node."""
     blocks = [block(height) for height in range(1, HEIGHT + 1)]
     history = History()
@@ -257,90 +257,90 @@ MISTAKES: list[tuple[Callable[[History], None], set[str]]] = [
 
 
 def checks_of(history: History) -> set[str]:
-    return {violation.check for violation in judge(history, patience=PATIENCE)}
+    return {violation.check for violation in check_history(history, patience=PATIENCE)}
 
 
-def test_a_right_history_has_no_violation() -> None:
-    assert judge(right(), patience=PATIENCE) == []
+def test_valid_history_has_no_violations() -> None:
+    assert check_history(valid_history(), patience=PATIENCE) == []
 
 
-def test_where_the_holder_decides_nothing_others_may_propose() -> None:
-    history = right()
+def test_other_validators_may_propose_after_the_sequencers_attempts() -> None:
+    history = valid_history()
     for height, proposer in ((12, "v1"), (13, "v3"), (14, "v0")):
         everywhere(history, height, proposer=proposer, attempt=3)
-    assert judge(history, patience=PATIENCE) == []
+    assert check_history(history, patience=PATIENCE) == []
 
 
 @pytest.mark.parametrize(("plant", "checks"), MISTAKES, ids=[plant.__name__ for plant, _ in MISTAKES])
-def test_a_planted_mistake_is_named(plant: Callable[[History], None], checks: set[str]) -> None:
-    history = right()
+def test_planted_violation_is_reported(plant: Callable[[History], None], checks: set[str]) -> None:
+    history = valid_history()
     plant(history)
     assert checks_of(history) == checks
 
 
-def test_every_check_of_the_judge_has_a_planted_mistake() -> None:
+def test_every_check_has_a_planted_violation() -> None:
     noted_by_the_runner = {"UNREADY", "SILENT", "TRACE", "ACCUSED", "UNCORRECTED"}
     assert set().union(*(checks for _, checks in MISTAKES)) | noted_by_the_runner == set(CHECKS)
 
 
 def test_blocks_may_stop_when_starvation_comes_with_another_fault() -> None:
-    history = right()
+    history = valid_history()
     halted(history, "starve+split")
     assert checks_of(history) == set()
 
 
 def test_one_late_action_during_a_flood_is_tolerated() -> None:
-    history = right()
+    history = valid_history()
     flood(history, waits_from=4, waits_until=11)
     assert checks_of(history) == set()
 
 
-def test_caches_and_windows_may_fill_and_empty() -> None:
-    history = right()
+def test_bounded_growth_and_growth_in_short_runs_are_tolerated() -> None:
+    history = valid_history()
     history.usage = used(31, memory=lambda minute: 80 + 40 * min(minute, 10) / 10, disk=lambda minute: 5 + minute % 12)
     assert checks_of(history) == set()
     history.usage = used(10, disk=lambda minute: 5 + 60 * minute)
     assert checks_of(history) == set(), "it is too early to tell"
 
 
-def test_reads_at_the_same_time_may_come_in_any_order() -> None:
-    history = right()
+def test_overlapping_reads_may_return_in_any_order() -> None:
+    history = valid_history()
     history.reads.append(read("v2", 9, 10.15, ended=30.0))  # began before the read of 10 had ended
     assert checks_of(history) == set()
 
 
-def test_an_action_that_nobody_was_told_of_may_be_lost_or_committed() -> None:
-    history = right()
+def test_unacknowledged_action_may_be_lost_or_committed() -> None:
+    history = valid_history()
     history.sent |= {"never": 3.0, "unheard": 3.0}
     everywhere(history, 9, actions=("a9", "b9", "unheard"))
     assert checks_of(history) == set()
 
 
-def test_two_answers_about_one_action_say_the_same_place() -> None:
-    history = right()
+def test_acknowledgments_with_different_heights_are_reported_as_lost() -> None:
+    history = valid_history()
     history.acknowledged.append(Acknowledged(action_id="a4", height=5, node="v2", began=8.0, ended=8.1))
     assert checks_of(history) == {"LOST"}
 
 
-def test_a_trouble_that_another_follows_before_it_is_over_is_not_judged() -> None:
-    history = right()
+def test_recovery_is_not_checked_if_another_fault_interrupts_it() -> None:
+    history = valid_history()
     stuck_for_long(history)
     history.troubles.append(Trouble(kind="freeze", nodes=("v2",), began=8.0, healed=17.5))
     assert checks_of(history) == set()
 
 
-def test_recovery_is_counted_from_the_healing() -> None:
-    history = right()
-    assert recovery(history, history.troubles[0]) == pytest.approx(0.05)
+def test_recovery_time_is_measured_from_healing() -> None:
+    history = valid_history()
+    assert recovery_seconds(history, history.troubles[0]) == pytest.approx(0.05)
 
 
-def test_many_violations_of_one_kind_are_named_a_few_times() -> None:
-    history = right()
+def test_reported_violations_are_capped_per_check() -> None:
+    history = valid_history()
     for height in range(1, HEIGHT + 1):
         everywhere(history, height, actions=())
-    assert len(judge(history, patience=PATIENCE)) == FEW
+    assert len(check_history(history, patience=PATIENCE)) == MAX_REPORTED
 
 
-def test_receipts_are_asked_for_all_of_several_actions_that_come_late_together() -> None:
+def test_all_actions_overtaken_by_one_later_action_are_found() -> None:
     places = {"first": 0, "fourth": 1, "second": 2, "third": 3, "fifth": 4}
-    assert late_ones(["first", "second", "lost", "third", "fourth", "fifth"], places) == ["second", "third"]
+    assert overtaken_actions(["first", "second", "lost", "third", "fourth", "fifth"], places) == ["second", "third"]

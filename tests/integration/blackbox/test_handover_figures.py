@@ -11,7 +11,7 @@ import pytest
 
 from agentworld_core.planning.node_config import LeaseConfig
 from tests.integration.blackbox import handover
-from tests.integration.blackbox.checker import FEW, Violation
+from tests.integration.blackbox.checker import MAX_REPORTED, Violation
 from tests.integration.blackbox.handover import Measured, first_seen, last_before, table, verdict
 from tests.integration.blackbox.history import History, Read
 from tests.integration.blackbox.world import Running
@@ -91,7 +91,7 @@ def mute(text: str) -> None:
     pass
 
 
-async def test_a_stop_is_a_sigterm_counted_to_the_first_block_of_the_next_term() -> None:
+async def test_stop_measures_from_sigterm_to_the_first_block_of_the_next_term() -> None:
     world, before = StubWorld(), time.monotonic()
     took = await handover.stop(as_world(world), 0, mute)
     assert 0.5 <= took <= time.monotonic() - before + 0.5
@@ -108,23 +108,21 @@ async def test_a_stop_is_a_sigterm_counted_to_the_first_block_of_the_next_term()
         (None, "v0 does not end within 60 s of SIGTERM", ["SIGTERM", "kill", "start"]),
     ],
 )
-async def test_a_writer_that_does_not_stop_cleanly_is_a_violation(
-    status: int | None, says: str, did: list[str]
-) -> None:
+async def test_unclean_exit_after_sigterm_is_a_violation(status: int | None, says: str, did: list[str]) -> None:
     world = StubWorld(status)
     await handover.stop(as_world(world), 0, mute)
     assert world.history.noted == [("EXIT", says)]
     assert world.node.did == did
 
 
-async def test_a_writer_that_is_killed_has_no_status_that_counts() -> None:
+async def test_exit_status_after_sigkill_is_ignored() -> None:
     world = StubWorld(-9)
     await handover.crash(as_world(world), 0, mute)
     assert world.node.did == ["SIGKILL", "start"]
     assert world.history.noted == []
 
 
-async def test_all_three_ways_are_taken_as_often_as_asked(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_transfer_sigterm_and_sigkill_each_run_count_times(monkeypatch: pytest.MonkeyPatch) -> None:
     async def transfer(world: object, number: int, say: object) -> float:
         return 0.1
 
@@ -139,7 +137,7 @@ async def test_all_three_ways_are_taken_as_often_as_asked(monkeypatch: pytest.Mo
     assert [name for name in world.node.did if name != "start"] == 2 * ["SIGTERM"] + 2 * ["SIGKILL"]
 
 
-async def test_when_the_time_is_over_nothing_more_is_done_and_the_table_says_so() -> None:
+async def test_nothing_is_measured_after_the_deadline_and_the_table_shows_it() -> None:
     world = StubWorld()
     measured = await handover.run(as_world(world), count=2, until_time=0.0, lease=LEASE, say=mute)
     assert world.node.did == []
@@ -149,7 +147,7 @@ async def test_when_the_time_is_over_nothing_more_is_done_and_the_table_says_so(
     assert all(line.endswith("not measured") for line in table(measured)[1:])
 
 
-async def test_every_transfer_is_asked_for_by_the_command(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_every_transfer_uses_the_cli_command(monkeypatch: pytest.MonkeyPatch) -> None:
     asked = []
 
     async def by_command(world: Any, *, target: str, gateway: str) -> None:
@@ -163,19 +161,19 @@ async def test_every_transfer_is_asked_for_by_the_command(monkeypatch: pytest.Mo
     assert asked == ["v1", "v2", "v1"]
 
 
-def test_a_block_counts_from_the_first_follower_that_saw_it() -> None:
+def test_block_time_is_its_earliest_sighting_by_any_follower() -> None:
     follows = {"v0": [seen("v0", 1, 1.0), seen("v0", 2, 2.5)], "v1": [seen("v1", 1, 0.5), seen("v1", 2, 3.0)], "v2": []}
     assert [read.ended for read in first_seen(follows, 1)] == [0.5, 2.5]
     assert [read.height for read in first_seen(follows, 2)] == [2]
     assert last_before(follows, follows["v0"][1], 1).ended == 0.5
 
 
-def test_the_first_block_of_a_term_is_found_however_many_came_since() -> None:
+def test_first_block_of_a_term_is_found_after_many_later_blocks() -> None:
     follows = {"v0": [seen("v0", height, float(height), 1 if height < 3 else 2) for height in range(1, 500)]}
     assert next(read.height for read in first_seen(follows, 2) if read.term > 1) == 3
 
 
-def test_the_table_says_how_often_how_long_and_whether_the_goal_is_reached() -> None:
+def test_table_shows_count_downtime_and_whether_the_goal_is_met() -> None:
     rows = [
         Measured(way="transfer", planned=50, goal=2.0, seconds=[0.1] * 49 + [1.54]),
         Measured(way="SIGTERM", planned=50, goal=2.0, seconds=[0.1] * 29 + [2.01]),
@@ -187,14 +185,14 @@ def test_the_table_says_how_often_how_long_and_whether_the_goal_is_reached() -> 
     ]
 
 
-def test_of_more_than_a_hundred_the_longest_is_not_the_99th_percentile() -> None:
+def test_p99_excludes_the_maximum_with_more_than_100_samples() -> None:
     assert handover.p99([9.0] + [0.1] * 199) == 0.1
 
 
-def test_the_verdict_counts_writes_that_are_stale_lost_and_doubled_and_bad_ends() -> None:
+def test_verdict_counts_stale_lost_and_doubled_writes_and_unclean_exits() -> None:
     assert verdict([]) == "handover: stale writes accepted 0, lost 0, doubled 0; ends that were not clean 0"
-    found = [Violation("STALE", "")] + [Violation("LOST", "")] * 2 + [Violation("DOUBLED", "")] * FEW
+    found = [Violation("STALE", "")] + [Violation("LOST", "")] * 2 + [Violation("DOUBLED", "")] * MAX_REPORTED
     found += [Violation("EXIT", ""), Violation("GAP", "")]
     assert verdict(found) == (
-        f"handover: stale writes accepted 1, lost 2, doubled {FEW} or more; ends that were not clean 1"
+        f"handover: stale writes accepted 1, lost 2, doubled {MAX_REPORTED} or more; ends that were not clean 1"
     )

@@ -20,7 +20,7 @@ from agentworld_core.world.state import ORDERED_NONCES, ROWS
 from agentworld_sandbox.scripts import build_script
 from tests.clock import clock
 from tests.integration.blackbox import costly_modules
-from tests.integration.blackbox.checker import late_ones
+from tests.integration.blackbox.checker import overtaken_actions
 from tests.integration.blackbox.clients import Clients
 from tests.integration.blackbox.history import Block, History
 from tests.integration.blackbox.machines import Machine, build_clock, open_network
@@ -29,10 +29,10 @@ from tests.unit.node.material import PARAMETERS, QUICK_LEASE, Material, peer_id,
 
 START_SECONDS = 300.0
 MEASURE_SECONDS = 5.0
-WINDOW = {"roles": ("gateway",), "retain_snapshots": 2}
+PRUNING_GATEWAY = {"roles": ("gateway",), "retain_snapshots": 2}
 """Configuration of a gateway that retains only the newest blocks."""
 _NUMBERS = re.compile(r"[0-9]+")
-LONGER = dataclasses.replace(PARAMETERS, snapshot_interval=50, beat_ms=1_000)
+LONG_RUN_PARAMETERS = dataclasses.replace(PARAMETERS, snapshot_interval=50, beat_ms=1_000)
 """Parameters for a world with thousands of blocks and with beats."""
 
 
@@ -55,7 +55,7 @@ class Setup:
     pause: float = 0.05
     disk_bytes: int = 512 * 1024 * 1024
     lease: LeaseConfig = QUICK_LEASE
-    parameters: Parameters = LONGER
+    parameters: Parameters = LONG_RUN_PARAMETERS
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -68,13 +68,13 @@ class Setup:
 
 def _modules(setup: Setup) -> list[GenesisModule]:
     """Return the genesis modules that the setup asks for and that its protocol version supports."""
-    found = [clock()] if setup.parameters.beat_ms else []
+    modules = [clock()] if setup.parameters.beat_ms else []
     if setup.costly:
-        found += costly_modules.genesis_modules()
+        modules += costly_modules.genesis_modules()
     if setup.parameters.rules >= ROWS:
         code, manifest = build_script("purses.py", Path(__file__).with_name("purses.py").read_bytes())
-        found.append(genesis_module(manifest, code))
-    return found
+        modules.append(genesis_module(manifest, code))
+    return modules
 
 
 class MachineMaterial(Material):
@@ -99,7 +99,7 @@ class MachineMaterial(Material):
         self.peers_file.write_text(json.dumps(rows))
         for m in machines:
             where = {"p2p_host": m.address, "http_host": m.address, "p2p_port": m.p2p_port, "http_port": m.http_port}
-            self.write_config(self.config(m.name, **where, **({} if m.name in self.validators else WINDOW)))
+            self.write_config(self.config(m.name, **where, **({} if m.name in self.validators else PRUNING_GATEWAY)))
 
 
 class MachineCluster(Cluster):
@@ -122,12 +122,12 @@ class MachineCluster(Cluster):
 
     async def ledger(self, name: str) -> list[Block]:
         """Fetch the whole ledger of a node."""
-        found: list[Block] = []
+        blocks: list[Block] = []
         async with self[name].client(patience=30) as client:
-            while bundles := await client.blocks(len(found) + 1):
+            while bundles := await client.blocks(len(blocks) + 1):
                 for bundle in bundles:
                     block = bundle.block
-                    found.append(
+                    blocks.append(
                         Block(
                             height=block.height,
                             block_hash=content_id(encode(block)),
@@ -139,7 +139,7 @@ class MachineCluster(Cluster):
                             actions=tuple(action.action_id for action in bundle.batch.actions),
                         )
                     )
-        return found
+        return blocks
 
     async def replay(self, name: str) -> tuple[int, str]:
         """Replay a node's ledger with the CLI, and return the resulting height and state root."""
@@ -209,24 +209,31 @@ class Running:
         """
         self.clients.ended.set()
         with contextlib.suppress(AssertionError):  # the checker reports the cause
-            await until(self._is_still, "all have the same head", seconds=seconds)
+            await until(self._has_converged, "all have the same head", seconds=seconds)
         height, root = await self.cluster.replay(next(iter(self.cluster.nodes)))
         self.history.replayed = (height, root)
         for name in self.cluster.nodes:
             ledger = await self.cluster.ledger(name)
             self.history.ledgers[name] = [block for block in ledger if block.height <= height]
-        await self._leave_out_refused()
+        await self._drop_refused_actions()
 
-    async def _leave_out_refused(self) -> None:
+    async def _drop_refused_actions(self) -> None:
         """Remove overtaken actions from `signed` if the world refused them, which is the correct outcome."""
         ledger = max(self.history.ledgers.values(), key=len)
-        places = {one: place for place, one in enumerate(one for block in ledger for one in block.actions)}
+        places = {
+            action_id: place
+            for place, action_id in enumerate(action_id for block in ledger for action_id in block.actions)
+        }
         async with next(iter(self.cluster.nodes.values())).client(patience=30) as client:
             for signed in self.history.signed.values():
-                refused = {one for one in late_ones(signed, places) if not (await client.receipt(one)).get("ok")}
-                signed[:] = [one for one in signed if one not in refused]
+                refused = {
+                    action_id
+                    for action_id in overtaken_actions(signed, places)
+                    if not (await client.receipt(action_id)).get("ok")
+                }
+                signed[:] = [action_id for action_id in signed if action_id not in refused]
 
-    async def _is_still(self) -> bool:
+    async def _has_converged(self) -> bool:
         """Return whether all nodes have the same head and an empty mempool."""
         statuses = [await node.status() for node in self.cluster.nodes.values()]
         heads = {status["head"]["block_hash"] for status in statuses if status is not None}
@@ -255,7 +262,7 @@ async def running(folder: Path, setup: Setup) -> AsyncIterator[Running]:
             raise RuntimeError(f"the nodes are not ready after {START_SECONDS:g} s{cluster.logs()}")
         agents, actions = registrations(setup.clients)
         for action in actions:
-            await clients.settle(action)
+            await clients.submit_until_committed(action)
         async with asyncio.TaskGroup() as tasks:
             started = list(_start(tasks, world, agents, setup))
             try:
@@ -272,10 +279,10 @@ def _start(tasks: asyncio.TaskGroup, world: Running, agents: list[Agent], setup:
     for number, agent in enumerate(agents):
         # Older protocol versions execute an action that arrives out of order, which the checker would report.
         in_hurry = number % 3 == 2 and setup.parameters.rules >= ORDERED_NONCES
-        act = world.clients.hurry if in_hurry else world.clients.act
+        act = world.clients.fire_and_forget if in_hurry else world.clients.act
         yield tasks.create_task(act(agent, pause=setup.pause))
     for name in world.cluster.nodes:
-        yield tasks.create_task(world.clients.look(name))
+        yield tasks.create_task(world.clients.poll_head(name))
         yield tasks.create_task(world.clients.follow(name))
     for name in setup.gateway_names:
         yield tasks.create_task(world.measure(name))
