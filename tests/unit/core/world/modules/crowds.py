@@ -1,4 +1,7 @@
-"""Random blocks of many actions for modules that answer batches; run as a program, it prints what they came to."""
+"""Random blocks with many actions, for comparing execution with and without batched module calls.
+
+Run as a program with a range of seeds, it prints the digest and the number of module calls for each seed.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +40,10 @@ MODULES: dict[str, dict[str, Any]] = {
 
 
 def program(seed: int, *, rules: int) -> Callable[[dict[str, Any]], Any]:
-    """A program that mostly does what a module should, and seldom what it should not, as its input says."""
+    """Return a fake module whose output is pseudo-random but depends only on the seed and the input.
+
+    Most outputs are valid. A few calls trap, return malformed bytes, or request an effect without the capability.
+    """
 
     def run(given: dict[str, Any]) -> Any:
         whim = int(content_id(encode_value([seed, given.get("action"), given.get("event"), given.get("state")])), 16)
@@ -67,7 +73,7 @@ def program(seed: int, *, rules: int) -> Callable[[dict[str, Any]], Any]:
 
 
 class Crowd:
-    """One world and the blocks that happen in it, all chosen by a seed."""
+    """A world with five modules, and a generator of random actions for it. Both are determined by a seed."""
 
     def __init__(self, seed: int, sandbox: FakeSandbox | None = None, *, rules: int = 0):
         self._random = random.Random(seed)
@@ -77,7 +83,7 @@ class Crowd:
             self.world.install(name, program(seed, rules=rules), limits=LIMITS_OF_CROWDS, **fields)
 
     def digest(self) -> str:
-        """Takes the blocks and returns the content id of everything that came of them."""
+        """Execute the random blocks and return a hash of their events, receipts and state roots."""
         parts = []
         for _ in range(BLOCKS):
             result = self.world.step(*[self.next_action() for _ in range(self._random.randrange(40))])
@@ -87,7 +93,7 @@ class Crowd:
         return content_id(b"".join(parts))
 
     def next_action(self) -> ActionEnvelope:
-        """A random action of one of the agents."""
+        """Return a random signed action. A few are invalid, or are signed by an unregistered actor."""
         actor, number = self._random.choice(ACTORS), self._random.randrange(9)
         choices: list[tuple[str, str, dict[str, Any]]] = [
             *[(actor, "agent.move", {"to": [number, 0]})] * 5,
@@ -99,12 +105,12 @@ class Crowd:
         chosen, kind, payload = self._random.choice(choices)
         made = self.world.signed(chosen, kind, payload)
         if self._random.random() < 0.05:
-            self.world.nonces[chosen] -= 1  # the next action of this actor comes with a nonce that is used
+            self.world.nonces[chosen] -= 1  # the actor's next action reuses this nonce
         return made
 
 
 def digest_of(seed: int, *, batches: bool = True, rules: int = 0) -> tuple[str, int]:
-    """Returns what a seed comes to, and how many calls of modules it took."""
+    """Return the digest of a seed's blocks and the number of module calls that they took."""
     sandbox = FakeSandbox()
     sandbox.batches = batches
     return Crowd(seed, sandbox, rules=rules).digest(), len(sandbox.calls)

@@ -1,4 +1,4 @@
-"""A world with modules for tests: a sandbox whose modules are Python functions, and governance that lets them in."""
+"""A test world with governance, and a fake sandbox whose modules are Python functions ("programs")."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ LIMITS = {
 
 
 def failing(reason: str, text: str = "") -> Program:
-    """A program whose every call ends like that, with this to say about it."""
+    """Return a program that always fails with this reason code and this failure text."""
 
     def run(_given: dict[str, Any]) -> Any:
         raise CallFailed(reason, reason, text=text)
@@ -49,7 +49,16 @@ def failing(reason: str, text: str = "") -> Program:
 
 
 class FakeSandbox:
-    """Runs Python functions in place of code: the bytes of a module are the name of a program, and maybe padding."""
+    """A sandbox that runs a registered Python function in place of each artifact's code.
+
+    Tests control it with these attributes:
+
+    - ``batches``: if false, every call of a batch entry traps.
+    - ``rewrite_batch``: by artifact, a function that replaces the list of outputs of a batch.
+    - ``fuel``: the fuel that a call uses for each action or event.
+    - ``claims_loaded``: if true, ``has`` reports every artifact as loaded.
+    - ``evictions``: this many further calls find that their artifact was just unloaded.
+    """
 
     def __init__(self) -> None:
         self.programs: dict[str, Program] = {}
@@ -62,7 +71,7 @@ class FakeSandbox:
         self.forgets = 0
 
     def add(self, code: bytes, program: Program) -> str:
-        """Makes the code runnable and returns its content id."""
+        """Register the program that stands in for the code, and return the code's content id."""
         artifact = content_id(code)
         self.programs[artifact] = program
         return artifact
@@ -97,7 +106,7 @@ class FakeSandbox:
         return CallResult(output=encoded(self.programs[call.artifact](given)), fuel_used=self.fuel)
 
     def _call_together(self, call: ModuleCall, given: dict[str, Any]) -> CallResult:
-        """Gives the program one item after the other as if each were alone, up to one that fails."""
+        """Run the program for each item of a batch as if it were called alone, and stop at the first failure."""
         if not self.batches:
             raise CallFailed("trap", "no batches")
         answers: list[bytes] = []
@@ -110,7 +119,7 @@ class FakeSandbox:
                 break
             answers.append(encoded(output))
             if isinstance(output, bytes):
-                break  # what the host makes of it is not for a module to know
+                break  # raw bytes may be invalid, so the state for the next item is unknown
             if "state" in given:
                 given["state"] = output.get("new_state", given["state"])
         result: Any = self.together[call.artifact](answers) if call.artifact in self.together else answers
@@ -118,12 +127,15 @@ class FakeSandbox:
 
 
 def encoded(output: Any) -> bytes:
-    """The bytes of an output; bytes stay what they are."""
+    """Return the CBOR encoding of an output. Bytes are returned unchanged."""
     return output if isinstance(output, bytes) else encode_value(output)
 
 
 def singles(given: dict[str, Any]) -> Iterator[dict[str, Any]]:
-    """What a call of its own would be given for each item of a batch; ``state`` is read when an item is asked for."""
+    """Yield the input of a single call for each item of a batch.
+
+    The state is read lazily, so the caller can update it between items.
+    """
     kind = "action" if "actions" in given else "event"
     for document in given[f"{kind}s"]:
         item = cbor2.loads(document)
@@ -137,7 +149,9 @@ def singles(given: dict[str, Any]) -> Iterator[dict[str, Any]]:
 
 
 def manifest(module_id: str, artifact: str, **fields: Any) -> dict[str, Any]:
-    """A manifest with generous limits, of a pure module that listens to moves before they happen."""
+    """Return a manifest with generous limits, by default of a pure module for the pre_action stage of
+    ``agent.move``.
+    """
     kind = fields.get("kind", "pure")
     entry = {"reducer": "reduce", "pure": "call"}[kind]
     return {
@@ -157,7 +171,10 @@ def manifest(module_id: str, artifact: str, **fields: Any) -> dict[str, Any]:
 
 
 class GovernedWorld:
-    """A world of agents whose governance has two keys; remembers everything that happened."""
+    """A world with a sandbox and governance keys, by default those of AUTHOR and APPROVER.
+
+    It keeps its initial state and all events, so that tests can replay them.
+    """
 
     def __init__(
         self,
@@ -176,14 +193,14 @@ class GovernedWorld:
         assert all(self.codes(*[self.signed(name, "agent.register", {"position": [0, 0]}) for name in keys]))
 
     def signed(self, actor: str, kind: str, payload: Mapping[str, Any], *, key: str = "") -> ActionEnvelope:
-        """The next action of an actor."""
+        """Return an action signed with the actor's next nonce. For ``agent.register`` the payload is ignored."""
         nonce = self.nonces[actor] = self.nonces.get(actor, -1) + 1
         if kind == "agent.register":
             return register(actor, nonce, key=key)
         return action(actor, kind, payload, nonce, key=key)
 
     def next_input(self, actions: Sequence[ActionEnvelope], *, time_ms: int = 0) -> StepInput:
-        """Goes on to the next height, 100 ms later if nothing else is said, and returns what its step is made of."""
+        """Advance the height and return the input of the next step. The time advances by 100 ms by default."""
         self.height += 1
         self.time_ms = time_ms or self.time_ms + 100
         return StepInput(
@@ -195,26 +212,26 @@ class GovernedWorld:
         )
 
     def step(self, *actions: ActionEnvelope, time_ms: int = 0) -> StepResult:
-        """Takes one step with these actions, 100 ms after the one before if nothing else is said."""
+        """Execute one step with these actions. The time advances by 100 ms by default."""
         result = step(self.tree, self.next_input(actions, time_ms=time_ms), self.sandbox)
         self.tree = result.tree
         self.events.extend(result.events)
         return result
 
     def codes(self, *actions: ActionEnvelope) -> list[str]:
-        """Takes one step; ``ok`` or the code for each action."""
+        """Execute one step and return the refusal code, or ``ok``, for each action."""
         return [receipt.code or "ok" for receipt in self.step(*actions).receipts]
 
     def do(self, actor: str, kind: str, payload: Mapping[str, Any]) -> Receipt:
-        """Takes one step with one action."""
+        """Execute one step with one action and return its receipt."""
         return self.step(self.signed(actor, kind, payload)).receipts[0]
 
     def put(self, code: bytes) -> list[str]:
-        """Carries an artifact onto the ledger."""
+        """Upload code as an artifact and return the refusal code, or ``ok``, for each piece."""
         return self.codes(*[self.signed(AUTHOR, "artifact.put", piece) for piece in split_artifact(code)])
 
     def propose(self, changes: Mapping[str, Any]) -> int:
-        """Makes a proposal and returns its number."""
+        """Create a proposal and return its number."""
         created = self.do(AUTHOR, "proposal.create", {"base": read_manifest(self.tree).hash, "changes": changes})
         assert created.ok, created
         count = ProposalCount.read(self.tree)
@@ -222,7 +239,7 @@ class GovernedWorld:
         return count.next - 1
 
     def decide(self, changes: Mapping[str, Any]) -> int:
-        """Takes a proposal from its making to its application."""
+        """Create, dry-run, approve and apply a proposal, and return its number."""
         number = self.propose(changes)
         for actor, kind in ((AUTHOR, "shadow"), (APPROVER, "approve"), (AUTHOR, "apply")):
             receipt = self.do(actor, f"proposal.{kind}", {"proposal": number})
@@ -230,13 +247,13 @@ class GovernedWorld:
         return number
 
     def report(self, number: int) -> dict[str, Any]:
-        """The shadow report of a proposal."""
+        """Return the dry-run report of a proposal."""
         record = ProposalRecord.read(self.tree, number)
         assert record is not None
         return record.report
 
     def install(self, module_id: str, program: Program, **fields: Any) -> str:
-        """Makes a module active and returns its artifact."""
+        """Upload, register and activate a module, and return the content id of its artifact."""
         code = module_id.encode() + b" " + str(fields.get("version", "1.0.0")).encode()
         artifact = self.sandbox.add(code, program)
         assert self.put(code) == ["ok"]
@@ -246,32 +263,32 @@ class GovernedWorld:
         return artifact
 
     def enter(self, *names: str) -> None:
-        """Registers agents."""
+        """Register agents with these names."""
         assert self.codes(*[self.signed(name, "agent.register", {}) for name in names]) == ["ok"] * len(names)
 
     def move(self, name: str, x: int = 1) -> StepResult:
-        """Takes one step with one move of an agent."""
+        """Execute one step in which an agent moves to (x, 0)."""
         return self.step(self.signed(name, "agent.move", {"to": [x, 0]}))
 
     def draft(self) -> StateDraft:
-        """A draft on top of the state."""
+        """Return a draft on top of the current state."""
         return StateDraft(self.tree)
 
 
 def a_receipt(world: GovernedWorld, intent: int, /, *, key: str, **fields: Any) -> bytes:
-    """A receipt of an effect, signed by a name; ``fields`` take the place of what is right."""
+    """Return an encoded effect receipt, signed with the key of this name. ``fields`` override the correct values."""
     effect = EffectRecord.read(world.tree, intent) or EffectRecord("none", "mail.send", 1, "c", "0" * 64, 0)
     draft = make_receipt(effect, world_id=WORLD, intent=intent, status="done", result={"sent": True})
     return encode(sign(dataclasses.replace(draft, **fields), signer(key)))
 
 
 def kinds(result: StepResult) -> list[str]:
-    """The kinds of a step's events, without those that every step has."""
+    """Return the kinds of a step's events, except ``step.started`` and ``nonces.used``."""
     return [event.kind for event in result.events if event.kind not in ("step.started", "nonces.used")]
 
 
 def payload_of(result: StepResult, kind: str) -> dict[str, Any]:
-    """The payload of the only event of a kind."""
+    """Return the payload of the step's only event of this kind."""
     found = [event.payload for event in result.events if event.kind == kind]
     assert len(found) == 1, [event.kind for event in result.events]
     assert isinstance(found[0], dict)

@@ -1,4 +1,7 @@
-"""Random schedules of actions, proposals and modules, each made by one integer; run as a program, it prints digests."""
+"""Random schedules of actions, proposals and module behavior, each determined by a seed.
+
+Run as a program with a range of seeds, it prints the digest of each schedule.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +42,7 @@ SUBSCRIPTIONS: list[dict[str, Any]] = [
 
 
 def whimsical(seed: int) -> Any:
-    """A program that does anything a module can do, also what it must not, as its input says."""
+    """Return a fake module with pseudo-random outputs and failures, which depend only on the seed and the input."""
 
     def run(given: dict[str, Any]) -> Any:
         whim = int(content_id(encode_value({"seed": seed, "ctx": given["ctx"], "state": given.get("state", b"")})), 16)
@@ -64,7 +67,7 @@ def whimsical(seed: int) -> Any:
 
 
 class Schedule:
-    """One world and what happens in it, all chosen by a seed."""
+    """A world, and a sequence of random actions and proposals for it. Both are determined by a seed."""
 
     def __init__(self, seed: int):
         self._random = random.Random(seed)
@@ -88,7 +91,7 @@ class Schedule:
         self.world.decide({"register": [first], "activate": [{"module_id": "mod-0", "version": "1"}]})
 
     def run(self, steps: int) -> None:
-        """Takes steps of random actions, and now and then carries a whole proposal through."""
+        """Execute steps of random actions. Before some of them, take a random proposal through all its stages."""
         for _ in range(steps):
             if self._random.random() < 0.3:
                 self._proposal()
@@ -152,9 +155,9 @@ class Schedule:
 
 
 def digest_of(seed: int, *, steps: int = 8) -> tuple[str, Counter[str]]:
-    """Returns the content id of everything that a schedule came to, and how many events of each kind.
+    """Run a seed's schedule. Return a hash of its events, receipts and roots, and the count of each event kind.
 
-    Raises AssertionError when the events do not rebuild the state.
+    Raises AssertionError if replaying the events does not rebuild the state.
     """
     schedule = Schedule(seed)
     schedule.run(steps)

@@ -1,4 +1,7 @@
-"""In a shared world no party grants, sets policies or settles effects alone, unless a proposal has named it."""
+"""Administrators of a shared world.
+
+A party may grant capabilities or resources, set policies and settle effects alone only if a proposal has named it.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +33,10 @@ AT_ONCE = {
 
 
 def shared(world: GovernedWorld | None = None, **parties: str) -> GovernedWorld:
-    """A world of the parties ada and bo, or of others; each is given with the name of its key."""
+    """Give a world the governance of several parties, by default ada and bo.
+
+    ``parties`` maps each to its key's name.
+    """
     world = world or GovernedWorld(rules=MAX_PROTOCOL_VERSION)
     named = {signer(key).key_id: party for party, key in (parties or {"ada": AUTHOR, "bo": APPROVER}).items()}
     world.governance = governance.Governance(tuple(named), 2, named)
@@ -103,7 +109,7 @@ def test_a_receipt_counts_of_a_signer_of_the_capability_and_of_an_administrator(
 
 
 def shared_directory(genesis: Genesis) -> Genesis:
-    """The genesis with the labels of a party on its one member."""
+    """Return the genesis with its only member labeled as belonging to the party ada."""
     directory = genesis.directory
     member = dataclasses.replace(directory.members[0], member_id="ada-0")
     members = (with_party_labels(member, governance=directory.governance[0].key_id, address=""),)

@@ -1,4 +1,4 @@
-"""A call for a batch changes what a step costs and never what it comes to."""
+"""Batched module calls reduce the cost of a step, and give the same events, receipts and state as single calls."""
 
 from __future__ import annotations
 
@@ -32,7 +32,9 @@ ROOT = Path(__file__).parents[5]
 
 
 def follow(given: dict[str, Any]) -> Any:
-    """A reducer whose state is a hash of all that it was given, so that nothing can be lost or come twice."""
+    """Append the payload to the state and keep the last 200 bytes, so that a lost or repeated call changes the
+    state.
+    """
     seen = given["state"] + encode_value(given["action"]["payload"])
     return {"new_state": seen[-200:], "emits": [{"kind": "talk.heard", "payload": len(seen)}]}
 
@@ -58,7 +60,7 @@ def state_of(world: GovernedWorld, module_id: str = "mod") -> bytes:
 
 
 def sizes(calls: list[ModuleCall]) -> list[int]:
-    """How many items each call was for; 0 for a call of its own."""
+    """Return the number of items in each batch call, and 0 for each single call."""
     found = []
     for call in calls:
         given: Any = decode_value(call.input)
@@ -67,7 +69,7 @@ def sizes(calls: list[ModuleCall]) -> list[int]:
 
 
 def same(one: StepResult, other: StepResult) -> bool:
-    """True when two steps came to the same, byte for byte."""
+    """Return whether two steps have byte-identical results."""
     return all(
         encode(first) == encode(second)
         for first, second in (
@@ -78,9 +80,9 @@ def same(one: StepResult, other: StepResult) -> bool:
 
 
 def both(program: Callable[[dict[str, Any]], Any], act: Callable[[GovernedWorld], Any], **fields: Any) -> Any:
-    """Does the same in a world whose module answers batches and in one where every batch fails; they come to the same.
+    """Run ``act`` in a world with batches and in one where every batch fails, and assert that the results are equal.
 
-    Returns the first world.
+    Return the world with batches.
     """
     worlds = [a_world(program, batched=batched, **fields) for batched in (True, False)]
     results = [act(world) for world in worlds]
@@ -129,7 +131,7 @@ def test_actions_that_are_refused_between_others_change_nothing_for_them(stage: 
     def act(world: GovernedWorld) -> StepResult:
         actions = moves(world, 12)
         actions[3] = world.signed("nobody", "agent.move", {"to": [1, 1]})
-        actions[5] = actions[4]  # its nonce is used up
+        actions[5] = actions[4]  # its nonce is already used
         actions[7] = world.signed("bob", "agent.move", {"to": "nowhere"})
         actions[8] = world.signed("bob", "object.create", {"object_id": "lamp", "data": 1})
         return world.step(*actions)
@@ -181,7 +183,7 @@ def test_an_answer_that_is_no_list_of_outputs_stands_for_none(answer: Any) -> No
         return world.step(*moves(world, 6))
 
     world = both(follow, act)
-    assert sizes(world.sandbox.calls) == [0, 5, 0, 0, 0, 0, 0]  # no second try in this step
+    assert sizes(world.sandbox.calls) == [0, 5, 0, 0, 0, 0, 0]  # no second batch is tried in this step
     world.sandbox.calls.clear()
     world.step(*moves(world, 2))
     assert sizes(world.sandbox.calls) == [0, 1, 0] or sizes(world.sandbox.calls) == [0, 0]
@@ -334,7 +336,7 @@ def test_histories_find_a_kernel_that_takes_the_state_of_a_failed_output_for_goo
         both(program, act)
 
 
-# How far it pays to look ahead
+# Adaptive batch size
 
 
 def planned(window: BatchWindow, followers: int = 1000) -> int:
@@ -351,6 +353,7 @@ def a_window(**limits: Any) -> BatchWindow:
 
 
 def answered(window: BatchWindow, count: int, *, used: int) -> None:
+    """Plan and store a batch, which must have ``count`` items, and use only the first ``used`` outputs."""
     triggers = window.plan(trigger(0), map(trigger, range(1, 1000)))
     assert len(triggers) == count
     window.store_batch(triggers, [b"x"] * count, fuel=count, state=b"")
@@ -414,7 +417,7 @@ def test_at_worst_about_half_of_what_is_asked_for_is_in_vain() -> None:
     assert asked <= 64 + 2 * used
 
 
-# The manifest
+# Manifest fields and output format
 
 
 def test_batches_need_an_export_and_have_a_limit() -> None:

@@ -1,4 +1,4 @@
-"""Time passes in a world whose modules ask for it."""
+"""Beats: periodic timer events, which the kernel emits only while a module subscribes to them."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from agentworld_core.world.state import BeatRecord
 from tests.unit.core.world.modules.governed import GovernedWorld, kinds
 
 BEATS = [{"event_kinds": ["step.beat"]}]
-EVERY_MS = 10_000  # longer than it takes to bring in a module
+EVERY_MS = 10_000  # longer than the steps that install a module
 
 
 def count(given: dict[str, Any]) -> Any:
-    """Keeps which beats it has seen, 0 for other events."""
+    """Append the number of each beat to the state, or 0 for another event."""
     return {"new_state": given["state"] + b"%d " % given["event"]["payload"].get("beat", 0)}
 
 
@@ -30,7 +30,7 @@ def a_world(**modules: list[dict[str, Any]]) -> GovernedWorld:
 
 
 def at(world: GovernedWorld, beats: float) -> StepResult:
-    """A step without actions, so many times the pace after the world began."""
+    """Execute an empty step at this multiple of the beat interval."""
     return world.step(time_ms=int(beats * EVERY_MS))
 
 

@@ -219,7 +219,7 @@ def test_a_deadline_interrupts_routing_that_makes_no_calls(subscription: dict[st
     world.install("echo", lambda _: burst, subscriptions=[{"event_kinds": ["agent.moved"]}], limits=MANY_CALLS)
     world.install("picky", silent, subscriptions=[subscription], limits={**LIMITS, "max_call_rate": max_call_rate})
     sandbox = TimedSandbox(world.sandbox)
-    clock = Clock(wall_ms=itertools.count().__next__, cpu_ms=lambda: 0)  # a millisecond passes whenever it is read
+    clock = Clock(wall_ms=itertools.count().__next__, cpu_ms=lambda: 0)  # each reading advances the clock by 1 ms
     sandbox.deadline = Deadline(clock, 30)
     with pytest.raises(DeadlineExceeded):
         step(world.tree, world.next_input([world.signed("ada", "agent.move", {"to": [1, 0]})]), sandbox)

@@ -1,4 +1,7 @@
-"""By the rules 1 modules are given chance: one for all calls of a module in a block, which nobody knows before."""
+"""The random seed (``ctx.chance``) that modules get from protocol version 1 on.
+
+It is derived from the hash of the previous block and the module id.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ def a_world(*names: str, rules: int = 1) -> GovernedWorld:
 
 
 def chances(world: GovernedWorld, *kinds: str) -> list[tuple[str, Any]]:
-    """Takes one step with actions of ada; the module and the chance of each call that came of it."""
+    """Execute one step with ada's actions of these kinds, and return the module id and the seed of each call."""
     world.sandbox.calls.clear()
     payloads: dict[str, dict[str, Any]] = {"dice.throw": {}, "agent.move": {"to": [1, 1]}}
     assert set(world.codes(*[world.signed("ada", kind, payloads[kind]) for kind in kinds])) == {"ok"}

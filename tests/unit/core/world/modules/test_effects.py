@@ -1,4 +1,4 @@
-"""Effects and their receipts: who may settle one, once and in time, and what modules are told."""
+"""Effects and their receipts: authorized signers, settling exactly once, expiry, and the events that modules get."""
 
 from __future__ import annotations
 
@@ -34,7 +34,10 @@ HANDED_BACK = [
 
 
 def courier(within: int) -> Any:
-    """A reducer that sends a letter for each move, and remembers what it is told about its letters."""
+    """Return a reducer that requests a mail effect for each move, and logs in its state how each effect ended.
+
+    The effects expire after ``within`` ticks, or never if that is 0.
+    """
 
     def run(given: dict[str, Any]) -> Any:
         if "action" in given:
@@ -50,7 +53,7 @@ def courier(within: int) -> Any:
 
 
 def a_world(*, within: int = 0, signers: tuple[str, ...] = ("worker",), rules: int = 0) -> GovernedWorld:
-    """A world whose courier waits for the receipt of its first letter."""
+    """Return a world in which the courier module has one pending effect."""
     world = GovernedWorld(rules=rules)
     world.enter("ada", "eve", "worker")
     policy = [{"effect": "mail.*", "module": "courier", "decision": "allow", "reason": "letters"}]
@@ -66,12 +69,12 @@ def a_world(*, within: int = 0, signers: tuple[str, ...] = ("worker",), rules: i
 
 
 def bring(world: GovernedWorld, receipt: bytes, *, by: str = "eve") -> str:
-    """Brings a receipt onto the ledger and returns the code of its refusal."""
+    """Submit an effect receipt and return the refusal code, which is empty on success."""
     return world.do(by, "effect.settle", {"receipt": receipt}).code
 
 
 def told(world: GovernedWorld) -> str:
-    """What the courier remembers."""
+    """Return the courier's log of settled and expired effects."""
     found = ModuleStateRecord.read(world.tree, "courier")
     return "" if found is None else found.state.decode()
 

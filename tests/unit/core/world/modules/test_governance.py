@@ -1,4 +1,4 @@
-"""How modules get into a running world: artifacts, proposals, and who may do what."""
+"""Governance of a running world: artifact uploads, the life cycle of proposals, and authorization."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def nothing(_given):
 
 
 def a_world(module: str = "") -> tuple[GovernedWorld, str]:
-    """A world, and the artifact of a module that waits on the ledger."""
+    """Return a world and an uploaded artifact. If ``module`` is given, the artifact is active under that id."""
     world = GovernedWorld()
     artifact = world.sandbox.add(b"code", nothing)
     assert world.put(b"code") == ["ok"]
@@ -110,7 +110,7 @@ def test_an_artifact_that_a_registered_module_needs_stays():
 
 
 def upgrade_to(world, version, module="gate"):
-    """Puts a version of its own code in force, and returns its artifact."""
+    """Activate a version of a module with its own code, and return its artifact."""
     return world.install(module, nothing, version=f"{version}.0.0")
 
 
@@ -225,7 +225,7 @@ def test_upgrade_and_activation_are_one_step_and_all_versions_are_kept():
     newer = manifest("gate", artifact, version="2.0.0")
     upgrade = {"module_id": "gate", "from_version": "1.0.0", "to_version": "2.0.0", "wasm_hash": artifact}
     only = world.decide({"upgrade": [{**upgrade, "manifest": newer}]})
-    assert active(world, "gate") == "1.0.0"  # an upgrade by itself puts nothing in force
+    assert active(world, "gate") == "1.0.0"  # an upgrade alone does not activate the new version
     assert "not put in force" in world.report(only)["warnings"][0]["message"]
     newest = manifest("gate", artifact, version="3.0.0")
     upgrade |= {"to_version": "3.0.0"}
@@ -254,7 +254,7 @@ def test_author_and_approver_differ_and_the_threshold_says_how_many_keys():
     assert payload_of(result, "proposal.approved")["settled"] is False, "one key counts once, whoever signs with it"
     result = world.step(world.signed(APPROVER, "proposal.approve", ballot))
     assert payload_of(result, "proposal.approved")["settled"] is True
-    alone = GovernedWorld()  # both keys govern, and one is enough
+    alone = GovernedWorld()  # two governance keys, with a threshold of one
     assert alone.codes(alone.signed("twin", "agent.register", {}, key=AUTHOR)) == ["ok"]
     number = alone.propose(PATCH)
     assert alone.do(AUTHOR, "proposal.shadow", {"proposal": number}).ok

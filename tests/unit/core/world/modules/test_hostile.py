@@ -1,4 +1,4 @@
-"""Whatever a module returns and whatever governance signs, a step comes to events and receipts and to no error."""
+"""Arbitrary module outputs and governance payloads lead to events and receipts, and never make a step raise."""
 
 from __future__ import annotations
 
@@ -44,12 +44,12 @@ VALUES = st.recursive(
 
 
 def fields(like: dict[str, Any]) -> st.SearchStrategy[dict[str, Any]]:
-    """A map with these fields, each of which may be anything else."""
+    """Return a strategy for maps with the same keys as ``like``, whose values may be replaced by arbitrary ones."""
     return st.fixed_dictionaries({key: mostly(like=item) for key, item in like.items()})
 
 
 def mostly(*, like: Any) -> st.SearchStrategy[Any]:
-    """The value, or one in which anything may be anything else."""
+    """Return a strategy for copies of ``like`` in which any part may be replaced by an arbitrary value."""
     if isinstance(like, dict):
         inner: st.SearchStrategy[Any] = fields(like)
     elif isinstance(like, list):

@@ -1,4 +1,4 @@
-"""The input of a call, of which all but the trigger and the state is encoded once in a step."""
+"""The template for the input of module calls, which encodes everything but the trigger and the state once per step."""
 
 from __future__ import annotations
 
@@ -20,7 +20,8 @@ def test_is_the_same_as_when_it_is_encoded_whole(noun, kind):
     dice = random.Random(7)
     module = parse_manifest(manifest("town", "0" * 64, kind=kind))
     for number in range(300):
-        # What a step has of its own may hold any bytes, also some that look like the beginning of a text or template.
+        # The per-step fields may contain any bytes, including some that look like a CBOR string header or a
+        # placeholder.
         same = {
             "stage": STAGES[noun],
             "clock": (dice.randrange(2**40), dice.randrange(2**40) << 8),

@@ -1,4 +1,7 @@
-"""Agents leave, are removed and come back; helpers are no people."""
+"""Agents leave, are removed by modules, and register again.
+
+Helpers, the agents with a governance key, are not counted or listed as inhabitants of the world.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +38,7 @@ def listed(world):
 
 
 def obeys(given):
-    """Answers what the action says."""
+    """Return the action's payload as the module's output."""
     return given["action"]["payload"]
 
 
@@ -190,7 +193,7 @@ def test_whoever_leaves_is_removed_or_comes_back_the_world_is_what_a_plain_model
     world = world_with("ada", "bob", "eve")
     world.install("law", obeys, subscriptions=AFTER)
     world.install("veto", lambda _: {"refuse": "no"}, subscriptions=[{**AFTER[0], "action_kinds": ["law.vetoed"]}])
-    mail, signed = {"ada": 0, "bob": 0, "eve": 0}, []  # of those who are there
+    mail, signed = {"ada": 0, "bob": 0, "eve": 0}, []  # `mail` has the number of messages of each present agent
     for block in blocks:
         actions, expected = [], []
         for deed, name, other, number in block:
@@ -223,7 +226,10 @@ def test_whoever_leaves_is_removed_or_comes_back_the_world_is_what_a_plain_model
 
 
 def _in_the_model(mail, deed, name, other):
-    """Returns the code of an action, and changes who is there with how many messages."""
+    """Apply an action to the reference model and return the expected code.
+
+    ``mail`` counts messages by present agent.
+    """
     if deed == "steal":
         return "unauthorized"
     if deed == "register":

@@ -1,4 +1,4 @@
-"""Manifests, filters, change sets and patches: every wrong field is named, nothing is guessed."""
+"""Strict parsing of manifests, filters, change sets and patches. Each error names the invalid field."""
 
 from __future__ import annotations
 

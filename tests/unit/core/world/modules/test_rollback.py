@@ -1,4 +1,4 @@
-"""Putting a module back to what it was, with its state, by a proposal."""
+"""A proposal can roll a module back to its previous version, together with its state."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ BACK: dict[str, Any] = {"rollback": [{"module_id": "tally", "reason": "it counts
 
 
 def counter(word: str) -> Any:
-    """A reducer that writes a word for each move."""
+    """Return a reducer that appends a word to its state for each move."""
     return lambda given: {"new_state": given["state"] + word.encode()}
 
 
 def a_world() -> GovernedWorld:
-    """A world whose module tally has seen one move as version 1.0.0 and two as version 2."""
+    """Return a world whose module tally has handled one move as version 1.0.0 and two moves as version 2."""
     world = GovernedWorld()
     world.enter("ada")
     install(world, "1.0.0", "a")
@@ -42,7 +42,7 @@ def install(world: GovernedWorld, version: str, word: str) -> None:
 
 
 def known(world: GovernedWorld) -> tuple[str, bytes]:
-    """The version in force, and what the module keeps."""
+    """Return the active version and the state of the module tally."""
     active = ActiveRecord.read(world.tree, "tally")
     state = ModuleStateRecord.read(world.tree, "tally")
     return "" if active is None else active.version, b"" if state is None else state.state

@@ -1,4 +1,4 @@
-"""How modules are called and what comes of it."""
+"""Routing of actions and events to modules, and the handling of their outputs, limits and failures."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def answering(output):
 
 
 def count(given):
-    """A reducer that counts its calls."""
+    """Count the calls in the reducer's state."""
     return {"new_state": str(int(given["state"] or b"0") + 1).encode()}
 
 
@@ -407,13 +407,13 @@ def test_reports_about_calls_come_only_to_who_names_them():
     world.install("counter", count, kind="reducer")
     world.sandbox.calls.clear()
     assert kinds(world.move("ada")) == [
-        "module.state_updated",  # everything: the step has started
-        "module.state_updated",  # reports: of that
-        "module.state_updated",  # counter: before the move
+        "module.state_updated",  # "everything", for step.started
+        "module.state_updated",  # "reports", for the previous update
+        "module.state_updated",  # "counter", before the move
         "agent.moved",
-        "module.state_updated",  # reports: of the counter
-        "module.state_updated",  # everything: ada has moved
-        "module.state_updated",  # reports: of that
+        "module.state_updated",  # "reports", for the counter's update
+        "module.state_updated",  # "everything", for agent.moved
+        "module.state_updated",  # "reports", for the previous update
     ]
 
 
@@ -532,6 +532,6 @@ def test_a_sandbox_that_has_forgotten_is_given_the_code_from_the_state():
     world.sandbox.loaded.clear()
     world.move("ada")
     assert world.sandbox.loaded == {artifact}
-    world.sandbox.forgets = 3  # another thread's modules push it out just before the call
+    world.sandbox.forgets = 3  # as if another thread's modules evicted it just before the call
     world.move("ada")
     assert state_of(world, "counter") == b"3"

@@ -1,4 +1,4 @@
-"""A step is a function of its input, and events are the whole state, whatever modules and governance do."""
+"""Random schedules with modules and governance are deterministic, and their events rebuild the state."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ RARE = {"artifact.discarded", "artifact.removed", "capability.revoked", "proposa
 
 
 def _elsewhere(seeds: int, **environment: str) -> str:
-    """What another process prints for the same seeds."""
+    """Return the digests that a subprocess with this environment prints for the same seeds."""
     path = os.pathsep.join([str(ROOT / "node"), str(ROOT)])
     return subprocess.run(
         [sys.executable, "-m", "tests.unit.core.world.modules.schedules", "0", str(seeds)],

@@ -1,4 +1,4 @@
-"""Since the rules 1 an action is taken by the kernel and all modules, or by none."""
+"""Actions are atomic from protocol version 1 on: a refusal reverts the changes of the kernel and of all modules."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ AFTER = [{"action_kinds": ["lake.fish"], "stage": "post_action"}]
 
 
 def catch(given: dict[str, Any]) -> Any:
-    """A lake that keeps how much was caught."""
+    """Add the caught fish to the total in the state, and emit and return that total."""
     caught = int(given["state"] or b"0") + given["action"]["payload"]["fish"]
     return {"new_state": str(caught).encode(), "emits": [{"kind": "lake.caught", "payload": caught}], "result": caught}
 
@@ -260,7 +260,7 @@ def test_refused_actions_change_clocks_and_nonces_alone(seed: int) -> None:
         after = dict(crowd.world.tree.items(b""))
         changed = {key.decode().partition("/")[0] for key in before | after if before.get(key) != after.get(key)}
         if not receipt.ok and changed != {"meta", "nonce"}:
-            # Modules may listen to the reports of a refusal.
+            # A refused action that uses up no nonce changes only the meta record.
             assert changed == {"meta"}, (receipt, changed)
         refused += not receipt.ok
     assert refused > 5
