@@ -77,7 +77,7 @@ CASES = {
     ),
     "or delete data that nobody needs": (
         "core/world/modules/test_capacity.py",
-        "test_governance_raises_the_limit_of_a_full_world_with_new_helpers",
+        "test_governance_can_register_a_helper_and_raise_the_limit_of_a_full_world",
     ),
     "delete the link if its data is lost": (
         "node/ledger/test_long_start.py",

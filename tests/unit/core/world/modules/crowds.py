@@ -20,7 +20,7 @@ from tests.unit.core.world.modules.governed import AUTHOR, LIMITS, FakeSandbox, 
 BLOCKS = 4
 ACTORS = ("ada", "bob", "eve")
 EFFECTS = [{"kind": "mail.send", "params": 1, "cap_ref": "post"}]
-LIMITS_OF_CROWDS = {**LIMITS, "max_batch": 16, "max_gas": 100_000, "max_mem_bytes": 2**20}
+BATCH_LIMITS = {**LIMITS, "max_batch": 16, "max_gas": 100_000, "max_mem_bytes": 2**20}
 MODULES: dict[str, dict[str, Any]] = {
     "book": {
         "kind": "reducer",
@@ -45,34 +45,39 @@ def program(seed: int, *, rules: int) -> Callable[[dict[str, Any]], Any]:
     Most outputs are valid. A few calls trap, return malformed bytes, or request an effect without the capability.
     """
 
-    def run(given: dict[str, Any]) -> Any:
-        whim = int(content_id(encode_value([seed, given.get("action"), given.get("event"), given.get("state")])), 16)
-        choice, whim = whim % 100, whim // 100
+    def run(call_input: dict[str, Any]) -> Any:
+        entropy = int(
+            content_id(
+                encode_value([seed, call_input.get("action"), call_input.get("event"), call_input.get("state")])
+            ),
+            16,
+        )
+        choice, entropy = entropy % 100, entropy // 100
         if choice < 2:
             raise CallFailed("trap", "whim")
         if choice < 4:
-            return bytes([whim % 256])
+            return bytes([entropy % 256])
         output: dict[str, Any] = {}
-        if "state" in given and choice < 80:
-            output["new_state"] = encode_value(whim % 1000)
+        if "state" in call_input and choice < 80:
+            output["new_state"] = encode_value(entropy % 1000)
         if choice % 3 == 0:
             output["emits"] = [{"kind": ("talk.a", "talk.b")[number % 2], "payload": number} for number in range(4)]
-        if given["ctx"]["module_id"] == "gate" and choice < 25:
-            verdict: dict[str, Any] = {"action_id": given["action"]["action_id"], "verdict": "deny"}
+        if call_input["ctx"]["module_id"] == "gate" and choice < 25:
+            verdict: dict[str, Any] = {"action_id": call_input["action"]["action_id"], "verdict": "deny"}
             if choice < 15:
-                instead = {"kind": "agent.move", "payload": {"to": [whim % 9, 0]}}
+                instead = {"kind": "agent.move", "payload": {"to": [entropy % 9, 0]}}
                 verdict = {**verdict, "verdict": "modify", "override_action": instead}
             output["emits"] = [{"kind": "rule.decision", "payload": verdict}]
         if choice > 95:
             output["effects"] = EFFECTS
-        if rules and 85 <= choice < 90 and "action" in given:
+        if rules and 85 <= choice < 90 and "action" in call_input:
             output[("refuse", "result")[choice % 2]] = str(choice)
         return output
 
     return run
 
 
-class Crowd:
+class RandomBlocks:
     """A world with five modules, and a generator of random actions for it. Both are determined by a seed."""
 
     def __init__(self, seed: int, sandbox: FakeSandbox | None = None, *, rules: int = 0):
@@ -80,7 +85,7 @@ class Crowd:
         self.world = GovernedWorld(sandbox=sandbox, rules=rules)
         self.world.enter(*ACTORS)
         for name, fields in MODULES.items():
-            self.world.install(name, program(seed, rules=rules), limits=LIMITS_OF_CROWDS, **fields)
+            self.world.install(name, program(seed, rules=rules), limits=BATCH_LIMITS, **fields)
 
     def digest(self) -> str:
         """Execute the random blocks and return a hash of their events, receipts and state roots."""
@@ -102,18 +107,18 @@ class Crowd:
             ("nobody", "trade.offer", {}),
             (AUTHOR, "resource.grant", {"agent_id": actor, "kind": "power", "amount": 1}),
         ]
-        chosen, kind, payload = self._random.choice(choices)
-        made = self.world.signed(chosen, kind, payload)
+        sender, kind, payload = self._random.choice(choices)
+        action = self.world.signed(sender, kind, payload)
         if self._random.random() < 0.05:
-            self.world.nonces[chosen] -= 1  # the actor's next action reuses this nonce
-        return made
+            self.world.nonces[sender] -= 1  # the actor's next action reuses this nonce
+        return action
 
 
 def digest_of(seed: int, *, batches: bool = True, rules: int = 0) -> tuple[str, int]:
     """Return the digest of a seed's blocks and the number of module calls that they took."""
     sandbox = FakeSandbox()
     sandbox.batches = batches
-    return Crowd(seed, sandbox, rules=rules).digest(), len(sandbox.calls)
+    return RandomBlocks(seed, sandbox, rules=rules).digest(), len(sandbox.calls)
 
 
 if __name__ == "__main__":

@@ -64,11 +64,11 @@ class FakeSandbox:
         self.programs: dict[str, Program] = {}
         self.loaded: set[str] = set()
         self.calls: list[ModuleCall] = []
-        self.together: dict[str, Callable[[list[Any]], Any]] = {}
+        self.rewrite_batch: dict[str, Callable[[list[Any]], Any]] = {}
         self.batches = True
         self.fuel = 10
-        self.pretends = False
-        self.forgets = 0
+        self.claims_loaded = False
+        self.evictions = 0
 
     def add(self, code: bytes, program: Program) -> str:
         """Register the program that stands in for the code, and return the code's content id."""
@@ -81,7 +81,7 @@ class FakeSandbox:
             raise InvalidModule("no program of that name")
 
     def has(self, artifact: str) -> bool:
-        return self.pretends or artifact in self.loaded
+        return self.claims_loaded or artifact in self.loaded
 
     def load(self, artifact: str, code: bytes) -> None:
         if content_id(code) != artifact:
@@ -90,40 +90,40 @@ class FakeSandbox:
         self.loaded.add(artifact)
 
     def call(self, call: ModuleCall) -> CallResult:
-        if self.forgets:
-            self.forgets -= 1
+        if self.evictions:
+            self.evictions -= 1
             self.loaded.discard(call.artifact)
         if call.artifact not in self.loaded:
             raise KeyError(call.artifact)
         self.calls.append(call)
-        given = decode_value(call.input)
-        assert isinstance(given, dict)
+        call_input = decode_value(call.input)
+        assert isinstance(call_input, dict)
         if call.entry.endswith("_batch"):
-            return self._call_together(call, given)
+            return self._call_batch(call, call_input)
         for name in ("action", "event"):
-            if name in given:
-                given[name] = cbor2.loads(given[name])
-        return CallResult(output=encoded(self.programs[call.artifact](given)), fuel_used=self.fuel)
+            if name in call_input:
+                call_input[name] = cbor2.loads(call_input[name])
+        return CallResult(output=encoded(self.programs[call.artifact](call_input)), fuel_used=self.fuel)
 
-    def _call_together(self, call: ModuleCall, given: dict[str, Any]) -> CallResult:
+    def _call_batch(self, call: ModuleCall, batch_input: dict[str, Any]) -> CallResult:
         """Run the program for each item of a batch as if it were called alone, and stop at the first failure."""
         if not self.batches:
             raise CallFailed("trap", "no batches")
-        answers: list[bytes] = []
-        for item in singles(given):
+        outputs: list[bytes] = []
+        for item in single_inputs(batch_input):
             try:
                 output = self.programs[call.artifact](item)
             except CallFailed:
-                if not answers:
+                if not outputs:
                     raise
                 break
-            answers.append(encoded(output))
+            outputs.append(encoded(output))
             if isinstance(output, bytes):
                 break  # raw bytes may be invalid, so the state for the next item is unknown
-            if "state" in given:
-                given["state"] = output.get("new_state", given["state"])
-        result: Any = self.together[call.artifact](answers) if call.artifact in self.together else answers
-        return CallResult(output=encoded(result), fuel_used=self.fuel * len(answers))
+            if "state" in batch_input:
+                batch_input["state"] = output.get("new_state", batch_input["state"])
+        result: Any = self.rewrite_batch[call.artifact](outputs) if call.artifact in self.rewrite_batch else outputs
+        return CallResult(output=encoded(result), fuel_used=self.fuel * len(outputs))
 
 
 def encoded(output: Any) -> bytes:
@@ -131,21 +131,21 @@ def encoded(output: Any) -> bytes:
     return output if isinstance(output, bytes) else encode_value(output)
 
 
-def singles(given: dict[str, Any]) -> Iterator[dict[str, Any]]:
+def single_inputs(batch_input: dict[str, Any]) -> Iterator[dict[str, Any]]:
     """Yield the input of a single call for each item of a batch.
 
     The state is read lazily, so the caller can update it between items.
     """
-    kind = "action" if "actions" in given else "event"
-    for document in given[f"{kind}s"]:
+    kind = "action" if "actions" in batch_input else "event"
+    for document in batch_input[f"{kind}s"]:
         item = cbor2.loads(document)
         number = str(item[f"{kind}_id"])
         ctx = {
-            **given["ctx"],
+            **batch_input["ctx"],
             "origin": {"kind": kind, "id": number},
-            "trace_id": f"{kind}-{number}-{given['ctx']['module_id']}",
+            "trace_id": f"{kind}-{number}-{batch_input['ctx']['module_id']}",
         }
-        yield {"ctx": ctx, kind: item, **({"state": given["state"]} if "state" in given else {})}
+        yield {"ctx": ctx, kind: item, **({"state": batch_input["state"]} if "state" in batch_input else {})}
 
 
 def manifest(module_id: str, artifact: str, **fields: Any) -> dict[str, Any]:
@@ -289,7 +289,7 @@ def kinds(result: StepResult) -> list[str]:
 
 def payload_of(result: StepResult, kind: str) -> dict[str, Any]:
     """Return the payload of the step's only event of this kind."""
-    found = [event.payload for event in result.events if event.kind == kind]
-    assert len(found) == 1, [event.kind for event in result.events]
-    assert isinstance(found[0], dict)
-    return found[0]
+    payloads = [event.payload for event in result.events if event.kind == kind]
+    assert len(payloads) == 1, [event.kind for event in result.events]
+    assert isinstance(payloads[0], dict)
+    return payloads[0]

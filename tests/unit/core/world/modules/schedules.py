@@ -41,27 +41,32 @@ SUBSCRIPTIONS: list[dict[str, Any]] = [
 ]
 
 
-def whimsical(seed: int) -> Any:
+def random_program(seed: int) -> Any:
     """Return a fake module with pseudo-random outputs and failures, which depend only on the seed and the input."""
 
-    def run(given: dict[str, Any]) -> Any:
-        whim = int(content_id(encode_value({"seed": seed, "ctx": given["ctx"], "state": given.get("state", b"")})), 16)
-        choice, whim = whim % 10, whim // 10
+    def run(call_input: dict[str, Any]) -> Any:
+        entropy = int(
+            content_id(encode_value({"seed": seed, "ctx": call_input["ctx"], "state": call_input.get("state", b"")})),
+            16,
+        )
+        choice, entropy = entropy % 10, entropy // 10
         if choice == 0:
-            raise CallFailed(FAILURE_CODES[whim % len(FAILURE_CODES)], "whim")
+            raise CallFailed(FAILURE_CODES[entropy % len(FAILURE_CODES)], "whim")
         output: dict[str, Any] = {}
         if choice in (1, 2, 3):
-            output["new_state"] = encode_value(whim % 5)
+            output["new_state"] = encode_value(entropy % 5)
         if choice in (2, 4, 5):
-            output["emits"] = [{"kind": ("talk.a", "talk.b")[whim % 2], "payload": whim % 7}] * (whim % 3)
-        if choice in (5, 6) and "action" in given:
-            decision = {"action_id": given["action"]["action_id"], **VERDICTS[whim % len(VERDICTS)]}
+            output["emits"] = [{"kind": ("talk.a", "talk.b")[entropy % 2], "payload": entropy % 7}] * (entropy % 3)
+        if choice in (5, 6) and "action" in call_input:
+            decision = {"action_id": call_input["action"]["action_id"], **VERDICTS[entropy % len(VERDICTS)]}
             output.setdefault("emits", []).append({"kind": "rule.decision", "payload": decision})
         if choice == 7:
-            output["effects"] = [{"kind": EFFECTS[whim % 3], "params": 1, "cap_ref": "post", "expires_in": whim % 5}]
+            output["effects"] = [
+                {"kind": EFFECTS[entropy % 3], "params": 1, "cap_ref": "post", "expires_in": entropy % 5}
+            ]
         if choice in (4, 9):
-            output["rows"] = {f"t{whim % 2}/k{whim % 5}": whim % 3 or None, "t0/k7": whim % 4}
-        return encode_value(output) if choice != 8 else bytes([whim % 256])
+            output["rows"] = {f"t{entropy % 2}/k{entropy % 5}": entropy % 3 or None, "t0/k7": entropy % 4}
+        return encode_value(output) if choice != 8 else bytes([entropy % 256])
 
     return run
 
@@ -75,7 +80,7 @@ class Schedule:
         self.world = GovernedWorld(rules=rules, beat_ms=150 if rules else 0)
         self._rows = {"max_rows": 7} if rules == ROWS else {}
         self.digests: list[str] = []
-        self.world.sandbox.add(CODE, whimsical(seed))
+        self.world.sandbox.add(CODE, random_program(seed))
         assert self.world.put(CODE) == ["ok"]
         signers = [signer("ada").key_id]
         grant = {"capability": "post", "kinds": ["mail.*"], "expires_tick": 20, "signers": signers}

@@ -22,9 +22,9 @@ from agentworld_core.world.state import MAX_PROTOCOL_VERSION, StateDraft
 from tests.unit.core.ledger.test_fork_state import PARAMETERS, another, do
 from tests.unit.core.world.agents import signer
 from tests.unit.core.world.modules.governed import APPROVER, AUTHOR, GovernedWorld, a_receipt
-from tests.unit.core.world.modules.test_effects import a_world, bring
+from tests.unit.core.world.modules.test_effects import a_world, submit_receipt
 
-AT_ONCE = {
+ADMINISTRATOR_ACTIONS = {
     "capability.grant": {"capability": "post", "kinds": ["mail.*"], "expires_tick": 0},
     "capability.revoke": {"capability": "post"},
     "policy.set": {"rules": []},
@@ -43,69 +43,75 @@ def shared(world: GovernedWorld | None = None, **parties: str) -> GovernedWorld:
     return world
 
 
-def naming(value: object) -> dict:
+def set_administrators(value: object) -> dict:
     return {"patch": [{"set": {"path": ["administrators"], "value": value}}]}
 
 
-def tries(world: GovernedWorld, actor: str) -> set[str]:
-    return set(world.codes(*[world.signed(actor, kind, payload) for kind, payload in AT_ONCE.items()]))
+def try_administrator_actions(world: GovernedWorld, actor: str) -> set[str]:
+    return set(world.codes(*[world.signed(actor, kind, payload) for kind, payload in ADMINISTRATOR_ACTIONS.items()]))
 
 
-def test_every_action_of_governance_is_a_step_to_a_proposal_or_for_administrators():
+def test_every_governance_action_belongs_to_a_proposal_or_requires_an_administrator():
     others = {kind for kind in governance.GOVERNANCE_KINDS if not kind.startswith(("proposal.", "artifact."))}
-    assert others == {*AT_ONCE, "effect.settle"}
+    assert others == {*ADMINISTRATOR_ACTIONS, "effect.settle"}
 
 
-def test_a_party_acts_alone_from_the_proposal_that_names_it_to_the_one_that_takes_it_back():
+def test_a_party_may_act_alone_only_while_it_is_listed_as_an_administrator():
     world = shared()
-    assert tries(world, AUTHOR) == tries(world, APPROVER) == {"unauthorized"}
-    number = world.decide(naming(["ada"]))
+    assert try_administrator_actions(world, AUTHOR) == try_administrator_actions(world, APPROVER) == {"unauthorized"}
+    number = world.decide(set_administrators(["ada"]))
     assert "administrators from then on: ada" in world.report(number)["changes"][-1]
-    assert (tries(world, AUTHOR), tries(world, APPROVER)) == ({"ok"}, {"unauthorized"})
+    assert (try_administrator_actions(world, AUTHOR), try_administrator_actions(world, APPROVER)) == (
+        {"ok"},
+        {"unauthorized"},
+    )
     number = world.decide({"patch": [{"set": {"path": [], "value": {}}}]})
     assert "administrators from then on: none" in world.report(number)["changes"][-1]
-    assert tries(world, AUTHOR) == {"unauthorized"}
+    assert try_administrator_actions(world, AUTHOR) == {"unauthorized"}
     assert replay_events(world.first, world.events) == world.tree
 
 
-def test_the_name_follows_a_party_to_its_next_key_and_ends_with_a_key_that_is_revoked():
+def test_administrator_rights_follow_a_key_rotation_and_end_when_the_key_is_revoked():
     world = shared()
-    world.decide(naming(["ada"]))
+    world.decide(set_administrators(["ada"]))
     world.enter("next")
     shared(world, ada="next", bo=APPROVER)
-    assert (tries(world, "next"), tries(world, AUTHOR)) == ({"ok"}, {"unauthorized"})
+    assert (try_administrator_actions(world, "next"), try_administrator_actions(world, AUTHOR)) == (
+        {"ok"},
+        {"unauthorized"},
+    )
     world.governance = dataclasses.replace(world.governance, key_ids=(signer(APPROVER).key_id,))
-    assert tries(world, "next") == {"unauthorized"}
+    assert try_administrator_actions(world, "next") == {"unauthorized"}
 
 
 @pytest.mark.parametrize("value", ["ada", {"ada": True}, ["Ada"], ["ada", "eve"], [["ada"]], [1], None])
-def test_a_shadow_refuses_what_is_no_list_of_parties(value):
+def test_the_dry_run_fails_unless_administrators_is_a_list_of_known_parties(value):
     world = shared()
-    refused = world.do(AUTHOR, "proposal.shadow", {"proposal": world.propose(naming(value))})
+    refused = world.do(AUTHOR, "proposal.shadow", {"proposal": world.propose(set_administrators(value))})
     assert (refused.code, "must be a list of parties: ada, bo" in refused.message) == ("shadow_failed", True)
 
 
-def test_an_administrator_that_has_left_is_in_the_way_of_no_other_proposal():
+def test_a_listed_administrator_that_has_left_does_not_block_other_proposals():
     world = shared(ada=AUTHOR, bo=APPROVER, cy="third")
-    world.decide(naming(["cy"]))
+    world.decide(set_administrators(["cy"]))
     shared(world).decide({"patch": [{"set": {"path": ["gravity"], "value": 10}}]})
     assert read_manifest(world.tree).content == {"administrators": ["cy"], "gravity": 10}
 
 
-def test_what_a_world_of_one_home_kept_under_that_name_names_nobody_unless_it_is_a_list():
+def test_a_non_list_value_from_before_the_world_was_shared_names_no_administrator():
     world = GovernedWorld(rules=MAX_PROTOCOL_VERSION)
-    number = world.decide(naming("ada and bo"))
-    assert (len(world.report(number)["changes"]), tries(world, APPROVER)) == (1, {"ok"})
-    assert tries(shared(world), AUTHOR) == {"unauthorized"}
+    number = world.decide(set_administrators("ada and bo"))
+    assert (len(world.report(number)["changes"]), try_administrator_actions(world, APPROVER)) == (1, {"ok"})
+    assert try_administrator_actions(shared(world), AUTHOR) == {"unauthorized"}
 
 
-def test_a_receipt_counts_of_a_signer_of_the_capability_and_of_an_administrator():
+def test_an_effect_receipt_must_be_signed_by_a_capability_signer_or_an_administrator():
     world = shared(a_world(rules=MAX_PROTOCOL_VERSION))
     world.move("ada")
-    assert bring(world, a_receipt(world, 1, key=AUTHOR)) == "unauthorized"
-    assert bring(world, a_receipt(world, 1, key="worker")) == ""
-    world.decide(naming(["ada"]))
-    assert [bring(world, a_receipt(world, 2, key=key)) for key in (APPROVER, AUTHOR)] == ["unauthorized", ""]
+    assert submit_receipt(world, a_receipt(world, 1, key=AUTHOR)) == "unauthorized"
+    assert submit_receipt(world, a_receipt(world, 1, key="worker")) == ""
+    world.decide(set_administrators(["ada"]))
+    assert [submit_receipt(world, a_receipt(world, 2, key=key)) for key in (APPROVER, AUTHOR)] == ["unauthorized", ""]
 
 
 def shared_directory(genesis: Genesis) -> Genesis:
@@ -116,7 +122,7 @@ def shared_directory(genesis: Genesis) -> Genesis:
     return dataclasses.replace(genesis, directory=dataclasses.replace(directory, members=members))
 
 
-def test_a_world_that_is_founded_on_the_state_of_another_has_its_parties_and_no_administrators():
+def test_a_shared_fork_has_its_own_parties_and_does_not_inherit_administrators():
     parameters = dataclasses.replace(PARAMETERS, leaseless=True)
     chain, _ = do(solo_genesis("old", signer("solo"), signer("gov"), parameters=parameters, created_at_ms=1), [])
     draft = StateDraft(chain.tree)
@@ -130,7 +136,9 @@ def test_a_world_that_is_founded_on_the_state_of_another_has_its_parties_and_no_
 
 
 @pytest.mark.parametrize("rules", [0, 1])
-def test_by_earlier_rules_each_governance_key_acts_alone_as_nodes_of_their_release_have_it(rules):
+def test_in_versions_0_and_1_every_governance_key_may_act_alone(rules):
     world = shared(GovernedWorld(rules=rules))
-    assert tries(world, AUTHOR) == {"ok"}
-    assert world.report(world.decide(naming("nobody")))["changes"] == ["changes the world's manifest at 1 places"]
+    assert try_administrator_actions(world, AUTHOR) == {"ok"}
+    assert world.report(world.decide(set_administrators("nobody")))["changes"] == [
+        "changes the world's manifest at 1 places"
+    ]

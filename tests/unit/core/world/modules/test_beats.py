@@ -39,7 +39,7 @@ def seen(world: GovernedWorld, module_id: str) -> bytes:
     return b"" if record is None else record.state
 
 
-def test_a_block_has_the_beat_that_is_due():
+def test_a_step_emits_a_beat_when_one_is_due():
     world = a_world(lake=BEATS, mill=BEATS)
     assert kinds(at(world, 0.9)) == []
     result = at(world, 1)
@@ -52,7 +52,7 @@ def test_a_block_has_the_beat_that_is_due():
     assert replay_events(world.first, world.events) == world.tree
 
 
-def test_after_a_halt_there_is_one_beat_and_not_one_for_each_that_was_missed():
+def test_missed_beats_are_coalesced_into_one_after_an_outage():
     world = a_world(lake=BEATS)
     at(world, 61.5)
     assert kinds(at(world, 62.4)) == []
@@ -61,13 +61,13 @@ def test_after_a_halt_there_is_one_beat_and_not_one_for_each_that_was_missed():
 
 
 @pytest.mark.parametrize("others", [{}, {"log": [{"event_kinds": ["*"]}]}])
-def test_without_a_module_that_names_them_there_are_no_beats(others):
+def test_there_are_no_beats_unless_a_module_subscribes_to_them_by_name(others):
     world = a_world(**others)
     assert "step.beat" not in kinds(at(world, 5))
     assert BeatRecord.read(world.tree) == BeatRecord(0, EVERY_MS, EVERY_MS)
 
 
-def test_a_module_that_comes_later_has_its_first_beat_at_once():
+def test_beats_start_when_a_subscriber_is_activated_and_stop_when_it_is_deactivated():
     world = a_world()
     at(world, 5)
     world.install("lake", count, kind="reducer", subscriptions=BEATS)
@@ -76,7 +76,7 @@ def test_a_module_that_comes_later_has_its_first_beat_at_once():
     assert kinds(at(world, 9)) == []
 
 
-def test_a_beat_must_follow_the_last_one():
+def test_replay_rejects_a_beat_that_skips_a_number():
     world = a_world(lake=BEATS)
     last = world.events[-1]
     beat = WorldEvent(last.event_id + 1, last.tick, "", "step.beat", {"beat": 2, "due_ms": EVERY_MS})

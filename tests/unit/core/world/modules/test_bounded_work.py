@@ -99,7 +99,7 @@ PATTERNS = st.one_of(KINDS, st.sampled_from(["*", "a*", "a.*", "a.b*", "b*", "st
 
 @settings(max_examples=30, deadline=None)
 @given(st.lists(st.lists(PATTERNS, min_size=1, max_size=3), min_size=1, max_size=4), st.lists(KINDS, min_size=1))
-def test_the_index_finds_the_subscriptions_whose_patterns_match(patterns: list[list[str]], names: list[str]):
+def test_the_subscription_index_finds_exactly_the_matching_subscriptions(patterns: list[list[str]], names: list[str]):
     events = [{"event_kinds": some, "filters": [{"path": "", "eq": number}]} for number, some in enumerate(patterns)]
     table = create_table([*events, *({"action_kinds": some} for some in patterns)])
     expected = [
@@ -172,7 +172,7 @@ def test_discarded_speculative_calls_have_a_fuel_limit():
 # Admission
 
 
-def test_the_advice_for_an_unknown_kind_does_not_list_all_patterns():
+def test_the_error_remedy_for_an_unknown_kind_lists_a_bounded_number_of_patterns():
     def advice_with(subscriptions: int) -> str:
         world = create_world()
         listed = [{"action_kinds": [f"k{row:x}.n{column:x}" for column in range(16)]} for row in range(subscriptions)]
@@ -189,7 +189,7 @@ def test_the_advice_for_an_unknown_kind_does_not_list_all_patterns():
 
 
 @pytest.mark.usefixtures("with_and_without_native")
-def test_an_object_that_the_block_has_changed_is_encoded_once_however_often_it_is_read():
+def test_a_changed_object_is_encoded_only_once_however_often_modules_read_it():
     draft = create_world().draft()
     reader = StateReader(draft)
     for version in (1, 2):

@@ -67,7 +67,7 @@ def records(world: GovernedWorld) -> dict[bytes, bytes]:
     return {key: value for key, value in world.tree.items() if key != b"meta"}
 
 
-def test_the_size_follows_from_the_content_after_any_edits_and_after_a_restore() -> None:
+def test_the_state_size_matches_a_recount_after_edits_and_after_a_restore() -> None:
     rng, tree, content = random.Random(1), Tree.empty(), {}
     for _ in range(60):
         prefix = rng.choice([b"a/", b"ab/", b"object/long-common-prefix/"])
@@ -112,7 +112,7 @@ def test_small_records_fill_the_state_up_to_its_limit(kind: str) -> None:
     assert replay_events(world.first, world.events) == world.tree
 
 
-def test_deleting_makes_room_within_the_same_block() -> None:
+def test_deleting_an_object_frees_space_within_the_same_block() -> None:
     world = create_world()
     assert create_objects(world, "big", count=4, size=16_000) == ["ok", "ok", "ok", "state_full"]
     create = ("ada", "object.create", {"object_id": "new", "data": "x" * 16_000})
@@ -174,7 +174,7 @@ def test_a_beat_cannot_grow_a_full_state() -> None:
     assert not list(world.tree.items(b"row/"))
 
 
-def test_governance_raises_the_limit_of_a_full_world_with_new_helpers() -> None:
+def test_governance_can_register_a_helper_and_raise_the_limit_of_a_full_world() -> None:
     world = create_world()
     overfill(world)
     assert world.codes(world.signed("second", "agent.register", {}, key=APPROVER)) == ["ok"]
@@ -197,20 +197,22 @@ def test_an_invalid_limit_fails_the_dry_run_only_from_version_4_on(limit: Any) -
         assert world.do(AUTHOR, "proposal.shadow", {"proposal": world.propose(set_limit(limit))}).code == code
 
 
-def test_module_code_does_not_count() -> None:
+def test_module_code_does_not_count_toward_the_state_size() -> None:
     world = create_world()
     assert set(world.put(bytes(4 * LIMIT))) == {"ok"}
     assert create_objects(world, "small", count=1, size=1) == ["ok"]
 
 
-def test_version_3_has_no_limit() -> None:
+def test_version_3_has_no_state_size_limit() -> None:
     world = create_world(rules=3)
     assert create_objects(world, "big", count=6, size=16_000) == ["ok"] * 6
     assert state_limit(world.tree) == 0
 
 
 @pytest.mark.parametrize("objects", [0, 100])
-def test_an_upgrade_leaves_room_in_a_world_above_the_default(objects: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_upgrade_sets_a_higher_limit_if_the_state_already_exceeds_the_default(
+    objects: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     default = 1024 * 1024
     monkeypatch.setattr(capacity, "DEFAULT_STATE_LIMIT", default)
     world = GovernedWorld(rules=3)
@@ -223,7 +225,7 @@ def test_an_upgrade_leaves_room_in_a_world_above_the_default(objects: int, monke
     assert create_objects(world, "more", count=1, size=16_000) == ["ok"]
 
 
-def test_a_world_far_below_its_limit_pays_for_no_accounting() -> None:
+def test_a_world_far_below_its_limit_uses_a_draft_without_size_accounting() -> None:
     tree = GovernedWorld(rules=BOUNDED_STATE).tree
     assert state_limit(tree) == DEFAULT_STATE_LIMIT
     assert type(capacity.open_draft(tree)) is StateDraft
@@ -260,7 +262,7 @@ def test_a_refused_action_takes_effect_at_most_once_if_it_is_included_again() ->
     assert replay_events(world.first, world.events) == world.tree
 
 
-def test_only_the_owner_deletes_an_object_and_then_its_id_is_free() -> None:
+def test_only_the_owner_can_delete_an_object_and_its_id_can_then_be_reused() -> None:
     world, lamp = create_world(), {"object_id": "lamp"}
     assert world.do("ada", "object.create", {**lamp, "data": 1}).ok
     codes = [world.do(actor, "object.delete", lamp).code for actor in ("bob", "ada", "ada")]
@@ -288,7 +290,7 @@ def test_before_version_4_object_delete_is_a_custom_kind(rules: int) -> None:
 
 
 @pytest.mark.slow
-def test_a_custom_deletion_that_waits_during_the_upgrade_is_checked_again() -> None:
+def test_a_custom_object_delete_that_is_pending_during_the_upgrade_is_checked_again() -> None:
     world = create_world(rules=3)
     world.install("bin", lambda _: {}, subscriptions=[{"action_kinds": ["object.delete"], "stage": "post_action"}])
     action = world.signed("ada", "object.delete", {"anything": 1})

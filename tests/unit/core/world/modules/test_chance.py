@@ -31,7 +31,7 @@ def chances(world: GovernedWorld, *kinds: str) -> list[tuple[str, Any]]:
     return [(item["ctx"]["module_id"], item["ctx"].get("chance")) for item in given]
 
 
-def test_all_calls_of_a_module_in_a_block_have_the_same_chance() -> None:
+def test_all_calls_of_a_module_in_one_block_get_the_same_random_seed() -> None:
     world = a_world("dice", "wheel")
     found = chances(world, *["dice.throw"] * 5, "agent.move")
     before = digest(f"block {world.height - 1}".encode()).hex()
@@ -42,5 +42,5 @@ def test_all_calls_of_a_module_in_a_block_have_the_same_chance() -> None:
     assert not set(found) & set(chances(world, "dice.throw"))
 
 
-def test_worlds_of_before_give_none() -> None:
+def test_modules_get_no_random_seed_in_version_0() -> None:
     assert chances(a_world("dice", rules=0), "dice.throw") == [("dice", None)]

@@ -27,7 +27,7 @@ from tests.unit.core.world.agents import WORLD, signer
 from tests.unit.core.world.modules.governed import AUTHOR, GovernedWorld, a_receipt, kinds, payload_of
 
 PARAMS = {"to": "x"}
-HANDED_BACK = [
+SUBSCRIPTIONS = [
     {"action_kinds": ["agent.move"], "stage": "post_action"},
     {"event_kinds": ["effect.*"], "filters": [{"path": "/payload/module_id", "eq": "courier"}]},
 ]
@@ -61,40 +61,40 @@ def a_world(*, within: int = 0, signers: tuple[str, ...] = ("worker",), rules: i
     grant = {"capability": "post", "kinds": ["mail.*"], "expires_tick": 0, "signers": keys}
     assert world.do(AUTHOR, "capability.grant", grant).ok
     assert world.do(AUTHOR, "policy.set", {"rules": policy}).ok
-    world.install("courier", courier(within), kind="reducer", subscriptions=HANDED_BACK, required_caps=["post"])
+    world.install("courier", courier(within), kind="reducer", subscriptions=SUBSCRIPTIONS, required_caps=["post"])
     queued = payload_of(world.move("ada"), "effect.queued")
     assert (queued["intent"], queued["params"]) == (1, PARAMS)
     assert queued["expires_tick"] == (world.height + within if within else 0)
     return world
 
 
-def bring(world: GovernedWorld, receipt: bytes, *, by: str = "eve") -> str:
+def submit_receipt(world: GovernedWorld, receipt: bytes, *, by: str = "eve") -> str:
     """Submit an effect receipt and return the refusal code, which is empty on success."""
     return world.do(by, "effect.settle", {"receipt": receipt}).code
 
 
-def told(world: GovernedWorld) -> str:
+def courier_log(world: GovernedWorld) -> str:
     """Return the courier's log of settled and expired effects."""
     found = ModuleStateRecord.read(world.tree, "courier")
     return "" if found is None else found.state.decode()
 
 
-def waiting(world: GovernedWorld) -> list[int]:
+def pending_effects(world: GovernedWorld) -> list[int]:
     return [int(key.decode().split("/")[1]) for key, _ in world.tree.items(b"effect/")]
 
 
-def test_what_waits_is_in_the_state_with_what_it_asks_for():
+def test_a_pending_effect_is_stored_with_the_hash_of_its_parameters():
     world = a_world(within=7)
     found = EffectRecord.read(world.tree, 1)
     expires = world.height + 7
     params, ref = params_hash_of(PARAMS), f"letter {world.height}"
     assert found == EffectRecord("courier", "mail.send", world.height, "post", params, expires, ref)
-    assert waiting(world) == [1]
+    assert pending_effects(world) == [1]
 
 
 @pytest.mark.parametrize("by", ["eve", "worker", "ada", AUTHOR])
 @pytest.mark.parametrize("key", ["worker", AUTHOR])
-def test_a_receipt_settles_an_effect_once_whoever_brings_it_and_the_module_is_told(by: str, key: str):
+def test_any_agent_can_submit_a_receipt_which_settles_once_and_notifies_the_module(by: str, key: str):
     world = a_world()
     receipt = a_receipt(world, 1, key=key, cost_cents=12)
     result = world.step(world.signed(by, "effect.settle", {"receipt": receipt}))
@@ -110,21 +110,21 @@ def test_a_receipt_settles_an_effect_once_whoever_brings_it_and_the_module_is_to
         "signer": signer(key).key_id,
         "receipt": receipt_id(decode(EffectReceipt, receipt)),
     }
-    assert told(world) == "effect.settled 1 done {'sent': True};"
-    assert waiting(world) == []
+    assert courier_log(world) == "effect.settled 1 done {'sent': True};"
+    assert pending_effects(world) == []
     assert EffectCount.read(world.tree) == EffectCount(2, 0)
     for again in (receipt, a_receipt(world, 1, key=key, status="failed")):
-        assert bring(world, again) == "already_settled"
-    assert told(world) == "effect.settled 1 done {'sent': True};"
+        assert submit_receipt(world, again) == "already_settled"
+    assert courier_log(world) == "effect.settled 1 done {'sent': True};"
     assert replay_events(world.first, world.events) == world.tree
 
 
-def test_two_receipts_in_one_block_settle_it_once():
+def test_only_the_first_of_two_receipts_in_one_block_settles_the_effect():
     world = a_world()
     ready = [a_receipt(world, 1, key="worker", status=status) for status in ("failed", "done")]
     signed = [world.signed("eve", "effect.settle", {"receipt": receipt}) for receipt in ready]
     assert world.codes(*signed) == ["ok", "already_settled"]
-    assert told(world) == "effect.settled 1 failed {'sent': True};"
+    assert courier_log(world) == "effect.settled 1 failed {'sent': True};"
 
 
 @pytest.mark.parametrize(
@@ -142,55 +142,55 @@ def test_two_receipts_in_one_block_settle_it_once():
         ({"result": "x" * MAX_RESULT_BYTES}, "too_large"),
     ],
 )
-def test_what_is_not_a_receipt_of_this_effect_is_refused(fields: dict[str, Any], code: str):
+def test_an_invalid_or_mismatched_receipt_is_refused(fields: dict[str, Any], code: str):
     world = a_world()
-    assert bring(world, a_receipt(world, 1, key="worker", **fields)) == code
-    assert waiting(world) == [1]
-    assert bring(world, a_receipt(world, 1, key="worker")) == ""
+    assert submit_receipt(world, a_receipt(world, 1, key="worker", **fields)) == code
+    assert pending_effects(world) == [1]
+    assert submit_receipt(world, a_receipt(world, 1, key="worker")) == ""
 
 
 @pytest.mark.slow
-def test_every_changed_byte_is_refused():
+def test_a_receipt_with_any_byte_changed_is_refused():
     world = a_world()
     good = a_receipt(world, 1, key="worker")
     codes = set()
     for place in range(len(good)):
         changed = bytearray(good)
         changed[place] ^= 1
-        codes.add(bring(world, bytes(changed)))
+        codes.add(submit_receipt(world, bytes(changed)))
     assert codes <= {"invalid_signature", "invalid_field", "wrong_world", "too_large"}
     assert "invalid_signature" in codes
-    assert waiting(world) == [1]
+    assert pending_effects(world) == [1]
 
 
-def test_a_key_that_nobody_named_settles_nothing():
+def test_a_receipt_signed_by_an_unauthorized_key_is_refused():
     world = a_world()
     for name in ("eve", "ada", "stranger"):
-        assert bring(world, a_receipt(world, 1, key=name), by="worker") == "unauthorized"
+        assert submit_receipt(world, a_receipt(world, 1, key=name), by="worker") == "unauthorized"
     forged = decode(EffectReceipt, a_receipt(world, 1, key="eve"))
     forged = dataclasses.replace(forged, public_key=signer("worker").public_key)
-    assert bring(world, encode(forged)) == "invalid_signature"
-    assert waiting(world) == [1]
+    assert submit_receipt(world, encode(forged)) == "invalid_signature"
+    assert pending_effects(world) == [1]
 
 
-def test_whom_the_capability_names_now_counts():
+def test_a_receipt_is_checked_against_the_current_signers_of_the_capability():
     world = a_world()
     grant = {"capability": "post", "kinds": ["mail.*"], "expires_tick": 0}
     assert world.do(AUTHOR, "capability.grant", {**grant, "signers": [signer("eve").key_id]}).ok
-    assert bring(world, a_receipt(world, 1, key="worker")) == "unauthorized"
+    assert submit_receipt(world, a_receipt(world, 1, key="worker")) == "unauthorized"
     assert world.do(AUTHOR, "capability.revoke", {"capability": "post"}).ok
-    assert bring(world, a_receipt(world, 1, key="eve")) == "unauthorized"
-    assert bring(world, a_receipt(world, 1, key=AUTHOR)) == ""
+    assert submit_receipt(world, a_receipt(world, 1, key="eve")) == "unauthorized"
+    assert submit_receipt(world, a_receipt(world, 1, key=AUTHOR)) == ""
 
 
-def test_a_grant_without_signers_leaves_receipts_to_governance():
+def test_only_governance_can_sign_receipts_for_a_capability_without_signers():
     world = a_world()
     assert world.do(AUTHOR, "capability.grant", {"capability": "post", "kinds": ["mail.*"], "expires_tick": 0}).ok
-    assert bring(world, a_receipt(world, 1, key="worker")) == "unauthorized"
-    assert bring(world, a_receipt(world, 1, key=AUTHOR)) == ""
+    assert submit_receipt(world, a_receipt(world, 1, key="worker")) == "unauthorized"
+    assert submit_receipt(world, a_receipt(world, 1, key=AUTHOR)) == ""
 
 
-def test_rules_do_not_judge_receipts():
+def test_rule_modules_cannot_deny_a_receipt():
     world = a_world()
 
     def deny(given: dict[str, Any]) -> Any:
@@ -199,19 +199,19 @@ def test_rules_do_not_judge_receipts():
 
     world.install("wall", deny, role="rule", subscriptions=[{"action_kinds": ["*"]}])
     assert world.move("ada").receipts[0].code == "denied"
-    assert bring(world, a_receipt(world, 1, key="worker")) == ""
+    assert submit_receipt(world, a_receipt(world, 1, key="worker")) == ""
 
 
 class TestExpiry:
-    def test_the_last_tick_counts_and_the_next_does_not(self):
+    def test_a_receipt_is_accepted_at_the_expiry_tick_but_not_after_it(self):
         for late, code in ((0, ""), (1, "expired")):
             world = a_world(within=3)
             receipt = a_receipt(world, 1, key="worker")
             for _ in range(2 + late):
                 world.step()
-            assert bring(world, receipt) == code
+            assert submit_receipt(world, receipt) == code
 
-    def test_the_module_is_told_and_the_place_is_free_again(self):
+    def test_an_expired_effect_is_removed_and_the_module_is_notified(self):
         world = a_world(within=2)
         world.step()
         assert kinds(world.step()) == []
@@ -223,32 +223,32 @@ class TestExpiry:
             "ref": f"letter {world.height - 3}",
             "expires_tick": world.height - 1,
         }
-        assert told(world) == "effect.expired 1 None None;"
+        assert courier_log(world) == "effect.expired 1 None None;"
         assert EffectCount.read(world.tree) == EffectCount(2, 0)
         assert list(world.tree.items(b"effect")) == [(b"effects", world.tree.get(b"effects"))]
         assert kinds(world.step()) == []
         assert replay_events(world.first, world.events) == world.tree
 
-    def test_several_go_in_the_order_of_their_last_ticks(self):
+    def test_several_effects_expire_in_the_order_of_their_expiry_ticks(self):
         world = a_world(within=4)
         world.step(*[world.signed("ada", "agent.move", {"to": [n, 0]}) for n in range(3)])
-        assert bring(world, a_receipt(world, 3, key="worker")) == ""
-        while waiting(world):
+        assert submit_receipt(world, a_receipt(world, 3, key="worker")) == ""
+        while pending_effects(world):
             world.step()
         gone = [event.payload["intent"] for event in world.events if event.kind == "effect.expired"]  # type: ignore[index,call-overload]
         assert gone == [1, 2, 4]
         assert replay_events(world.first, world.events) == world.tree
 
-    def test_one_without_a_last_tick_waits_for_ever(self):
+    def test_an_effect_without_an_expiry_stays_pending(self):
         world = a_world()
         for _ in range(50):
             world.step()
-        assert bring(world, a_receipt(world, 1, key="worker")) == ""
+        assert submit_receipt(world, a_receipt(world, 1, key="worker")) == ""
 
     @pytest.mark.parametrize(
         "wrong", [{"expires_in": value} for value in (-1, 2**33, "1", None)] + [{"ref": "x" * 65}, {"ref": 1}, {"x": 1}]
     )
-    def test_nonsense_fails_the_call(self, wrong: dict[str, Any]):
+    def test_an_invalid_effect_field_fails_the_module_call(self, wrong: dict[str, Any]):
         world = GovernedWorld()
         world.enter("ada")
         effect = {"kind": "mail.send", "params": 1, "cap_ref": "post", **wrong}
@@ -256,8 +256,8 @@ class TestExpiry:
         assert payload_of(world.move("ada"), "module.call_failed")["code"] == "invalid_output"
 
 
-class TestTheDocument:
-    def test_what_cannot_be_a_receipt_is_not_signed(self):
+class TestReceiptFormat:
+    def test_signing_rejects_an_oversized_result_or_an_invalid_status(self):
         effect = EffectRecord("courier", "mail.send", 1, "post", params_hash_of(PARAMS), 0)
         draft = make_receipt(effect, world_id=WORLD, intent=1, status="done", result="x" * MAX_RESULT_BYTES)
         with pytest.raises(TooLarge, match=r"limit") as caught:
@@ -267,7 +267,7 @@ class TestTheDocument:
             sign_receipt(dataclasses.replace(draft, status="", result=1), signer("worker"))
         assert wrong.value.field == "receipt.status"
 
-    def test_the_deepest_result_is_still_an_event(self):
+    def test_the_most_deeply_nested_valid_result_fits_into_the_settlement_event(self):
         world = a_world()
         deep: Any = 1
         while True:
@@ -276,15 +276,15 @@ class TestTheDocument:
             if receipt is None:
                 break
             deep = wider
-        assert bring(world, a_receipt(world, 1, key="worker", result=[deep])) == "invalid_field"
-        assert bring(world, a_receipt(world, 1, key="worker", result=deep)) == ""
+        assert submit_receipt(world, a_receipt(world, 1, key="worker", result=[deep])) == "invalid_field"
+        assert submit_receipt(world, a_receipt(world, 1, key="worker", result=deep)) == ""
 
-    def test_it_is_bound_to_its_world_and_kind_of_message(self):
+    def test_the_signature_covers_the_world_id(self):
         world = a_world()
         receipt = decode(EffectReceipt, a_receipt(world, 1, key="worker"))
         other = sign(dataclasses.replace(receipt, world_id="borealis"), signer("worker"))
         assert other.signature != receipt.signature
-        assert bring(world, encode(dataclasses.replace(other, world_id=WORLD))) == "invalid_signature"
+        assert submit_receipt(world, encode(dataclasses.replace(other, world_id=WORLD))) == "invalid_signature"
 
 
 def encode_or_none(world: GovernedWorld, result: Any) -> bytes | None:

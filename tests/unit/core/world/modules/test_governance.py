@@ -50,7 +50,7 @@ def active(world, module_id):
     return None if record is None else record.version
 
 
-def test_an_artifact_comes_in_pieces_and_is_checked_as_a_whole():
+def test_an_artifact_is_uploaded_in_pieces_and_is_readable_only_when_complete():
     world = GovernedWorld()
     code = bytes(range(256)) * 400
     pieces: list[dict[str, Any]] = split_artifact(code)
@@ -102,7 +102,7 @@ def test_pieces_out_of_order_or_beyond_the_limits_are_refused(monkeypatch):
     assert put(index=1) == "too_large"
 
 
-def test_an_artifact_that_a_registered_module_needs_stays():
+def test_the_artifact_of_a_registered_module_cannot_be_removed():
     world, artifact = a_world("gate")
     assert world.do(AUTHOR, "artifact.remove", {"artifact": artifact}).code == "invalid_state"
     assert ArtifactRecord.read(world.tree, artifact) == ArtifactRecord(1, 1, 4, 1)
@@ -118,7 +118,7 @@ def has_code(world, artifacts_):
     return [read_artifact(StateDraft(world.tree), artifact) is not None for artifact in artifacts_]
 
 
-def test_a_world_that_is_full_of_code_lets_go_of_what_was_out_of_use_for_longest(monkeypatch):
+def test_the_longest_unused_artifacts_are_evicted_when_the_code_storage_is_full(monkeypatch):
     world = GovernedWorld(rules=1)
     monkeypatch.setattr(artifacts, "MAX_TOTAL_BYTES", 4 * len(b"gate 1.0.0"))
     old = upgrade_to(world, 0, "lake")
@@ -133,7 +133,7 @@ def test_a_world_that_is_full_of_code_lets_go_of_what_was_out_of_use_for_longest
     assert replay_events(world.first, world.events) == world.tree
 
 
-def test_a_version_whose_code_has_gone_is_in_force_again_after_it_was_published(monkeypatch):
+def test_a_version_with_evicted_code_can_be_activated_after_a_new_upload(monkeypatch):
     world = GovernedWorld(rules=1)
     monkeypatch.setattr(artifacts, "MAX_TOTAL_BYTES", 3 * len(b"gate 1.0.0"))
     upgrade_to(world, 1, "lake")
@@ -153,7 +153,7 @@ def test_a_version_whose_code_has_gone_is_in_force_again_after_it_was_published(
     assert replay_events(world.first, world.events) == world.tree
 
 
-def test_an_approved_proposal_whose_code_has_gone_is_applied_after_it_was_published_again(monkeypatch):
+def test_an_approved_proposal_with_evicted_code_can_be_applied_after_a_new_upload(monkeypatch):
     world = GovernedWorld(rules=1)
     artifact = world.sandbox.add(b"code", nothing)
     monkeypatch.setattr(artifacts, "MAX_TOTAL_BYTES", len(b"code"))
@@ -168,7 +168,7 @@ def test_an_approved_proposal_whose_code_has_gone_is_applied_after_it_was_publis
     assert world.do(AUTHOR, "proposal.apply", step).ok
 
 
-def test_an_upload_makes_room_but_not_of_itself_and_small_code_has_its_number(monkeypatch):
+def test_unused_artifacts_are_limited_in_number_and_an_upload_never_evicts_itself(monkeypatch):
     world = GovernedWorld(rules=1)
     monkeypatch.setattr(artifacts, "MAX_UNUSED_ARTIFACTS", 3)
     for number in range(5):
@@ -181,7 +181,7 @@ def test_an_upload_makes_room_but_not_of_itself_and_small_code_has_its_number(mo
     assert replay_events(world.first, world.events) == world.tree
 
 
-def test_by_the_rules_0_a_world_keeps_all_code_that_was_ever_registered(monkeypatch):
+def test_version_0_never_evicts_registered_code(monkeypatch):
     world = GovernedWorld()
     monkeypatch.setattr(artifacts, "MAX_TOTAL_BYTES", 3 * len(b"gate 1.0.0"))
     gates = [upgrade_to(world, version) for version in (1, 2, 3)]
@@ -189,7 +189,7 @@ def test_by_the_rules_0_a_world_keeps_all_code_that_was_ever_registered(monkeypa
     assert has_code(world, gates) == [True] * 3
 
 
-def test_a_proposal_registers_and_activates_a_module_by_events_in_their_order():
+def test_applying_a_proposal_registers_and_activates_a_module_with_events_in_order():
     world, artifact = a_world()
     document = manifest("gate", artifact)
     changes = {"register": [document], "activate": [{"module_id": "gate", "version": "1.0.0"}]}
@@ -211,7 +211,7 @@ def test_a_proposal_registers_and_activates_a_module_by_events_in_their_order():
     assert replay_events(world.first, world.events) == world.tree
 
 
-def test_without_changes_of_modules_the_hash_of_shadow_and_application_are_the_same():
+def test_the_dry_run_predicts_the_manifest_hash_of_a_patch():
     world = GovernedWorld()
     number = world.decide(PATCH)
     applied: Any = next(event.payload for event in world.events if event.kind == "proposal.applied")
@@ -220,7 +220,7 @@ def test_without_changes_of_modules_the_hash_of_shadow_and_application_are_the_s
     assert read_manifest(world.tree).version == 2
 
 
-def test_upgrade_and_activation_are_one_step_and_all_versions_are_kept():
+def test_an_upgrade_takes_effect_only_with_an_activation_and_all_versions_are_kept():
     world, artifact = a_world("gate")
     newer = manifest("gate", artifact, version="2.0.0")
     upgrade = {"module_id": "gate", "from_version": "1.0.0", "to_version": "2.0.0", "wasm_hash": artifact}
@@ -242,7 +242,7 @@ def test_upgrade_and_activation_are_one_step_and_all_versions_are_kept():
     assert replay_events(world.first, world.events) == world.tree
 
 
-def test_author_and_approver_differ_and_the_threshold_says_how_many_keys():
+def test_the_author_cannot_approve_and_the_threshold_counts_distinct_keys():
     world = GovernedWorld()
     assert world.codes(world.signed("twin", "agent.register", {}, key=AUTHOR)) == ["ok"]
     number = world.propose(PATCH)
@@ -268,7 +268,7 @@ def approvals_by_one_key(world: GovernedWorld, number: int, count: int) -> list[
     return world.codes(*[world.signed(name, "proposal.approve", {"proposal": number}, key=AUTHOR) for name in names])
 
 
-def shadowed(rules: int) -> tuple[GovernedWorld, int]:
+def create_dry_run_proposal(rules: int) -> tuple[GovernedWorld, int]:
     world = GovernedWorld(rules=rules)
     world.governance = Governance(world.governance.key_ids, 2)
     number = world.propose(PATCH)
@@ -276,8 +276,8 @@ def shadowed(rules: int) -> tuple[GovernedWorld, int]:
     return world, number
 
 
-def test_a_key_that_counts_already_cannot_fill_a_proposal_with_approvals():
-    world, number = shadowed(MAX_PROTOCOL_VERSION)
+def test_repeated_approvals_by_one_key_are_refused():
+    world, number = create_dry_run_proposal(MAX_PROTOCOL_VERSION)
     assert set(approvals_by_one_key(world, number, 600)) == {"unauthorized"}
     assert world.do(APPROVER, "proposal.approve", {"proposal": number}).ok
     assert world.do(APPROVER, "proposal.apply", {"proposal": number}).ok
@@ -285,8 +285,8 @@ def test_a_key_that_counts_already_cannot_fill_a_proposal_with_approvals():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rules", [0, 1])
-def test_by_earlier_rules_it_can_and_then_what_has_no_room_is_refused_instead_of_stopping_the_world(rules):
-    world, number = shadowed(rules)
+def test_in_versions_0_and_1_approvals_that_overflow_the_proposal_record_are_refused(rules):
+    world, number = create_dry_run_proposal(rules)
     codes = approvals_by_one_key(world, number, 600)
     assert (set(codes[:570]), set(codes[580:])) == ({"ok"}, {"too_large"})
     assert world.do(APPROVER, "proposal.reject", {"proposal": number, "reason": "x" * 256}).code == "too_large"
@@ -294,7 +294,7 @@ def test_by_earlier_rules_it_can_and_then_what_has_no_room_is_refused_instead_of
     assert replay_events(world.first, world.events) == world.tree
 
 
-def test_a_report_that_has_no_room_in_its_proposal_is_refused(monkeypatch):
+def test_a_dry_run_is_refused_if_its_report_does_not_fit_the_proposal_record(monkeypatch):
     world = GovernedWorld()
     number = world.propose(PATCH)
     monkeypatch.setattr(governance, "MAX_VALUE_BYTES", len(ProposalRecord.read(world.tree, number).encode()))
@@ -302,7 +302,7 @@ def test_a_report_that_has_no_room_in_its_proposal_is_refused(monkeypatch):
     assert world.report(number) == {}
 
 
-def test_a_world_of_the_rules_0_takes_newer_ones_however_many_artifacts_it_has():
+def test_a_version_0_world_with_many_artifacts_can_upgrade_its_protocol_version():
     world = GovernedWorld()
     pieces = [piece for number in range(1100) for piece in split_artifact(b"%d" % number)]
     assert set(world.codes(*[world.signed(AUTHOR, "artifact.put", piece) for piece in pieces])) == {"ok"}
@@ -313,7 +313,7 @@ def test_a_world_of_the_rules_0_takes_newer_ones_however_many_artifacts_it_has()
     assert world.put(b"one more") == ["ok"]
 
 
-def test_a_key_and_its_successor_are_one_signature_for_a_proposal():
+def test_a_rotated_key_and_its_successor_count_as_one_signature():
     world = GovernedWorld(keys=("old", "new", "other"))
     old, new, other = world.governance.key_ids
     world.governance = Governance((old, other), 2)
@@ -328,7 +328,7 @@ def test_a_key_and_its_successor_are_one_signature_for_a_proposal():
     assert world.do("other", "proposal.apply", {"proposal": 1}).ok
 
 
-def test_as_many_keys_must_sign_as_the_governance_threshold_says():
+def test_applying_a_proposal_requires_the_threshold_of_current_governance_keys():
     world = GovernedWorld(keys=("one", "two", "three"))
     world.governance = Governance(world.governance.key_ids, 3)
     base = {"base": read_manifest(world.tree).hash, "changes": PATCH}
@@ -349,7 +349,7 @@ def test_as_many_keys_must_sign_as_the_governance_threshold_says():
 
 
 @pytest.mark.parametrize("kind", sorted(governance.GOVERNANCE_KINDS - {governance.EFFECT_SETTLE}))
-def test_nothing_is_governed_without_a_governance_key(kind):
+def test_governance_actions_are_refused_without_a_governance_key(kind):
     world, artifact = a_world()
     world.enter("eve")
     number = {"proposal": 1}
@@ -370,7 +370,7 @@ def test_nothing_is_governed_without_a_governance_key(kind):
     assert after == before
 
 
-def test_the_base_must_be_the_manifest_in_force_when_made_shadowed_and_applied():
+def test_a_proposal_with_a_stale_base_cannot_be_created_dry_run_or_applied():
     world = GovernedWorld()
     stale = {"base": "0" * 64, "changes": PATCH}
     assert world.do(AUTHOR, "proposal.create", stale).code == "stale_base"
@@ -384,7 +384,7 @@ def test_the_base_must_be_the_manifest_in_force_when_made_shadowed_and_applied()
     assert world.do(AUTHOR, "proposal.reject", {"proposal": second, "reason": "overtaken"}).ok
 
 
-def test_every_step_needs_the_state_before_it():
+def test_the_stages_of_a_proposal_must_happen_in_order():
     world = GovernedWorld()
     number = {"proposal": world.propose(PATCH)}
 
@@ -408,7 +408,7 @@ def test_every_step_needs_the_state_before_it():
     assert second.state == "proposed"
 
 
-def test_open_proposals_are_bounded_and_closing_one_makes_room(monkeypatch):
+def test_the_number_of_open_proposals_is_limited_and_rejecting_one_frees_a_slot(monkeypatch):
     monkeypatch.setattr(governance, "MAX_OPEN_PROPOSALS", 1)
     world = GovernedWorld()
     number = world.propose(PATCH)
@@ -418,21 +418,21 @@ def test_open_proposals_are_bounded_and_closing_one_makes_room(monkeypatch):
     assert world.propose(PATCH) == number + 1
 
 
-def with_(artifact, **fields):
+def register_gate(artifact, **fields):
     return {"register": [manifest("gate", artifact, **fields)]}
 
 
-FINDINGS = {
-    "missing artifact": (lambda a: with_("0" * 64), "ARTIFACT_MISSING"),
-    "no such export in the code": (lambda a: with_(a, exports=["call", "missing"]), "ABI_INCOMPATIBLE"),
-    "another interface": (lambda a: with_(a, interface_version="wasm-2"), "ABI_INCOMPATIBLE"),
-    "no such capability": (lambda a: with_(a, required_caps=["post"]), "CAPS_DENIED"),
-    "above the maximum": (lambda a: with_(a, limits={**LIMITS, "max_gas": 10**9}), "LIMITS_EXCEEDED"),
+DRY_RUN_ERRORS = {
+    "missing artifact": (lambda a: register_gate("0" * 64), "ARTIFACT_MISSING"),
+    "no such export in the code": (lambda a: register_gate(a, exports=["call", "missing"]), "ABI_INCOMPATIBLE"),
+    "another interface": (lambda a: register_gate(a, interface_version="wasm-2"), "ABI_INCOMPATIBLE"),
+    "no such capability": (lambda a: register_gate(a, required_caps=["post"]), "CAPS_DENIED"),
+    "above the maximum": (lambda a: register_gate(a, limits={**LIMITS, "max_gas": 10**9}), "LIMITS_EXCEEDED"),
     "a filter with a regex": (
-        lambda a: with_(a, subscriptions=[{"action_kinds": ["*"], "filters": [{"path": "/kind", "re": ".*"}]}]),
+        lambda a: register_gate(a, subscriptions=[{"action_kinds": ["*"], "filters": [{"path": "/kind", "re": ".*"}]}]),
         "INVALID_MANIFEST",
     ),
-    "entry of another kind": (lambda a: with_(a, exports=["reduce"]), "INVALID_MANIFEST"),
+    "entry of another kind": (lambda a: register_gate(a, exports=["reduce"]), "INVALID_MANIFEST"),
     "version that is there": (
         lambda a: {"register": [manifest("old", a)]},
         "VERSION_CONFLICT",
@@ -472,7 +472,7 @@ FINDINGS = {
         },
         "VERSION_CONFLICT",
     ),
-    "a capability that has expired": (lambda a: with_(a, required_caps=["stale"]), "CAPS_DENIED"),
+    "a capability that has expired": (lambda a: register_gate(a, required_caps=["stale"]), "CAPS_DENIED"),
     "upgrade to other code": (
         lambda a: {
             "upgrade": [
@@ -489,9 +489,9 @@ FINDINGS = {
 }  # fmt: skip
 
 
-@pytest.mark.parametrize("what", FINDINGS)
-def test_the_shadow_says_what_keeps_changes_out(what):
-    make, code = FINDINGS[what]
+@pytest.mark.parametrize("what", DRY_RUN_ERRORS)
+def test_the_dry_run_reports_the_error_code_of_an_invalid_change_set(what):
+    make, code = DRY_RUN_ERRORS[what]
     world, artifact = a_world("old")
     world.decide({"register": [manifest("old", artifact, version="0.9.0")]})
     assert world.do(AUTHOR, "capability.grant", {"capability": "stale", "kinds": ["*"], "expires_tick": 1}).ok
@@ -508,50 +508,50 @@ def test_the_shadow_says_what_keeps_changes_out(what):
     assert replay_events(world.first, world.events) == world.tree
 
 
-def test_a_failed_shadow_may_be_tried_again_once_the_artifact_has_come():
+def test_a_failed_dry_run_can_be_repeated_after_the_artifact_is_uploaded():
     world = GovernedWorld()
     artifact = world.sandbox.add(b"late", nothing)
-    number = world.propose(with_(artifact))
+    number = world.propose(register_gate(artifact))
     assert world.do(AUTHOR, "proposal.shadow", {"proposal": number}).code == "shadow_failed"
     assert world.put(b"late") == ["ok"]
     assert world.do(AUTHOR, "proposal.shadow", {"proposal": number}).ok
 
 
-def test_the_state_of_a_proposal_is_looked_at_before_its_artifacts():
+def test_the_state_of_a_proposal_is_checked_before_its_artifacts():
     world = GovernedWorld()
-    number = {"proposal": world.propose(with_("0" * 64))}
+    number = {"proposal": world.propose(register_gate("0" * 64))}
     assert world.do(AUTHOR, "proposal.apply", number).code == "invalid_state"
     assert world.do(AUTHOR, "proposal.reject", {**number, "reason": "nobody has the code"}).ok
     assert world.do(AUTHOR, "proposal.shadow", number).code == "invalid_state"
     assert world.do(AUTHOR, "proposal.apply", number).code == "invalid_state"
 
 
-def test_the_report_warns_of_modules_that_would_never_run():
+def test_the_dry_run_warns_about_a_module_that_would_never_be_called():
     world, artifact = a_world()
-    number = world.propose(with_(artifact, limits={}, subscriptions=[]))
+    number = world.propose(register_gate(artifact, limits={}, subscriptions=[]))
     assert world.do(AUTHOR, "proposal.shadow", {"proposal": number}).ok
     warnings = world.report(number)["warnings"]
     assert [warning["path"] for warning in warnings] == ["changes.register.gate"] * 2
 
 
-def test_an_artifact_removed_before_application_keeps_the_proposal_out():
+def test_applying_a_proposal_fails_if_its_artifact_was_removed_after_the_dry_run():
     world, artifact = a_world()
-    number = world.propose(with_(artifact))
+    number = world.propose(register_gate(artifact))
     assert world.do(AUTHOR, "proposal.shadow", {"proposal": number}).ok
     assert world.do(APPROVER, "proposal.approve", {"proposal": number}).ok
     assert world.do(AUTHOR, "artifact.remove", {"artifact": artifact}).ok
     assert world.do(AUTHOR, "proposal.apply", {"proposal": number}).code == "shadow_failed"
 
 
-def test_code_is_never_judged_without_a_sandbox():
+def test_a_dry_run_of_module_code_requires_a_sandbox():
     world, artifact = a_world()
-    number = world.propose(with_(artifact))
+    number = world.propose(register_gate(artifact))
     shadow = world.signed(AUTHOR, "proposal.shadow", {"proposal": number})
     with pytest.raises(SandboxMissing):
         step(world.tree, world.next_input([shadow]))
 
 
-def test_governance_is_not_judged_by_rules_so_that_a_bad_one_can_be_removed():
+def test_rule_modules_cannot_deny_governance_actions():
     world = GovernedWorld()
 
     def deny(given):
@@ -564,7 +564,7 @@ def test_governance_is_not_judged_by_rules_so_that_a_bad_one_can_be_removed():
     assert world.codes(world.signed("ada", "agent.register", {})) == ["ok"]
 
 
-def test_changes_of_modules_count_from_the_next_step():
+def test_activation_and_deactivation_take_effect_in_the_next_step():
     world, artifact = a_world()
     world.enter("ada")
     number = world.propose(

@@ -80,7 +80,7 @@ OUTPUT = {
 
 @pytest.mark.slow
 @given(st.one_of(st.binary(max_size=40), mostly(like=OUTPUT)), st.sampled_from(["pre_action", "post_action"]))
-def test_no_output_of_a_module_breaks_a_step(output, stage):
+def test_no_module_output_makes_a_step_raise(output, stage):
     world = GovernedWorld()
     world.enter("ada")
     world.do(AUTHOR, "capability.grant", {"capability": "post", "kinds": ["*"], "expires_tick": 0})
@@ -138,7 +138,7 @@ PAYLOADS: dict[str, dict[str, Any]] = {
 }
 
 
-def test_every_governance_action_is_tried():
+def test_the_sample_payloads_cover_every_governance_action():
     assert set(PAYLOADS) == set(GOVERNANCE_FIELDS) == set(GOVERNANCE_KINDS)
 
 
@@ -146,7 +146,7 @@ def test_every_governance_action_is_tried():
 @given(st.lists(st.sampled_from(sorted(PAYLOADS)), min_size=1, max_size=6).flatmap(
     lambda names: st.tuples(*[st.tuples(st.just(name), fields(PAYLOADS[name])) for name in names])
 ))  # fmt: skip
-def test_no_governance_action_breaks_a_step(actions):
+def test_no_governance_payload_makes_a_step_raise(actions):
     world = GovernedWorld()
     for kind, payload in actions:
         if payload.get("base") == "0" * 64:
@@ -180,18 +180,18 @@ def test_no_governance_action_breaks_a_step(actions):
         ("proposal.create", {"base": "0" * 64, "changes": {"register": ["x" * 41_000]}}, "too_large"),
     ],
 )
-def test_governance_payloads_are_judged_field_by_field(kind, payload, code):
+def test_an_invalid_governance_payload_is_refused_with_the_matching_code(kind, payload, code):
     world = GovernedWorld()
     assert world.do(AUTHOR, kind, payload).code == code
 
 
-def test_an_agent_cannot_be_given_more_than_can_be_counted():
+def test_a_resource_grant_that_would_overflow_the_balance_is_refused():
     world = GovernedWorld()
     grant = {"agent_id": AUTHOR, "kind": "power", "amount": 2**53 - 1}
     assert [world.do(AUTHOR, "resource.grant", grant).code for _ in range(2)] == ["", "too_large"]
 
 
-def test_more_modules_than_a_world_may_run_are_kept_out(monkeypatch):
+def test_the_number_of_active_modules_is_limited(monkeypatch):
     monkeypatch.setattr("agentworld_core.world.modules.change_sets.MAX_ACTIVE_MODULES", 1)
     world = GovernedWorld()
     artifact = world.install("one", lambda _given: {})
@@ -207,7 +207,7 @@ def test_more_modules_than_a_world_may_run_are_kept_out(monkeypatch):
     assert encode_value(world.report(number + 1))
 
 
-def test_the_largest_change_set_with_the_longest_report_fits_the_state():
+def test_the_largest_change_set_and_report_fit_into_the_proposal_record():
     keys = tuple(f"key-{number}" for number in range(40))
     world = GovernedWorld(keys=(AUTHOR, APPROVER, *keys))
     world.governance = Governance(world.governance.key_ids, 41)

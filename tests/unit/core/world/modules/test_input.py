@@ -16,7 +16,7 @@ STAGES = {"action": "post_action", "event": "post_event"}
 
 @pytest.mark.parametrize("noun", ["action", "event"])
 @pytest.mark.parametrize("kind", ["reducer", "pure"])
-def test_is_the_same_as_when_it_is_encoded_whole(noun, kind):
+def test_a_filled_template_equals_the_input_encoded_in_one_piece(noun, kind):
     dice = random.Random(7)
     module = parse_manifest(manifest("town", "0" * 64, kind=kind))
     for number in range(300):

@@ -60,13 +60,13 @@ def test_the_other_rules_take_effect_in_order_and_each_failure_names_its_rule():
     assert [failure["detail"].partition(": it needs more")[0] for failure in failures] == ["rule 1", "rule 3"]
 
 
-def test_rules_that_succeed_share_one_call():
+def test_the_rules_run_in_one_call_if_none_fails():
     world = create_world(program_of("abc"))
     world.move("ada")
     assert (state_of(world), len(world.sandbox.calls)) == (b"abc", 1)
 
 
-def test_a_single_rule_is_named_and_not_run_again():
+def test_the_only_rule_of_a_module_is_named_in_its_failure_and_not_run_again():
     world = create_world(program_of("!"))
     (failure,) = failures_of(world.move("ada"))
     assert failure["detail"].startswith("rule 0: ")
@@ -82,7 +82,7 @@ def test_a_single_rule_is_named_and_not_run_again():
     ],
     ids=["version 0", "version 1", "version 3", "module without the export", "action"],
 )
-def test_all_rules_fail_together_in(options):
+def test_all_rules_fail_together_where_isolation_does_not_apply(options):
     world = create_world(program_of("a!b"), **options)
     (failure,) = failures_of(world.move("ada"))
     assert "rule" not in failure["detail"]
@@ -92,7 +92,7 @@ def test_all_rules_fail_together_in(options):
 @pytest.mark.parametrize(
     "listing", [b"\xff", {}, {"rules": 2}, {"rules": [1, 2]}, {"rules": []}, {"rules": [""] * (MAX_ISOLATED_RULES + 1)}]
 )
-def test_the_first_failure_is_reported_if_the_list_of_rules_is_useless(listing):
+def test_the_original_failure_is_reported_if_the_list_of_rules_is_invalid(listing):
     world = create_world(program_of("a!", listing=listing))
     assert [failure["code"] for failure in failures_of(world.move("ada"))] == ["out_of_fuel"]
     assert state_of(world) == b""
@@ -121,7 +121,7 @@ def test_separate_calls_count_against_the_fuel_of_the_block():
 
 
 @pytest.mark.slow
-def test_separate_calls_count_against_the_calls_of_the_block():
+def test_separate_calls_count_against_the_call_limit_of_the_block():
     world = create_world(program_of(["!", *[""] * 999]))
     result = world.step(*[world.signed("ada", "agent.move", {"to": [x, 0]}) for x in range(20)])
     assert (result.exhausted, len(world.sandbox.calls)) == (True, STEP_CALLS)

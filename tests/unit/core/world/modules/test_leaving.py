@@ -29,20 +29,20 @@ def world_with(*names, rules=MAX_PROTOCOL_VERSION):
     return world
 
 
-def under(world, prefix):
+def records_under(world, prefix):
     return {key.decode().removeprefix(prefix): decode_value(data) for key, data in world.tree.items(prefix.encode())}
 
 
-def listed(world):
-    return sorted(key.partition("/")[2] for key in under(world, "near/"))
+def agents_in_position_index(world):
+    return sorted(key.partition("/")[2] for key in records_under(world, "near/"))
 
 
-def obeys(given):
+def echo_payload(given):
     """Return the action's payload as the module's output."""
     return given["action"]["payload"]
 
 
-def left(world):
+def leave_events(world):
     return [event.payload for event in world.events if event.kind == "agent.left"]
 
 
@@ -50,26 +50,30 @@ def admit(world, action):
     check_admission(ActorCache(world.tree), action)
 
 
-def test_the_mail_goes_and_what_it_made_and_has_waits_for_it():
+def test_leaving_deletes_the_mail_but_keeps_objects_and_resources_for_a_return():
     world = world_with("ada", "bob")
     world.do("ada", "object.create", {"object_id": "lamp", "data": 1})
     world.do(AUTHOR, "resource.grant", {"agent_id": "ada", "kind": "power", "amount": 5})
     world.do("bob", "message.send", {"to": "ada", "body": "stay"})
     assert world.do("ada", "agent.leave", {}).ok
-    assert left(world) == [{"agent_id": "ada", "position": [0, 0]}]
-    assert "ada" not in under(world, "agent/")
-    assert (under(world, "mail/"), listed(world), AgentCount.read(world.tree).count) == ({}, ["bob"], 1)
+    assert leave_events(world) == [{"agent_id": "ada", "position": [0, 0]}]
+    assert "ada" not in records_under(world, "agent/")
+    assert (records_under(world, "mail/"), agents_in_position_index(world), AgentCount.read(world.tree).count) == (
+        {},
+        ["bob"],
+        1,
+    )
     assert world.do("bob", "message.send", {"to": "ada", "body": "?"}).message == "ada has left the world"
     assert world.do("bob", "object.update", {"object_id": "lamp", "data": 2}).code == "unauthorized"
 
     assert world.do("ada", "agent.register", {}).ok
     assert world.do("ada", "object.update", {"object_id": "lamp", "data": 2}).ok
-    assert under(world, "resource/") == {"ada/power": {"amount": 5}}
+    assert records_under(world, "resource/") == {"ada/power": {"amount": 5}}
     world.do("bob", "message.send", {"to": "ada", "body": "welcome"})
-    assert [*under(world, "mail/ada/")] == [f"{2:020}"]
+    assert [*records_under(world, "mail/ada/")] == [f"{2:020}"]
 
 
-def test_a_gateway_and_the_kernel_say_the_same_of_who_has_left():
+def test_admission_and_the_kernel_both_refuse_actions_of_an_agent_that_has_left():
     world = world_with("ada")
     leaving, late = world.signed("ada", "agent.leave", {}), world.signed("ada", "agent.move", {"to": [1, 1]})
     admit(world, leaving)
@@ -83,7 +87,7 @@ def test_a_gateway_and_the_kernel_say_the_same_of_who_has_left():
     assert world.codes(stranger) == ["unauthorized"]
 
 
-def test_who_names_another_agent_does_not_leave_by_mistake():
+def test_a_leave_action_that_names_another_agent_is_refused():
     world = world_with("ada")
     action = world.signed("ada", "agent.leave", {"agent_id": "bob"})
     with pytest.raises(InvalidField, match="who signs is who leaves"):
@@ -92,7 +96,7 @@ def test_who_names_another_agent_does_not_leave_by_mistake():
 
 
 @pytest.mark.parametrize("rules", [0, 1])
-def test_by_earlier_rules_it_is_a_kind_like_any_other(rules):
+def test_in_versions_0_and_1_agent_leave_is_a_custom_kind(rules):
     world = world_with("ada", rules=rules)
     action = world.signed("ada", "agent.leave", {})
     with pytest.raises(Unsupported, match=rf"set spec\.governance\.rules to {MAX_PROTOCOL_VERSION}"):
@@ -100,48 +104,48 @@ def test_by_earlier_rules_it_is_a_kind_like_any_other(rules):
     assert world.step(action).receipts[0].message == "no rule for actions of kind agent.leave"
     assert "agent.leave" not in description_of(world.tree)["actions"]
 
-    world.install("law", obeys, subscriptions=[{"action_kinds": ["agent.leave"], "stage": "post_action"}])
+    world.install("law", echo_payload, subscriptions=[{"action_kinds": ["agent.leave"], "stage": "post_action"}])
     assert world.do("ada", "agent.leave", {"emits": []}).ok
     assert "action.taken" in [event.kind for event in world.events[-3:]]
     assert world.do("ada", "agent.leave", {"remove": {"ada": ""}}).code == ("rule_failed" if rules else "")
     assert AgentRecord.read(world.tree, "ada") is not None
-    assert not any("helper" in agent for agent in under(world, "agent/").values())
+    assert not any("helper" in agent for agent in records_under(world, "agent/").values())
 
 
-def test_a_world_that_takes_the_rules_in_place_knows_its_helpers_and_lets_agents_leave():
+def test_an_in_place_upgrade_marks_the_helpers_and_enables_agent_leave():
     world = world_with("ada", "bob", rules=1)
     before = world.tree
     result = step(before, dataclasses.replace(world.next_input([]), rules=MAX_PROTOCOL_VERSION))
     world.tree = result.tree
     assert replay_events(before, result.events) == world.tree
-    assert (listed(world), AgentRecord.read(world.tree, AUTHOR).helper) == (["ada", "bob"], True)
+    assert (agents_in_position_index(world), AgentRecord.read(world.tree, AUTHOR).helper) == (["ada", "bob"], True)
     assert "agent.leave" in description_of(world.tree)["actions"]
     assert world.do("ada", "agent.leave", {}).ok
-    assert (listed(world), AgentCount.read(world.tree).count) == (["bob"], 1)
+    assert (agents_in_position_index(world), AgentCount.read(world.tree).count) == (["bob"], 1)
 
 
-def test_nobody_is_removed_for_an_action_that_a_later_module_refuses():
+def test_a_removal_is_discarded_if_a_later_module_refuses_the_action():
     world = world_with("ada", "bob")
-    world.install("law", obeys, subscriptions=AFTER)
+    world.install("law", echo_payload, subscriptions=AFTER)
     veto = lambda given: {"refuse": "no"} if given["action"]["kind"] == "law.vetoed" else {}  # noqa: E731
     world.install("veto", veto, subscriptions=AFTER)
     vetoed = world.signed("ada", "law.vetoed", {"remove": {"bob": "debts"}})
     assert world.codes(vetoed, world.signed("ada", "law.pass", {})) == ["denied", "ok"]
-    assert left(world) == []
+    assert leave_events(world) == []
     assert world.do("ada", "law.pass", {"remove": {"bob": "debts", "nobody": "", AUTHOR: ""}}).ok
-    assert left(world) == [{"agent_id": "bob", "module_id": "law", "reason": "debts", "position": [0, 0]}]
+    assert leave_events(world) == [{"agent_id": "bob", "module_id": "law", "reason": "debts", "position": [0, 0]}]
 
 
 @pytest.mark.parametrize("remove", [["bob"], {"bob/": ""}, {"bob": 1}, {f"a{n}": "" for n in range(257)}])
-def test_a_removal_that_is_none_fails_the_call(remove):
+def test_an_invalid_remove_output_fails_the_call(remove):
     world = world_with("ada", "bob")
-    world.install("law", obeys, subscriptions=AFTER)
+    world.install("law", echo_payload, subscriptions=AFTER)
     receipt = world.do("ada", "law.pass", {"remove": remove})
-    assert (receipt.code, left(world)) == ("rule_failed", [])
+    assert (receipt.code, leave_events(world)) == ("rule_failed", [])
     assert "law failed: remove" in receipt.message
 
 
-def test_a_module_that_removes_one_for_each_who_has_left_comes_to_an_end():
+def test_a_cascade_of_removals_terminates():
     world = world_with(*[f"a{number}" for number in range(20)])
 
     def next_one(given):
@@ -149,10 +153,10 @@ def test_a_module_that_removes_one_for_each_who_has_left_comes_to_an_end():
 
     world.install("plague", next_one, subscriptions=[{"event_kinds": ["agent.left"]}])
     world.do("a0", "agent.leave", {})
-    assert len(left(world)) == 10
+    assert len(leave_events(world)) == 10
 
 
-def test_rules_do_not_hear_helpers_come_and_go():
+def test_modules_are_not_called_when_a_helper_registers_or_leaves():
     world = world_with()
     everything = [
         {"action_kinds": ["agent.register", "agent.leave"]},
@@ -162,13 +166,13 @@ def test_rules_do_not_hear_helpers_come_and_go():
     world.sandbox.calls.clear()
     for kind, payload in (("agent.register", {}), ("agent.move", {"to": [40, 0]}), ("agent.leave", {})):
         assert world.codes(world.signed("dev-town", kind, payload, key=AUTHOR)) == ["ok"]
-        assert (listed(world), AgentCount.read(world.tree)) == ([], None)
+        assert (agents_in_position_index(world), AgentCount.read(world.tree)) == ([], None)
     assert world.sandbox.calls == []
     world.do("ada", "agent.register", {})
     assert len(world.sandbox.calls) == 2
 
 
-def test_a_rule_can_make_leaving_of_an_action_but_not_of_that_of_a_helper():
+def test_a_rule_can_override_an_action_with_agent_leave_except_for_a_helper():
     def exile(given):
         instead = {"verdict": "modify", "override_action": {"kind": "agent.leave", "payload": {}}}
         return {"emits": [{"kind": "rule.decision", "payload": {"action_id": given["action"]["action_id"], **instead}}]}
@@ -179,19 +183,19 @@ def test_a_rule_can_make_leaving_of_an_action_but_not_of_that_of_a_helper():
         "ok",
         "denied",
     ]
-    assert [*under(world, "left/")] == ["ada"]
+    assert [*records_under(world, "left/")] == ["ada"]
 
 
 NAMES = st.sampled_from(["ada", "bob", "eve"])
-DEEDS = st.sampled_from(["register", "register", "leave", "move", "send", "remove", "vetoed", "steal", "again"])
+OPERATIONS = st.sampled_from(["register", "register", "leave", "move", "send", "remove", "vetoed", "steal", "again"])
 
 
 @pytest.mark.slow
 @settings(max_examples=60, deadline=None)
-@given(st.lists(st.lists(st.tuples(DEEDS, NAMES, NAMES, st.integers(0, 99)), max_size=8), min_size=1, max_size=5))
-def test_whoever_leaves_is_removed_or_comes_back_the_world_is_what_a_plain_model_says(blocks):
+@given(st.lists(st.lists(st.tuples(OPERATIONS, NAMES, NAMES, st.integers(0, 99)), max_size=8), min_size=1, max_size=5))
+def test_random_leaves_removals_and_registrations_match_a_reference_model(blocks):
     world = world_with("ada", "bob", "eve")
-    world.install("law", obeys, subscriptions=AFTER)
+    world.install("law", echo_payload, subscriptions=AFTER)
     world.install("veto", lambda _: {"refuse": "no"}, subscriptions=[{**AFTER[0], "action_kinds": ["law.vetoed"]}])
     mail, signed = {"ada": 0, "bob": 0, "eve": 0}, []  # `mail` has the number of messages of each present agent
     for block in blocks:
@@ -213,19 +217,19 @@ def test_whoever_leaves_is_removed_or_comes_back_the_world_is_what_a_plain_model
             }.get(deed, ("agent.register", {}))
             signed.append(world.signed(name, kind, payload, key="thief" if deed == "steal" else ""))
             actions.append(signed[-1])
-            expected.append(_in_the_model(mail, deed, name, other))
+            expected.append(_apply_to_model(mail, deed, name, other))
         assert world.codes(*actions) == expected
-        people = {name: agent for name, agent in under(world, "agent/").items() if "helper" not in agent}
-        assert [*people] == listed(world) == sorted(mail)
-        assert sorted(under(world, "near/").values()) == sorted(agent["position"] for agent in people.values())
+        people = {name: agent for name, agent in records_under(world, "agent/").items() if "helper" not in agent}
+        assert [*people] == agents_in_position_index(world) == sorted(mail)
+        assert sorted(records_under(world, "near/").values()) == sorted(agent["position"] for agent in people.values())
         assert AgentCount.read(world.tree).count == len(mail)
-        assert {*under(world, "left/")} == {"ada", "bob", "eve"} - {*mail}
-        assert {name: len(under(world, f"mail/{name}/")) for name in mail} == mail
-        assert len(under(world, "mail/")) == sum(mail.values())
+        assert {*records_under(world, "left/")} == {"ada", "bob", "eve"} - {*mail}
+        assert {name: len(records_under(world, f"mail/{name}/")) for name in mail} == mail
+        assert len(records_under(world, "mail/")) == sum(mail.values())
     assert replay_events(world.first, world.events) == world.tree
 
 
-def _in_the_model(mail, deed, name, other):
+def _apply_to_model(mail, deed, name, other):
     """Apply an action to the reference model and return the expected code.
 
     ``mail`` counts messages by present agent.

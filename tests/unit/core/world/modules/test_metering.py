@@ -38,7 +38,7 @@ def chat_world(rules: int, filters: Any, **limits: int) -> GovernedWorld:
 @pytest.mark.parametrize(
     ("filters", "text", "count"), [(NEVER, "a", 300), (SLOW_GLOB, "a" * 4000, 5)], ids=["eq", "glob"]
 )
-def test_filters_use_up_a_block_in_version_4_only(filters: Any, text: str, count: int):
+def test_filters_count_against_the_fuel_of_the_block_from_version_4_on(filters: Any, text: str, count: int):
     world = chat_world(3, filters)
     assert set(world.codes(*say(world, text, count))) == {"ok"}
 
@@ -98,7 +98,9 @@ def register(world: GovernedWorld, code: bytes) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize(("rules", "elements", "exhausted"), [(3, 60_000, False), (4, 60_000, True), (4, 4000, False)])
-def test_instances_with_many_elements_use_up_a_block_in_version_4_only(rules: int, elements: int, exhausted: bool):
+def test_element_segments_count_against_the_fuel_of_the_block_from_version_4_on(
+    rules: int, elements: int, exhausted: bool
+):
     world = create_world(rules=rules)
     world.decide(register(world, with_elements(elements)))
     result = world.step(*[world.signed("ada", "agent.move", {"to": [x, 0]}) for x in range(100)])

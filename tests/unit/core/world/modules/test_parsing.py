@@ -25,7 +25,7 @@ HASH = "ab" * 32
 GOOD = manifest("gate", HASH)
 
 
-def test_a_manifest_is_read_with_its_defaults():
+def test_omitted_manifest_fields_get_their_defaults():
     needed = ("module_id", "name", "version", "kind", "wasm_hash", "interface_version", "exports")
     found = parse_manifest({name: GOOD[name] for name in needed})
     assert (found.role, found.limits, found.subscriptions, found.entry) == ("domain", ModuleLimits(), (), "call")
@@ -69,13 +69,13 @@ WRONG = [
 
 
 @pytest.mark.parametrize(("field", "value", "named"), WRONG)
-def test_every_wrong_field_of_a_manifest_is_named(field, value, named):
+def test_an_invalid_manifest_field_is_named_in_the_error(field, value, named):
     with pytest.raises(InvalidField) as caught:
         parse_manifest({**GOOD, field: value})
     assert caught.value.field == f"manifest.{named}".rstrip(".")
 
 
-def test_every_needed_field_of_a_manifest_is_missed():
+def test_a_manifest_that_is_too_large_or_is_missing_a_required_field_is_rejected():
     for name in ("module_id", "name", "version", "kind", "wasm_hash", "interface_version", "exports"):
         with pytest.raises(InvalidField) as caught:
             parse_manifest({key: value for key, value in GOOD.items() if key != name})
@@ -95,7 +95,7 @@ def test_every_needed_field_of_a_manifest_is_missed():
         ("agent.move", "agent.moved", False),
     ],
 )
-def test_patterns_of_kinds(pattern, kind, matches):
+def test_a_kind_pattern_matches_exactly_or_by_prefix(pattern, kind, matches):
     assert kind_matches(pattern, kind) is matches
 
 
@@ -125,7 +125,7 @@ DOCUMENT = {"kind": "trade.offer", "payload": {"n": 5, "flag": True, "list": [1,
         ({"all": [{"path": "/payload/n", "eq": 5}], "any": [{"path": "/payload/n", "eq": 1}]}, False),
     ],
 )
-def test_filters_match_as_their_rules_say(rules, matches):
+def test_filter_operators_match_the_expected_documents(rules, matches):
     assert parse_filter(rules, "filters").matches(DOCUMENT) is matches
 
 
@@ -147,26 +147,26 @@ def test_filters_match_as_their_rules_say(rules, matches):
         ([{"path": "", "eq": 1}] * 17, "filters"),
     ],
 )
-def test_filters_that_mean_nothing_are_named(rules, named):
+def test_an_invalid_filter_is_named_in_the_error(rules, named):
     with pytest.raises(InvalidField) as caught:
         parse_filter(rules, "filters")
     assert caught.value.field == named
 
 
-def _slow(pattern, text):
+def _reference_glob_matches(pattern, text):
     if not pattern:
         return not text
     if pattern[0] == "*":
-        return any(_slow(pattern[1:], text[place:]) for place in range(len(text) + 1))
-    return bool(text) and pattern[0] in ("?", text[0]) and _slow(pattern[1:], text[1:])
+        return any(_reference_glob_matches(pattern[1:], text[place:]) for place in range(len(text) + 1))
+    return bool(text) and pattern[0] in ("?", text[0]) and _reference_glob_matches(pattern[1:], text[1:])
 
 
 @given(st.text("ab*?", max_size=6), st.text("ab", max_size=8))
-def test_globs_match_like_their_definition(pattern, text):
-    assert glob_matches(pattern, text) == _slow(pattern, text)
+def test_globs_match_like_a_recursive_reference_implementation(pattern, text):
+    assert glob_matches(pattern, text) == _reference_glob_matches(pattern, text)
 
 
-def test_a_json_document_is_read_as_what_it_says():
+def test_a_manifest_round_trips_through_json():
     assert parse_manifest(read_json(json.dumps(GOOD), "file")) == parse_manifest(GOOD)
 
 
@@ -174,13 +174,13 @@ def test_a_json_document_is_read_as_what_it_says():
     "text",
     ["", "{", "1.0", "1e3", "NaN", "-Infinity", '{"a": 1, "a": 1}', str(2**64), "[" * 18 + "]" * 18, "[" * 10**5],
 )
-def test_json_that_is_no_document_is_refused(text):
+def test_json_that_is_malformed_or_outside_the_supported_subset_is_rejected(text):
     with pytest.raises(InvalidField) as caught:
         read_json(text, "file")
     assert caught.value.field == "file"
 
 
-def test_a_change_set_is_read_in_order_of_ids():
+def test_a_change_set_is_sorted_by_module_id():
     gates = [manifest(name, HASH) for name in ("b", "a")]
     changes = parse_changes({"register": gates, "activate": [{"module_id": "a", "version": "1.0.0"}]})
     assert [item.module_id for item in changes.register] == ["a", "b"]
@@ -204,13 +204,13 @@ def test_a_change_set_is_read_in_order_of_ids():
         ({"new_version": 0}, "changes.new_version"),
     ],
 )
-def test_every_wrong_field_of_a_change_set_is_named(changes, named):
+def test_an_invalid_change_set_field_is_named_in_the_error(changes, named):
     with pytest.raises(InvalidField) as caught:
         parse_changes(changes)
     assert caught.value.field == named
 
 
-def test_patches_set_replace_and_remove():
+def test_a_patch_sets_replaces_and_removes_values_without_modifying_its_input():
     content: dict[str, Any] = {"a": {"b": 1}, "c": 2}
     assert apply_patch(content, [Operation(("a", "x", "y"), 3)]) == {"a": {"b": 1, "x": {"y": 3}}, "c": 2}
     assert apply_patch(content, [Operation(("c", "d"), 3)]) == {"a": {"b": 1}, "c": {"d": 3}}
@@ -230,12 +230,12 @@ def test_patches_set_replace_and_remove():
         Operation(("a",), "x" * 40_000),
     ],
 )
-def test_patches_that_do_not_fit_are_refused(operation):
+def test_an_inapplicable_or_oversized_patch_is_rejected(operation):
     with pytest.raises(InvalidField):
         apply_patch({"a": {}, "c": 2}, [operation])
 
 
-def test_a_patch_cannot_nest_content_deeper_than_can_be_written():
+def test_a_patch_cannot_exceed_the_maximum_nesting_depth():
     value: Any = 1
     for _ in range(12):
         value = {"a": value}
@@ -243,7 +243,7 @@ def test_a_patch_cannot_nest_content_deeper_than_can_be_written():
         apply_patch({}, [Operation(("b", "c", "d", "e"), value)])
 
 
-def test_the_guide_tells_what_there_is():
+def test_the_docs_have_a_valid_example_manifest_and_mention_every_field_and_code():
     docs = Path(__file__).parents[5] / "docs"
     text = "".join((docs / name).read_text(encoding="utf-8") for name in ("modules.md", "governance.md"))
     example = text.partition("## Manifest\n")[2].split("```json")[1].split("```")[0]

@@ -16,7 +16,7 @@ from agentworld_core.world.modules.state_records import (
 )
 from tests.unit.core.world.modules.governed import APPROVER, AUTHOR, GovernedWorld, kinds, payload_of
 
-BACK: dict[str, Any] = {"rollback": [{"module_id": "tally", "reason": "it counts wrong"}]}
+ROLLBACK: dict[str, Any] = {"rollback": [{"module_id": "tally", "reason": "it counts wrong"}]}
 
 
 def counter(word: str) -> Any:
@@ -33,7 +33,7 @@ def a_world() -> GovernedWorld:
     install(world, "2", "b")
     world.move("ada")
     world.move("ada")
-    assert known(world) == ("2", b"abb")
+    assert version_and_state(world) == ("2", b"abb")
     return world
 
 
@@ -41,7 +41,7 @@ def install(world: GovernedWorld, version: str, word: str) -> None:
     world.install("tally", counter(word), kind="reducer", version=version)
 
 
-def known(world: GovernedWorld) -> tuple[str, bytes]:
+def version_and_state(world: GovernedWorld) -> tuple[str, bytes]:
     """Return the active version and the state of the module tally."""
     active = ActiveRecord.read(world.tree, "tally")
     state = ModuleStateRecord.read(world.tree, "tally")
@@ -54,16 +54,16 @@ def active_count(world: GovernedWorld) -> int:
 
 
 @pytest.mark.slow
-def test_version_and_state_come_back_and_a_second_rollback_undoes_the_first():
+def test_a_rollback_restores_version_and_state_and_a_second_rollback_undoes_it():
     world = a_world()
-    number = world.propose(BACK)
+    number = world.propose(ROLLBACK)
     since = PreviousRecord.read(world.tree, "tally")
     assert since is not None
     assert (since.version, since.state) == ("1.0.0", b"a")
     assert world.do(AUTHOR, "proposal.shadow", {"proposal": number}).ok
     says = f"rolls tally back from 2 to 1.0.0, with its state of before height {since.tick}"
     assert world.report(number)["changes"] == [says]
-    assert known(world) == ("2", b"abb")
+    assert version_and_state(world) == ("2", b"abb")
     assert world.do(APPROVER, "proposal.approve", {"proposal": number}).ok
     result = world.step(world.signed(AUTHOR, "proposal.apply", {"proposal": number}))
     assert kinds(result) == ["proposal.applied", "module.rolled_back", "manifest.updated"]
@@ -74,61 +74,61 @@ def test_version_and_state_come_back_and_a_second_rollback_undoes_the_first():
         "since_tick": since.tick,
         "reason": "it counts wrong",
     }
-    assert known(world) == ("1.0.0", b"a")
+    assert version_and_state(world) == ("1.0.0", b"a")
     world.move("ada")
-    assert known(world) == ("1.0.0", b"aa")
-    world.decide(BACK)
-    assert known(world) == ("2", b"abb")
+    assert version_and_state(world) == ("1.0.0", b"aa")
+    world.decide(ROLLBACK)
+    assert version_and_state(world) == ("2", b"abb")
     assert active_count(world) == 1
     assert replay_events(world.first, world.events) == world.tree
 
 
-def test_the_module_of_a_block_is_the_one_that_was_active_when_it_began():
+def test_the_rest_of_the_block_after_a_rollback_still_runs_the_replaced_version():
     world = a_world()
-    number = world.propose(BACK)
+    number = world.propose(ROLLBACK)
     for actor, kind in ((AUTHOR, "shadow"), (APPROVER, "approve")):
         assert world.do(actor, f"proposal.{kind}", {"proposal": number}).ok
     apply, move = world.signed(AUTHOR, "proposal.apply", {"proposal": number}), {"to": [1, 0]}
     world.step(apply, world.signed("ada", "agent.move", move))
-    assert known(world) == ("1.0.0", b"ab")
+    assert version_and_state(world) == ("1.0.0", b"ab")
     assert replay_events(world.first, world.events) == world.tree
 
 
-def test_a_module_that_is_new_goes_out_of_force_with_its_state():
+def test_rolling_back_a_new_module_deactivates_it_and_removes_its_state():
     world = GovernedWorld()
     world.enter("ada")
     install(world, "1.0.0", "a")
     world.move("ada")
-    world.decide(BACK)
-    assert known(world) == ("", b"")
+    world.decide(ROLLBACK)
+    assert version_and_state(world) == ("", b"")
     assert active_count(world) == 0
     assert world.tree.get(ModuleStateRecord.key("tally")) is None
-    world.decide(BACK)
-    assert (known(world), active_count(world)) == (("1.0.0", b"a"), 1)
+    world.decide(ROLLBACK)
+    assert (version_and_state(world), active_count(world)) == (("1.0.0", b"a"), 1)
     assert replay_events(world.first, world.events) == world.tree
 
 
-def test_one_that_was_taken_out_of_force_comes_back_as_it_was():
+def test_rolling_back_a_deactivation_reactivates_the_module_with_its_state():
     world = a_world()
     world.decide({"deactivate": [{"module_id": "tally", "reason": "pause"}]})
-    assert (known(world), active_count(world)) == (("", b"abb"), 0)
-    world.decide(BACK)
-    assert (known(world), active_count(world)) == (("2", b"abb"), 1)
+    assert (version_and_state(world), active_count(world)) == (("", b"abb"), 0)
+    world.decide(ROLLBACK)
+    assert (version_and_state(world), active_count(world)) == (("2", b"abb"), 1)
 
 
-def test_activating_what_is_active_keeps_the_way_back():
+def test_activating_the_active_version_again_keeps_the_rollback_point():
     world = a_world()
     world.decide({"activate": [{"module_id": "tally", "version": "2"}]})
-    world.decide(BACK)
-    assert known(world) == ("1.0.0", b"a")
+    world.decide(ROLLBACK)
+    assert version_and_state(world) == ("1.0.0", b"a")
 
 
-def test_others_are_left_alone():
+def test_a_rollback_does_not_affect_other_modules():
     world = a_world()
     world.install("other", counter("o"), kind="reducer")
     world.move("ada")
     before = [(key, value) for key, value in world.tree.items() if b"other" in key]
-    world.decide(BACK)
+    world.decide(ROLLBACK)
     assert [(key, value) for key, value in world.tree.items() if b"other" in key] == before
 
 
@@ -136,11 +136,11 @@ def test_others_are_left_alone():
     ("changes", "code"),
     [
         ({"rollback": [{"module_id": "nobody", "reason": ""}]}, "shadow_failed"),
-        ({**BACK, "activate": [{"module_id": "tally", "version": "1.0.0"}]}, "shadow_failed"),
-        ({**BACK, "deactivate": [{"module_id": "tally", "reason": ""}]}, "shadow_failed"),
+        ({**ROLLBACK, "activate": [{"module_id": "tally", "version": "1.0.0"}]}, "shadow_failed"),
+        ({**ROLLBACK, "deactivate": [{"module_id": "tally", "reason": ""}]}, "shadow_failed"),
     ],
 )
-def test_what_cannot_be_rolled_back_fails_its_shadow(changes: dict[str, Any], code: str):
+def test_the_dry_run_fails_for_an_unknown_module_or_a_conflicting_change(changes: dict[str, Any], code: str):
     world = a_world()
     number = world.propose(changes)
     assert world.do(AUTHOR, "proposal.shadow", {"proposal": number}).code == code
@@ -154,11 +154,11 @@ def test_what_cannot_be_rolled_back_fails_its_shadow(changes: dict[str, Any], co
         {"rollback": [{"module_id": "tally"}]},
         {"rollback": [{"module_id": "Tally", "reason": ""}]},
         {"rollback": [{"module_id": "tally", "reason": "", "version": "1.0.0"}]},
-        {"rollback": BACK["rollback"] * 2},
+        {"rollback": ROLLBACK["rollback"] * 2},
         {"rollback": "tally"},
     ],
 )
-def test_nonsense_is_no_proposal(wrong: dict[str, Any]):
+def test_a_malformed_rollback_is_refused_when_the_proposal_is_created(wrong: dict[str, Any]):
     world = a_world()
     refused = world.do(AUTHOR, "proposal.create", {"base": read_manifest(world.tree).hash, "changes": wrong})
     assert refused.code == "invalid_field"
@@ -167,6 +167,6 @@ def test_nonsense_is_no_proposal(wrong: dict[str, Any]):
 
 def test_a_rollback_proposed_before_another_upgrade_is_stale():
     world = a_world()
-    number = world.propose(BACK)
+    number = world.propose(ROLLBACK)
     install(world, "3", "c")
     assert world.do(AUTHOR, "proposal.shadow", {"proposal": number}).code == "stale_base"

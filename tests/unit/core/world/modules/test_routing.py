@@ -48,7 +48,7 @@ def state_of(world, module_id):
     return None if record is None else record.state
 
 
-def test_a_reducer_keeps_state_that_events_carry():
+def test_a_reducer_keeps_its_state_and_each_update_is_an_event():
     world = a_world()
     world.install("counter", count, kind="reducer")
     result = world.move("ada")
@@ -59,7 +59,7 @@ def test_a_reducer_keeps_state_that_events_carry():
     assert replay_events(world.first, world.events) == world.tree
 
 
-def test_a_call_is_given_what_the_interface_says():
+def test_a_call_gets_the_input_and_limits_that_the_module_interface_defines():
     world = a_world()
     artifact = world.install("watcher", lambda _given: {}, kind="reducer")
     before = read_manifest(world.tree).hash
@@ -90,7 +90,7 @@ def test_a_call_is_given_what_the_interface_says():
     assert call.input == encode_value(expected)
 
 
-def test_the_receipt_names_all_events_that_came_of_the_action():
+def test_a_receipt_covers_all_events_that_the_action_caused():
     world = a_world("ada", "bob")
     world.install("counter", count, kind="reducer", subscriptions=[{"event_kinds": ["agent.moved"]}])
     result = world.step(*[world.signed(name, "agent.move", {"to": [1, 1]}) for name in ("ada", "bob")])
@@ -104,7 +104,7 @@ def test_the_receipt_names_all_events_that_came_of_the_action():
         assert [event.caused_by for event in caused] == [receipt.action_id] * 2
 
 
-def test_stages_patterns_and_order():
+def test_matching_subscribers_are_called_in_the_order_of_the_stages():
     world = a_world()
     stages = {
         "b-after": [{"action_kinds": ["agent.*"], "stage": "post_action"}],
@@ -132,7 +132,7 @@ def test_filters_decide_whether_a_module_is_called():
     assert state_of(world, "far") == b"1"
 
 
-def test_a_rule_denies_and_the_action_is_refused_with_a_receipt():
+def test_an_action_that_a_rule_denies_is_refused_with_a_receipt():
     world = a_world()
     world.install("gate", deciding(verdict="deny", notes="closed"), role="rule")
     result = world.move("ada")
@@ -142,14 +142,14 @@ def test_a_rule_denies_and_the_action_is_refused_with_a_receipt():
     assert world.codes(world.signed("ada", "object.create", {"object_id": "o", "data": 1})) == ["ok"]
 
 
-def test_no_rule_keeps_an_agent_of_governance_out():
+def test_a_rule_cannot_deny_a_registration_with_a_governance_key():
     world = a_world()
     world.install("gate", deciding(verdict="deny"), role="rule", subscriptions=[{"action_kinds": ["*"]}])
     assert world.codes(world.signed("eve", "agent.register", {})) == ["denied"]
     assert world.codes(world.signed("successor", "agent.register", {}, key=AUTHOR)) == ["ok"]
 
 
-def test_a_rule_puts_another_action_in_place():
+def test_a_rule_can_override_an_action():
     world = a_world()
     override = {"kind": "agent.move", "payload": {"to": [0, 9]}}
     world.install("bend", deciding(verdict="modify", override_action=override), role="rule")
@@ -169,14 +169,14 @@ def test_a_rule_puts_another_action_in_place():
         ({"kind": "dragon.summon", "payload": {}}, "unsupported"),
     ],
 )
-def test_a_rule_cannot_put_just_anything_in_place(override, code):
+def test_a_missing_invalid_or_governance_override_refuses_the_action(override, code):
     world = a_world()
     world.install("bend", deciding(verdict="modify", override_action=override), role="rule")
     assert world.move("ada").receipts[0].code == code
     assert replay_events(world.first, world.events) == world.tree
 
 
-def test_conflicting_modifications_deny_and_deny_beats_modify():
+def test_conflicting_overrides_deny_the_action_and_a_denial_takes_precedence():
     world = a_world()
     for name, x in (("one", 1), ("two", 2)):
         override = {"kind": "agent.move", "payload": {"to": [x, 0]}}
@@ -186,7 +186,7 @@ def test_conflicting_modifications_deny_and_deny_beats_modify():
     assert "zero denies it" in world.move("ada").receipts[0].message
 
 
-def test_costs_add_up_and_are_charged_only_when_the_action_is_taken():
+def test_costs_add_up_and_are_charged_only_if_the_action_is_accepted():
     world = a_world()
     world.install("fee", deciding(verdict="allow", cost={"power": 2}))
     world.install("tax", deciding(verdict="allow", cost={"power": 1, "data": 0}))
@@ -205,7 +205,7 @@ def test_costs_add_up_and_are_charged_only_when_the_action_is_taken():
 
 
 @pytest.mark.parametrize("reason", ["out_of_fuel", "trap", "invalid_output", "output_too_large"])
-def test_a_failing_module_is_an_event_and_the_step_goes_on(reason):
+def test_a_module_failure_is_recorded_as_an_event_and_the_step_continues(reason):
     world = a_world()
     world.install("broken", failing(reason))
     world.install("counter", count, kind="reducer")
@@ -215,7 +215,7 @@ def test_a_failing_module_is_an_event_and_the_step_goes_on(reason):
     assert result.receipts[0].ok
 
 
-def test_nobody_gets_past_a_rule_by_breaking_it():
+def test_an_action_is_refused_if_a_rule_module_fails():
     world = a_world()
     world.install("gate", failing("out_of_fuel"), role="rule")
     result = world.move("ada")
@@ -243,7 +243,7 @@ def test_nobody_gets_past_a_rule_by_breaking_it():
         (encode_value({"emits": [{"kind": "a.b", "payload": bytes(65536)}]}), "output_too_large"),
     ],
 )
-def test_outputs_beyond_the_interface_or_the_limits_fail_as_a_whole(output, code):
+def test_an_output_that_is_invalid_or_exceeds_a_limit_is_discarded_as_a_whole(output, code):
     world = a_world()
     world.install("odd", lambda _given: output)
     result = world.move("ada")
@@ -251,7 +251,7 @@ def test_outputs_beyond_the_interface_or_the_limits_fail_as_a_whole(output, code
     assert payload_of(result, "module.call_failed")["code"] == code
 
 
-def test_decisions_are_only_for_actions_that_wait():
+def test_a_decision_is_valid_only_in_the_pre_action_stage():
     world = a_world()
     subscriptions = [{"action_kinds": ["agent.move"], "stage": "post_action"}]
     world.install("late", deciding(verdict="deny"), subscriptions=subscriptions)
@@ -261,7 +261,7 @@ def test_decisions_are_only_for_actions_that_wait():
 
 
 @pytest.mark.parametrize(("size", "code"), [(60 * 1024, ""), (60 * 1024 + 1, "output_too_large")])
-def test_the_state_of_a_module_fits_a_value_of_the_tree(size, code):
+def test_the_state_of_a_module_is_limited_to_60_kib(size, code):
     world = a_world()
     limits = {**LIMITS, "max_output_bytes": 128 * 1024}
     world.install("hoarder", lambda _given: {"new_state": bytes(size)}, kind="reducer", limits=limits)
@@ -270,7 +270,7 @@ def test_the_state_of_a_module_fits_a_value_of_the_tree(size, code):
     assert [failure["code"] for failure in failures] == ([code] if code else [])
 
 
-def test_limits_default_to_nothing_and_calls_are_counted_per_step():
+def test_the_call_rate_defaults_to_zero_and_is_counted_per_step():
     world = a_world()
     world.install("idle", count, kind="reducer", limits={})
     assert payload_of(world.move("ada"), "module.call_failed")["code"] == "call_rate_exceeded"
@@ -286,7 +286,7 @@ def test_limits_default_to_nothing_and_calls_are_counted_per_step():
 EFFECT = {"effects": [{"kind": "mail.send", "params": {"to": "x"}, "cap_ref": "post"}]}
 
 
-def test_effects_need_capability_and_policy_and_the_decision_is_recorded():
+def test_an_effect_requires_a_capability_and_a_policy_and_the_decision_is_recorded():
     world = a_world()
     assert world.do("author", "capability.grant", {"capability": "post", "kinds": ["mail.*"], "expires_tick": 0}).ok
     world.install("courier", lambda _given: EFFECT, required_caps=["post"])
@@ -322,7 +322,7 @@ def test_a_module_has_only_the_capabilities_that_its_manifest_requires():
 
 
 @pytest.mark.parametrize(("kinds_", "expires"), [(["paper.*"], 0), (["*"], 12)])
-def test_a_grant_that_does_not_fit_or_has_expired_denies(kinds_, expires):
+def test_an_effect_is_denied_if_the_grant_has_expired_or_does_not_cover_its_kind(kinds_, expires):
     world = a_world()
     assert world.do("author", "capability.grant", {"capability": "post", "kinds": kinds_, "expires_tick": expires}).ok
     world.install("courier", lambda _given: EFFECT, required_caps=["post"])
@@ -331,7 +331,7 @@ def test_a_grant_that_does_not_fit_or_has_expired_denies(kinds_, expires):
     assert payload_of(world.move("ada"), "module.call_failed")["code"] == "caps_denied"
 
 
-def test_effects_that_wait_for_receipts_are_bounded(monkeypatch):
+def test_the_number_of_pending_effects_is_limited(monkeypatch):
     monkeypatch.setattr(execution, "MAX_PENDING_EFFECTS", 1)
     world = a_world()
     rules = [{"effect": "*", "module": "*", "decision": "allow", "reason": ""}]
@@ -342,7 +342,7 @@ def test_effects_that_wait_for_receipts_are_bounded(monkeypatch):
     assert payload_of(world.move("ada"), "module.call_failed")["code"] == "effect_limit_exceeded"
 
 
-def test_all_events_are_routed_but_a_module_never_hears_itself():
+def test_emitted_events_reach_other_modules_but_not_the_emitter():
     world = a_world()
 
     def echo(given):
@@ -358,7 +358,7 @@ def test_all_events_are_routed_but_a_module_never_hears_itself():
     assert (emitted["module_id"], emitted["kind"], emitted["payload"]) == ("echo", "echo.said", 0)
 
 
-def test_modules_that_answer_each_other_come_to_an_end():
+def test_an_event_cascade_between_two_modules_terminates():
     world = a_world()
     for name, other in (("ping", "pong"), ("pong", "ping")):
         answer = {"emits": [{"kind": f"ball.{name}", "payload": None}]}
@@ -367,7 +367,7 @@ def test_modules_that_answer_each_other_come_to_an_end():
     assert kinds(world.move("ada")).count("module.emitted") == execution.MAX_CASCADE + 1
 
 
-def test_what_modules_may_cost_in_a_step_is_bounded_and_the_bound_is_told(monkeypatch):
+def test_the_fuel_of_a_step_is_limited_and_exhaustion_is_reported(monkeypatch):
     monkeypatch.setattr(execution, "STEP_FUEL", 2 * LIMITS["max_gas"])
     world = a_world()
     world.install("counter", count, kind="reducer")
@@ -384,7 +384,7 @@ def test_what_modules_may_cost_in_a_step_is_bounded_and_the_bound_is_told(monkey
     assert world.move("ada").exhausted
 
 
-def test_a_failed_call_counts_as_all_that_it_might_have_used(monkeypatch):
+def test_a_failed_call_is_charged_its_whole_fuel_limit(monkeypatch):
     monkeypatch.setattr(execution, "STEP_FUEL", 2 * LIMITS["max_gas"])
     world = a_world()
     world.install("broken", failing("trap"))
@@ -393,14 +393,14 @@ def test_a_failed_call_counts_as_all_that_it_might_have_used(monkeypatch):
     assert [failure["code"] for failure in failures] == ["trap", "trap", "step_limit_exceeded"]
 
 
-def test_state_that_stays_the_same_is_no_event():
+def test_an_unchanged_state_emits_no_event():
     world = a_world()
     world.install("constant", lambda _given: {"new_state": b"same"}, kind="reducer")
     assert kinds(world.move("ada")) == ["module.state_updated", "agent.moved"]
     assert kinds(world.move("ada", 2)) == ["agent.moved"]
 
 
-def test_reports_about_calls_come_only_to_who_names_them():
+def test_a_wildcard_subscription_does_not_receive_events_about_module_calls():
     world = a_world()
     world.install("everything", count, kind="reducer", subscriptions=[{"event_kinds": ["*"]}])
     world.install("reports", count, kind="reducer", subscriptions=[{"event_kinds": ["module.*"]}])
@@ -417,7 +417,7 @@ def test_reports_about_calls_come_only_to_who_names_them():
     ]
 
 
-def test_actions_of_unknown_kinds_belong_to_modules_that_name_them():
+def test_a_custom_action_kind_is_accepted_only_if_a_module_subscribes_to_it_by_name():
     world = a_world()
     trade = world.signed("ada", "trade.offer", {"what": ["fish"]})
     assert world.codes(trade) == ["unsupported"]
@@ -444,7 +444,7 @@ def _nested(depth):
     return value
 
 
-def test_payloads_nested_as_deep_as_allowed_reach_modules_and_break_nothing():
+def test_a_payload_at_the_maximum_nesting_depth_reaches_modules_and_can_be_encoded():
     world = a_world()
     world.install("watcher", count, kind="reducer", subscriptions=[{"event_kinds": ["*"]}, {"action_kinds": ["*"]}])
     create = world.signed("ada", "object.create", {"object_id": "deep", "data": _nested(15)})
@@ -455,7 +455,7 @@ def test_payloads_nested_as_deep_as_allowed_reach_modules_and_break_nothing():
     assert encode(EventSegment(result.events))
 
 
-def test_a_world_without_modules_needs_no_sandbox_and_gives_the_same_bytes():
+def test_a_world_without_modules_gives_the_same_result_with_or_without_a_sandbox():
     plain, governed = World(), World()
     actions = [register("ada"), action("ada", "agent.move", {"to": [1, 1]}, 1), action("ada", "dragon.x", {}, 2)]
     one = plain.step(*actions)
@@ -465,7 +465,7 @@ def test_a_world_without_modules_needs_no_sandbox_and_gives_the_same_bytes():
     assert one.tree.root == "8f937a7b132f73fb92d470cd6d3aa4ef05d920b3d9ded7f5f48d01c41a4767d7"
 
 
-def test_a_world_with_modules_never_steps_without_a_sandbox():
+def test_a_step_with_active_modules_requires_a_sandbox():
     world = a_world()
     world.install("idle", lambda _given: {})
     with pytest.raises(SandboxMissing) as caught:
@@ -474,7 +474,7 @@ def test_a_world_with_modules_never_steps_without_a_sandbox():
 
 
 @pytest.mark.parametrize("fault", ["call", "lost", "refused"])
-def test_a_fault_of_the_sandbox_stops_the_step_and_is_never_recorded(fault):
+def test_a_sandbox_fault_aborts_the_step_and_is_not_recorded(fault):
     world = a_world()
     artifact = world.install("idle", lambda _given: {})
     tree, told = world.tree, len(world.events)
@@ -485,7 +485,7 @@ def test_a_fault_of_the_sandbox_stops_the_step_and_is_never_recorded(fault):
     if fault == "call":
         world.sandbox.programs[artifact] = broken
     elif fault == "lost":
-        world.sandbox.pretends = True
+        world.sandbox.claims_loaded = True
         world.sandbox.loaded.clear()
     else:
         world.sandbox.loaded.clear()
@@ -495,7 +495,7 @@ def test_a_fault_of_the_sandbox_stops_the_step_and_is_never_recorded(fault):
     assert (world.tree, len(world.events)) == (tree, told)
 
 
-def test_a_fresh_sandbox_is_warmed_up_with_the_active_modules():
+def test_warm_up_loads_all_active_modules_into_the_sandbox():
     world = a_world()
     assert loading.warm_up(world.tree, world.sandbox) == 0
     artifacts = {world.install(name, count, kind="reducer") for name in ("one", "two")}
@@ -508,7 +508,7 @@ def test_a_fresh_sandbox_is_warmed_up_with_the_active_modules():
         loading.warm_up(world.tree, world.sandbox)
 
 
-def test_code_that_the_sandbox_has_is_not_given_to_it_again(monkeypatch):
+def test_code_is_loaded_into_the_sandbox_only_once(monkeypatch):
     world = a_world()
     artifact = world.install("counter", count, kind="reducer")
     given = []
@@ -525,13 +525,13 @@ def test_code_that_the_sandbox_has_is_not_given_to_it_again(monkeypatch):
     assert given == [artifact]
 
 
-def test_a_sandbox_that_has_forgotten_is_given_the_code_from_the_state():
+def test_code_that_the_sandbox_has_evicted_is_reloaded_from_the_state():
     world = a_world()
     artifact = world.install("counter", count, kind="reducer")
     world.move("ada")
     world.sandbox.loaded.clear()
     world.move("ada")
     assert world.sandbox.loaded == {artifact}
-    world.sandbox.forgets = 3  # as if another thread's modules evicted it just before the call
+    world.sandbox.evictions = 3  # as if another thread's modules evicted it just before the call
     world.move("ada")
     assert state_of(world, "counter") == b"3"

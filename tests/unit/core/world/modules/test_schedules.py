@@ -18,7 +18,7 @@ SEEDS = 18
 RARE = {"artifact.discarded", "artifact.removed", "capability.revoked", "proposal.rejected", "module.upgraded"}
 
 
-def _elsewhere(seeds: int, **environment: str) -> str:
+def _run_in_subprocess(seeds: int, **environment: str) -> str:
     """Return the digests that a subprocess with this environment prints for the same seeds."""
     path = os.pathsep.join([str(ROOT / "node"), str(ROOT)])
     return subprocess.run(
@@ -33,7 +33,7 @@ def _elsewhere(seeds: int, **environment: str) -> str:
 
 
 @pytest.mark.slow
-def test_schedules_come_to_the_same_whatever_process_runs_them():
+def test_schedules_give_the_same_digests_with_another_hash_seed_time_zone_and_locale():
     found: Counter[str] = Counter()
     mine = ""
     for seed in range(SEEDS):
@@ -41,4 +41,4 @@ def test_schedules_come_to_the_same_whatever_process_runs_them():
         found += kinds
         mine += f"{seed} {digest}\n"
     assert set(MODULE_EVENTS) - set(found) == RARE
-    assert mine == _elsewhere(SEEDS, PYTHONHASHSEED="7", TZ="Asia/Tokyo", LC_ALL="tr_TR.UTF-8")
+    assert mine == _run_in_subprocess(SEEDS, PYTHONHASHSEED="7", TZ="Asia/Tokyo", LC_ALL="tr_TR.UTF-8")

@@ -13,7 +13,7 @@ from agentworld_core.world.modules.output import MAX_RESULT_BYTES
 from agentworld_core.world.modules.state_records import ModuleStateRecord, ResourceRecord
 from agentworld_core.world.state import FAILURES_REFUSE, MAX_PROTOCOL_VERSION
 from tests.effort import few_of
-from tests.unit.core.world.modules.crowds import ACTORS, Crowd
+from tests.unit.core.world.modules.crowds import ACTORS, RandomBlocks
 from tests.unit.core.world.modules.governed import (
     APPROVER,
     LIMITS,
@@ -64,7 +64,7 @@ def caught(world: GovernedWorld) -> bytes | None:
     return None if record is None else record.state
 
 
-def test_what_modules_did_before_an_action_is_denied_is_taken_back() -> None:
+def test_a_denial_reverts_the_changes_of_earlier_modules() -> None:
     world = a_lake(lake=(catch, BEFORE), weir=(fence, BEFORE))
     result = fish(world)
     assert (result.receipts[0].code, result.receipts[0].message) == ("denied", "weir denies it: closed")
@@ -76,14 +76,14 @@ def test_what_modules_did_before_an_action_is_denied_is_taken_back() -> None:
     assert replay_events(world.first, world.events) == world.tree
 
 
-def test_in_worlds_of_before_it_stays() -> None:
+def test_in_version_0_a_denial_keeps_the_changes_of_earlier_modules() -> None:
     world = a_lake(rules=0, lake=(without_result, BEFORE), weir=(fence, BEFORE))
     assert fish(world).receipts[0].code == "denied"
     assert caught(world) == b"1"
 
 
 @pytest.mark.parametrize("stage", [BEFORE, AFTER])
-def test_a_module_refuses_with_a_sentence_at_both_stages(stage: list[dict[str, Any]]) -> None:
+def test_a_module_can_refuse_an_action_with_a_reason_at_both_stages(stage: list[dict[str, Any]]) -> None:
     world = a_lake(boat=(full, stage), lake=(catch, BEFORE))
     result = fish(world)
     assert (result.receipts[0].code, result.receipts[0].message) == ("denied", "boat refuses it: the boat is full")
@@ -92,7 +92,7 @@ def test_a_module_refuses_with_a_sentence_at_both_stages(stage: list[dict[str, A
     assert kinds(result) == ["action.rejected"]
 
 
-def test_a_refusal_without_a_reason_ends_with_the_name() -> None:
+def test_a_refusal_without_a_reason_names_only_the_module() -> None:
     def silent(given: dict[str, Any]) -> Any:
         verdict = {"action_id": given["action"]["action_id"], "verdict": "deny"}
         return {"emits": [{"kind": "rule.decision", "payload": verdict}]}
@@ -101,14 +101,14 @@ def test_a_refusal_without_a_reason_ends_with_the_name() -> None:
     assert fish(a_lake(boat=(lambda _given: {"refuse": ""}, AFTER))).receipts[0].message == "boat refuses it"
 
 
-def test_answers_of_modules_are_in_the_receipt() -> None:
+def test_the_receipt_contains_the_results_of_modules() -> None:
     world = a_lake(lake=(catch, AFTER), port=(lambda _given: {"result": {"ships": 2}}, BEFORE))
     assert fish(world, 3).receipts[0].results == {"lake": 3, "port": {"ships": 2}}
     assert fish(world).receipts[0].results == {"lake": 4, "port": {"ships": 2}}
     assert world.move("ada").receipts[0].results is None
 
 
-def test_an_answer_has_a_size() -> None:
+def test_the_size_of_a_result_is_limited() -> None:
     world = a_lake(lake=(lambda given: {"result": "x" * given["action"]["payload"]["fish"]}, AFTER))
     most = MAX_RESULT_BYTES - len(encode_value("x" * 1000)) + 1000
     assert fish(world, most).receipts[0].ok
@@ -124,7 +124,7 @@ def test_an_action_that_the_kernel_refuses_changes_no_module() -> None:
     assert ModuleStateRecord.read(world.tree, "post") is None
 
 
-def test_a_module_that_fails_refuses_what_only_modules_do() -> None:
+def test_a_module_failure_refuses_a_custom_action() -> None:
     world = a_lake(broken=(failing("trap"), AFTER), lake=(catch, AFTER))
     result = fish(world)
     assert (result.receipts[0].code, result.receipts[0].message) == ("rule_failed", "broken failed: trap")
@@ -140,14 +140,14 @@ def test_a_module_that_fails_refuses_what_only_modules_do() -> None:
         (" \n", "trap"),
     ],
 )
-def test_who_is_refused_reads_what_the_module_says_about_its_failure(text: str, says: str) -> None:
+def test_the_receipt_contains_the_failure_text_of_the_module(text: str, says: str) -> None:
     result = fish(a_lake(shop=(failing("trap", text), AFTER)))
     assert result.receipts[0].message == f"shop failed: {says}"
     assert payload_of(result, "module.call_failed")["detail"] == says.replace("trap", "")
     assert encode(ReceiptList(result.receipts))
 
 
-def test_worlds_of_before_do_not_have_it() -> None:
+def test_in_version_0_a_failure_does_not_refuse_the_action_and_has_no_text() -> None:
     result = fish(a_lake(rules=0, shop=(failing("trap", "no such shop"), AFTER)))
     assert result.receipts[0].ok
     assert payload_of(result, "module.call_failed")["detail"] == ""
@@ -163,7 +163,7 @@ KERNEL_ACTIONS: dict[str, dict[str, Any]] = {
 
 @pytest.mark.parametrize("stage", ["pre_action", "post_action"])
 @pytest.mark.parametrize("kind", KERNEL_ACTIONS)
-def test_a_module_that_fails_refuses_what_the_kernel_would_do(kind: str, stage: str) -> None:
+def test_a_module_failure_refuses_a_built_in_action(kind: str, stage: str) -> None:
     says = 'File "town.py", line 9, in near: AttributeError: no dist'
     world = a_lake()
     world.install("town", failing("trap", says), subscriptions=[{"action_kinds": [kind], "stage": stage}])
@@ -176,14 +176,14 @@ def test_a_module_that_fails_refuses_what_the_kernel_would_do(kind: str, stage: 
     assert changed == ({b"meta"} if kind == "agent.register" else {b"meta", b"nonce"})
 
 
-def test_a_module_that_fails_at_an_event_refuses_nothing() -> None:
+def test_a_module_failure_on_an_event_does_not_refuse_the_action() -> None:
     world = a_lake()
     world.install("listener", failing("trap"), subscriptions=[{"event_kinds": ["agent.moved"]}])
     result = world.move("ada")
     assert (result.receipts[0].ok, kinds(result)) == (True, ["agent.moved", "module.call_failed"])
 
 
-def test_by_earlier_rules_a_module_that_fails_stops_nobody_from_moving_unless_it_is_a_rule() -> None:
+def test_in_earlier_versions_only_a_failing_rule_module_refuses_a_built_in_action() -> None:
     world = a_lake(rules=FAILURES_REFUSE - 1)
     world.install("scenery", failing("trap"), subscriptions=[{"action_kinds": ["agent.move"], "stage": "post_action"}])
     assert world.move("ada").receipts[0].ok
@@ -193,7 +193,7 @@ def test_by_earlier_rules_a_module_that_fails_stops_nobody_from_moving_unless_it
     assert world.move("ada").receipts[0].code == "rule_failed"
 
 
-def test_no_module_keeps_those_out_who_may_take_it_out_of_force() -> None:
+def test_no_module_can_block_a_registration_with_a_governance_key() -> None:
     world = a_lake()
     entry = [{"action_kinds": ["agent.register"], "stage": "post_action"}]
     world.install("door", lambda _given: {"refuse": "the door is closed"}, subscriptions=entry)
@@ -202,7 +202,7 @@ def test_no_module_keeps_those_out_who_may_take_it_out_of_force() -> None:
     assert world.codes(world.signed("deputy", "agent.register", {}, key=APPROVER)) == ["ok"]
 
 
-def test_a_world_in_which_every_action_fails_is_mended_by_its_governance() -> None:
+def test_governance_can_deactivate_a_module_that_fails_every_action() -> None:
     world = a_lake()
     everything = [{"action_kinds": ["*"], "stage": stage} for stage in ("pre_action", "post_action")]
     world.install("law", failing("trap"), subscriptions=everything)
@@ -212,7 +212,7 @@ def test_a_world_in_which_every_action_fails_is_mended_by_its_governance() -> No
     assert world.move("ada").receipts[0].ok
 
 
-def test_what_an_action_costs_is_not_paid_for_a_refused_one() -> None:
+def test_a_refused_action_is_not_charged_its_cost() -> None:
     def toll(given: dict[str, Any]) -> Any:
         verdict = {"action_id": given["action"]["action_id"], "verdict": "allow", "cost": {"coins": 2}}
         return {"emits": [{"kind": "rule.decision", "payload": verdict}]}
@@ -223,7 +223,7 @@ def test_what_an_action_costs_is_not_paid_for_a_refused_one() -> None:
     assert ResourceRecord.read(world.tree, "ada", "coins") == ResourceRecord(5)
 
 
-def test_a_block_with_more_actions_than_a_module_takes_is_made_smaller() -> None:
+def test_exceeding_the_call_rate_of_a_module_marks_the_step_as_exhausted() -> None:
     world = a_lake()
     world.install("lake", catch, kind="reducer", subscriptions=AFTER, limits={**LIMITS, "max_call_rate": 2})
     result = world.step(*[world.signed("ada", "lake.fish", {"fish": 1}) for _ in range(3)])
@@ -232,7 +232,7 @@ def test_a_block_with_more_actions_than_a_module_takes_is_made_smaller() -> None
     assert not world.step(*[world.signed("ada", "lake.fish", {"fish": 1}) for _ in range(2)]).exhausted
 
 
-def test_reports_of_a_refused_action_are_given_to_others_and_never_to_who_made_them() -> None:
+def test_the_decision_event_of_a_refused_action_reaches_only_other_modules() -> None:
     heard: list[tuple[str, str]] = []
 
     def listening(given: dict[str, Any]) -> Any:
@@ -251,8 +251,8 @@ def test_reports_of_a_refused_action_are_given_to_others_and_never_to_who_made_t
 
 
 @pytest.mark.parametrize("seed", few_of(range(20), 2, 6))
-def test_refused_actions_change_clocks_and_nonces_alone(seed: int) -> None:
-    crowd = Crowd(seed, FakeSandbox(), rules=MAX_PROTOCOL_VERSION)
+def test_a_refused_action_changes_only_the_meta_and_nonce_records(seed: int) -> None:
+    crowd = RandomBlocks(seed, FakeSandbox(), rules=MAX_PROTOCOL_VERSION)
     refused = 0
     for _ in range(60):
         before = dict(crowd.world.tree.items(b""))
