@@ -23,8 +23,8 @@ from agentworld_core.world.modules.sandbox import CallFailed, ModuleCall
 from agentworld_core.world.modules.state_records import ModuleStateRecord
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from tests.effort import few_of
-from tests.unit.core.world.modules.crowds import digest_of
 from tests.unit.core.world.modules.governed import LIMITS, FakeSandbox, GovernedWorld, kinds, manifest
+from tests.unit.core.world.modules.random_blocks import digest_of
 
 BATCH_LIMITS = {**LIMITS, "max_batch": 64, "max_gas": 100_000, "max_mem_bytes": 2**20, "max_output_bytes": 2**14}
 SEEDS, SUBPROCESS_SEEDS = 10, 3
@@ -292,7 +292,7 @@ def test_random_blocks_give_the_same_result_in_another_process() -> None:
     mine = "".join(f"{seed} {' '.join(map(str, digest_of(seed)))}\n" for seed in range(SUBPROCESS_SEEDS))
     path = os.pathsep.join([str(ROOT / "node"), str(ROOT)])
     done = subprocess.run(
-        [sys.executable, "-m", "tests.unit.core.world.modules.crowds", "0", str(SUBPROCESS_SEEDS)],
+        [sys.executable, "-m", "tests.unit.core.world.modules.random_blocks", "0", str(SUBPROCESS_SEEDS)],
         cwd=ROOT,
         env={**os.environ, "PYTHONPATH": path, "PYTHONHASHSEED": "11", "TZ": "Asia/Tokyo", "LC_ALL": "tr_TR.UTF-8"},
         capture_output=True,

@@ -13,7 +13,6 @@ from agentworld_core.world.modules.output import MAX_RESULT_BYTES
 from agentworld_core.world.modules.state_records import ModuleStateRecord, ResourceRecord
 from agentworld_core.world.state import FAILURES_REFUSE, MAX_PROTOCOL_VERSION
 from tests.effort import few_of
-from tests.unit.core.world.modules.crowds import ACTORS, RandomBlocks
 from tests.unit.core.world.modules.governed import (
     APPROVER,
     LIMITS,
@@ -23,6 +22,7 @@ from tests.unit.core.world.modules.governed import (
     kinds,
     payload_of,
 )
+from tests.unit.core.world.modules.random_blocks import ACTORS, RandomBlocks
 
 BEFORE = [{"action_kinds": ["lake.fish"]}]
 AFTER = [{"action_kinds": ["lake.fish"], "stage": "post_action"}]
