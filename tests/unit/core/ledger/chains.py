@@ -1,4 +1,4 @@
-"""Small committed chains for tests of the ledger: a signed genesis, and blocks with batch and certificate."""
+"""Builders of small committed chains for tests: a signed genesis, and blocks with their batches and certificates."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ VOTERS = ("a", "b", "c", "d")
 
 
 def make_genesis(directory: Directory | None = None, parameters: Parameters = PARAMETERS) -> Genesis:
-    """A signed genesis of four validators."""
+    """Return a genesis signed by the key ``gov``. By default it has the four validators a, b, c and d."""
     genesis = Genesis(
         world_id=WORLD,
         created_at_ms=1_000,
@@ -62,7 +62,7 @@ def make_batch(
     proposer: str = "a",
     term: int = 0,
 ) -> ActionBatch:
-    """A signed batch for the chain's next height."""
+    """Return a batch for the chain's next height, signed by ``proposer``."""
     batch = ActionBatch(
         world_id=chain.world_id,
         batch_id=batch_id_of(actions),
@@ -79,12 +79,12 @@ def make_batch(
 
 
 def resign(document: _T, name: str) -> _T:
-    """The document under the signature of that name."""
+    """Return the block or batch signed again, with the test key of ``name``."""
     return sign(document, signer(name))
 
 
 def header(chain: ChainState, *, proposer: str = "a", term: int = 0, attempt: int = 0) -> HeaderInput:
-    """What a proposer decides about the chain's next block."""
+    """Return the header fields that a proposer chooses for the chain's next block, 100 ms after its parent."""
     return HeaderInput(
         height=chain.height + 1,
         term=term,
@@ -98,7 +98,7 @@ def header(chain: ChainState, *, proposer: str = "a", term: int = 0, attempt: in
 def make_certificate(
     block: WorldBlock, *, voters: Sequence[str] = VOTERS, term: int | None = None, attempt: int | None = None
 ) -> CommitCertificate:
-    """The precommits of these voters for the block."""
+    """Return a commit certificate with the precommits of ``voters``, by default in the block's own round."""
     votes = []
     for name in voters:
         vote = Vote(
@@ -118,7 +118,7 @@ def make_certificate(
 
 
 def make_head(bundle: BlockBundle, *, announcer: str = "a", timestamp_ms: int = 9_000) -> WorldHeadAnnounce:
-    """The announcement of the bundle's block."""
+    """Return a signed announcement of the bundle's block as the head of the chain."""
     block = bundle.block
     head = WorldHeadAnnounce(
         world_id=block.world_id,
@@ -137,7 +137,7 @@ def make_head(bundle: BlockBundle, *, announcer: str = "a", timestamp_ms: int = 
 
 
 class Chain:
-    """A chain that grows; remembers all bundles, executions and blobs."""
+    """An in-memory chain that keeps the bundles, executions and blobs of all committed blocks."""
 
     def __init__(self, genesis: Genesis | None = None, *, sandbox: Sandbox | None = None):
         self.genesis = genesis or make_genesis()
@@ -154,7 +154,7 @@ class Chain:
         term: int | None = None,
         voters: Sequence[str] = VOTERS,
     ) -> BlockBundle:
-        """A right bundle for the next height, not committed yet."""
+        """Return a valid bundle for the next height without committing it."""
         return self.propose_with(
             lambda block: block, *actions, directory=directory, proposer=proposer, term=term, voters=voters
         )
@@ -168,7 +168,7 @@ class Chain:
         term: int | None = None,
         voters: Sequence[str] = VOTERS,
     ) -> BlockBundle:
-        """A bundle whose block was changed before it was signed and certified."""
+        """Return a bundle for the next height whose block is passed through ``change`` before it is signed."""
         term = self.state.term if term is None else term
         batch = make_batch(self.state, actions, directory=directory, proposer=proposer, term=term)
         execution = execute(self.state, batch, header(self.state, proposer=proposer, term=term))
@@ -178,7 +178,7 @@ class Chain:
     def commit(
         self, *actions: ActionEnvelope, directory: Directory | None = None, term: int | None = None, proposer: str = "a"
     ) -> Execution:
-        """Makes the next block and goes on from it."""
+        """Build and commit the next block, and return its execution."""
         bundle = self.propose(*actions, directory=directory, term=term, proposer=proposer)
         execution = execute(self.state, bundle.batch, HeaderInput.of(bundle.block))
         self.state = execution.chain_after(bundle.block)
@@ -189,11 +189,11 @@ class Chain:
 
 
 def with_fields(bundle: BlockBundle, part: str, **fields: object) -> BlockBundle:
-    """The bundle with fields of its block, batch or certificate replaced, and nothing signed again."""
+    """Return the bundle with fields of one ``part`` (block, batch or certificate) replaced, without signing again."""
     changed = dataclasses.replace(getattr(bundle, part), **fields)
     return dataclasses.replace(bundle, **{part: changed})
 
 
 def check_bundle(chain: ChainState, bundle: BlockBundle) -> ChainState:
-    """The chain with the bundle's block as its head; raises what is wrong with it."""
+    """Validate and execute the bundle, and return the new chain state. Raises AgentWorldError if it is invalid."""
     return replay_bundle(chain, bundle).chain_after(bundle.block)

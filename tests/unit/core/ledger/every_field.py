@@ -1,4 +1,7 @@
-"""Every field of every message, changed: derived from the message schema, so that a new field is covered by itself."""
+"""Generate mutations of every field of a message.
+
+The mutations are derived from the message's type annotations, so a new field is covered automatically.
+"""
 
 from __future__ import annotations
 
@@ -15,13 +18,13 @@ _SAMPLES: tuple[Any, ...] = ("x", "ada", "a.b", "1" * 32, "2" * 64, 7, b"\x07" *
 
 
 def hints(kind: type[Any]) -> dict[str, Any]:
-    """The fields of a message with their annotations, in order."""
+    """Return the type annotations of a message class by field name, in declaration order."""
     known = typing.get_type_hints(kind, include_extras=True)
     return {field.name: known[field.name] for field in dataclasses.fields(kind)}
 
 
 def kinds_within(kind: type[Any]) -> set[type[Any]]:
-    """The message and all messages that it may hold."""
+    """Return the message class and all message classes that can be nested in it."""
     found = {kind}
     waiting = list(hints(kind).values())
     while waiting:
@@ -36,7 +39,7 @@ def kinds_within(kind: type[Any]) -> set[type[Any]]:
 
 
 def sample(hint: Any) -> Any:
-    """Some value that the annotation allows."""
+    """Return a sample value that is valid for the type annotation."""
     rules: list[Rule] = []
     if get_origin(hint) is Annotated:
         hint, *extras = get_args(hint)
@@ -51,9 +54,10 @@ def sample(hint: Any) -> Any:
 
 
 def changes(message: Any, path: str = "") -> Iterator[tuple[str, type[Any], str, Any]]:
-    """Yields (path, kind, field, message with just this changed) for every field at every depth of a message.
+    """Yield copies of the message with one field changed, for every field at every depth.
 
-    A list loses its last item, gains one, and has each of its items changed.
+    Each item holds the field's path, the message class that declares the field, the field's name, and the changed copy.
+    A sequence is extended by one item, loses its last item, and has each of its items changed.
     """
     kind = type(message)
     for name, hint in hints(kind).items():
@@ -91,7 +95,7 @@ def _is_optional(hint: Any) -> bool:
 
 
 def _other(value: Any, hint: Any) -> Any:
-    """Another value that the annotation allows, as near to the old one as that goes."""
+    """Return a different value that is valid for the annotation, preferably one that is close to ``value``."""
     rules = [item for item in get_args(hint) if isinstance(item, Rule)] if get_origin(hint) is Annotated else []
     candidates = (_near(value), *(item for item in _SAMPLES if type(item) is type(value)))
     return next(item for item in candidates if item != value and all(rule.check(item) for rule in rules))

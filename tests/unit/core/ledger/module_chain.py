@@ -1,4 +1,4 @@
-"""A small committed chain of a world with a module, for tests of the ledger and of nodes."""
+"""A small committed chain with a counter module, for tests of the ledger and of nodes."""
 
 from __future__ import annotations
 
@@ -16,22 +16,22 @@ CODE = b"counter"
 
 
 def count(given: dict[str, Any]) -> Any:
-    """A reducer that counts its calls and tells everybody."""
+    """Count the calls of this reducer in its state, and emit the count as an event."""
     counted = int(given["state"] or b"0") + 1
     return {"new_state": str(counted).encode(), "emits": [{"kind": "count.is", "payload": counted}]}
 
 
 def a_sandbox() -> FakeSandbox:
-    """A sandbox that can run the module of the chain and has loaded nothing yet."""
+    """Return a fake sandbox that can run the counter module but has not loaded it yet."""
     sandbox = FakeSandbox()
     sandbox.add(CODE, count)
     return sandbox
 
 
 def module_chain(*, pause: int = 0) -> Chain:
-    """Five blocks: two who govern enter and bring in a counter of moves, then ada, who moves.
+    """Return a chain of five blocks in which governance activates a module that counts moves, and ada moves twice.
 
-    So many blocks more are between the code and the proposal that needs it.
+    ``pause`` inserts that many empty blocks between the upload of the code and the approval of its proposal.
     """
     sandbox = a_sandbox()
     artifact = sandbox.add(CODE, count)
@@ -58,10 +58,10 @@ def module_chain(*, pause: int = 0) -> Chain:
 
 
 def move(chain: Chain, nonce: int) -> Execution:
-    """Commits a block in which ada moves."""
+    """Commit a block in which the agent ada moves."""
     return chain.commit(action("ada", "agent.move", {"to": [nonce, 0]}, nonce))
 
 
 def all_ok(chain: Chain) -> bool:
-    """True when no action of the chain was refused."""
+    """Return whether every action in the chain succeeded."""
     return all(receipt.ok for execution in chain.executions for receipt in execution.receipts)

@@ -1,4 +1,4 @@
-"""A proposer always finishes a valid block, whatever its actions and the beat cost or raise."""
+"""Tests that a proposer always builds a valid block, even if actions or the beat (a timer event) are slow or fail."""
 
 from __future__ import annotations
 

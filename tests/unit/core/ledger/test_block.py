@@ -1,3 +1,5 @@
+"""Tests for executing a batch into a block, including changes of the membership directory."""
+
 from __future__ import annotations
 
 import dataclasses
@@ -218,7 +220,7 @@ def test_governance_has_an_older_world_go_on_by_newer_rules():
     current = chain.state.directories[-1].directory
     chain.commit(directory=successor(current, DirectoryChanges(rules=MAX_PROTOCOL_VERSION)))
     chain.commit(action("ada", "agent.move", {"to": [3, 4]}, 7))
-    # The first block that the directory governs is the last one by the earlier rules.
+    # The first block under the new directory is the last one that is executed with the old protocol version.
     late = [action("ada", "agent.move", {"to": [5, 5]}, nonce) for nonce in (6, 5)]
     execution = chain.commit(late[0])
     assert [receipt.ok for receipt in execution.receipts] == [True]

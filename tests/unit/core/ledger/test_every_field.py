@@ -1,6 +1,6 @@
-"""No field of anything that makes up a height can be changed unnoticed, whoever changes it.
+"""Tests that a change to any field of a block, batch, certificate or referenced blob is detected.
 
-First by somebody who can sign nothing; then, for what a signature covers, by a whole quorum that signs it again.
+Some changes are made without any key. Others are signed again by the proposer and certified by a full quorum.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ pytestmark = pytest.mark.usefixtures("with_and_without_native")
 
 
 def a_chain() -> Chain:
-    """Two heights below one with actions, a directory that revokes a key, and a snapshot."""
+    """Return a chain of two blocks. The tests add a third with actions, a key revocation and a snapshot."""
     chain = Chain()
     chain.commit(register("ada"), register("bob"), term=2)
     chain.commit()
@@ -59,14 +59,14 @@ ACTIONS = (
     action("bob", "object.create", {"object_id": "lamp", "data": {"lit": True}}, 1),
     action("bob", "object.update", {"object_id": "none", "data": 1}, 2),
 )
-RIGHT = CHAIN.propose(*ACTIONS, directory=SECOND, term=3, proposer="b", voters="abc")  # with one less no quorum
+RIGHT = CHAIN.propose(*ACTIONS, directory=SECOND, term=3, proposer="b", voters="abc")  # a minimal quorum
 EXECUTION = replay_bundle(STATE, RIGHT)
 Level = Callable[[ChainState, BlockBundle], object]
 LEVELS: list[Level] = [check_links, replay_bundle]
 
 
 def sealed(bundle: BlockBundle, **fields: Any) -> BlockBundle:
-    """The bundle whose block says something else, signed by its proposer and certified by everybody."""
+    """Return the bundle with block fields replaced, signed again by its proposer and certified by all validators."""
     block = resign(dataclasses.replace(bundle.block, **fields), bundle.block.proposer_id)
     return dataclasses.replace(bundle, block=block, certificate=make_certificate(block))
 
@@ -80,7 +80,7 @@ def refusal(level: Level, bundle: BlockBundle) -> AgentWorldError | None:
 
 
 def test_the_bundle_holds_every_kind_of_message_that_a_bundle_can_hold() -> None:
-    """Otherwise a field would be left out because there is nothing to change."""
+    """A field that the sample does not contain would never be mutated by the tests below."""
     covered = {(kind, name) for _, kind, name, _ in changes(RIGHT)}
     expected = {(kind, name) for kind in kinds_within(BlockBundle) for name in hints(kind)}
     whole = {(BlockBundle, "block"), (BlockBundle, "batch"), (BlockBundle, "certificate")}
@@ -88,7 +88,7 @@ def test_the_bundle_holds_every_kind_of_message_that_a_bundle_can_hold() -> None
 
 
 PLACES = {"block": ("block.", "certificate"), "batch": ("batch", "block.action_root"), "certificate": ("certificate",)}
-"""What the refusal of a change must name: the part itself, or the hash that commits to it."""
+"""For each changed part, the prefixes of the field that the error may name: the part, or the hash that covers it."""
 
 
 @pytest.mark.slow
@@ -105,7 +105,7 @@ def test_nothing_can_be_changed_by_somebody_who_signs_nothing(level: Level, part
 @pytest.mark.parametrize("level", few_of(LEVELS))
 @pytest.mark.parametrize("field", hints(ActionEnvelope))
 def test_not_even_a_quorum_can_change_an_action(level: Level, field: str) -> None:
-    """Batch, block and certificate are made anew for it; the actor's signature is what they cannot make."""
+    """The validators can sign a new batch, block and certificate, but cannot forge the actor's signature."""
     for index, signed in enumerate(ACTIONS):
         for _, _, name, changed in changes(signed):
             if name != field:
@@ -132,7 +132,7 @@ def test_one_wrong_vote_spoils_a_certificate(level: Level, field: str) -> None:
 
 
 def others(items: Sequence[Any], field: str) -> list[tuple[int, tuple[Any, ...]]]:
-    """The items with this field of one of them changed, for each of them."""
+    """Return, for each item, its index and a copy of the sequence in which that item's ``field`` is changed."""
     return [
         (index, (*items[:index], changed, *items[index + 1 :]))
         for index, item in enumerate(items)
@@ -142,14 +142,14 @@ def others(items: Sequence[Any], field: str) -> list[tuple[int, tuple[Any, ...]]
 
 
 def first_difference(events: Sequence[WorldEvent], receipts: Sequence[Receipt]) -> Difference | None:
-    """Where a result departs from the execution."""
+    """Return the first difference between the given results and the real execution, or None if they are equal."""
     places = {receipt.action_id: receipt.position for receipt in EXECUTION.receipts}
     event = compare_events(events, EXECUTION.events, positions=places)
     return earlier_difference(event, compare_receipts(receipts, EXECUTION.receipts), EXECUTION.receipts)
 
 
 class TestWhatTheQuorumClaims:
-    """Receipts and events that a quorum has signed, but execution does not give: replay names the very field."""
+    """A quorum certifies receipts or events that differ from the execution. Replay must locate the wrong field."""
 
     @pytest.mark.parametrize("field", hints(Receipt))
     def test_receipts_that_execution_does_not_give_are_named_by_field(self, field: str) -> None:
@@ -194,7 +194,7 @@ class TestWhatTheQuorumClaims:
         found = first_difference(events, EXECUTION.receipts)
         assert found is not None
         assert (found.action_id, found.position) == (ACTIONS[0].action_id, 0)
-        # One more is of the action it is added to, and not of the next one, which it displaces.
+        # An extra event is attributed to its own action, not to the next action, whose event it displaces.
         events = (*EXECUTION.events[: place + 1], EXECUTION.events[place], *EXECUTION.events[place + 1 :])
         found = first_difference(events, EXECUTION.receipts)
         assert found is not None
@@ -202,7 +202,7 @@ class TestWhatTheQuorumClaims:
 
 
 class TestStoredContent:
-    """What blocks name by hash: changed in the store, and changed together with every hash up to the block."""
+    """Blobs that a block references are changed, either alone or together with every hash up to the block."""
 
     def blobs(self) -> dict[str, bytes]:
         return {**CHAIN.blobs, **EXECUTION.blobs}

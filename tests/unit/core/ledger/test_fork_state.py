@@ -1,4 +1,4 @@
-"""A world that begins with the state of another one: what it takes over and what not, and what no genesis may say."""
+"""Tests for forks: the state that a fork inherits from its parent world, and the validation of its genesis."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ PARAMETERS = make_genesis().parameters
 def another(
     first: FirstState, *modules: GenesisModule, name: str = "other", rules: int = MAX_PROTOCOL_VERSION, **fields: Any
 ) -> Genesis:
-    """The genesis of a world that begins with a state."""
+    """Return the genesis of a single-validator fork that starts from the parent state ``first``."""
     parameters = dataclasses.replace(PARAMETERS, leaseless=True, rules=rules, **fields)
     return solo_genesis(
         name,
@@ -65,7 +65,7 @@ def another(
 
 
 def do(genesis: Genesis, *blocks: list[ActionEnvelope], sandbox: Any = None) -> tuple[Any, list[Any]]:
-    """The chain after these blocks, and their executions."""
+    """Execute one block per list of actions, and return the resulting chain state and the executions."""
     chain, executions = chain_from_genesis(genesis, sandbox=sandbox), []
     for actions in blocks:
         bundle, execution = solo_block(chain, actions, signer("solo"), time_ms=chain.time_ms + 100)
@@ -180,7 +180,7 @@ def test_a_genesis_with_an_invalid_state_limit_is_refused(chain: Chain, rules: i
 
 
 def holding(chain: Chain, *records: tuple[Record, str | int]) -> FirstState:
-    """The state of a chain as if these records were in it, too."""
+    """Export the chain's state for a fork, with the given records added."""
     tree = chain.state.tree.update({record.key(name): record.encode() for record, name in records})
     return export_fork_state(dataclasses.replace(chain.state, tree=tree, state_root=tree.root))
 
@@ -225,7 +225,7 @@ def test_a_world_may_go_on_by_the_rules_of_the_first_release() -> None:
 
 
 def test_a_world_that_begins_with_the_state_of_an_older_one_has_the_newest_rules() -> None:
-    """By the rules 0 each version that was registered needs its code, later those in force and the ones before them."""
+    """Protocol version 0 keeps the code of every module version. Later ones need only the active and previous one."""
     codes = [CODE, filled(len(CODE) + 20_000), filled(len(CODE) + 30_000)]
     versions = [
         genesis_module(document(version=f"1.{number}.0", wasm_hash=content_id(code)), code)
@@ -233,7 +233,7 @@ def test_a_world_that_begins_with_the_state_of_an_older_one_has_the_newest_rules
     ]
 
     def uses(first: int, following: int) -> tuple[list[int], list[Value]]:
-        """Of each code, and what may go, when worlds with these rules have gone on from each other."""
+        """Fork repeatedly with these protocol versions, and return the artifacts' use counts and the unused ones."""
         chain = Chain(make_genesis(parameters=dataclasses.replace(PARAMETERS, rules=first))).state
         for number, module in enumerate(versions):
             chain, _ = do(another(export_fork_state(chain), module, name=f"w{number}", rules=following))

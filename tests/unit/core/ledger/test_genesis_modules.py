@@ -1,4 +1,4 @@
-"""A world that begins with modules: the genesis commits to them, block 1 runs them, and proposals exchange them."""
+"""Tests for modules in the genesis, which run from block 1 and can be upgraded by proposals."""
 
 from __future__ import annotations
 
@@ -153,7 +153,7 @@ def test_a_proposal_upgrades_a_module_of_the_genesis():
 
 
 def filled(size: int) -> bytes:
-    """A module of this many bytes: the example, and a custom section that nobody reads."""
+    """Return the example module, padded to ``size`` bytes with a custom WebAssembly section."""
     body = b"\1x" + bytes(size - len(CODE) - 6)
     length = len(body)
     return CODE + b"\0" + bytes([length & 0x7F | 0x80, length >> 7 & 0x7F | 0x80, length >> 14]) + body

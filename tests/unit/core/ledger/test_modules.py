@@ -1,4 +1,4 @@
-"""Blocks of a world with modules: replayed, restarted and judged like any other, and never without a sandbox."""
+"""Tests for replaying and restoring a chain with modules, whose blocks need a sandbox to execute."""
 
 from __future__ import annotations
 

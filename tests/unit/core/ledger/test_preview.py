@@ -1,4 +1,4 @@
-"""An early execution replaces the execution of a proposal only if the result must be the same."""
+"""Tests for speculative execution of a previewed block. Its result is reused only if the proposal is identical."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A world whose validators have lost their keys goes on with others, whom governance alone brings in."""
+"""Tests for rekeying: governance alone replaces the validators of a world after they have lost their keys."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ NEW = ("e", "f", "g", "h")
 
 
 def others(chain: Chain, *signers: str, names=NEW):
-    """The directory that puts others in the place of all validators."""
+    """Return a signed membership directory that replaces all validators with ``names``, without activation delay."""
     changes = DirectoryChanges(members=[member(name) for name in names], reason="the keys are lost")
     directory = next_directory(chain.state.directories[-1].directory, changes, now_ms=2000)
     return signed(dataclasses.replace(directory, activation_delay=0), *(signers or ("gov",)))
 
 
 def renewed_chain() -> Chain:
-    """A chain that others go on with."""
+    """Return a chain of one block whose next block must come from the validators ``NEW``."""
     chain = Chain()
     chain.commit(register("ada"))
     chain.state = with_rekey(chain.state, others(chain))
@@ -38,7 +38,7 @@ def test_the_block_that_names_the_new_validators_is_theirs():
     directory = chain.state.directories[-1].directory
     bundle = chain.propose(register("bob"), directory=directory, proposer="e", voters=NEW)
     assert bundle.block.directory_epoch == 2
-    # Whoever has only the blocks comes to the same: with execution, and without.
+    # A node that has only the blocks reaches the same directories, with or without executing them.
     executed = replay_bundle(before.state, bundle).chain_after(bundle.block)
     assert executed.directories == check_links(before.state, bundle).directories
     assert executed.renewal is None
@@ -66,7 +66,7 @@ def test_the_old_validators_cannot_decide_that_block():
 
 def test_running_validators_do_not_vote_for_it():
     chain = Chain()
-    bundle = chain.propose(directory=others(chain, names=("a", *NEW)), proposer="a")  # one of them stays
+    bundle = chain.propose(directory=others(chain, names=("a", *NEW)), proposer="a")  # validator a stays
     with pytest.raises(StateMismatch, match="directory_epoch: height 1: must be 1"):
         check_block(chain.state, bundle.block, bundle.batch)
 

@@ -1,3 +1,5 @@
+"""Tests for restoring a chain from a snapshot."""
+
 from __future__ import annotations
 
 import dataclasses
@@ -15,7 +17,7 @@ from tests.unit.core.world.agents import action, register
 
 
 def a_chain() -> Chain:
-    """Seven blocks, snapshots at 3 and 6, a directory in force since 4 and one pending at 6."""
+    """Return seven blocks with snapshots at heights 3 and 6, a directory active from 4, and another pending at 6."""
     chain = Chain()
     current = chain.state.directory_at(1)
     second = successor(current, DirectoryChanges(members=with_member(current, member("e"))))
@@ -88,7 +90,6 @@ def test_the_snapshot_of_another_world_is_refused():
 
 @pytest.mark.parametrize("field", ["height", "state_root", "tick", "timestamp_ms", "world_id"])
 def test_a_block_that_is_not_that_of_the_snapshot_is_refused(field):
-    """Also when a quorum has signed it."""
     block = CHAIN.bundles[2].block
     others: dict[str, Any] = {"height": 4, "state_root": "0" * 64, "tick": 4, "timestamp_ms": 5, "world_id": "borealis"}
     value = others[field]

@@ -1,3 +1,5 @@
+"""Tests for building incremental state snapshots and restoring them."""
+
 from __future__ import annotations
 
 import dataclasses
@@ -61,7 +63,7 @@ def test_the_manifest_follows_from_the_content_alone():
 
 @pytest.mark.parametrize("seed", few_of(range(4)))
 def test_every_snapshot_is_complete_with_what_earlier_ones_stored(seed):
-    """Also when one was cut and thrown away, and when a part was a chunk, went into a larger one, and is one again."""
+    """This includes discarded snapshots, and subtrees that are merged into a larger chunk and later split off again."""
     chance = random.Random(seed)
     stored: dict[str, bytes] = {}
     tree = last = Tree.empty()
@@ -81,7 +83,7 @@ def test_a_chunk_cut_for_a_block_that_was_not_committed_is_cut_again():
 
 
 def test_a_part_of_a_larger_chunk_is_no_stored_chunk():
-    """A part that was once cut by itself, for a block that was not committed, must be stored when it is cut again."""
+    """A subtree that was a chunk only in an uncommitted snapshot must be written when it becomes a chunk again."""
     small = Tree.of({b"a/%d" % number: bytes(60_000) for number in range(4)})
     large = small.update({b"b/%d" % number: bytes(60_000) for number in range(4)})
     cut(large)
@@ -145,7 +147,7 @@ def test_a_manifest_that_does_not_fit_its_chunks_is_refused(whole, change, error
 
 
 def test_chunks_cut_elsewhere_are_refused():
-    """They would restore the same state, and then make other manifests than everybody else's."""
+    """Such chunks restore the right state, but the node's later manifests would differ from those of other nodes."""
     tree = a_state(20)
     parts = [Tree.of(dict(list(tree.items())[:7])), Tree.of(dict(list(tree.items())[7:]))]
     chunks = [_chunk(part) for part in parts]

@@ -1,3 +1,5 @@
+"""Tests for validating received blocks, with and without executing them."""
+
 from __future__ import annotations
 
 import dataclasses
@@ -90,7 +92,7 @@ def test_a_right_bundle_is_accepted_and_moves_the_chain():
 
 
 def _other(value: Any) -> Any:
-    """Another value of the same kind."""
+    """Return a different value of the same type."""
     match value:
         case bool():
             return not value
@@ -113,20 +115,19 @@ def _names(kind: type) -> list[str]:
 
 
 class TestEveryField:
-    """What a proposer or a quorum signs must still be right; ``test_every_field`` is about everybody else."""
+    """Changes are rejected even if they are signed again. ``test_every_field`` also covers all nested fields."""
 
     @pytest.mark.parametrize(
         "name", [name for name in _names(WorldBlock) if name not in ("signature", "key_id", "proposer_id")]
     )
     def test_a_block_changed_by_its_proposer_is_refused_though_everybody_certified_it(self, name):
-        """Even a whole quorum cannot make others accept a block that does not follow."""
         for chain, right in ((STATE, RIGHT), (SNAPSHOT_CHAIN.state, AT_SNAPSHOT)):
             value = getattr(right.block, name)
             if value is None:
                 value = "1" * 64 if name == "snapshot_ref" else DirectoryChange(2, "1" * 64, 9)
             block = resign(dataclasses.replace(right.block, **{name: _other(value)}), right.block.proposer_id)
             bundle = dataclasses.replace(right, block=block, certificate=make_certificate(block))
-            if name == "attempt":  # the proposer's own choice, which nothing depends on
+            if name == "attempt":  # the proposer chooses it freely, and nothing depends on it
                 check_bundle(chain, bundle)
                 continue
             with pytest.raises(AgentWorldError) as caught:
@@ -134,7 +135,6 @@ class TestEveryField:
             assert f"block.{name}" in str(caught.value) or name in ("term", "height", "timestamp_ms")
 
     def test_a_changed_batch_is_refused_though_its_block_commits_to_it(self):
-        """A batch that its block names, signed again, must still be in order by itself."""
         for name in ("world_id", "batch_id", "actions", "proposer_id", "term", "height", "directory"):
             batch = dataclasses.replace(RIGHT.batch, **{name: _other(getattr(RIGHT.batch, name))})
             assert isinstance(refused(rebuilt(resign(batch, "b"))), AgentWorldError), name
@@ -150,10 +150,10 @@ class TestEveryField:
 
 
 class TestLinksAlone:
-    """Everything but the execution: what is signed is checked, what came out is the quorum's word."""
+    """Validation without execution checks links and signatures, and trusts the quorum for the results."""
 
     OUTCOMES = ("event_root", "state_root", "receipts_root", "tick", "attempt")
-    """What nothing but execution proves, and the proposer's own choice of a round."""
+    """The fields that only execution can verify, and the attempt, which the proposer chooses freely."""
 
     def test_a_right_bundle_moves_the_chain_as_execution_does(self):
         for chain, right in ((STATE, RIGHT), (SNAPSHOT_CHAIN.state, AT_SNAPSHOT)):
@@ -173,7 +173,7 @@ class TestLinksAlone:
             if value is None:
                 value = "1" * 64 if name == "snapshot_ref" else DirectoryChange(2, "1" * 64, 9)
             elif name == "snapshot_ref":
-                continue  # which snapshot it is, only execution tells; that there is one, the parameters
+                continue  # without execution, only the presence of a snapshot can be checked
             later = name == "timestamp_ms"
             block = resign(dataclasses.replace(right.block, **{name: _other(value)}), right.block.proposer_id)
             bundle = dataclasses.replace(right, block=block, certificate=make_certificate(block))
@@ -185,7 +185,7 @@ class TestLinksAlone:
 
 
 def rebuilt(batch: ActionBatch) -> BlockBundle:
-    """A block for this batch, whatever it holds: only its own place and action root are made to fit."""
+    """Return a certified bundle for any batch. Only the block's action root is updated; the batch is not executed."""
     changed = dataclasses.replace(
         RIGHT.block,
         action_root=action_root_of(batch),
@@ -196,7 +196,7 @@ def rebuilt(batch: ActionBatch) -> BlockBundle:
 
 
 def executed(batch: ActionBatch, **fields: Any) -> BlockBundle:
-    """A bundle whose block is what execution gives for this batch, signed and certified."""
+    """Execute the batch, and return it in a bundle with the resulting block, signed and certified."""
     right = dataclasses.replace(header(STATE, proposer=batch.proposer_id, term=batch.term), **fields)
     block = resign(execute(STATE, batch, right).block, batch.proposer_id)
     return BlockBundle(block=block, batch=batch, certificate=make_certificate(block))
@@ -263,7 +263,6 @@ class TestSignatures:
         assert error.field == "block.proposer_id"
 
     def test_the_key_is_the_proposers(self):
-        """Another member's key does not do."""
         block = resign(RIGHT.block, "a")
         assert isinstance(
             refused(dataclasses.replace(RIGHT, block=block, certificate=make_certificate(block))), Unauthorized
@@ -337,7 +336,7 @@ class TestBatch:
         assert "height 2" in str(found)
 
     def test_verified_actions_are_not_checked_again(self):
-        """The cache goes by the whole envelope: the same action with a broken signature is not known."""
+        """The cache key covers the whole envelope, so the same action with an invalid signature is a cache miss."""
         good = action("ada", "agent.move", {"to": [0, 0]}, 1)
         forged = dataclasses.replace(good, signature=bytes(64))
         asked: list[str] = []
