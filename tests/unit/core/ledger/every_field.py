@@ -62,7 +62,7 @@ def changes(message: Any, path: str = "") -> Iterator[tuple[str, type[Any], str,
     kind = type(message)
     for name, hint in hints(kind).items():
         value = getattr(message, name)
-        for step, inner_kind, inner_name, other in _others(value, hint):
+        for step, inner_kind, inner_name, other in _mutations(value, hint):
             yield (
                 f"{path}{name}{step}",
                 inner_kind or kind,
@@ -71,7 +71,7 @@ def changes(message: Any, path: str = "") -> Iterator[tuple[str, type[Any], str,
             )
 
 
-def _others(value: Any, hint: Any) -> Iterator[tuple[str, type[Any] | None, str, Any]]:
+def _mutations(value: Any, hint: Any) -> Iterator[tuple[str, type[Any] | None, str, Any]]:
     if hasattr(type(value), "SCHEMA_NUMBER"):
         yield from changes(value, ".")
         if _is_optional(hint):
@@ -82,26 +82,26 @@ def _others(value: Any, hint: Any) -> Iterator[tuple[str, type[Any] | None, str,
         if value:
             yield "", None, "", value[:-1]
         for index, item in enumerate(value):
-            for path, item_kind, name, other in _others(item, inner):
+            for path, item_kind, name, other in _mutations(item, inner):
                 yield f"[{index}]{path}", item_kind, name, (*value[:index], other, *value[index + 1 :])
     elif value is None:
         yield "", None, "", sample(hint)
     else:
-        yield "", None, "", _other(value, hint)
+        yield "", None, "", _different_value(value, hint)
 
 
 def _is_optional(hint: Any) -> bool:
     return get_origin(hint) in (Union, types.UnionType) and type(None) in get_args(hint)
 
 
-def _other(value: Any, hint: Any) -> Any:
+def _different_value(value: Any, hint: Any) -> Any:
     """Return a different value that is valid for the annotation, preferably one that is close to ``value``."""
     rules = [item for item in get_args(hint) if isinstance(item, Rule)] if get_origin(hint) is Annotated else []
-    candidates = (_near(value), *(item for item in _SAMPLES if type(item) is type(value)))
+    candidates = (_nearby_value(value), *(item for item in _SAMPLES if type(item) is type(value)))
     return next(item for item in candidates if item != value and all(rule.check(item) for rule in rules))
 
 
-def _near(value: Any) -> Any:
+def _nearby_value(value: Any) -> Any:
     match value:
         case bool():
             return not value

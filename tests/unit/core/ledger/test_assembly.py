@@ -106,7 +106,7 @@ def test_a_cheap_action_is_not_blamed_on_a_starved_machine(proposer: Proposer) -
     assert (assembly.batch.actions, assembly.failures) == (jobs[:1], ())
 
 
-def test_a_repeated_trial_is_cut_again_if_the_machine_has_become_slower(proposer: Proposer) -> None:
+def test_rebuilt_block_is_shortened_again_if_the_machine_has_become_slower(proposer: Proposer) -> None:
     sandbox, call = proposer.sandbox, proposer.sandbox.call
 
     def starve_after_the_target(module_call: Any) -> Any:
@@ -198,7 +198,7 @@ def test_a_block_can_be_reissued_for_a_later_round_without_executing_it(proposer
     assert execution.chain_after(block).block_hash == validated.chain_after(block).block_hash
 
 
-def test_actions_that_exceed_the_size_of_a_proposal_are_not_even_tried(
+def test_actions_beyond_the_proposal_size_limit_are_not_executed(
     proposer: Proposer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(assembly_module, "PROPOSAL_BYTES", 20 * 1024)

@@ -30,7 +30,7 @@ def next_epoch(chain: Chain, name: str = "e") -> Directory:
     return successor(current, DirectoryChanges(members=with_member(current, member(name))))
 
 
-def test_a_block_says_what_went_in_and_what_came_out():
+def test_block_commits_to_its_parent_batch_events_receipts_and_state():
     chain = Chain()
     parent = chain.state
     execution = chain.commit(register("ada"), action("ada", "agent.move", {"to": "nowhere"}, 1))
@@ -63,7 +63,7 @@ def test_the_journal_of_a_block_is_stored_in_segments():
     assert all(content_id(data) == name for name, data in execution.blobs.items())
 
 
-def test_everything_that_a_block_names_is_stored_under_its_content_id():
+def test_every_blob_that_a_block_references_is_stored_under_its_content_id():
     chain = Chain()
     for actions in ((register("ada"),), (), (action("ada", "agent.move", {"to": [1, 0]}, 1),)):
         chain.commit(*actions)
@@ -84,7 +84,7 @@ def test_everything_that_a_block_names_is_stored_under_its_content_id():
     assert [bundle.block.snapshot_ref is not None for bundle in chain.bundles] == [False, False, True]
 
 
-def test_replay_from_genesis_gives_equal_roots_and_the_journal_rebuilds_the_state():
+def test_replaying_blocks_or_journal_events_reproduces_the_state():
     chain = Chain()
     chain.commit(register("ada"), register("bob"))
     chain.commit(action("ada", "message.send", {"to": "bob", "body": "hi"}, 1))
@@ -102,7 +102,7 @@ def test_replay_from_genesis_gives_equal_roots_and_the_journal_rebuilds_the_stat
 
 @pytest.mark.slow
 @given(st.lists(st.lists(st.integers(0, 5), max_size=6, unique=True), min_size=1, max_size=4))
-def test_an_action_takes_effect_once_and_in_its_turn_however_it_is_included(blocks):
+def test_action_succeeds_at_most_once_and_only_in_nonce_order(blocks):
     chain = Chain()
     chain.commit(register("ada"))
     sends = [action("ada", "message.send", {"to": "ada", "body": nonce}, nonce + 1) for nonce in range(6)]
@@ -117,7 +117,7 @@ def test_an_action_takes_effect_once_and_in_its_turn_however_it_is_included(bloc
     assert len(mail) == len(taken)
 
 
-def test_a_block_that_was_not_executed_is_no_head():
+def test_chain_does_not_advance_to_a_block_other_than_the_executed_one():
     chain = Chain()
     execution = chain.commit()
     with pytest.raises(StateMismatch):
@@ -133,7 +133,7 @@ def test_a_block_that_was_not_executed_is_no_head():
         ({"timestamp_ms": 0}, "timestamp_ms"),
     ],
 )
-def test_a_header_that_does_not_follow_the_chain_is_refused(fields, field):
+def test_header_with_a_wrong_height_term_or_time_is_rejected(fields, field):
     chain = Chain()
     chain.commit(term=3)
     batch = make_batch(chain.state, term=3)
@@ -144,14 +144,14 @@ def test_a_header_that_does_not_follow_the_chain_is_refused(fields, field):
     assert caught.value.field == field
 
 
-def test_the_header_of_a_block_is_what_its_proposer_decided():
+def test_header_input_can_be_recovered_from_a_block():
     chain = Chain()
     chain.commit(term=2, proposer="b")
     assert HeaderInput.of(chain.bundles[0].block) == header(chain_from_genesis(chain.genesis), proposer="b", term=2)
 
 
-class TestDirectories:
-    def test_a_change_governs_from_its_height_on(self):
+class TestDirectoryChanges:
+    def test_new_directory_becomes_active_at_its_effective_height(self):
         chain = Chain()
         first = chain.state.directory_at(1)
         second = next_epoch(chain)
@@ -172,7 +172,7 @@ class TestDirectories:
         with pytest.raises(NotFound):
             chain.state.directory_at(0)
 
-    def test_only_one_change_is_in_flight(self):
+    def test_only_one_directory_change_can_be_pending(self):
         chain = Chain()
         chain.commit(directory=next_epoch(chain))
         third = next_epoch(chain, "f")
@@ -183,13 +183,13 @@ class TestDirectories:
         chain.commit(directory=third)
         assert chain.state.directory_at(5).epoch == 3
 
-    def test_a_directory_that_may_not_follow_is_refused(self):
+    def test_directory_that_skips_an_epoch_is_rejected(self):
         chain = Chain()
         second = next_epoch(chain)
         with pytest.raises(StateMismatch):
             chain.commit(directory=signed(dataclasses.replace(second, epoch=3, signatures=()), "gov"))
 
-    def test_an_expired_directory_is_refused_by_the_time_of_the_block(self):
+    def test_directory_expiry_is_checked_against_the_block_time(self):
         chain = Chain()
         second = dataclasses.replace(next_epoch(chain), issued_at_ms=0, expires_at_ms=1_100, signatures=())
         with pytest.raises(InvalidField) as caught:
@@ -197,7 +197,7 @@ class TestDirectories:
         assert caught.value.field == "expires_at_ms"
         chain.commit(directory=signed(dataclasses.replace(second, expires_at_ms=1_101), "gov"))
 
-    def test_the_schedule_can_be_read_back_from_the_state(self):
+    def test_directory_schedule_can_be_restored_from_the_state(self):
         chain = Chain()
         chain.commit(directory=next_epoch(chain))
         chain.commit()
@@ -214,7 +214,7 @@ class TestDirectories:
             directories_from_state(chain.state.tree, [other, *documents[1:]])
 
 
-def test_governance_has_an_older_world_go_on_by_newer_rules():
+def test_directory_upgrades_the_protocol_version_of_an_older_world():
     chain = Chain(make_genesis(parameters=dataclasses.replace(PARAMETERS, rules=1)))
     chain.commit(register("ada"), register("bob"))
     current = chain.state.directories[-1].directory

@@ -45,7 +45,7 @@ def _run(seed: str, *modules: str) -> str:
 
 
 @pytest.mark.slow
-def test_two_processes_with_other_hash_seeds_and_one_without_native_code_give_the_same_blocks_and_blobs():
+def test_blocks_and_blobs_do_not_depend_on_the_hash_seed_or_the_rust_extension():
     one, other = _run("1"), _run("2", "tests/without_native")
     assert len(one.splitlines()) > 20
     assert one == other

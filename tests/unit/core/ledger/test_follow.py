@@ -38,20 +38,20 @@ NEXT = CHAIN.propose()
         ({"world_id": "borealis"}, WrongWorld),
     ],
 )
-def test_a_head_changed_in_what_its_certificate_proves_is_refused(changes, error):
+def test_head_that_differs_from_its_certificate_is_rejected(changes, error):
     check_head(make_head(NEXT), CHAIN.state.directory_at(6))
     with pytest.raises(error):
         check_head(dataclasses.replace(make_head(NEXT), **changes), CHAIN.state.directory_at(6))
 
 
-def test_without_a_quorum_a_head_proves_nothing():
+def test_head_without_a_quorum_is_rejected():
     few = dataclasses.replace(NEXT, certificate=make_certificate(NEXT.block, voters="ab"))
     with pytest.raises(Unauthorized):
         check_head(make_head(few), CHAIN.state.directory_at(6))
 
 
 @pytest.mark.slow
-def test_a_certificate_of_another_world_is_refused():
+def test_head_of_another_world_is_rejected():
     block = resign(dataclasses.replace(NEXT.block, world_id="borealis"), "a")
     head = make_head(BlockBundle(block=block, batch=NEXT.batch, certificate=make_certificate(block)))
     with pytest.raises(WrongWorld):

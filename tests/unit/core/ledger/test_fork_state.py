@@ -41,7 +41,7 @@ from agentworld_core.world.state import (
     read_meta,
 )
 from tests.unit.core.ledger.chains import Chain, make_genesis
-from tests.unit.core.ledger.test_genesis_modules import CODE, a_sandbox, document, filled
+from tests.unit.core.ledger.test_genesis_modules import CODE, a_sandbox, module_manifest, padded_code
 from tests.unit.core.ledger.test_genesis_modules import a_chain as module_world
 from tests.unit.core.membership.worlds import signer
 from tests.unit.core.world.agents import action, register
@@ -49,7 +49,7 @@ from tests.unit.core.world.agents import action, register
 PARAMETERS = make_genesis().parameters
 
 
-def another(
+def fork_genesis(
     first: FirstState, *modules: GenesisModule, name: str = "other", rules: int = MAX_PROTOCOL_VERSION, **fields: Any
 ) -> Genesis:
     """Return the genesis of a single-validator fork that starts from the parent state ``first``."""
@@ -64,7 +64,7 @@ def another(
     )
 
 
-def do(genesis: Genesis, *blocks: list[ActionEnvelope], sandbox: Any = None) -> tuple[Any, list[Any]]:
+def run_blocks(genesis: Genesis, *blocks: list[ActionEnvelope], sandbox: Any = None) -> tuple[Any, list[Any]]:
     """Execute one block per list of actions, and return the resulting chain state and the executions."""
     chain, executions = chain_from_genesis(genesis, sandbox=sandbox), []
     for actions in blocks:
@@ -86,8 +86,8 @@ def chain() -> Chain:
     return made
 
 
-def test_people_and_things_come_along_and_membership_does_not(chain: Chain) -> None:
-    genesis = another(export_fork_state(chain.state))
+def test_fork_inherits_agents_and_objects_but_not_membership_or_governance_agents(chain: Chain) -> None:
+    genesis = fork_genesis(export_fork_state(chain.state))
     state, before = genesis_state(genesis), chain.state.tree
     changed = {key for key, value in {**dict(before.items()), **dict(state.items())}.items()} - {
         key for key, value in state.items() if before.get(key) == value
@@ -99,74 +99,78 @@ def test_people_and_things_come_along_and_membership_does_not(chain: Chain) -> N
     assert genesis_hash(decode(Genesis, encode(genesis))) == genesis_hash(genesis)
 
 
-def test_only_its_own_first_directory_is_known(chain: Chain) -> None:
-    state = genesis_state(another(export_fork_state(chain.state)))
+def test_fork_knows_only_its_own_first_directory(chain: Chain) -> None:
+    state = genesis_state(fork_genesis(export_fork_state(chain.state)))
     assert [key for key, _ in state.items(b"directory/")] == [DirectoryRecord.key(1)]
     assert DirectoryRecord.read(state, 1) != DirectoryRecord.read(chain.state.tree, 1)
 
 
-def test_agents_act_on_with_their_keys_and_who_governs_may_take_the_names_of_those_who_did(chain: Chain) -> None:
+def test_agents_keep_their_keys_and_new_governance_can_reuse_governance_agent_ids(chain: Chain) -> None:
     world = "other"
     actions = [
         action("ada", "agent.move", {"to": [5, 5]}, 2, world=world),
         action("bob", "agent.move", {"to": [5, 5]}, 9, world=world, key="thief"),
         action("boss", "agent.register", {"position": [0, 0]}, 1, world=world, key="new-gov"),
     ]
-    after, (execution,) = do(another(export_fork_state(chain.state)), actions)
+    after, (execution,) = run_blocks(fork_genesis(export_fork_state(chain.state)), actions)
     assert [receipt.code for receipt in execution.receipts] == ["", "unauthorized", ""]
     ada = AgentRecord.read(after.tree, "ada")
     assert ada is not None
     assert ada.position == [5, 5]
 
 
-def test_what_agents_sign_counts_in_one_of_the_worlds(chain: Chain) -> None:
+def test_fork_with_the_world_id_of_its_parent_is_rejected(chain: Chain) -> None:
     first = export_fork_state(chain.state)
     with pytest.raises(InvalidField, match="would count in both") as caught:
-        check_genesis(another(first, name="aurora"))
+        check_genesis(fork_genesis(first, name="aurora"))
     assert caught.value.field == "world_id"
 
 
-def test_a_world_can_begin_with_one_that_began_so(chain: Chain) -> None:
-    after, _ = do(another(export_fork_state(chain.state)), [], [])
-    third = another(export_fork_state(after), name="third")
+def test_fork_can_be_forked_again(chain: Chain) -> None:
+    after, _ = run_blocks(fork_genesis(export_fork_state(chain.state)), [], [])
+    third = fork_genesis(export_fork_state(after), name="third")
     earlier = embedded_state(third)
     assert earlier is not None
     assert (earlier.world_id, earlier.height, earlier.state_root) == ("other", 2, after.state_root)
     assert genesis_state(third).get(b"object/lamp") == chain.state.tree.get(b"object/lamp")
 
 
-def test_a_module_goes_on_with_its_state_and_another_version_takes_its_place() -> None:
+def test_module_keeps_its_state_in_a_fork_and_can_be_upgraded_by_the_genesis() -> None:
     chain = module_world()
     first, moved = export_fork_state(chain.state), [action("ada", "agent.move", {"to": [7, 7]}, 50, world="other")]
-    same, _ = do(another(first), moved, sandbox=a_sandbox())
+    same, _ = run_blocks(fork_genesis(first), moved, sandbox=a_sandbox())
     assert ModuleStateRecord.read(same.tree, "counter") == ModuleStateRecord(b"4")
 
-    newer = genesis_module(document(version="1.1.0", subscriptions=[]), CODE)
-    changed, _ = do(another(first, newer), moved, sandbox=a_sandbox())
+    newer = genesis_module(module_manifest(version="1.1.0", subscriptions=[]), CODE)
+    changed, _ = run_blocks(fork_genesis(first, newer), moved, sandbox=a_sandbox())
     assert ActiveRecord.read(changed.tree, "counter") == ActiveRecord("1.1.0")
     assert ModuleStateRecord.read(changed.tree, "counter") == ModuleStateRecord(b"3")
     assert read_manifest(changed.tree).active == 1
     with pytest.raises(InvalidField, match=r"version 1\.0\.0 is registered already") as caught:
-        check_genesis(another(first, genesis_module(document(name="Another"), CODE)))
+        check_genesis(fork_genesis(first, genesis_module(module_manifest(name="Another"), CODE)))
     assert caught.value.remedy == "give the module another version"
 
 
-def test_a_world_without_modules_can_get_some(chain: Chain) -> None:
+def test_fork_can_add_modules_to_a_world_without_modules(chain: Chain) -> None:
     moved = [action("ada", "agent.move", {"to": [7, 7]}, 50, world="other")]
-    after, _ = do(another(export_fork_state(chain.state), genesis_module(document(), CODE)), moved, sandbox=a_sandbox())
+    after, _ = run_blocks(
+        fork_genesis(export_fork_state(chain.state), genesis_module(module_manifest(), CODE)),
+        moved,
+        sandbox=a_sandbox(),
+    )
     assert ModuleStateRecord.read(after.tree, "counter") == ModuleStateRecord(b"1")
 
 
 def test_a_fork_inherits_the_state_limit_unless_its_genesis_sets_one(chain: Chain) -> None:
-    limited = chain_from_genesis(another(export_fork_state(chain.state), max_state_bytes=MIN_STATE_LIMIT))
+    limited = chain_from_genesis(fork_genesis(export_fork_state(chain.state), max_state_bytes=MIN_STATE_LIMIT))
     first = export_fork_state(limited)
     for fields, limit in (({}, MIN_STATE_LIMIT), ({"rules": 3}, MIN_STATE_LIMIT), ({"max_state_bytes": 2**30}, 2**30)):
-        assert state_limit(genesis_state(another(first, name="third", **fields))) == limit
+        assert state_limit(genesis_state(fork_genesis(first, name="third", **fields))) == limit
 
 
 def test_a_fork_of_a_large_state_is_not_full(chain: Chain, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(capacity, "DEFAULT_STATE_LIMIT", 100)
-    tree = genesis_state(another(export_fork_state(chain.state)))
+    tree = genesis_state(fork_genesis(export_fork_state(chain.state)))
     assert state_limit(tree) > capacity.state_size(tree) > 100
 
 
@@ -176,19 +180,21 @@ def test_a_fork_of_a_large_state_is_not_full(chain: Chain, monkeypatch: pytest.M
 )
 def test_a_genesis_with_an_invalid_state_limit_is_refused(chain: Chain, rules: int, limit: int) -> None:
     with pytest.raises(InvalidField, match=r"parameters\.max_state_bytes"):
-        check_genesis(another(export_fork_state(chain.state), rules=rules, max_state_bytes=limit))
+        check_genesis(fork_genesis(export_fork_state(chain.state), rules=rules, max_state_bytes=limit))
 
 
-def holding(chain: Chain, *records: tuple[Record, str | int]) -> FirstState:
+def export_with_records(chain: Chain, *records: tuple[Record, str | int]) -> FirstState:
     """Export the chain's state for a fork, with the given records added."""
     tree = chain.state.tree.update({record.key(name): record.encode() for record, name in records})
     return export_fork_state(dataclasses.replace(chain.state, tree=tree, state_root=tree.root))
 
 
-def test_capabilities_last_as_many_blocks_more_and_only_governance_signs_receipts(chain: Chain) -> None:
+def test_capabilities_keep_their_remaining_lifetime_and_lose_their_receipt_signers(chain: Chain) -> None:
     grants = {"ever": 0, "long": 12, "over": chain.state.height}
-    first = holding(chain, *[(CapabilityRecord(["mail.*"], last, ["ada"]), name) for name, last in grants.items()])
-    state = genesis_state(another(first))
+    first = export_with_records(
+        chain, *[(CapabilityRecord(["mail.*"], last, ["ada"]), name) for name, last in grants.items()]
+    )
+    state = genesis_state(fork_genesis(first))
     assert {name: CapabilityRecord.read(state, name) for name in grants} == {
         "ever": CapabilityRecord(["mail.*"], 0, []),
         "long": CapabilityRecord(["mail.*"], 12 - chain.state.height, []),
@@ -197,11 +203,11 @@ def test_capabilities_last_as_many_blocks_more_and_only_governance_signs_receipt
 
 
 @pytest.mark.parametrize("last", [0, 40])
-def test_effects_that_wait_are_those_of_the_earlier_world_and_expire(chain: Chain, last: int) -> None:
+def test_pending_effects_of_the_parent_expire_in_the_fork(chain: Chain, last: int) -> None:
     effect = EffectRecord("post", "mail.send", 2, "ever", "0" * 64, last)
     records: list[tuple[Record, str | int]] = [(effect, 7), (EffectCount(8, 1), "")]
-    first = holding(chain, *records)
-    after, executions = do(another(first), [], [], [])
+    first = export_with_records(chain, *records)
+    after, executions = run_blocks(fork_genesis(first), [], [], [])
     expired = [
         (event.tick, event.payload["intent"]) for item in executions for event in item.events if "effect" in event.kind
     ]
@@ -210,25 +216,25 @@ def test_effects_that_wait_are_those_of_the_earlier_world_and_expire(chain: Chai
     assert not [*after.tree.items(b"effect-due/"), *after.tree.items(b"effect/")]
 
 
-def test_beats_are_counted_on(chain: Chain) -> None:
-    first = holding(chain, (BeatRecord(41, 500, 100), ""))
-    assert BeatRecord.read(genesis_state(another(first, beat_ms=200))) == BeatRecord(41, 9_200, 200)
-    assert BeatRecord.read(genesis_state(another(first))) is None
+def test_beat_counter_continues_in_a_fork_with_beats(chain: Chain) -> None:
+    first = export_with_records(chain, (BeatRecord(41, 500, 100), ""))
+    assert BeatRecord.read(genesis_state(fork_genesis(first, beat_ms=200))) == BeatRecord(41, 9_200, 200)
+    assert BeatRecord.read(genesis_state(fork_genesis(first))) is None
 
 
-def test_a_world_may_go_on_by_the_rules_of_the_first_release() -> None:
+def test_fork_can_keep_protocol_version_0() -> None:
     chain = Chain(make_genesis(parameters=dataclasses.replace(PARAMETERS, rules=0)))
     first = export_fork_state(chain.state)
-    assert RulesRecord.read(genesis_state(another(first, rules=FORK_VERSION))) is None
+    assert RulesRecord.read(genesis_state(fork_genesis(first, rules=FORK_VERSION))) is None
     with pytest.raises(InvalidField, match="rules 0 has no beats"):
-        check_genesis(another(first, rules=FORK_VERSION, beat_ms=1_000))
+        check_genesis(fork_genesis(first, rules=FORK_VERSION, beat_ms=1_000))
 
 
-def test_a_world_that_begins_with_the_state_of_an_older_one_has_the_newest_rules() -> None:
+def test_fork_migrates_an_older_state_to_the_latest_protocol_version() -> None:
     """Protocol version 0 keeps the code of every module version. Later ones need only the active and previous one."""
-    codes = [CODE, filled(len(CODE) + 20_000), filled(len(CODE) + 30_000)]
+    codes = [CODE, padded_code(len(CODE) + 20_000), padded_code(len(CODE) + 30_000)]
     versions = [
-        genesis_module(document(version=f"1.{number}.0", wasm_hash=content_id(code)), code)
+        genesis_module(module_manifest(version=f"1.{number}.0", wasm_hash=content_id(code)), code)
         for number, code in enumerate(codes)
     ]
 
@@ -236,8 +242,8 @@ def test_a_world_that_begins_with_the_state_of_an_older_one_has_the_newest_rules
         """Fork repeatedly with these protocol versions, and return the artifacts' use counts and the unused ones."""
         chain = Chain(make_genesis(parameters=dataclasses.replace(PARAMETERS, rules=first))).state
         for number, module in enumerate(versions):
-            chain, _ = do(another(export_fork_state(chain), module, name=f"w{number}", rules=following))
-        state = genesis_state(another(export_fork_state(chain)))
+            chain, _ = run_blocks(fork_genesis(export_fork_state(chain), module, name=f"w{number}", rules=following))
+        state = genesis_state(fork_genesis(export_fork_state(chain)))
         assert RulesRecord.read(state) == RulesRecord(MAX_PROTOCOL_VERSION)
         records = [ArtifactRecord.read(state, content_id(code)) for code in codes]
         may_go = UnusedArtifacts.read(state)
@@ -246,9 +252,9 @@ def test_a_world_that_begins_with_the_state_of_an_older_one_has_the_newest_rules
     assert uses(0, FORK_VERSION) == uses(MAX_PROTOCOL_VERSION, MAX_PROTOCOL_VERSION) == ([0, 1, 1], [content_id(CODE)])
 
 
-def test_a_state_with_rules_of_a_newer_version_is_no_damage(chain: Chain) -> None:
+def test_state_with_a_newer_protocol_version_is_not_reported_as_corrupt(chain: Chain) -> None:
     with pytest.raises(NewerFormat, match="nothing is damaged"):
-        check_genesis(another(holding(chain, (RulesRecord(MAX_PROTOCOL_VERSION + 1), ""))))
+        check_genesis(fork_genesis(export_with_records(chain, (RulesRecord(MAX_PROTOCOL_VERSION + 1), ""))))
 
 
 def repacked(first: FirstState, data: bytes) -> FirstState:
@@ -269,16 +275,16 @@ def repacked(first: FirstState, data: bytes) -> FirstState:
         (lambda first: repacked(first, bytes(MAX_STATE_BYTES + 1)), "more than 67108864 bytes"),
     ],
 )
-def test_a_state_that_is_not_what_it_says_begins_no_world(
+def test_genesis_with_a_corrupt_or_mislabeled_parent_state_is_rejected(
     chain: Chain, change: Callable[[FirstState], FirstState], says: str
 ) -> None:
     with pytest.raises(AgentWorldError, match=says):
-        check_genesis(another(change(export_fork_state(chain.state))))
+        check_genesis(fork_genesis(change(export_fork_state(chain.state))))
 
 
 @pytest.mark.slow
-def test_a_state_and_the_rules_that_name_it_come_together_and_the_state_last(chain: Chain) -> None:
-    genesis = another(export_fork_state(chain.state), genesis_module(document(), CODE))
+def test_parent_state_must_follow_the_modules_and_match_the_protocol_version(chain: Chain) -> None:
+    genesis = fork_genesis(export_fork_state(chain.state), genesis_module(module_manifest(), CODE))
     modules, state = split_modules(genesis.modules)
     check_genesis(genesis)
     for entries, rules in (

@@ -19,7 +19,7 @@ from tests.unit.core.membership.worlds import WORLD, signer
 GENESIS = make_genesis()
 
 
-def test_the_chain_begins_with_the_genesis_document_alone():
+def test_chain_starts_from_the_genesis_alone():
     chain = chain_from_genesis(GENESIS)
     assert chain.block_hash == chain.genesis_hash == genesis_hash(GENESIS) == content_id(encode(GENESIS))
     assert (chain.height, chain.next_height, chain.term, chain.time_ms) == (0, 1, 0, 1_000)
@@ -29,20 +29,20 @@ def test_the_chain_begins_with_the_genesis_document_alone():
     assert chain.state_root == genesis_state(GENESIS).root
 
 
-def test_the_first_state_names_the_world_its_genesis_and_its_directory():
+def test_initial_state_records_the_world_genesis_hash_and_directory():
     state = genesis_state(GENESIS)
     assert WorldRecord.read(state) == WorldRecord(WORLD, genesis_hash(GENESIS))
     assert DirectoryRecord.read(state, 1) == DirectoryRecord(directory_hash(GENESIS.directory), 1)
     assert dataclasses.astuple(read_meta(state)) == (0, 1_000, 1)
 
 
-def test_the_first_beat_comes_a_beat_after_the_world():
+def test_first_beat_is_due_one_interval_after_creation():
     state = genesis_state(make_genesis(parameters=dataclasses.replace(PARAMETERS, beat_ms=500)))
     assert BeatRecord.read(state) == BeatRecord(0, 1_500, 500)
     assert BeatRecord.read(genesis_state(GENESIS)) is None
 
 
-def test_another_genesis_gives_another_state():
+def test_different_genesis_gives_a_different_state_root():
     other = make_genesis(parameters=dataclasses.replace(PARAMETERS, leaseless=True))
     assert genesis_state(other).root != genesis_state(GENESIS).root
 
@@ -60,13 +60,13 @@ def test_another_genesis_gives_another_state():
         ({"beat_ms": 1000, "rules": 0}, "beat_ms"),
     ],
 )
-def test_parameters_out_of_range_are_refused(fields, name):
+def test_parameters_out_of_range_are_rejected(fields, name):
     with pytest.raises(InvalidField) as caught:
         chain_from_genesis(make_genesis(parameters=dataclasses.replace(PARAMETERS, **fields)))
     assert caught.value.field == f"parameters.{name}"
 
 
-def test_a_genesis_must_be_signed_and_of_one_world():
+def test_genesis_must_be_signed_by_governance_and_match_its_directory():
     with pytest.raises(Unauthorized):
         check_genesis(dataclasses.replace(GENESIS, signatures=()))
     with pytest.raises(AgentWorldError):

@@ -42,7 +42,7 @@ CODE = (EXAMPLES / "counter" / "counter.wasm").read_bytes()
 OTHER = (EXAMPLES / "market" / "market.wasm").read_bytes()
 
 
-def document(**fields: Any) -> dict[str, Any]:
+def module_manifest(**fields: Any) -> dict[str, Any]:
     manifest: dict[str, Any] = json.loads((EXAMPLES / "counter" / "manifest.json").read_text())
     listening = [{"event_kinds": ["agent.moved"]}]
     return {**manifest, "subscriptions": listening, "wasm_hash": content_id(CODE), **fields}
@@ -60,7 +60,7 @@ def a_sandbox() -> FakeSandbox:
     return sandbox
 
 
-GENESIS = with_modules(genesis_module(document(), CODE))
+GENESIS = with_modules(genesis_module(module_manifest(), CODE))
 
 
 def a_chain() -> Chain:
@@ -72,13 +72,13 @@ def a_chain() -> Chain:
     return chain
 
 
-def test_the_hash_of_the_genesis_commits_to_code_and_manifest():
+def test_genesis_hash_covers_module_code_and_manifest():
     changed = bytearray(CODE)
     changed[-1] ^= 1
     others = [
         make_genesis(),
-        with_modules(genesis_module(document(name="Another"), CODE)),
-        with_modules(genesis_module(document(wasm_hash=content_id(bytes(changed))), bytes(changed))),
+        with_modules(genesis_module(module_manifest(name="Another"), CODE)),
+        with_modules(genesis_module(module_manifest(wasm_hash=content_id(bytes(changed))), bytes(changed))),
     ]
     assert genesis_hash(GENESIS) not in [genesis_hash(other) for other in others]
     assert decode(Genesis, encode(GENESIS)) == GENESIS
@@ -86,18 +86,18 @@ def test_the_hash_of_the_genesis_commits_to_code_and_manifest():
         check_genesis(dataclasses.replace(GENESIS, modules=others[1].modules))
 
 
-def test_the_state_before_block_1_is_as_if_a_proposal_had_brought_the_modules_in():
-    second = genesis_module(document(module_id="counter-b"), CODE)
-    state = genesis_state(with_modules(genesis_module(document(), CODE), second))
+def test_genesis_modules_are_installed_as_if_by_a_proposal():
+    second = genesis_module(module_manifest(module_id="counter-b"), CODE)
+    state = genesis_state(with_modules(genesis_module(module_manifest(), CODE), second))
     assert ActiveRecord.read(state, "counter") == ActiveRecord("1.0.0")
-    assert RegistryRecord.read(state, "counter", "1.0.0") == RegistryRecord(document(), 0, 0)
+    assert RegistryRecord.read(state, "counter", "1.0.0") == RegistryRecord(module_manifest(), 0, 0)
     assert ArtifactRecord.read(state, content_id(CODE)) == ArtifactRecord(1, 1, len(CODE), 2)
     assert read_artifact(StateDraft(state), content_id(CODE)) == CODE
     assert read_manifest(state).active == 2
     assert read_manifest(state).hash == read_manifest(genesis_state(make_genesis())).hash
 
 
-def test_a_world_without_modules_begins_as_before():
+def test_genesis_without_modules_creates_no_module_records():
     assert [key for key, _ in genesis_state(make_genesis()).items()] == [
         b"agents",
         b"directory/00000000000000000001",
@@ -107,7 +107,7 @@ def test_a_world_without_modules_begins_as_before():
     ]
 
 
-def test_modules_run_from_block_1_and_whoever_has_the_genesis_replays_them():
+def test_genesis_modules_run_from_block_1_and_replay_from_the_genesis():
     chain = a_chain()
     assert ModuleStateRecord.read(chain.state.tree, "counter") == ModuleStateRecord(b"3")
     state = chain_from_genesis(decode(Genesis, encode(GENESIS)), sandbox=a_sandbox())
@@ -118,7 +118,7 @@ def test_modules_run_from_block_1_and_whoever_has_the_genesis_replays_them():
         check_bundle(chain_from_genesis(GENESIS), chain.bundles[0])
 
 
-def test_a_restart_from_a_snapshot_has_the_code():
+def test_snapshot_contains_the_code_of_genesis_modules():
     chain = a_chain()
     state = chain_from_snapshot(
         GENESIS, chain.bundles[2], directories=[GENESIS.directory], fetch=chain.blobs.__getitem__, sandbox=a_sandbox()
@@ -126,11 +126,11 @@ def test_a_restart_from_a_snapshot_has_the_code():
     assert check_bundle(state, chain.bundles[3]) == chain.state
 
 
-def test_a_proposal_upgrades_a_module_of_the_genesis():
+def test_proposal_can_upgrade_a_genesis_module():
     sandbox = a_sandbox()
     chain = Chain(GENESIS, sandbox=sandbox)
     chain.commit(register("one", key="gov"), register("two", key="gov"), register("ada"))
-    manifest = document(version="1.1.0", subscriptions=[])
+    manifest = module_manifest(version="1.1.0", subscriptions=[])
     upgrade = {
         "module_id": "counter",
         "from_version": "1.0.0",
@@ -152,40 +152,40 @@ def test_a_proposal_upgrades_a_module_of_the_genesis():
     assert ModuleStateRecord.read(chain.state.tree, "counter") is None
 
 
-def filled(size: int) -> bytes:
+def padded_code(size: int) -> bytes:
     """Return the example module, padded to ``size`` bytes with a custom WebAssembly section."""
     body = b"\1x" + bytes(size - len(CODE) - 6)
     length = len(body)
     return CODE + b"\0" + bytes([length & 0x7F | 0x80, length >> 7 & 0x7F | 0x80, length >> 14]) + body
 
 
-def test_modules_fill_the_genesis_to_its_limit_and_not_beyond():
-    size = MAX_GENESIS_MODULE_BYTES - len(encode_value(document()))
-    code = filled(size)
+def test_genesis_modules_are_accepted_up_to_the_size_limit():
+    size = MAX_GENESIS_MODULE_BYTES - len(encode_value(module_manifest()))
+    code = padded_code(size)
     assert len(code) == size
-    genesis = with_modules(genesis_module(document(wasm_hash=content_id(code)), code))
+    genesis = with_modules(genesis_module(module_manifest(wasm_hash=content_id(code)), code))
     assert read_artifact(StateDraft(genesis_state(genesis)), content_id(code)) == code
     assert len(encode(genesis)) < 1024 * 1024
     chain_from_genesis(genesis)
-    more = filled(size + 1)
+    more = padded_code(size + 1)
     with pytest.raises(InvalidField, match="917504 bytes together"):
-        check_genesis(with_modules(genesis_module(document(wasm_hash=content_id(more)), more)))
+        check_genesis(with_modules(genesis_module(module_manifest(wasm_hash=content_id(more)), more)))
 
 
 @pytest.mark.parametrize(
     ("modules", "field"),
     [
-        ([(document(), OTHER)], "modules[0].wasm_hash"),
-        ([(document(wasm_hash=content_id(b"wat")), b"wat")], "modules[0].code"),
-        ([(document(exports=["reduce", "reduce_batch", "more"]), CODE)], "modules[0].code.exports"),
-        ([(document(module_id="Counter"), CODE)], "modules[0].module_id"),
-        ([(document(limits={"max_gas": 10**9}), CODE)], "modules[0].limits.max_gas"),
-        ([(document(required_caps=["purse"]), CODE)], "modules[0].required_caps"),
-        ([(document(), CODE), (document(), CODE)], "modules[1].module_id"),
-        ([(document(module_id="b"), CODE), (document(module_id="a"), CODE)], "modules[1].module_id"),
+        ([(module_manifest(), OTHER)], "modules[0].wasm_hash"),
+        ([(module_manifest(wasm_hash=content_id(b"wat")), b"wat")], "modules[0].code"),
+        ([(module_manifest(exports=["reduce", "reduce_batch", "more"]), CODE)], "modules[0].code.exports"),
+        ([(module_manifest(module_id="Counter"), CODE)], "modules[0].module_id"),
+        ([(module_manifest(limits={"max_gas": 10**9}), CODE)], "modules[0].limits.max_gas"),
+        ([(module_manifest(required_caps=["purse"]), CODE)], "modules[0].required_caps"),
+        ([(module_manifest(), CODE), (module_manifest(), CODE)], "modules[1].module_id"),
+        ([(module_manifest(module_id="b"), CODE), (module_manifest(module_id="a"), CODE)], "modules[1].module_id"),
     ],
 )
-def test_what_no_proposal_could_bring_in_no_genesis_can(modules, field):
+def test_invalid_genesis_module_is_rejected_with_its_field(modules, field):
     genesis = with_modules(*[genesis_module(manifest, code) for manifest, code in modules])
     with pytest.raises(InvalidField) as caught:
         check_genesis(genesis)
@@ -193,6 +193,6 @@ def test_what_no_proposal_could_bring_in_no_genesis_can(modules, field):
 
 
 @pytest.mark.parametrize("manifest", [b"", b"\x80", b"\xff", b"\xbf\xff", encode_value(1), encode_value([])])
-def test_a_manifest_that_is_no_document_is_refused(manifest):
+def test_malformed_module_manifest_is_rejected(manifest):
     with pytest.raises(AgentWorldError):
         check_genesis(with_modules(GenesisModule(manifest, CODE)))

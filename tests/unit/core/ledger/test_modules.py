@@ -23,31 +23,31 @@ from tests.unit.core.membership.worlds import signer
 CHAIN = module_chain()
 
 
-def test_the_module_has_counted():
+def test_counter_module_counts_the_moves():
     assert ModuleStateRecord.read(CHAIN.state.tree, "counter") == ModuleStateRecord(b"2")
 
 
-def test_its_chance_comes_from_the_block_before():
+def test_module_randomness_is_derived_from_the_previous_block_hash():
     given = decode_value(CHAIN.state.sandbox.calls[-1].input)
     before = block_hash_of(CHAIN.bundles[-2].block)
     assert given["ctx"]["chance"] == digest(f"agentworld/v1/chance/{before}/counter".encode())
 
 
-def test_a_replay_from_genesis_needs_nothing_but_a_sandbox():
+def test_replay_from_genesis_needs_only_a_sandbox():
     state = chain_from_genesis(CHAIN.genesis, sandbox=a_sandbox())
     for bundle in CHAIN.bundles:
         state = check_bundle(state, bundle)
     assert state == CHAIN.state
 
 
-def test_a_replay_of_the_events_alone_gives_the_same_state():
+def test_replaying_only_the_events_gives_the_same_state():
     tree = chain_from_genesis(CHAIN.genesis).tree
     for bundle in CHAIN.bundles:
         tree = replay_events(tree, read_events(bundle.block.segments, CHAIN.blobs.__getitem__))
         assert tree.root == bundle.block.state_root
 
 
-def test_without_a_sandbox_the_replay_ends_where_modules_begin():
+def test_replay_without_a_sandbox_fails_at_the_first_block_that_needs_a_module():
     state = chain_from_genesis(CHAIN.genesis)
     for bundle in CHAIN.bundles[:2]:
         state = check_bundle(state, bundle)
@@ -60,7 +60,7 @@ def test_without_a_sandbox_the_replay_ends_where_modules_begin():
         move(chain, 3)
 
 
-def test_a_restart_from_a_snapshot_has_the_code_of_its_modules():
+def test_snapshot_contains_the_module_code():
     snapshot = CHAIN.bundles[2]
     sandbox = a_sandbox()
     state = chain_from_snapshot(
@@ -76,7 +76,7 @@ def test_a_restart_from_a_snapshot_has_the_code_of_its_modules():
     assert len(sandbox.loaded) == 1
 
 
-def test_the_keys_that_govern_are_those_of_the_directory_that_are_not_revoked():
+def test_governance_keys_exclude_revoked_keys():
     first = make_genesis().directory
     assert governance_of(first).key_ids == (signer("gov").key_id,)
     revoked = dataclasses.replace(first, revoked=(RevokedKey(signer("gov").key_id, "0" * 64),))
@@ -85,7 +85,7 @@ def test_the_keys_that_govern_are_those_of_the_directory_that_are_not_revoked():
 
 
 @pytest.mark.slow
-def test_a_block_can_name_the_segments_of_any_number_of_events():
+def test_segment_count_is_bounded_for_any_number_of_events():
     events = [WorldEvent(number + 1, 1, "", "module.emitted", {}) for number in range(2 * MAX_SEGMENTS + 1)]
     cut = segment_events(events, 1)
     assert len(cut.segments) <= MAX_SEGMENTS

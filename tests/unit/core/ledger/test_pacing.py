@@ -47,7 +47,7 @@ def step_downs(*, every_ms: int, until_ms: int, wall_ms: int, cpu_ms: int, error
     ]
 
 
-def test_a_starved_leader_steps_down_but_not_again_and_again() -> None:
+def test_starved_leader_steps_down_at_most_once_per_interval() -> None:
     times = step_downs(every_ms=1000, until_ms=400_000, wall_ms=500, cpu_ms=20)
     assert times == [SLOW_FOR_MS, SLOW_FOR_MS + STEP_DOWN_INTERVAL_MS]
 
@@ -63,7 +63,7 @@ def test_a_leader_with_a_broken_sandbox_steps_down_immediately() -> None:
 
 
 @pytest.mark.slow
-def test_a_busy_leader_and_one_with_rare_or_short_delays_stay() -> None:
+def test_leader_does_not_step_down_when_busy_or_after_rare_or_short_delays() -> None:
     assert step_downs(every_ms=1000, until_ms=400_000, wall_ms=900, cpu_ms=800) == []
     assert step_downs(every_ms=60_000, until_ms=4_000_000, wall_ms=900, cpu_ms=10) == []
     assert step_downs(every_ms=100, until_ms=400_000, wall_ms=80, cpu_ms=2) == []

@@ -51,7 +51,7 @@ def test_the_previewed_block_is_not_executed_again(proposer: Proposer, has_snaps
 
 
 @pytest.mark.parametrize("change", ["fewer actions", "order", "time", "parent", "directory"])
-def test_any_other_block_is_executed(proposer: Proposer, change: str) -> None:
+def test_block_that_differs_from_the_preview_is_executed(proposer: Proposer, change: str) -> None:
     jobs = proposer.jobs({}, {})
     early, state = run_early(proposer, jobs), proposer.chain.state
     chosen = header(state)
@@ -68,7 +68,7 @@ def test_any_other_block_is_executed(proposer: Proposer, change: str) -> None:
     assert check_block(state, block, batch, early=early) == execution
 
 
-def test_a_wrong_result_is_refused_although_the_preview_was_right(proposer: Proposer) -> None:
+def test_wrong_state_root_is_rejected_even_if_the_preview_matched(proposer: Proposer) -> None:
     jobs, state = proposer.jobs({}), proposer.chain.state
     block, batch, _ = make_block(state, jobs, header(state), signer("a"))
     wrong = resign(dataclasses.replace(block, state_root="a" * 64), "a")
@@ -89,7 +89,7 @@ def test_a_block_that_the_proposer_would_cut_is_abandoned(proposer: Proposer, co
     assert proposer.sandbox.cpu_ms <= DEADLINE_MS + 100
 
 
-def test_a_validator_that_is_short_of_cpu_finishes(proposer: Proposer) -> None:
+def test_early_execution_finishes_on_a_validator_that_is_short_of_cpu(proposer: Proposer) -> None:
     proposer.sandbox.slowdown = 25
     assert run_early(proposer, proposer.jobs(*[{"ms": 2}] * 50)) is not None
     assert proposer.sandbox.wall_ms > 2 * DEADLINE_MS

@@ -17,23 +17,23 @@ from tests.unit.core.world.agents import register
 NEW = ("e", "f", "g", "h")
 
 
-def others(chain: Chain, *signers: str, names=NEW):
+def rekey_directory(chain: Chain, *signers: str, names=NEW):
     """Return a signed membership directory that replaces all validators with ``names``, without activation delay."""
     changes = DirectoryChanges(members=[member(name) for name in names], reason="the keys are lost")
     directory = next_directory(chain.state.directories[-1].directory, changes, now_ms=2000)
     return signed(dataclasses.replace(directory, activation_delay=0), *(signers or ("gov",)))
 
 
-def renewed_chain() -> Chain:
+def rekeyed_chain() -> Chain:
     """Return a chain of one block whose next block must come from the validators ``NEW``."""
     chain = Chain()
     chain.commit(register("ada"))
-    chain.state = with_rekey(chain.state, others(chain))
+    chain.state = with_rekey(chain.state, rekey_directory(chain))
     return chain
 
 
-def test_the_block_that_names_the_new_validators_is_theirs():
-    before, chain = Chain(), renewed_chain()
+def test_rekey_block_is_certified_by_the_new_validators():
+    before, chain = Chain(), rekeyed_chain()
     before.commit(register("ada"))
     directory = chain.state.directories[-1].directory
     bundle = chain.propose(register("bob"), directory=directory, proposer="e", voters=NEW)
@@ -47,8 +47,8 @@ def test_the_block_that_names_the_new_validators_is_theirs():
     assert directories_from_state(executed.tree, documents) == executed.directories
 
 
-def test_the_world_goes_on_with_ordinary_changes():
-    chain = renewed_chain()
+def test_ordinary_directory_changes_work_after_a_rekey():
+    chain = rekeyed_chain()
     chain.commit(directory=chain.state.directories[-1].directory, proposer="e")
     following = successor(chain.state.directories[-1].directory, DirectoryChanges(reason="one goes"))
     chain.commit(directory=following, proposer="f")
@@ -56,44 +56,44 @@ def test_the_world_goes_on_with_ordinary_changes():
     assert chain.state.directory_at(chain.state.next_height).epoch == 3
 
 
-def test_the_old_validators_cannot_decide_that_block():
-    before, chain = Chain(), renewed_chain()
+def test_old_validators_cannot_certify_the_rekey_block():
+    before, chain = Chain(), rekeyed_chain()
     before.commit(register("ada"))
     bundle = chain.propose(directory=chain.state.directories[-1].directory, proposer="e", voters=("a", "b", "c", "d"))
     with pytest.raises(Unauthorized):
         replay_bundle(before.state, bundle)
 
 
-def test_running_validators_do_not_vote_for_it():
+def test_running_validators_reject_a_rekey_proposal():
     chain = Chain()
-    bundle = chain.propose(directory=others(chain, names=("a", *NEW)), proposer="a")  # validator a stays
+    bundle = chain.propose(directory=rekey_directory(chain, names=("a", *NEW)), proposer="a")  # validator a stays
     with pytest.raises(StateMismatch, match="directory_epoch: height 1: must be 1"):
         check_block(chain.state, bundle.block, bundle.batch)
 
 
-def test_governance_has_to_sign():
+def test_rekey_requires_a_governance_signature():
     chain = Chain()
     with pytest.raises(AgentWorldError):
-        with_rekey(chain.state, others(chain, "ada"))
+        with_rekey(chain.state, rekey_directory(chain, "ada"))
 
 
-def test_that_block_has_to_carry_the_directory():
-    chain = renewed_chain()
+def test_rekey_block_must_contain_the_new_directory():
+    chain = rekeyed_chain()
     with pytest.raises(StateMismatch, match="epoch 2, which governs height 2"):
         chain.propose(register("bob"), proposer="e", voters=NEW)
 
 
-def test_it_also_replaces_a_change_that_was_on_its_way():
+def test_rekey_supersedes_a_pending_directory_change():
     chain = Chain()
     changes = DirectoryChanges(reason="decided, and never in force")
     chain.commit(directory=successor(chain.state.directories[-1].directory, changes))
-    chain.state = with_rekey(chain.state, others(chain))
+    chain.state = with_rekey(chain.state, rekey_directory(chain))
     chain.commit(directory=chain.state.directories[-1].directory, proposer="e")
     assert [item.effective_height for item in chain.state.directories] == [1, 3, 2]
     assert {chain.state.directory_at(height).epoch for height in (2, 3)} == {3}
 
 
-def test_no_world_begins_like_that():
+def test_first_directory_cannot_have_zero_activation_delay():
     first = dataclasses.replace(first_directory({"a": 1}), activation_delay=0, signatures=())
     with pytest.raises(InvalidField, match="at least 1 block"):
         check_first_directory(signed(first, "gov"))

@@ -47,7 +47,7 @@ def restart(bundle: BlockBundle, **changes):
 
 
 @pytest.mark.parametrize("height", [3, 6])
-def test_a_restart_from_a_snapshot_goes_on_like_a_replay(height):
+def test_restart_from_a_snapshot_reaches_the_same_state_as_a_replay(height):
     chain = restart(certified(CHAIN.bundles[height - 1]))
     assert chain.height == height
     for bundle in CHAIN.bundles[height:]:
@@ -56,32 +56,32 @@ def test_a_restart_from_a_snapshot_goes_on_like_a_replay(height):
     assert chain.directories == CHAIN.state.directories
 
 
-def test_the_documents_up_to_the_snapshot_are_enough():
+def test_directories_up_to_the_snapshot_are_sufficient():
     chain = restart(certified(CHAIN.bundles[2]), directories=DOCUMENTS[:2])
     assert [entry.effective_height for entry in chain.directories] == [1, 4]
     assert chain.pending is None
 
 
-def test_a_block_without_snapshot_is_refused():
+def test_block_without_a_snapshot_is_rejected():
     with pytest.raises(StateMismatch) as caught:
         restart(CHAIN.bundles[0])
     assert caught.value.field == "snapshot_ref"
 
 
-def test_too_few_votes_are_refused():
+def test_certificate_without_a_quorum_is_rejected():
     bundle = CHAIN.bundles[5]
     with pytest.raises(Unauthorized):
         restart(dataclasses.replace(bundle, certificate=make_certificate(bundle.block, voters=VOTERS[:3])))
 
 
-def test_missing_and_other_documents_are_refused():
+def test_incomplete_list_of_directories_is_rejected():
     bundle = certified(CHAIN.bundles[5])
     for wrong in ([], DOCUMENTS[:2], DOCUMENTS[1:], [DOCUMENTS[0], DOCUMENTS[2]]):
         with pytest.raises(AgentWorldError):
             restart(bundle, directories=wrong)
 
 
-def test_the_snapshot_of_another_world_is_refused():
+def test_snapshot_from_another_genesis_is_rejected():
     other = make_genesis(first_directory(dict.fromkeys("abcdf", 1)))
     with pytest.raises(StateMismatch) as caught:
         restart(certified(CHAIN.bundles[2]), genesis=other)
@@ -89,7 +89,7 @@ def test_the_snapshot_of_another_world_is_refused():
 
 
 @pytest.mark.parametrize("field", ["height", "state_root", "tick", "timestamp_ms", "world_id"])
-def test_a_block_that_is_not_that_of_the_snapshot_is_refused(field):
+def test_certified_block_that_does_not_match_its_snapshot_is_rejected(field):
     block = CHAIN.bundles[2].block
     others: dict[str, Any] = {"height": 4, "state_root": "0" * 64, "tick": 4, "timestamp_ms": 5, "world_id": "borealis"}
     value = others[field]
@@ -98,6 +98,6 @@ def test_a_block_that_is_not_that_of_the_snapshot_is_refused(field):
         restart(dataclasses.replace(CHAIN.bundles[2], block=changed, certificate=make_certificate(changed)))
 
 
-def test_damaged_blobs_are_refused():
+def test_corrupt_blobs_are_rejected():
     with pytest.raises(HashMismatch):
         restart(certified(CHAIN.bundles[2]), fetch=lambda name: CHAIN.blobs[name] + b"\0")

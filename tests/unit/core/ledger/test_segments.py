@@ -24,7 +24,7 @@ def events(count: int, first: int = 1) -> list[WorldEvent]:
         pytest.param(65_536, 65_535, marks=pytest.mark.slow),
     ],
 )
-def test_segments_are_the_encoding_of_their_message(count, per_segment):
+def test_segment_blobs_match_the_codec_and_round_trip(count, per_segment):
     happened = events(count)
     cut = segment_events(happened, per_segment)
     assert cut.event_root == event_root_of(happened)
@@ -52,14 +52,14 @@ def test_segments_of_consecutive_blocks_read_as_one_journal():
 @pytest.mark.parametrize(
     "changes", [{"from_event_id": 2}, {"to_event_id": 4}, {"size_bytes": 1}, {"content_hash": "0" * 64}]
 )
-def test_a_ref_that_does_not_fit_is_refused(changes):
+def test_reference_that_does_not_match_its_segment_is_rejected(changes):
     cut = segment_events(events(3), 3)
     blobs = {**cut.blobs, "0" * 64: b""}
     with pytest.raises(AgentWorldError):
         read_events([dataclasses.replace(cut.segments[0], **changes)], blobs.__getitem__)
 
 
-def test_a_damaged_segment_and_an_empty_one_are_refused():
+def test_corrupt_or_empty_segment_is_rejected():
     cut = segment_events(events(3), 3)
     with pytest.raises(HashMismatch):
         read_events(cut.segments, lambda name: cut.blobs[name] + b"\0")

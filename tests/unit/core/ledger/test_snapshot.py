@@ -22,13 +22,13 @@ def a_state(count: int = 6_000, size: int = 200) -> Tree:
     return Tree.of({b"object/%05d" % number: b"%05d" % number * (size // 5) for number in range(count)})
 
 
-def cut(tree: Tree, since: Tree | None = None, height: int = 1):
+def snapshot_of(tree: Tree, since: Tree | None = None, height: int = 1):
     return build_snapshot(tree, world_id="aurora", height=height, since=since or Tree.empty())
 
 
 def test_a_snapshot_restores_the_state():
     tree = a_state()
-    snapshot = cut(tree)
+    snapshot = snapshot_of(tree)
     assert len(snapshot.manifest.chunks) > 4
     assert all(ref.size_bytes < CHUNK_BYTES * 1.1 for ref in snapshot.manifest.chunks)
     manifest = load_manifest(snapshot.snapshot_ref, snapshot.blobs.__getitem__)
@@ -38,31 +38,31 @@ def test_a_snapshot_restores_the_state():
 
 def test_the_next_snapshot_writes_only_chunks_that_changed():
     tree = a_state()
-    first = cut(tree)
+    first = snapshot_of(tree)
     changed = tree.update({b"object/00000": b"changed"})
-    second = cut(changed, since=tree, height=2)
+    second = snapshot_of(changed, since=tree, height=2)
     assert len(second.blobs) == 2, "one chunk and the manifest"
     stored = {**first.blobs, **second.blobs}
     assert restore_snapshot(second.manifest, stored.__getitem__) == changed
 
 
-def test_a_restored_state_cuts_the_same_snapshots():
+def test_restored_state_produces_the_same_snapshots():
     tree = a_state()
-    first = cut(tree)
+    first = snapshot_of(tree)
     restored = restore_snapshot(first.manifest, first.blobs.__getitem__)
     change = {b"object/00000": b"changed"}
-    one, other = cut(tree.update(change), since=tree), cut(restored.update(change), since=restored)
+    one, other = snapshot_of(tree.update(change), since=tree), snapshot_of(restored.update(change), since=restored)
     assert (one.snapshot_ref, sorted(one.blobs)) == (other.snapshot_ref, sorted(other.blobs))
 
 
-def test_the_manifest_follows_from_the_content_alone():
+def test_manifest_depends_only_on_the_state_content():
     half = a_state(3_000)
     grown = half.update(dict(a_state().items()))
-    assert cut(grown, since=half).snapshot_ref == cut(a_state()).snapshot_ref
+    assert snapshot_of(grown, since=half).snapshot_ref == snapshot_of(a_state()).snapshot_ref
 
 
 @pytest.mark.parametrize("seed", few_of(range(4)))
-def test_every_snapshot_is_complete_with_what_earlier_ones_stored(seed):
+def test_every_snapshot_is_restorable_from_the_blobs_stored_so_far(seed):
     """This includes discarded snapshots, and subtrees that are merged into a larger chunk and later split off again."""
     chance = random.Random(seed)
     stored: dict[str, bytes] = {}
@@ -70,33 +70,33 @@ def test_every_snapshot_is_complete_with_what_earlier_ones_stored(seed):
     for number in range(60):
         keys = [b"k/%02d" % chance.randrange(40) for _ in range(3)]
         tree = tree.update({key: chance.choice([None, b"%d" % number, bytes(40_000), bytes(60_000)]) for key in keys})
-        snapshot = cut(tree, since=last, height=number)
+        snapshot = snapshot_of(tree, since=last, height=number)
         if chance.random() < 0.5:
             stored.update(snapshot.blobs)
             last = tree
             assert restore_snapshot(snapshot.manifest, stored.__getitem__) == tree
 
 
-def test_a_chunk_cut_for_a_block_that_was_not_committed_is_cut_again():
+def test_chunks_of_an_uncommitted_snapshot_are_written_again():
     tree = a_state()
-    assert cut(tree).blobs == cut(tree).blobs
+    assert snapshot_of(tree).blobs == snapshot_of(tree).blobs
 
 
-def test_a_part_of_a_larger_chunk_is_no_stored_chunk():
+def test_subtree_of_a_larger_chunk_is_not_assumed_to_be_stored():
     """A subtree that was a chunk only in an uncommitted snapshot must be written when it becomes a chunk again."""
     small = Tree.of({b"a/%d" % number: bytes(60_000) for number in range(4)})
     large = small.update({b"b/%d" % number: bytes(60_000) for number in range(4)})
-    cut(large)
-    stored = cut(small).blobs
+    snapshot_of(large)
+    stored = snapshot_of(small).blobs
     alone = small.update({b"b": b"x"})
-    stored.update(cut(alone, since=small, height=2).blobs)
-    again = cut(large, since=alone, height=3)
+    stored.update(snapshot_of(alone, since=small, height=2).blobs)
+    again = snapshot_of(large, since=alone, height=3)
     stored.update(again.blobs)
     assert restore_snapshot(again.manifest, stored.__getitem__) == large
 
 
-def test_an_empty_state_has_a_snapshot_too():
-    snapshot = cut(Tree.empty())
+def test_empty_state_has_a_snapshot_without_chunks():
+    snapshot = snapshot_of(Tree.empty())
     assert snapshot.manifest.chunks == ()
     assert restore_snapshot(snapshot.manifest, snapshot.blobs.__getitem__) == Tree.empty()
 
@@ -107,8 +107,8 @@ def _chunk(tree: Tree) -> tuple[StateChunkRef, bytes]:
     return StateChunkRef(first_key=entries[0][0], content_hash=content_id(data), size_bytes=len(data)), data
 
 
-def test_changed_blobs_are_refused():
-    snapshot = cut(a_state(100))
+def test_corrupt_blobs_are_rejected():
+    snapshot = snapshot_of(a_state(100))
     with pytest.raises(HashMismatch):
         load_manifest(snapshot.snapshot_ref, lambda name: snapshot.blobs[name] + b"\0")
     with pytest.raises(HashMismatch):
@@ -117,7 +117,7 @@ def test_changed_blobs_are_refused():
 
 @pytest.fixture(scope="module")
 def whole():
-    return cut(a_state())
+    return snapshot_of(a_state())
 
 
 @pytest.mark.parametrize(
@@ -141,25 +141,25 @@ def whole():
         ),
     ],
 )
-def test_a_manifest_that_does_not_fit_its_chunks_is_refused(whole, change, error):
+def test_manifest_that_does_not_match_its_chunks_is_rejected(whole, change, error):
     with pytest.raises(error):
         restore_snapshot(change(whole.manifest), whole.blobs.__getitem__)
 
 
-def test_chunks_cut_elsewhere_are_refused():
+def test_non_canonical_chunk_boundaries_are_rejected():
     """Such chunks restore the right state, but the node's later manifests would differ from those of other nodes."""
     tree = a_state(20)
     parts = [Tree.of(dict(list(tree.items())[:7])), Tree.of(dict(list(tree.items())[7:]))]
     chunks = [_chunk(part) for part in parts]
-    manifest = dataclasses.replace(cut(tree).manifest, chunks=tuple(ref for ref, _ in chunks))
+    manifest = dataclasses.replace(snapshot_of(tree).manifest, chunks=tuple(ref for ref, _ in chunks))
     with pytest.raises(StateMismatch) as caught:
         restore_snapshot(manifest, {ref.content_hash: data for ref, data in chunks}.__getitem__)
     assert caught.value.field == "chunks"
 
 
-def test_a_chunk_with_a_value_missing_is_refused():
+def test_chunk_with_a_missing_value_is_rejected():
     data = encode(StateChunk(keys=(b"a", b"b"), values=(b"",)))
     ref = StateChunkRef(first_key=b"a", content_hash=content_id(data), size_bytes=len(data))
-    manifest = dataclasses.replace(cut(Tree.empty()).manifest, chunks=(ref,))
+    manifest = dataclasses.replace(snapshot_of(Tree.empty()).manifest, chunks=(ref,))
     with pytest.raises(MalformedEncoding):
         restore_snapshot(manifest, {ref.content_hash: data}.__getitem__)

@@ -63,7 +63,7 @@ def a_chain() -> Chain:
 CHAIN = a_chain()
 STATE = CHAIN.state
 SECOND = successor(STATE.directory_at(1), DirectoryChanges(members=with_member(STATE.directory_at(1), member("e"))))
-RIGHT = CHAIN.propose(
+VALID = CHAIN.propose(
     action("ada", "agent.move", {"to": [1, 2]}, 1),
     action("bob", "object.create", {"object_id": "lamp", "data": 1}, 1),
     directory=SECOND,
@@ -75,23 +75,23 @@ SNAPSHOT_CHAIN.commit()
 AT_SNAPSHOT = SNAPSHOT_CHAIN.propose()
 
 
-def refused(bundle: BlockBundle, **options: Any) -> AgentWorldError:
+def error_of(bundle: BlockBundle, **options: Any) -> AgentWorldError:
     with pytest.raises(AgentWorldError) as caught:
         replay_bundle(STATE, bundle, **options)
     return caught.value
 
 
-def test_a_right_bundle_is_accepted_and_moves_the_chain():
-    after = check_bundle(STATE, RIGHT)
+def test_valid_bundle_is_accepted_and_advances_the_chain():
+    after = check_bundle(STATE, VALID)
     assert (after.height, after.term, after.horizon) == (2, 3, 4)
-    assert after.state_root == RIGHT.block.state_root
-    assert replay_bundle(STATE, RIGHT).block.state_root == after.state_root
-    assert check_block(STATE, RIGHT.block, RIGHT.batch).chain_after(RIGHT.block) == after
+    assert after.state_root == VALID.block.state_root
+    assert replay_bundle(STATE, VALID).block.state_root == after.state_root
+    assert check_block(STATE, VALID.block, VALID.batch).chain_after(VALID.block) == after
     snapshot = check_bundle(SNAPSHOT_CHAIN.state, AT_SNAPSHOT)
     assert snapshot.snapshot_tree.root == snapshot.state_root == AT_SNAPSHOT.block.state_root
 
 
-def _other(value: Any) -> Any:
+def _different_value(value: Any) -> Any:
     """Return a different value of the same type."""
     match value:
         case bool():
@@ -103,10 +103,10 @@ def _other(value: Any) -> Any:
         case str():
             return ("1" if value[:1] != "1" else "2") + value[1:]
         case tuple():
-            return (*value[:-1], _other(value[-1]) if value else JournalSegmentRef(1, 1, "0" * 64, 1))
+            return (*value[:-1], _different_value(value[-1]) if value else JournalSegmentRef(1, 1, "0" * 64, 1))
         case _ if dataclasses.is_dataclass(value):
             name = dataclasses.fields(value)[0].name
-            return dataclasses.replace(value, **{name: _other(getattr(value, name))})  # type: ignore[type-var]
+            return dataclasses.replace(value, **{name: _different_value(getattr(value, name))})  # type: ignore[type-var]
     raise TypeError(type(value))
 
 
@@ -114,18 +114,18 @@ def _names(kind: type) -> list[str]:
     return [field.name for field in dataclasses.fields(kind)]
 
 
-class TestEveryField:
+class TestChangedFields:
     """Changes are rejected even if they are signed again. ``test_every_field`` also covers all nested fields."""
 
     @pytest.mark.parametrize(
         "name", [name for name in _names(WorldBlock) if name not in ("signature", "key_id", "proposer_id")]
     )
-    def test_a_block_changed_by_its_proposer_is_refused_though_everybody_certified_it(self, name):
-        for chain, right in ((STATE, RIGHT), (SNAPSHOT_CHAIN.state, AT_SNAPSHOT)):
+    def test_changed_block_is_rejected_even_if_all_validators_certify_it(self, name):
+        for chain, right in ((STATE, VALID), (SNAPSHOT_CHAIN.state, AT_SNAPSHOT)):
             value = getattr(right.block, name)
             if value is None:
                 value = "1" * 64 if name == "snapshot_ref" else DirectoryChange(2, "1" * 64, 9)
-            block = resign(dataclasses.replace(right.block, **{name: _other(value)}), right.block.proposer_id)
+            block = resign(dataclasses.replace(right.block, **{name: _different_value(value)}), right.block.proposer_id)
             bundle = dataclasses.replace(right, block=block, certificate=make_certificate(block))
             if name == "attempt":  # the proposer chooses it freely, and nothing depends on it
                 check_bundle(chain, bundle)
@@ -134,29 +134,29 @@ class TestEveryField:
                 check_bundle(chain, bundle)
             assert f"block.{name}" in str(caught.value) or name in ("term", "height", "timestamp_ms")
 
-    def test_a_changed_batch_is_refused_though_its_block_commits_to_it(self):
+    def test_invalid_batch_is_rejected_even_if_its_block_commits_to_it(self):
         for name in ("world_id", "batch_id", "actions", "proposer_id", "term", "height", "directory"):
-            batch = dataclasses.replace(RIGHT.batch, **{name: _other(getattr(RIGHT.batch, name))})
-            assert isinstance(refused(rebuilt(resign(batch, "b"))), AgentWorldError), name
+            batch = dataclasses.replace(VALID.batch, **{name: _different_value(getattr(VALID.batch, name))})
+            assert isinstance(error_of(unexecuted_bundle(resign(batch, "b"))), AgentWorldError), name
 
     @given(st.sampled_from(["block", "batch", "certificate"]), st.data())
-    def test_a_block_batch_or_certificate_changed_in_any_byte_is_refused(self, part, data):
-        message = getattr(RIGHT, part)
+    def test_block_batch_or_certificate_with_any_changed_byte_is_rejected(self, part, data):
+        message = getattr(VALID, part)
         encoded = encode(message)
         place = data.draw(st.integers(0, len(encoded) - 1))
         changed = encoded[:place] + bytes([encoded[place] ^ data.draw(st.integers(1, 255))]) + encoded[place + 1 :]
         with pytest.raises(AgentWorldError):
-            check_bundle(STATE, dataclasses.replace(RIGHT, **{part: decode(type(message), changed)}))
+            check_bundle(STATE, dataclasses.replace(VALID, **{part: decode(type(message), changed)}))
 
 
-class TestLinksAlone:
+class TestWithoutExecution:
     """Validation without execution checks links and signatures, and trusts the quorum for the results."""
 
     OUTCOMES = ("event_root", "state_root", "receipts_root", "tick", "attempt")
     """The fields that only execution can verify, and the attempt, which the proposer chooses freely."""
 
-    def test_a_right_bundle_moves_the_chain_as_execution_does(self):
-        for chain, right in ((STATE, RIGHT), (SNAPSHOT_CHAIN.state, AT_SNAPSHOT)):
+    def test_valid_bundle_advances_the_chain_as_execution_does(self):
+        for chain, right in ((STATE, VALID), (SNAPSHOT_CHAIN.state, AT_SNAPSHOT)):
             after, executed_ = check_links(chain, right), check_bundle(chain, right)
             assert type(after) is ChainLinks
             for field in dataclasses.fields(ChainLinks):
@@ -167,15 +167,15 @@ class TestLinksAlone:
     @pytest.mark.parametrize(
         "name", [name for name in _names(WorldBlock) if name not in ("signature", "key_id", "proposer_id")]
     )
-    def test_a_certified_block_must_still_follow_in_all_but_its_outcome(self, name):
-        for chain, right in ((STATE, RIGHT), (SNAPSHOT_CHAIN.state, AT_SNAPSHOT)):
+    def test_all_fields_except_execution_results_are_checked(self, name):
+        for chain, right in ((STATE, VALID), (SNAPSHOT_CHAIN.state, AT_SNAPSHOT)):
             value = getattr(right.block, name)
             if value is None:
                 value = "1" * 64 if name == "snapshot_ref" else DirectoryChange(2, "1" * 64, 9)
             elif name == "snapshot_ref":
                 continue  # without execution, only the presence of a snapshot can be checked
             later = name == "timestamp_ms"
-            block = resign(dataclasses.replace(right.block, **{name: _other(value)}), right.block.proposer_id)
+            block = resign(dataclasses.replace(right.block, **{name: _different_value(value)}), right.block.proposer_id)
             bundle = dataclasses.replace(right, block=block, certificate=make_certificate(block))
             if later or name in self.OUTCOMES:
                 check_links(chain, bundle)
@@ -184,62 +184,62 @@ class TestLinksAlone:
                 check_links(chain, bundle)
 
 
-def rebuilt(batch: ActionBatch) -> BlockBundle:
+def unexecuted_bundle(batch: ActionBatch) -> BlockBundle:
     """Return a certified bundle for any batch. Only the block's action root is updated; the batch is not executed."""
     changed = dataclasses.replace(
-        RIGHT.block,
+        VALID.block,
         action_root=action_root_of(batch),
-        proposer_id=RIGHT.block.proposer_id,
+        proposer_id=VALID.block.proposer_id,
     )
     block = resign(changed, "b")
     return BlockBundle(block=block, batch=batch, certificate=make_certificate(block))
 
 
-def executed(batch: ActionBatch, **fields: Any) -> BlockBundle:
+def executed_bundle(batch: ActionBatch, **fields: Any) -> BlockBundle:
     """Execute the batch, and return it in a bundle with the resulting block, signed and certified."""
     right = dataclasses.replace(header(STATE, proposer=batch.proposer_id, term=batch.term), **fields)
     block = resign(execute(STATE, batch, right).block, batch.proposer_id)
     return BlockBundle(block=block, batch=batch, certificate=make_certificate(block))
 
 
-class TestPlace:
-    def test_a_block_of_another_world_or_height_is_refused(self):
-        assert isinstance(refused(with_fields(RIGHT, "block", world_id="borealis")), WrongWorld)
+class TestChainPosition:
+    def test_block_of_another_world_or_height_is_rejected(self):
+        assert isinstance(error_of(with_fields(VALID, "block", world_id="borealis")), WrongWorld)
         for bundle in CHAIN.bundles:
-            error = refused(bundle)
+            error = error_of(bundle)
             assert isinstance(error, StateMismatch)
             assert error.field == "block.height"
 
-    def test_a_lower_term_is_refused(self):
+    def test_block_with_a_lower_term_is_rejected(self):
         batch = make_batch(STATE, term=1)
         block = resign(
-            dataclasses.replace(RIGHT.block, term=1, proposer_id="a", action_root=action_root_of(batch)), "a"
+            dataclasses.replace(VALID.block, term=1, proposer_id="a", action_root=action_root_of(batch)), "a"
         )
-        error = refused(BlockBundle(block=block, batch=batch, certificate=make_certificate(block)))
+        error = error_of(BlockBundle(block=block, batch=batch, certificate=make_certificate(block)))
         assert error.field == "block.term"
 
-    def test_the_time_of_a_block_does_not_go_back(self):
-        block = resign(dataclasses.replace(RIGHT.block, timestamp_ms=STATE.time_ms - 1), "b")
-        error = refused(dataclasses.replace(RIGHT, block=block, certificate=make_certificate(block)))
+    def test_block_time_cannot_decrease(self):
+        block = resign(dataclasses.replace(VALID.block, timestamp_ms=STATE.time_ms - 1), "b")
+        error = error_of(dataclasses.replace(VALID, block=block, certificate=make_certificate(block)))
         assert error.field == "block.timestamp_ms"
-        same = executed(make_batch(STATE, term=2), timestamp_ms=STATE.time_ms)
+        same = executed_bundle(make_batch(STATE, term=2), timestamp_ms=STATE.time_ms)
         assert check_bundle(STATE, same).time_ms == STATE.time_ms
 
-    def test_without_lease_there_is_only_term_0(self):
+    def test_leaseless_world_accepts_only_term_0(self):
         chain = Chain(make_genesis(parameters=dataclasses.replace(PARAMETERS, leaseless=True)))
         check_bundle(chain.state, chain.propose(term=0))
         with pytest.raises(StateMismatch) as caught:
             check_bundle(chain.state, chain.propose(term=1))
         assert caught.value.field == "block.term"
 
-    def test_a_block_on_another_parent_is_refused(self):
+    def test_block_with_another_parent_is_rejected(self):
         other = Chain()
         other.commit(register("eve"), term=2)
-        error = refused(other.propose())
+        error = error_of(other.propose())
         assert error.field == "block.prev_block_hash"
         assert "height 2" in str(error)
 
-    def test_the_directory_is_the_one_of_the_height(self):
+    def test_block_must_use_the_directory_that_is_active_at_its_height(self):
         chain = a_chain()
         chain.commit(directory=SECOND)
         chain.commit()
@@ -256,20 +256,20 @@ class TestPlace:
 
 
 class TestSignatures:
-    def test_the_proposer_is_a_member(self):
+    def test_proposer_must_be_a_member(self):
         batch = make_batch(STATE, proposer="z", term=2)
-        error = refused(executed(batch))
+        error = error_of(executed_bundle(batch))
         assert isinstance(error, Unauthorized)
         assert error.field == "block.proposer_id"
 
-    def test_the_key_is_the_proposers(self):
-        block = resign(RIGHT.block, "a")
+    def test_block_or_batch_signed_with_the_key_of_another_member_is_rejected(self):
+        block = resign(VALID.block, "a")
         assert isinstance(
-            refused(dataclasses.replace(RIGHT, block=block, certificate=make_certificate(block))), Unauthorized
+            error_of(dataclasses.replace(VALID, block=block, certificate=make_certificate(block))), Unauthorized
         )
-        assert isinstance(refused(rebuilt(resign(RIGHT.batch, "a"))), Unauthorized)
+        assert isinstance(error_of(unexecuted_bundle(resign(VALID.batch, "a"))), Unauthorized)
 
-    def test_a_revoked_key_is_refused_once_its_directory_governs(self):
+    def test_revoked_key_is_rejected_once_the_revoking_directory_is_active(self):
         chain = a_chain()
         current = chain.state.directory_at(1)
         fresh = with_keys(current, "b", [key_entry(signer("b2").public_key, 2)])
@@ -281,30 +281,30 @@ class TestSignatures:
         assert caught.value.field == "block.key_id"
         check_bundle(chain.state, chain.propose(proposer="a", voters=("a", "c", "d")))
 
-    def test_signatures_must_verify(self):
-        assert isinstance(refused(with_fields(RIGHT, "block", signature=bytes(64))), HashMismatch)
-        block = dataclasses.replace(RIGHT.block, signature=bytes(64))
-        forged = dataclasses.replace(RIGHT, block=block, certificate=make_certificate(block))
-        assert isinstance(refused(forged), InvalidSignature)
-        assert refused(forged).field == "block.signature"
-        error = refused(rebuilt(dataclasses.replace(RIGHT.batch, signature=bytes(64))))
+    def test_invalid_block_or_batch_signature_is_rejected(self):
+        assert isinstance(error_of(with_fields(VALID, "block", signature=bytes(64))), HashMismatch)
+        block = dataclasses.replace(VALID.block, signature=bytes(64))
+        forged = dataclasses.replace(VALID, block=block, certificate=make_certificate(block))
+        assert isinstance(error_of(forged), InvalidSignature)
+        assert error_of(forged).field == "block.signature"
+        error = error_of(unexecuted_bundle(dataclasses.replace(VALID.batch, signature=bytes(64))))
         assert isinstance(error, InvalidSignature)
         assert error.field == "batch.signature"
 
 
 class TestBatch:
-    def test_a_batch_beyond_the_limits_of_the_world_is_refused(self):
+    def test_batch_above_the_action_or_byte_limit_is_rejected(self):
         moves = [action("ada", "agent.move", {"to": [0, 0]}, nonce) for nonce in range(17)]
-        error = refused(executed(make_batch(STATE, moves, term=2)))
+        error = error_of(executed_bundle(make_batch(STATE, moves, term=2)))
         assert isinstance(error, TooLarge)
         assert error.field == "batch.actions"
         large = [action("ada", "object.create", {"object_id": f"o{n}", "data": bytes(16_000)}, n + 1) for n in range(5)]
-        assert isinstance(refused(executed(make_batch(STATE, large, term=2))), TooLarge)
-        check_bundle(STATE, executed(make_batch(STATE, large[:4], term=2)))
+        assert isinstance(error_of(executed_bundle(make_batch(STATE, large, term=2))), TooLarge)
+        check_bundle(STATE, executed_bundle(make_batch(STATE, large[:4], term=2)))
 
-    def test_a_batch_with_an_action_twice_is_refused(self):
+    def test_batch_with_a_duplicate_action_is_rejected(self):
         move = action("ada", "agent.move", {"to": [0, 0]}, 1)
-        error = refused(executed(make_batch(STATE, [move, move], term=2)))
+        error = error_of(executed_bundle(make_batch(STATE, [move, move], term=2)))
         assert isinstance(error, InvalidField)
         assert error.field == "batch.actions[1].action_id"
 
@@ -312,7 +312,7 @@ class TestBatch:
         moves = [action("ada", "agent.move", {"to": [0, 0]}, nonce) for nonce in (1, 2)]
         batch = make_batch(STATE, moves, term=2)
         swapped = resign(dataclasses.replace(batch, actions=tuple(reversed(moves))), "a")
-        error = refused(executed(swapped))
+        error = error_of(executed_bundle(swapped))
         assert isinstance(error, HashMismatch)
         assert error.field == "batch.batch_id"
 
@@ -326,10 +326,10 @@ class TestBatch:
             ({"nonce": 2**63}, InvalidField),
         ],
     )
-    def test_every_action_is_checked(self, change, error):
+    def test_batch_with_an_invalid_action_is_rejected(self, change, error):
         wrong = dataclasses.replace(action("ada", "agent.move", {"to": [0, 0]}, 1), **change)
-        bundle = executed(make_batch(STATE, [register("joe"), wrong], term=2))
-        found = refused(bundle)
+        bundle = executed_bundle(make_batch(STATE, [register("joe"), wrong], term=2))
+        found = error_of(bundle)
         assert isinstance(found, error)
         assert found.field is not None
         assert found.field.startswith("batch.actions[1].")
@@ -345,28 +345,28 @@ class TestBatch:
             asked.append(name)
             return name == envelope_id(good)
 
-        replay_bundle(STATE, executed(make_batch(STATE, [good], term=2)), verified=known)
+        replay_bundle(STATE, executed_bundle(make_batch(STATE, [good], term=2)), verified=known)
         assert asked == [envelope_id(good)]
-        error = refused(executed(make_batch(STATE, [forged], term=2)), verified=known)
+        error = error_of(executed_bundle(make_batch(STATE, [forged], term=2)), verified=known)
         assert isinstance(error, InvalidSignature)
         assert asked[1:] == [envelope_id(forged)]
 
 
 class TestDirectoryChange:
-    def test_the_block_must_announce_what_the_batch_holds(self):
-        for change in (None, DirectoryChange(2, RIGHT.block.directory_hash, 4)):
-            block = resign(dataclasses.replace(RIGHT.block, directory_change=change), "b")
-            error = refused(dataclasses.replace(RIGHT, block=block, certificate=make_certificate(block)))
+    def test_directory_change_of_the_block_must_match_its_batch(self):
+        for change in (None, DirectoryChange(2, VALID.block.directory_hash, 4)):
+            block = resign(dataclasses.replace(VALID.block, directory_change=change), "b")
+            error = error_of(dataclasses.replace(VALID, block=block, certificate=make_certificate(block)))
             assert isinstance(error, ExecutionMismatch)
             assert error.field == "block.directory_change"
 
-    def test_a_directory_that_may_not_follow_spoils_the_block(self):
+    def test_block_with_an_invalid_next_directory_is_rejected(self):
         bad = signed(dataclasses.replace(SECOND, epoch=5, signatures=()), "gov")
-        error = refused(rebuilt(resign(dataclasses.replace(RIGHT.batch, directory=bad), "b")))
+        error = error_of(unexecuted_bundle(resign(dataclasses.replace(VALID.batch, directory=bad), "b")))
         assert isinstance(error, StateMismatch)
         assert error.field == "batch.directory.epoch"
 
-    def test_a_second_change_in_flight_spoils_the_block(self):
+    def test_block_with_a_second_pending_directory_change_is_rejected(self):
         chain = a_chain()
         chain.commit(directory=SECOND)
         third = successor(SECOND, DirectoryChanges())
@@ -378,10 +378,10 @@ class TestDirectoryChange:
 
 
 class TestExecution:
-    def test_a_mismatch_names_height_and_field(self):
+    def test_execution_mismatch_names_the_height_and_field(self):
         for field in ("state_root", "event_root", "receipts_root", "journal_ref", "tick", "segments", "snapshot_ref"):
             value = getattr(AT_SNAPSHOT.block, field)
-            block = resign(dataclasses.replace(AT_SNAPSHOT.block, **{field: _other(value)}), "a")
+            block = resign(dataclasses.replace(AT_SNAPSHOT.block, **{field: _different_value(value)}), "a")
             bundle = dataclasses.replace(AT_SNAPSHOT, block=block, certificate=make_certificate(block))
             with pytest.raises(ExecutionMismatch) as caught:
                 check_bundle(SNAPSHOT_CHAIN.state, bundle)
@@ -389,12 +389,12 @@ class TestExecution:
             assert caught.value.code == "execution_mismatch"
             assert "height 3" in str(caught.value)
 
-    def test_a_snapshot_is_due_at_its_heights_only(self):
+    def test_snapshot_is_present_exactly_at_snapshot_heights(self):
         assert AT_SNAPSHOT.block.snapshot_ref is not None
-        assert RIGHT.block.snapshot_ref is None
+        assert VALID.block.snapshot_ref is None
         for right, chain, ref in (
             (AT_SNAPSHOT, SNAPSHOT_CHAIN.state, None),
-            (RIGHT, STATE, AT_SNAPSHOT.block.snapshot_ref),
+            (VALID, STATE, AT_SNAPSHOT.block.snapshot_ref),
         ):
             block = resign(dataclasses.replace(right.block, snapshot_ref=ref), right.block.proposer_id)
             with pytest.raises(ExecutionMismatch) as caught:
@@ -403,40 +403,40 @@ class TestExecution:
 
 
 class TestCertificate:
-    def test_a_block_may_be_decided_in_a_later_round_than_it_was_made_in(self):
+    def test_certificate_can_be_from_a_later_round_but_not_an_earlier_one(self):
         for term, attempt in ((3, 1), (4, 0)):
-            later = make_certificate(RIGHT.block, term=term, attempt=attempt)
-            check_bundle(STATE, dataclasses.replace(RIGHT, certificate=later))
+            later = make_certificate(VALID.block, term=term, attempt=attempt)
+            check_bundle(STATE, dataclasses.replace(VALID, certificate=later))
         for term in (2, 0):
-            earlier = make_certificate(RIGHT.block, term=term, attempt=9)
-            assert refused(dataclasses.replace(RIGHT, certificate=earlier)).field == "certificate.attempt"
+            earlier = make_certificate(VALID.block, term=term, attempt=9)
+            assert error_of(dataclasses.replace(VALID, certificate=earlier)).field == "certificate.attempt"
 
-    def test_three_of_four_suffice_and_two_do_not(self):
-        check_bundle(STATE, dataclasses.replace(RIGHT, certificate=make_certificate(RIGHT.block, voters="abd")))
-        few = dataclasses.replace(RIGHT, certificate=make_certificate(RIGHT.block, voters="ab"))
-        assert isinstance(refused(few), Unauthorized)
-        assert refused(few).field == "certificate.votes"
+    def test_certificate_needs_three_of_four_votes(self):
+        check_bundle(STATE, dataclasses.replace(VALID, certificate=make_certificate(VALID.block, voters="abd")))
+        few = dataclasses.replace(VALID, certificate=make_certificate(VALID.block, voters="ab"))
+        assert isinstance(error_of(few), Unauthorized)
+        assert error_of(few).field == "certificate.votes"
 
-    def test_the_certificate_of_another_block_is_refused(self):
+    def test_certificate_of_another_block_is_rejected(self):
         other = CHAIN.propose(term=3)
         for certificate in (other.certificate, CHAIN.bundles[0].certificate):
             with pytest.raises(AgentWorldError) as caught:
-                check_committed(RIGHT.block, certificate, STATE.directory_at(2))
+                check_committed(VALID.block, certificate, STATE.directory_at(2))
             assert caught.value.field in ("block_hash", "height")
 
-    def test_a_bad_certificate_is_found_before_anything_is_executed(self):
-        wrong = dataclasses.replace(RIGHT.block, state_root="0" * 64)
+    def test_certificate_is_checked_before_execution(self):
+        wrong = dataclasses.replace(VALID.block, state_root="0" * 64)
         few = make_certificate(resign(wrong, "b"), voters="ab")
-        bundle = BlockBundle(block=resign(wrong, "b"), batch=RIGHT.batch, certificate=few)
-        assert refused(bundle).field == "certificate.votes"
+        bundle = BlockBundle(block=resign(wrong, "b"), batch=VALID.batch, certificate=few)
+        assert error_of(bundle).field == "certificate.votes"
 
 
 @pytest.mark.slow
-def test_the_messages_are_what_the_tests_change():
-    assert {type(RIGHT.block), type(RIGHT.batch), type(RIGHT.certificate)} == {
+def test_sample_bundle_has_the_expected_message_types_and_header():
+    assert {type(VALID.block), type(VALID.batch), type(VALID.certificate)} == {
         WorldBlock,
         ActionBatch,
         CommitCertificate,
     }
-    assert HeaderInput.of(RIGHT.block) == header(STATE, proposer="b", term=3)
-    assert all(isinstance(item, ActionEnvelope) for item in RIGHT.batch.actions)
+    assert HeaderInput.of(VALID.block) == header(STATE, proposer="b", term=3)
+    assert all(isinstance(item, ActionEnvelope) for item in VALID.batch.actions)

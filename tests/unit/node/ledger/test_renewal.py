@@ -9,11 +9,11 @@ import pytest
 from agentworld_core.errors import StateMismatch
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.records import create_log_start
-from tests.unit.core.ledger.test_renewal import NEW, renewed_chain
+from tests.unit.core.ledger.test_renewal import NEW, rekeyed_chain
 
 
 async def test_a_validator_that_can_vote_refuses_others_in_its_place(tmp_path: Path) -> None:
-    chain = renewed_chain()
+    chain = rekeyed_chain()
     bundle = chain.propose(directory=chain.state.directories[-1].directory, proposer="e", voters=NEW)
     ledger = Ledger.open(tmp_path, chain.genesis)
     await ledger.apply(chain.bundles[0])
@@ -26,7 +26,7 @@ async def test_a_validator_that_can_vote_refuses_others_in_its_place(tmp_path: P
 
 
 async def test_new_validators_begin_at_their_height_and_after_a_restart(tmp_path: Path) -> None:
-    chain = renewed_chain()
+    chain = rekeyed_chain()
     directory = chain.state.directories[-1].directory
     for begun in (False, True):
         ledger = Ledger.open(tmp_path, chain.genesis)
@@ -39,7 +39,7 @@ async def test_new_validators_begin_at_their_height_and_after_a_restart(tmp_path
 
 
 def test_a_log_names_new_validators_only_once_their_block_is_there() -> None:
-    chain = renewed_chain()
+    chain = rekeyed_chain()
     directory = chain.state.directories[-1].directory
     assert not create_log_start(chain.state).directories  # it is stored with the block
     chain.commit(directory=directory, proposer="e")

@@ -19,7 +19,7 @@ from agentworld_core.world.kernel import replay_events
 from agentworld_core.world.modules import governance
 from agentworld_core.world.modules.state_records import ManifestRecord, read_manifest
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION, StateDraft
-from tests.unit.core.ledger.test_fork_state import PARAMETERS, another, do
+from tests.unit.core.ledger.test_fork_state import PARAMETERS, fork_genesis, run_blocks
 from tests.unit.core.world.agents import signer
 from tests.unit.core.world.modules.governed import APPROVER, AUTHOR, GovernedWorld, a_receipt
 from tests.unit.core.world.modules.test_effects import a_world, submit_receipt
@@ -124,11 +124,13 @@ def shared_directory(genesis: Genesis) -> Genesis:
 
 def test_a_shared_fork_has_its_own_parties_and_does_not_inherit_administrators():
     parameters = dataclasses.replace(PARAMETERS, leaseless=True)
-    chain, _ = do(solo_genesis("old", signer("solo"), signer("gov"), parameters=parameters, created_at_ms=1), [])
+    chain, _ = run_blocks(
+        solo_genesis("old", signer("solo"), signer("gov"), parameters=parameters, created_at_ms=1), []
+    )
     draft = StateDraft(chain.tree)
     draft.put(ManifestRecord(content={"administrators": ["ada"], "gravity": 10}))
     tree = draft.tree()
-    alone = another(export_fork_state(dataclasses.replace(chain, tree=tree, state_root=tree.root)))
+    alone = fork_genesis(export_fork_state(dataclasses.replace(chain, tree=tree, state_root=tree.root)))
     together = shared_directory(alone)
     assert read_manifest(inherited_state(alone)).content == {"administrators": ["ada"], "gravity": 10}
     assert read_manifest(inherited_state(together)).content == {"gravity": 10}
