@@ -9,7 +9,7 @@ import pytest
 from agentworld_core.errors import StateMismatch
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.records import create_log_start
-from tests.unit.core.ledger.test_renewal import NEW, rekeyed_chain
+from tests.unit.core.ledger.test_rekey import NEW, rekeyed_chain
 
 
 async def test_a_validator_that_can_vote_refuses_others_in_its_place(tmp_path: Path) -> None:
