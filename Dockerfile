@@ -1,10 +1,10 @@
-# Images of the node and of the operator, one target each:
+# The node and operator images, one build target each:
 #
 #   docker build --target node -t localhost/agent-world/node:dev .
-#   hack/cluster/cluster image node operator        (the same with buildah, where there is no Docker)
+#   hack/cluster/cluster image node operator        (builds with buildah if Docker is not available)
 #
-# BASE is any Debian-like image with Python 3.11 or newer and its venv module. The layers of the dependencies do not
-# depend on our code, so that a change of code builds and loads in seconds.
+# BASE is any Debian-like image with Python 3.11 or newer and its venv module. The dependencies are in layers that do
+# not depend on our code, so that an image builds and loads in seconds after a code change.
 ARG BASE=python:3.11-slim-bookworm
 
 FROM ${BASE} AS base
@@ -12,9 +12,9 @@ ENV PYTHONDONTWRITEBYTECODE=1 \
     PYTHONUNBUFFERED=1 \
     PATH=/opt/agent-world/bin:/usr/local/bin:/usr/bin:/bin
 
-# The environment to be filled, and the tools that fill it in another one, so that none of them gets into an image.
-# The arguments are pip's own settings, for builds behind a mirror or a private authority; they are no part of the
-# result either.
+# Create the empty runtime environment, and a separate one for the build tools, so that they stay out of the images.
+# The arguments are pip settings for builds behind a mirror or a private certificate authority. They do not persist in
+# the images either.
 FROM base AS builder
 ARG PIP_CERT
 ARG PIP_INDEX_URL
@@ -38,8 +38,8 @@ COPY operator operator
 RUN /opt/build/bin/pip wheel --no-build-isolation --wheel-dir /wheels . \
  && /opt/build/bin/pip --python /opt/agent-world/bin/python install --prefix /opt/code /wheels/*.whl
 
-# The package that makes nodes faster. Rust is here and nowhere else; in Debian 12 the one that is new enough has a name
-# of its own.
+# Build the optional Rust extension, which speeds up nodes. Only this stage installs Rust. On Debian 12, a recent enough
+# version is packaged as cargo-web.
 FROM builder AS native
 ARG NATIVE=yes
 COPY native native
@@ -53,7 +53,7 @@ RUN mkdir /opt/native \
  && pip --python /opt/agent-world/bin/python install --prefix /opt/native /wheels/*.whl \
  || { echo "nodes do without this package: --build-arg NATIVE= leaves it out"; exit 1; }
 
-# With libp2p, by which a World of an earlier release goes on while its pods are replaced.
+# Include libp2p, so that a World from an earlier release keeps running while its pods are replaced.
 FROM builder AS node-dependencies
 COPY requirements/libp2p.lock requirements/
 RUN /opt/build/bin/pip wheel --no-build-isolation --require-hashes --wheel-dir /wheels --requirement requirements/libp2p.lock \
@@ -64,15 +64,15 @@ COPY requirements/operator.lock requirements/
 RUN /opt/build/bin/pip wheel --no-build-isolation --require-hashes --wheel-dir /wheels --requirement requirements/operator.lock \
  && /opt/build/bin/pip --python /opt/agent-world/bin/python install /wheels/*.whl
 
-# The kernel drops a signal for process 1 that has no handler, as Python has none while it starts: a container that is
-# stopped in its first second would go on until it is killed. tini is process 1 instead, and passes signals on.
+# The kernel drops signals to PID 1 unless it has a handler, and Python has none during startup. A container that is
+# stopped in its first second would therefore run until it is killed. We run tini as PID 1, which forwards signals.
 FROM base AS init
 RUN apt-get update -qq \
  && apt-get install -y -qq --no-install-recommends tini >/dev/null
 
-# What runs: no compiler, no pip, no shell needed, nothing written but to mounted volumes and /tmp.
+# The base of both images. It has no compiler, needs neither pip nor a shell, and writes only to volumes and /tmp.
 FROM base AS runtime
-# kopf and others look the user up by these when the user id has no name
+# The user id has no passwd entry, so kopf and other libraries get the user's name and home from these variables.
 ENV HOME=/tmp \
     LOGNAME=agentworld
 COPY --from=init /usr/bin/tini-static /usr/bin/tini

@@ -12,13 +12,13 @@
 {{- end }}
 {{- end }}
 
-{{/* Immutable in a Deployment: never add to these. */}}
+{{/* A Deployment's selector is immutable, so adding a label here would break upgrades. */}}
 {{- define "agent-world.selectorLabels" -}}
 app.kubernetes.io/name: {{ include "agent-world.name" . }}
 app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end }}
 
-{{/* Without versions, so that a new chart with the same operator does not restart it. */}}
+{{/* These labels contain no versions, so that a chart upgrade with the same operator image does not restart the pods. */}}
 {{- define "agent-world.podLabels" -}}
 {{ include "agent-world.selectorLabels" . }}
 app.kubernetes.io/component: operator
@@ -28,14 +28,14 @@ app.kubernetes.io/part-of: agent-world
 {{- end }}
 {{- end }}
 
-{{/* No service mesh is for our pods, unless the user says so: the NetworkPolicy keeps the ports of its proxy shut. */}}
+{{/* Opt out of service meshes unless the user overrides it, because the NetworkPolicy blocks a mesh proxy's ports. */}}
 {{- define "agent-world.ownPodLabels" -}}
 {{- $labels := dict "sidecar.istio.io/inject" "false" "istio.io/dataplane-mode" "none" }}
 {{- range $name, $_ := .Values.commonLabels }}{{ $labels = omit $labels $name }}{{ end }}
 {{- with merge (deepCopy .Values.operator.podLabels) $labels }}{{ toYaml . }}{{ end }}
 {{- end }}
 
-{{/* The Cluster Autoscaler keeps each machine with a pod that has an emptyDir, unless the pod says that it may go. */}}
+{{/* The Cluster Autoscaler does not remove a node that has a pod with an emptyDir, unless the pod is safe-to-evict. */}}
 {{- define "agent-world.ownPodAnnotations" -}}
 {{- $ours := dict "linkerd.io/inject" "disabled" "cluster-autoscaler.kubernetes.io/safe-to-evict" "true" }}
 {{- toYaml (merge (deepCopy .Values.operator.podAnnotations) $ours) }}
@@ -56,19 +56,19 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end }}
 {{- end }}
 
-{{/* [registry/]repository then @digest or :tag. Takes (dict "image" ... "root" $). */}}
+{{/* An image reference: [registry/]repository, followed by @digest or :tag. Takes (dict "image" ... "root" $). */}}
 {{- define "agent-world.image" -}}
 {{- with .image.registry | default .root.Values.global.imageRegistry }}{{ . | trimSuffix "/" }}/{{ end -}}
 {{- .image.repository -}}
 {{- if .image.digest }}@{{ .image.digest }}{{ else }}:{{ .image.tag | default .root.Chart.AppVersion }}{{ end -}}
 {{- end }}
 
-{{/* Not empty where each namespace has user ids of its own and pods with others are refused: on OpenShift. */}}
+{{/* Non-empty on OpenShift, which assigns a range of user ids to each namespace and rejects pods with other ids. */}}
 {{- define "agent-world.givesUserIds" -}}
 {{- if .Capabilities.APIVersions.Has "security.openshift.io/v1" }}true{{ end }}
 {{- end }}
 
-{{/* What every container of this chart is allowed: nothing but to run. */}}
+{{/* The security context of every container in this chart: no privileges and a read-only root file system. */}}
 {{- define "agent-world.containerSecurityContext" -}}
 allowPrivilegeEscalation: false
 privileged: false
@@ -91,7 +91,7 @@ seccompProfile:
   type: RuntimeDefault
 {{- end }}
 
-{{/* What a pod of this chart needs to speak to the API server: its own token, mounted nowhere else. */}}
+{{/* The volumes of this chart's pods: the API server credentials, which are not mounted automatically, and /tmp. */}}
 {{- define "agent-world.tokenVolume" -}}
 - name: api-access
   projected:
@@ -124,7 +124,7 @@ seccompProfile:
   mountPath: /tmp
 {{- end }}
 
-{{/* Environment of the operator and of its check. HOME and LOGNAME: the user id has no entry in passwd. */}}
+{{/* The environment of the operator and its Helm test. HOME and LOGNAME are set because the user has no passwd entry. */}}
 {{- define "agent-world.ownEnv" -}}
 - name: HOME
   value: /tmp
@@ -156,7 +156,7 @@ seccompProfile:
   value: {{ .Values.operator.logLevel }}
 {{- end }}
 
-{{/* What the user sets takes the place of ours: a name may be in the list only once. */}}
+{{/* Merge operator.extraEnv into our environment. A name may occur only once, so the user's entry replaces ours. */}}
 {{- define "agent-world.env" -}}
 {{- $given := dict }}
 {{- range .Values.operator.extraEnv }}
@@ -171,8 +171,8 @@ seccompProfile:
 {{- concat $all .Values.operator.extraEnv | toYaml }}
 {{- end }}
 
-{{/* The operator's rights in a namespace that it looks after. Each line is a call that the operator makes, or a right
-     that it hands to the nodes of a world (leases, events). */}}
+{{/* The operator's RBAC rules in a watched namespace. Each permission is either used by the operator itself, or granted
+     by it to the nodes of a world (leases, events). */}}
 {{- define "agent-world.rules" -}}
 - apiGroups: [agentworld.dev]
   resources: [worlds]
@@ -209,7 +209,7 @@ seccompProfile:
   verbs: [get, list, watch, create, update, patch, delete]
 {{- end }}
 
-{{/* Metadata of what monitoring finds by labels. Takes (dict "name" ... "values" ... "root" $). */}}
+{{/* The metadata of objects that monitoring tools discover by label. Takes (dict "name" ... "values" ... "root" $). */}}
 {{- define "agent-world.monitoring" -}}
 metadata:
   name: {{ .name }}

@@ -1,6 +1,6 @@
 {{- if and .Values.rbac.create .Values.rbac.aggregate }}
-# Who may view a namespace may see our kinds, who may edit it may run worlds, and only its admin may change keys:
-# a person who edits a governance MembershipKey decides who votes.
+# Extend the built-in roles: view can read our resources, edit can also run worlds, and only admin can change keys.
+# Keys are restricted because a user who can edit a governance MembershipKey controls which validators vote.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -12,7 +12,7 @@ rules:
   - apiGroups: [agentworld.dev]
     resources: [worlds, worlds/status, worlds/scale, validators, validators/status, membershipkeys, membershipkeys/status]
     verbs: [get, list, watch]
-  # It tells whether an operator works there, and since when none does.
+  # The operator's Lease shows whether an operator is active in the namespace, and when it last was.
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     resourceNames: [operator.agentworld.dev]

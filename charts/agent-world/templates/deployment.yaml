@@ -7,7 +7,7 @@ metadata:
     {{- include "agent-world.labels" . | nindent 4 }}
 spec:
   replicas: {{ .Values.operator.replicas }}
-  # One works and the others stand by, so the next one is ready before the old one ends and gives its Leases up.
+  # One replica is active and the others stand by, so a new pod can be ready before the old one releases its Leases.
   strategy:
     type: RollingUpdate
     rollingUpdate:
@@ -88,7 +88,7 @@ spec:
         {{- with .Values.operator.tolerations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
-        {{- /* The operator has no data, so it leaves a dead machine soon. Kubernetes would let it stay for 300 s. */}}
+        {{- /* The operator is stateless, so it is evicted from a failed node after 5 s instead of the default 300 s. */}}
         {{- range list "node.kubernetes.io/not-ready" "node.kubernetes.io/unreachable" }}
         {{- if not (or (has . $said) (has "" $said)) }}
         - key: {{ . }}
@@ -97,7 +97,7 @@ spec:
           tolerationSeconds: 5
         {{- end }}
         {{- end }}
-      # Each on a machine of its own where there are enough.
+      # Spread the replicas over different nodes if there are enough.
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -105,7 +105,7 @@ spec:
           labelSelector:
             matchLabels:
               {{- include "agent-world.selectorLabels" . | nindent 14 }}
-          # Those that a new version replaces do not count.
+          # During a rolling update, ignore the pods of the previous revision.
           matchLabelKeys: [pod-template-hash]
       {{- with .Values.operator.affinity }}
       affinity:

@@ -21,7 +21,7 @@ spec:
         {{- toYaml . | nindent 8 }}
       {{- end }}
   egress:
-    # Names; DNS servers listen on 5353 on OpenShift.
+    # DNS. On OpenShift, the DNS servers listen on port 5353.
     - ports:
         - port: 53
           protocol: UDP

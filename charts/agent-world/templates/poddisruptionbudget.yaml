@@ -1,4 +1,4 @@
-{{- /* With a single operator it would keep its machine from being drained. */}}
+{{- /* With a single replica, a PodDisruptionBudget would prevent its node from being drained. */}}
 {{- if gt (int .Values.operator.replicas) 1 }}
 apiVersion: policy/v1
 kind: PodDisruptionBudget

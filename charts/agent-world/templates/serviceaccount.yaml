@@ -10,6 +10,6 @@ metadata:
   annotations:
     {{- toYaml . | nindent 4 }}
   {{- end }}
-# The operator's pod mounts a token of its own; nothing else gets one.
+# The chart's pods mount a projected token explicitly. Other pods that use this account get no token by default.
 automountServiceAccountToken: false
 {{- end }}

@@ -1,12 +1,12 @@
 {{- if .Values.test.enabled }}
-# helm test: the operator's own image, user and rights can reach the API server and find the three kinds.
+# For helm test: check that the operator's image and service account can reach the API server and find the three CRDs.
 apiVersion: v1
 kind: Pod
 metadata:
   name: {{ include "agent-world.fullname" . }}-check
   namespace: {{ .Release.Namespace }}
   labels:
-    # Not the selector labels: neither the Service nor the NetworkPolicy of the operator means this pod.
+    # These differ from the selector labels, so that the operator's Service and NetworkPolicy do not select this pod.
     app.kubernetes.io/name: {{ include "agent-world.name" . }}-check
     app.kubernetes.io/instance: {{ .Release.Name }}
     app.kubernetes.io/managed-by: {{ .Release.Service }}
