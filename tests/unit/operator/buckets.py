@@ -1,4 +1,4 @@
-"""Buckets in memory with what the nodes of a World put there, and Worlds that begin with it."""
+"""In-memory buckets that hold a World's blocks and key backups, and helpers to restore a World from them."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ SECRETS = {
 
 
 class Buckets:
-    """Buckets in memory, each by its prefix."""
+    """Replaces S3 with one in-memory store for each prefix."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch):
         self.stores: dict[str, MemoryStore] = {}
@@ -45,12 +45,16 @@ class Buckets:
         return self.stores.setdefault(prefix, MemoryStore())
 
     def fill(self, prefix: str, before: Harness, *histories: tuple[str, int], epoch: int = 1, others: Any = ()) -> str:
-        """Puts what nodes put there: blocks up to a height of each history, and the keys; returns the genesis hash."""
+        """Upload the genesis, blocks, membership directories and key backup of ``before``, and return the genesis hash.
+
+        Each of ``histories`` is a label and the height up to which it continues the chain; different labels give
+        different blocks. The members of ``epoch`` sign the blocks.
+        """
         genesis = encode(read_genesis(before.kube.read("ConfigMap", "aurora-genesis")))
         store, genesis_hash, rows = self.at(prefix), content_id(genesis), []
         store.put(f"{genesis_hash[:2]}/{genesis_hash}", genesis)
         held = {item.key_id: item for key in opened(before).keys.values() for item in key.signers.values()}
-        held |= {item.key_id: item for item in others}  # of other parties
+        held |= {item.key_id: item for item in others}  # The validator keys of other parties.
         for history, last in histories:
             for height in range(len(rows) + 1, last + 1):
                 documents = a_block(before.nodes.chain[epoch - 1], held, height=height, history=history)
@@ -68,7 +72,10 @@ class Buckets:
     def add_copy(
         self, genesis_hash: str, kept: KeyBackup, *signers: Ed25519Signer, now_ms: int = 10**14, place: str = "old"
     ) -> str:
-        """Puts another copy of the keys there, as anybody can who knows a person's public key; returns its name."""
+        """Upload another key backup, signed by ``signers``, and return its object name.
+
+        Anyone who can write to the bucket and knows a recipient's public key can do this.
+        """
         made = seal(
             kept, BACKUP["recipients"], before=SealedKeys(), now_ms=now_ms, genesis_hash=genesis_hash, signers=signers
         )
@@ -80,7 +87,7 @@ class Buckets:
 def a_block(
     directory: Directory, held: dict[str, Ed25519Signer], *, height: int, history: str = ""
 ) -> tuple[WorldBlock, CommitCertificate, ActionBatch]:
-    """A block without actions that all members of a directory have signed with the keys that are held."""
+    """Return an empty block, its commit certificate and its batch. All members sign with their keys in ``held``."""
     place = {"world_id": directory.world_id, "height": height, "term": 0, "proposer_id": f"v{history}"}
     batch = dataclasses.replace(sample(ActionBatch), **place, actions=(), directory=None)
     block = dataclasses.replace(
@@ -111,7 +118,10 @@ def a_block(
 
 
 async def lost_world(**spec: Any) -> tuple[Harness, Harness, KeyBackup, Genesis]:
-    """A world whose cluster is gone, and an empty cluster with the Secrets of a person."""
+    """Return a running world, an empty cluster to restore it to, its key backup and its genesis.
+
+    The empty cluster has only the Secrets with the bucket credentials and the key that decrypts the backup.
+    """
     before = await running(4, backup=BACKUP, **spec)
     genesis = read_genesis(before.kube.read("ConfigMap", "aurora-genesis"))
     after = Harness()
@@ -127,17 +137,19 @@ def put_secret(harness: Harness, name: str, entries: dict[str, str]) -> None:
 
 
 def apply(harness: Harness, store: dict[str, Any] | None = OLD, /, **restore: Any) -> None:
+    """Apply a World that has ``store`` as its bucket and the keyword arguments as ``spec.restore``."""
     storage = {"objectStore": store} if store else {}
     harness.apply("World", "aurora", validators={"replicas": 4}, storage=storage, backup=BACKUP, restore=restore)
 
 
 def settings(harness: Harness) -> dict[str, Any]:
+    """Return the ``settings.json`` that the operator has written for the nodes."""
     found: dict[str, Any] = json.loads(harness.kube.read("ConfigMap", "aurora-config")["data"]["settings.json"])
     return found
 
 
 async def refusal(harness: Harness) -> str:
-    """Why a World does not begin."""
+    """Reconcile once, assert that the World was not restored, and return the message that explains why."""
     await harness.once()
     assert harness.condition("World", "aurora", "Ready") == ("False", "NotRestored")
     assert "aurora-genesis" not in harness.kube.names("ConfigMap")

@@ -1,4 +1,4 @@
-"""What makes the many passes of the operator over worlds in memory cheap."""
+"""Fixtures that speed up the operator's unit tests."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from agentworld_core.signing import Ed25519Signer
 
 @pytest.fixture(scope="package", autouse=True)
 def private_keys_read_once() -> Iterator[None]:
-    """Each pass reads all private keys again, which would cost these tests a tenth of their time."""
+    """Cache parsed private keys. Every reconcile parses all of them, which would take a tenth of the tests' time."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Ed25519Signer, "from_pem", staticmethod(functools.cache(Ed25519Signer.from_pem)))
         yield

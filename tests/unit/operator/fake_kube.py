@@ -1,7 +1,8 @@
-"""An API server in memory: resource versions, server-side apply, merge patches, status, finalizers, garbage collection.
+"""An in-memory Kubernetes API server.
 
-Only what the operator relies on, and strictly: a write that would change nothing changes no resource version, an
-immutable ConfigMap or pod spec refuses changes, and every write can be made to fail or to kill the operator.
+It implements only what the operator relies on: resource versions, server-side apply, merge patches, status, finalizers
+and garbage collection. It is strict about these: a no-op write keeps the resource version, and changes to an immutable
+ConfigMap or a pod spec are rejected. A test can make any write fail or kill the operator.
 """
 
 import base64
@@ -19,11 +20,15 @@ Key = tuple[str, str, str]
 
 
 class Killed(BaseException):
-    """The operator process is gone; nothing in it may catch this."""
+    """Simulates the death of the operator process. It is a BaseException so that the operator does not catch it."""
 
 
 class FakeKube:
-    """Does what ``KubernetesApi`` does; ``writes`` lists every write that was asked for, also if it changed nothing."""
+    """A fake of ``KubernetesApi``.
+
+    ``writes`` records every requested write as "verb kind name", including no-op writes. Writes listed in ``forbidden``
+    fail with status 403. Write number ``kill_at`` raises Killed, before or after it takes effect (``kill_before``).
+    """
 
     def __init__(self) -> None:
         self.objects: dict[Key, Object] = {}
@@ -37,9 +42,9 @@ class FakeKube:
         self.why_forbidden = ""
         self.time = "2026-01-01T00:00:00Z"
         self.prune: Callable[[Object], None] = lambda _wanted: None
-        """Takes from a stored object what definitions of an older release do not know."""
+        """Called on each updated object, to drop the fields that the CRDs of an older release do not have."""
         self.on_change: Callable[[str, Object], None] = lambda _event, _obj: None
-        """Hears of each change, as a watch does."""
+        """Called with the event type and the object after each change, like a watch."""
 
     def __deepcopy__(self, _memo: object) -> "FakeKube":
         twin = copy.copy(self)
@@ -49,18 +54,21 @@ class FakeKube:
         return twin
 
     def beside(self) -> "FakeKube":
-        """Returns an empty server whose objects ``take_in`` adds to these: few objects make each request cheap."""
+        """Return an empty server that continues this one's versions and uids, to be merged back with ``take_in``.
+
+        Requests are cheaper on a server with few objects.
+        """
         other = FakeKube()
         other.version, other._uid = self.version, self._uid
         return other
 
     def take_in(self, other: "FakeKube") -> None:
-        """Adds the objects that were made beside these."""
+        """Add the objects of a server that ``beside`` returned."""
         self.objects |= other.objects
         self._applied |= other._applied
         self.version, self._uid = other.version, other._uid
 
-    # What the operator calls
+    # The interface that the operator uses
 
     async def get(self, kind: str, namespace: str, name: str) -> Object | None:
         return _read(self.objects.get((kind, namespace, name)))
@@ -100,10 +108,10 @@ class FakeKube:
             if live is not None and live["metadata"]["uid"] == uid:
                 self.remove(kind, name, namespace=namespace)
 
-    # What a test or a controller does
+    # Direct access for tests and fake controllers, which is not recorded in ``writes``
 
     def put(self, obj: Object) -> Object:
-        """Stores a new object."""
+        """Store a new object. Raise AlreadyExists if the name is taken."""
         key = _key(obj)
         if key in self.objects:
             raise AlreadyExists(f"{key} exists", status=409)
@@ -114,15 +122,15 @@ class FakeKube:
         return self._bump(stored)
 
     def read(self, kind: str, name: str, *, namespace: str = "default") -> Object:
-        """Returns a stored object; a test fails when there is none."""
+        """Return a stored object itself, not a copy. Raise KeyError if it does not exist."""
         return self.objects[(kind, namespace, name)]
 
     def names(self, kind: str) -> list[str]:
-        """Returns the names of all objects of a kind."""
+        """Return the sorted names of all objects of a kind."""
         return sorted(name for other, _, name in self.objects if other == kind)
 
     def merge(self, kind: str, name: str, patch: Mapping[str, Any], *, namespace: str = "default") -> Object:
-        """Merges a patch into a stored object."""
+        """Apply a JSON merge patch to a stored object."""
         key = (kind, namespace, name)
         if key not in self.objects:
             raise KubernetesError(f"{key} not found", status=404)
@@ -135,7 +143,7 @@ class FakeKube:
         return stored
 
     def remove(self, kind: str, name: str, *, namespace: str = "default") -> None:
-        """Deletes an object as a person would: finalizers hold it, dependents go after it."""
+        """Delete an object like ``kubectl delete``: finalizers delay the deletion, and dependents are deleted too."""
         key = (kind, namespace, name)
         if self.objects[key]["metadata"].get("finalizers"):
             self.objects[key]["metadata"]["deletionTimestamp"] = self.time
@@ -180,7 +188,7 @@ class FakeKube:
 
 
 class _Write:
-    """One write: counted, and the place where a test may kill the operator."""
+    """A context manager around one write. It checks the fence, records the write and injects failures."""
 
     def __init__(self, kube: FakeKube, what: str):
         self._kube = kube
@@ -205,23 +213,23 @@ class _Write:
 
 
 def _copy(value: Any) -> Any:
-    """Returns what the value looks like after a trip over the wire."""
+    """Return a copy of the value after a JSON round trip."""
     return json.loads(json.dumps(value))
 
 
 def _read(stored: Any) -> Any:
-    """Returns a copy of what is stored, which has been over the wire."""
+    """Return a fast deep copy of a stored value, which has already been through JSON."""
     return marshal.loads(marshal.dumps(stored))
 
 
 def _with_data(obj: Object) -> Object:
-    """An API server keeps the texts of a Secret with its data."""
+    """Move a Secret's ``stringData`` into ``data``, as the API server does."""
     texts = {name: base64.b64encode(text.encode()).decode() for name, text in obj.pop("stringData", {}).items()}
     return {**obj, "data": {**obj.get("data", {}), **texts}} if texts else obj
 
 
 def _with_node_ports(obj: Object) -> Object:
-    """Gives each port of a Service of type NodePort one on all machines."""
+    """Assign a node port to each port of a Service of type NodePort."""
     if obj["kind"] == "Service" and obj["spec"].get("type") == "NodePort":
         for port in obj["spec"]["ports"]:
             port["nodePort"] = 30_000 + port["port"] % 1_000
@@ -233,6 +241,7 @@ def _key(obj: Object) -> Key:
 
 
 def carries(obj: Object, labels: Mapping[str, str]) -> bool:
+    """Return whether the object has all of the labels."""
     have = obj["metadata"].get("labels") or {}
     return all(have.get(key) == value for key, value in labels.items())
 
@@ -262,7 +271,7 @@ def _merge(target: Any, wanted: Any) -> Any:
 
 
 def _without(live: Any, owned: Any) -> Any:
-    """Returns the object without the leaves that an earlier apply owned; they come back if they are still wanted."""
+    """Remove the leaf fields that the previous apply owned. The caller merges those that are still desired back in."""
     if not isinstance(live, dict) or not isinstance(owned, dict):
         return live
     for key, value in owned.items():

@@ -1,7 +1,8 @@
-"""Nodes and a kubelet in memory: pods get addresses and files, nodes agree on directories the way real ones do.
+"""In-memory fakes of a world's nodes, the kubelet and the Deployment controller.
 
-A node follows what its pod mounts (genesis, key folder), judges directories and revocations with the real rules, and
-puts a directory in force only while a quorum of members can vote with keys that count.
+Pods get addresses, and each node reads the genesis and the key directory that its pod mounts. Nodes validate membership
+directories and revocations with the real checks. A membership directory becomes active only while a quorum of members
+has valid keys.
 """
 
 import base64
@@ -39,13 +40,13 @@ read_key = functools.cache(Ed25519Signer.from_pem)
 
 @functools.cache
 def written(status: NodeStatus) -> str:
-    """Returns the document of a status, which is the same in most passes."""
+    """Return a status as JSON text. This is cached because a status rarely changes between reconciles."""
     return json.dumps(status.to_json())
 
 
 @dataclasses.dataclass
 class Node:
-    """One running node and what it has taken up from its mounted files."""
+    """The state of one running node, including the keys that it has loaded from its mounted files."""
 
     pod: str
     uid: str
@@ -60,16 +61,16 @@ class Node:
 
 
 def refusal(code: str, message: str, *, retryable: bool = False, status: int = 409) -> GatewayError:
-    """Returns the error that a client raises for a node's refusal."""
+    """Return the error that the client raises when a node rejects a request."""
     return GatewayError({"code": code, "message": message, "retryable": retryable}, status=status)
 
 
 COMMANDS = ("publish_directory", "publish_revocation", "transfer_writer", "command_alerts")
-"""The requests of an operator that change something, which its fence stops."""
+"""The requests that change a node's state. The fence blocks them after the operator has lost leadership."""
 
 
 class Connection:
-    """The client of one node."""
+    """A fake client for one node, which forwards each request to ``FakeNodes`` with the node's address."""
 
     def __init__(self, nodes: "FakeNodes", address: str):
         self._nodes = nodes
@@ -86,49 +87,49 @@ class Connection:
 
 
 class FakeNodes:
-    """All nodes of one world; called with an address, it gives the client of that node.
+    """All nodes of one world. Call the instance with an address to get a client for that node.
 
-    ``step`` lets time pass for nodes and kubelet.
+    Tests set its attributes to inject faults, and call ``step`` to advance the nodes and the kubelet.
     """
 
     def __init__(self, kube: FakeKube, world: str = "aurora", *, network: str = "10.0.0"):
         self.kube = kube
         self.world = world
         self.network = network
-        """The first three numbers of the addresses of its pods."""
+        """The first three octets of the pod addresses."""
         self.chain: list[Directory] = []
         self.document: Genesis | None = None
         self.pending: Directory | None = None
         self.submitted: list[Directory] = []
         self.nodes: dict[str, Node] = {}
         self.templates: dict[str, Object] = {}
-        """What the pods of Deployments were made from."""
+        """The template that each pod of a Deployment was created from, by pod name."""
         self.surging: set[str] = set()
-        """Those that replace another one and are not ready yet."""
+        """The pods that replace an older pod and are not ready yet."""
         self.height = 0
         self.claims: dict[str, int] = {}
-        """Heights that single nodes say they have."""
+        """Heights that individual nodes report instead of ``height``, by node id."""
         self.term = 0
         self.uptime_ms = 0
         self.data_format = 0
         self.bucket_ms = 0
-        """When the bucket was last complete; 0 for never."""
+        """The time at which the bucket was last complete, or 0 if it never was."""
         self.bucket_height = 0
         self.bucket_problem = ""
         self.unreachable: list[str] = []
         self.unsigned: list[str] = []
-        """Pods whose statuses are not signed."""
+        """The pods that return unsigned statuses."""
         self.image_missing = False
         self.bad_images: list[str] = []
         """Images that cannot be pulled."""
         self.slow_sync: list[str] = []
         self.strangers: list[set[str]] = []
         self.lost_machines: dict[str, str] = {}
-        """Claims whose volume is on a machine that takes no pods, by uid, each with the time since when."""
+        """The claims whose volume is on an unschedulable machine: claim uid -> timestamp since when."""
         self.sync_reason = ""
         self.roles: dict[str, tuple[str, ...]] = {}
         self.used_percent: dict[str, int] = {}
-        """How full the disks of nodes are, for those that are not nearly empty."""
+        """The disk usage by node id. Other nodes report 10 percent."""
         self.state_bytes = self.state_limit_bytes = 0
         self.beat_problem = ""
         self.restarts: list[str] = []
@@ -138,18 +139,18 @@ class FakeNodes:
         self.alerts: dict[str, AlertsState] = {}
         self.commands: list[AlertsCommand] = []
         self.clock_ahead_ms = 0
-        """By how much the clocks of all nodes are ahead of the operator's."""
+        """How far the clocks of all nodes are ahead of the operator's clock."""
         self.now_ms: Callable[[], int] = lambda: 0
         self.asked_to_hand_over: list[str] = []
         self.unfit: dict[str, str] = {}
         self.silent_to_transfers: list[str] = []
         self.refuses_directories = 0
-        """The HTTP status with which they do."""
+        """The HTTP status with which nodes reject every membership directory, or 0 to validate it normally."""
 
     def __call__(self, address: str, **_settings: float) -> Connection:
         return Connection(self, address)
 
-    # What the operator calls
+    # The node API that the operator calls
 
     async def status(self, address: str) -> dict[str, Any]:
         node = self._at(address)
@@ -288,14 +289,14 @@ class FakeNodes:
         return {}
 
     def _has_sealed_keys(self) -> bool:
-        """True when the operator gives them the keys of the world for the bucket."""
+        """Return whether the node settings contain an encrypted key backup to upload."""
         settings = json.loads(self.kube.read("ConfigMap", f"{self.world}-config")["data"]["settings.json"])
         return bool(settings.get("sealed"))
 
-    # What happens by itself
+    # Simulation of the kubelet and the nodes
 
     def step(self) -> None:
-        """Lets the kubelet, the nodes and the chain each take one step."""
+        """Advance the kubelet, the nodes and the chain by one step."""
         self._kubelet()
         self._mounts()
         for node in self.nodes.values():
@@ -309,7 +310,7 @@ class FakeNodes:
                 self.pending = None
 
     def commit(self, blocks: int = 1) -> None:
-        """Commits blocks, if there is a quorum."""
+        """Commit blocks if there is a quorum."""
         if self._can_commit():
             self.height += blocks
 
@@ -371,7 +372,7 @@ class FakeNodes:
         return str(pod["spec"]["containers"][0]["image"])
 
     def _identity(self, pod: Object) -> str:
-        """Returns the identity that a pod starts with, empty for one without a vote."""
+        """Return the peer id of the identity that a pod mounts, or "" if it mounts none."""
         mounted = [volume["secret"] for volume in pod["spec"]["volumes"] if volume["name"] == "identity"]
         if not mounted:
             return ""
@@ -379,7 +380,7 @@ class FakeNodes:
         return peer_id_of(read_key(base64.b64decode(stored)).public_key)
 
     def _deployment(self, kind: str) -> None:
-        """Keeps the pods of a Deployment, and replaces one of an older template in each step."""
+        """Act as the Deployment controller: keep the desired number of pods, and replace one outdated pod per step."""
         name = f"{self.world}-{kind}"
         deployment = self.kube.objects.get(("Deployment", "default", name))
         wanted = deployment["spec"]["replicas"] if deployment else 0
@@ -391,7 +392,7 @@ class FakeNodes:
         running = [pod for pod, node in self.nodes.items() if node.synced]
         self.surging -= {*running}
         if self.surging.intersection(pods).difference(old):
-            old = []  # until the one before is ready
+            old = []  # Wait until the previous replacement is ready.
         self.surging |= {*old[:1]}
         for pod in [*old[:1], *pods[wanted:]]:
             if ("Pod", "default", pod) in self.kube.objects:
@@ -417,7 +418,7 @@ class FakeNodes:
         if deployment:
             pods = [f"{name}-{number}" for number in range(wanted)]
             seen = {
-                # The former pod goes once its successor is ready.
+                # The old pod is counted until its replacement is ready.
                 "replicas": wanted + len(self.surging.intersection(pods)),
                 "readyReplicas": len([pod for pod in pods if pod in running]),
                 "updatedReplicas": len([pod for pod in pods if self.templates.get(pod) == template]),
@@ -426,6 +427,7 @@ class FakeNodes:
                 self.kube.merge("Deployment", name, {"status": seen})
 
     def _mounts(self) -> None:
+        """Let the nodes load the genesis and their keys from the objects that their pods mount."""
         if not self.chain and self.nodes:
             config = self.kube.read("ConfigMap", f"{self.world}-genesis")
             self.document = decode(Genesis, base64.b64decode(config["binaryData"]["genesis.cbor"]))
@@ -439,10 +441,10 @@ class FakeNodes:
             ordered = sorted(data, key=lambda name: int(name[1:-4]))
             found = [read_key(data[name]).key_id for name in ordered]
             kept = [key_id for key_id in node.available if key_id in self._usable(node) and key_id not in found]
-            node.available = [*found, *kept]  # as NodeKeyring.reload
+            node.available = [*found, *kept]  # Like ``NodeKeyring.reload``, keep valid keys whose files are gone.
 
     def _elect(self) -> None:
-        """Keeps the Lease with its holder, or gives it to the first member that runs."""
+        """Give the sequencer Lease to the first member that can sign, unless its holder still can."""
         lease = self.kube.objects.get(("Lease", "default", f"{self.world}-sequencer"))
         if lease is None:
             return
@@ -469,7 +471,7 @@ class FakeNodes:
         return [key for key in node.available if key in trusted and not self._is_revoked(key)]
 
     def _connected(self, node: Node) -> Iterator[str]:
-        """Yields whom a node is in touch with: all but those that do not find each other."""
+        """Yield the peer ids of all other nodes, except those paired with this one in ``disconnected_pairs``."""
         for other in self.nodes.values():
             if other is not node and {node.node_id, other.node_id} not in self.strangers:
                 yield other.peer_id
@@ -503,6 +505,6 @@ class FakeNodes:
 
 
 def secret(name: str, **entries: bytes) -> Object:
-    """Returns a Secret with entries; underscores in their names stand for dots."""
+    """Return a Secret with the given entries. Underscores in their names become dots."""
     data = {key.replace("_", "."): base64.b64encode(value).decode() for key, value in entries.items()}
     return {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name, "namespace": "default"}, "data": data}

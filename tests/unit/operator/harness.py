@@ -1,4 +1,4 @@
-"""A world under the real reconciler, with the API server and the nodes in memory and a clock that a test moves."""
+"""A test harness that runs the real reconciler against a fake API server, fake nodes and a manual clock."""
 
 import copy
 import json
@@ -21,7 +21,7 @@ START_MS = 1_767_225_600_000
 
 
 class Harness:
-    """One cluster with one operator; ``restart`` forgets everything the operator had in memory."""
+    """One fake cluster with one operator, which reconciles the World called ``name``."""
 
     def __init__(self, name: str = "aurora"):
         self.name = name
@@ -33,13 +33,13 @@ class Harness:
         self.restart()
 
     def restart(self) -> None:
-        """Starts the operator anew, with ``image`` as its default image."""
+        """Restart the operator with ``image`` as its default image, discarding its in-memory state."""
         settings = Settings(image=Image(reference=self.image), own_namespace="operators")
         self.nodes.now_ms = lambda: self.now_ms
         self.context = Context(kube=self.kube, nodes=self.nodes, settings=settings, now_ms=lambda: self.now_ms)
 
     def copy(self) -> "Harness":
-        """Returns the same cluster once more, under an operator that has just started."""
+        """Return an independent copy of the cluster with a newly started operator."""
         twin = Harness(self.name)
         twin.kube, twin.nodes = copy.deepcopy((self.kube, self.nodes))
         twin.now_ms = self.now_ms
@@ -47,7 +47,10 @@ class Harness:
         return twin
 
     def list_late(self, rng: random.Random) -> Callable[[], int]:
-        """Lets many a list lack what the last pass has written, and what came of it; returns what counts these."""
+        """Make lists stale in about 40% of the reconciles, and return a function that counts those reconciles.
+
+        A stale list is missing the writes of the previous reconcile and their effects.
+        """
         kube, step, late = self.kube, self.nodes.step, 0
         shown = last = copy.deepcopy(kube)
 
@@ -65,7 +68,7 @@ class Harness:
         return lambda: late
 
     def apply(self, kind: str, name: str, /, metadata: dict[str, Any] | None = None, **spec: Any) -> None:
-        """Does what ``kubectl apply`` does."""
+        """Create a resource or merge into an existing one, like ``kubectl apply``."""
         key = (kind, "default", name)
         if key in self.kube.objects:
             self.kube.merge(kind, name, {"spec": spec, "metadata": metadata or {}})
@@ -73,7 +76,7 @@ class Harness:
             self.kube.put(manifest(kind, name, spec, **(metadata or {})))
 
     async def once(self) -> Outcome:
-        """Lets the operator take one pass, and everybody else one step."""
+        """Run one reconcile, then advance the nodes by one step and the clock by five seconds."""
         self.kube.time = timestamp(self.now_ms)
         try:
             self.outcome = await reconcile_world(self.context, "default", self.name)
@@ -87,7 +90,10 @@ class Harness:
         return self.outcome
 
     async def settle(self, *, limit: int = 60) -> int:
-        """Lets time pass until nobody changes anything any more; returns how many passes that took."""
+        """Reconcile until nothing has changed twice in a row, and return the number of reconciles before the last.
+
+        Raise AssertionError if that takes more than ``limit`` reconciles.
+        """
         quiet = 0
         for count in range(limit):
             before = len(self.kube.writes), self.nodes.height, len(self.nodes.chain)
@@ -98,7 +104,7 @@ class Harness:
         raise AssertionError(f"not settled after {limit} passes; last writes: {self.kube.writes[-10:]}")
 
     def status(self, kind: str, name: str) -> dict[str, Any]:
-        """Returns the stored status of a resource, which an API server must take as it is."""
+        """Return the stored status of a resource, after asserting that it is valid against the CRD."""
         status: dict[str, Any] = self.kube.read(kind, name).get("status") or {}
         assert status_errors(kind, status) == []
         return status
@@ -109,18 +115,18 @@ class Harness:
         return self.status("World", self.name)
 
     def condition(self, kind: str, name: str, condition: str) -> tuple[str, str]:
-        """Returns status and reason of a stored condition."""
+        """Return the status and the reason of a stored condition, or two empty strings if it is not set."""
         for item in self.status(kind, name).get("conditions", []):
             if item["type"] == condition:
                 return item["status"], item["reason"]
         return "", ""
 
     def message(self, kind: str, name: str, condition: str) -> str:
-        """Returns the message of a stored condition."""
+        """Return the message of a stored condition."""
         return next(str(i["message"]) for i in self.status(kind, name)["conditions"] if i["type"] == condition)
 
     def events(self, reason: str = "") -> list[str]:
-        """Returns the events about the World, or all of one reason about anything, as ``reason: message``."""
+        """Return the World's events with the given reason, or all events if it is empty, as ``reason: message``."""
         found = [obj for (kind, _, _), obj in self.kube.objects.items() if kind == "Event"]
         about = (
             [e for e in found if e["reason"] == reason and e["involvedObject"]["kind"] == "World"] if reason else found
@@ -129,11 +135,11 @@ class Harness:
 
     @property
     def members(self) -> list[str]:
-        """The members of the directory in force."""
+        """The member ids in the active membership directory."""
         return [member.member_id for member in self.nodes.chain[-1].members]
 
     def member_keys(self, member_id: str) -> list[int]:
-        """The generations that the directory in force trusts for a member."""
+        """Return the key generations of a member that the active membership directory trusts."""
         member = next(m for m in self.nodes.chain[-1].members if m.member_id == member_id)
         return [key.generation for key in member.keys]
 
@@ -142,7 +148,7 @@ _RUNNING: dict[str, Harness] = {}
 
 
 async def running(replicas: int = 4, /, **spec: Any) -> Harness:
-    """Returns a world that has come up; equal ones come up once, and each test gets a copy."""
+    """Return a harness with a converged World. Each distinct spec is started once, and every caller gets a copy."""
     name = json.dumps([replicas, spec], sort_keys=True)
     if name not in _RUNNING:
         _RUNNING[name] = harness = Harness()

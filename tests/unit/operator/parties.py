@@ -1,4 +1,7 @@
-"""A World that is one party of a shared world, among others of which its nodes see no more than real ones do."""
+"""Helpers for a World that is one party of a shared world.
+
+The other parties are simulated only as far as this party's nodes could observe them.
+"""
 
 from __future__ import annotations
 
@@ -29,6 +32,7 @@ FETCHER = "aurora.genesis"
 
 
 def card(party: str) -> Card:
+    """Return the signed card of a simulated party with one validator."""
     governance = GOVERNANCE[party]
     key, identity = (Ed25519Signer(bytes([governance.seed[0] + more]) * 32) for more in (10, 20))
     keys, peer_id = (key_entry(key.public_key, 1),), peer_id_of(identity.public_key)
@@ -47,7 +51,7 @@ def unsigned_genesis(*cards: Card) -> Draft:
 
 
 def founded(*cards: Card) -> Genesis:
-    """Returns the genesis of these parties, which all others have signed."""
+    """Return the complete genesis for these cards, signed by the simulated parties among them."""
     draft, others = unsigned_genesis(*cards), [item.party for item in cards if item.party in GOVERNANCE]
     for party in (*others, *others):
         draft = signed(draft, party) if draft.lacks() else draft
@@ -56,7 +60,11 @@ def founded(*cards: Card) -> Genesis:
 
 
 class PartyNodes(FakeNodes):
-    """The nodes of a party. The members of others are there unless they are ``away``; peers give what is ``served``."""
+    """The fake nodes of one party.
+
+    Members of other parties are in sync unless they are listed in ``away``. The pod that fetches the genesis returns
+    ``served``. ``board`` holds the drafts that are being gossiped.
+    """
 
     def __init__(self, *arguments: Any):
         super().__init__(*arguments)
@@ -96,17 +104,18 @@ class PartyNodes(FakeNodes):
         self.board = [*(item for item in self.board if item not in copies), draft.document]
 
     def cosign(self, *parties: str) -> None:
-        """Has other parties sign all that is on the board."""
+        """Add the signatures of other parties to all pending drafts."""
         for item in [item for item in self.board if item.epoch > len(self.chain)]:
             self.offer(signed(Draft(document=item, current=self.chain[-1]), *parties))
 
     def propose(self, changes: DirectoryChanges, *parties: str) -> None:
+        """Gossip a draft of the next membership directory, signed by other parties."""
         document = next_directory(self.chain[-1], changes, now_ms=self.now_ms())
         document = dataclasses.replace(document, expires_at_ms=self.now_ms() + 86_400_000)
         self.offer(signed(Draft(document=document, current=self.chain[-1]), *parties))
 
     def step(self) -> None:
-        # No node runs in that pod.
+        # Hide the pod that fetches the genesis from the fake kubelet, because it runs no node.
         fetcher = self.kube.objects.pop(("Pod", "default", FETCHER), None)
         super().step()
         if fetcher is not None:
@@ -119,7 +128,7 @@ class PartyNodes(FakeNodes):
 
 
 async def with_card(replicas: int = 1, join: dict[str, Any] | None = None, **spec: Any) -> Harness:
-    """Returns a party that waits for its world."""
+    """Return a party that has published its card and is waiting for the genesis."""
     harness = Harness()
     harness.nodes = PartyNodes(harness.kube, "aurora")
     harness.restart()
@@ -134,23 +143,26 @@ def own_card(harness: Harness) -> Card:
 
 
 async def pin(harness: Harness, genesis: Genesis) -> None:
+    """Let the peers serve a genesis, pin its hash in ``spec.join``, and wait until the World has converged."""
     harness.nodes.served = genesis
     harness.apply("World", "aurora", join={"genesisHash": genesis_hash(genesis), "peers": ["first.example:4200"]})
     await harness.settle()
 
 
 async def founder(replicas: int = 1, others: tuple[str, ...] = OTHERS, **spec: Any) -> Harness:
-    """Returns a party that runs, in a world that was founded with its card."""
+    """Return a running party of a shared world that was founded with its card."""
     harness = await with_card(replicas, **spec)
     await pin(harness, founded(own_card(harness), *map(card, others)))
     return harness
 
 
 def waiting(harness: Harness) -> dict[str, Draft]:
+    """Return the drafts that are waiting for signatures, by file name."""
     found = harness.kube.read("ConfigMap", "aurora-unsigned").get("binaryData") or {}
     return {name: read_draft(base64.b64decode(data), file=name) for name, data in found.items()}
 
 
 def hand_in(harness: Harness, draft: Draft) -> None:
+    """Put a draft into the ConfigMap of unsigned documents, as an administrator does after signing it."""
     data = base64.b64encode(draft.encode()).decode()
     harness.kube.merge("ConfigMap", "aurora-unsigned", {"binaryData": {draft.file_name: data}})

@@ -1,4 +1,4 @@
-"""The World shows the alerts and dead letters of its validators, and writes nothing while nothing happens."""
+"""Tests of the alert counters, dead letters and replay schedule in the World status."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ ALERTS = ("True", "AsExpected")
 
 
 def row(harness: Harness, name: str) -> dict[str, Any]:
-    """The row of a validator."""
+    """Return a validator's row of ``status.replay``."""
     return next(row for row in harness.world["replay"] if row["targetNode"] == name)
 
 
@@ -55,7 +55,7 @@ async def test_dead_letters_are_told_once_until_all_of_them_have_gone() -> None:
     assert harness.condition("World", "aurora", "AlertsDelivered") == ("False", "DeadLettersGrowing")
     says = harness.message("World", "aurora", "AlertsDelivered")
     assert "alerts of aurora-1 could not be delivered to webhook" in says
-    # Sent again they are not dead for a moment, and may be so once more.
+    # During a replay the alerts are pending rather than dead, but they may fail again.
     for state in (AlertsState(accepted=2, pending=2), dead, AlertsState(accepted=2, delivered=1, pending=1)):
         harness.nodes.alerts["aurora-1"] = state
         await harness.settle()

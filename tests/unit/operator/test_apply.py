@@ -1,4 +1,4 @@
-"""Objects are written only when they differ, and strangers are left alone."""
+"""Tests that objects are written only when they differ, and that foreign objects are never changed."""
 
 from typing import Any
 

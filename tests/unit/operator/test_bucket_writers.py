@@ -1,4 +1,4 @@
-"""Whoever writes to a bucket, but has no key of governance, does not govern the World that is made again from it."""
+"""Tests that write access to a bucket, without a governance key, gives no control over the restored World."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from tests.unit.operator.buckets import (
 from tests.unit.operator.harness import Harness, running
 from tests.unit.operator.test_keeping import PERSON, opened
 
-pytestmark = pytest.mark.real_time  # the store has threads of its own
+pytestmark = pytest.mark.real_time  # The object store uses its own threads.
 
 GOVERNANCE = "aurora-governance"
 FORGED = Ed25519Signer(b"f" * 32)
@@ -45,13 +45,13 @@ def buckets(monkeypatch: pytest.MonkeyPatch) -> Buckets:
 
 
 def with_key(kept: KeyBackup, name: str, signer: Ed25519Signer, *, generation: int) -> KeyBackup:
-    """A copy in which a MembershipKey has one more generation, which signs."""
+    """Return a copy of the backup in which a MembershipKey has an additional, active generation."""
     key = kept.keys[name].with_signer(key_entry(signer.public_key, generation), generation, signer)
     return dataclasses.replace(kept, keys={**kept.keys, name: key.signing_with([signer.key_id])})
 
 
 def without_private_keys(kept: KeyBackup) -> KeyBackup:
-    """What somebody may know who opens no copy: names, and what the directory says."""
+    """Return the public part of a backup, which an attacker can know without decrypting it."""
     return dataclasses.replace(
         kept, keys={name: BackedUpKey(key.ring, {}) for name, key in kept.keys.items()}, identities={}
     )
@@ -71,7 +71,7 @@ def governors(harness: Harness) -> set[str]:
 
 
 async def back(harness: Harness, genesis: Genesis) -> None:
-    """The World comes back as it was: with the same members, and governed by the same keys."""
+    """Restore the World, and assert that it has the members and governance keys of its genesis."""
     apply(harness, identityRef=IDENTITY)
     await harness.settle()
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
@@ -175,11 +175,14 @@ async def test_a_block_that_no_quorum_has_signed_is_no_end_of_a_world(buckets: B
     assert "certificate.height: height 6" in await refusal(harness)
 
 
-# Copies of earlier releases, which nobody has signed
+# Unsigned key backups, as earlier releases wrote them
 
 
 async def of_an_earlier_release(buckets: Buckets, before: Harness, *, manifests: list[dict[str, Any]]) -> str:
-    """A bucket that has one copy of the keys, without a signature."""
+    """Fill a bucket whose only key backup is unsigned, and return the genesis hash.
+
+    The backup also contains a forged governance key and the given manifests.
+    """
     genesis_hash = buckets.fill("old", before, ("", 6), epoch=len(before.nodes.chain))
     for item in buckets.at("old").list(f"{genesis_hash}/keys").collect():
         buckets.at("old").delete(item["path"])
@@ -219,11 +222,11 @@ async def test_members_that_people_had_made_come_back_as_the_directory_names_the
     assert len(harness.nodes.chain) == len(before.nodes.chain), "nothing had to change"
 
 
-# What `agentworld restore` makes of a bucket where a person gives no manifest
+# The plan of `agentworld restore` when the user gives no manifest
 
 
 async def planned(buckets: Buckets, genesis_hash: str, *documents: dict[str, Any]) -> RestorePlan:
-    """What a person gets who opens the keys."""
+    """Return the restore plan for a user who can decrypt the key backup."""
     place, given = BucketSource(ObjectStore(buckets.at("old")), genesis_hash), [("mine", item) for item in documents]
     return await plan_restore(place, given, height=None, identity=str(PERSON))
 

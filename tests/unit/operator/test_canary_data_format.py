@@ -1,4 +1,4 @@
-"""A validator is not replaced by an image that cannot read its data directory, as after `helm rollback`."""
+"""Tests that a validator is not replaced by an image that cannot read its data, as after `helm rollback`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Every field of a World does something when it is edited, also while it runs, or the World says that it does not."""
+"""Tests that no edit of a World's spec is silently ignored: it takes effect, is rejected, or is reported."""
 
 import itertools
 import re
@@ -35,16 +35,16 @@ DECIDED_ELSEWHERE = (
     "restore",
     "updateStrategy",
 )
-"""Fields that are in no object, or only together with another one; they have tests of their own."""
+"""Fields that affect no Kubernetes object, or only in combination with another field. They have their own tests."""
 
 WITH_OTHERS = ("governance.threshold", "observers.service.peerPort", "restore", "updateStrategy")
-"""Fields of which this is true while a World runs."""
+"""The fields that the test of a running World skips, for the same reason."""
 
 IMAGE = Image(reference="node:1")
 
 
 def objects_of(plan: Topology, *, reached: int = 0) -> list[Object]:
-    """Returns everything that the operator would make of a World."""
+    """Return the objects that the operator would create for a World."""
     sinks = plan_sinks(plan.world, dict.fromkeys(referenced_objects(plan.world)))
     made = [
         files.node_config_map(plan, {}, {}, reached=reached),
@@ -84,7 +84,7 @@ def test_an_edit_of_any_field_changes_an_object_or_is_named(section: str) -> Non
 
 
 def topology_of(harness: Harness) -> Topology:
-    """Returns the plan of what is declared now."""
+    """Return the topology planned from the currently stored resources."""
     stored = [parse_manifest(item) for (kind, *_), item in harness.kube.objects.items() if kind in OWN_KINDS]
     (declared,) = [item for item in stored if isinstance(item, World)]
     validators = [item for item in stored if isinstance(item, Validator)]
@@ -92,19 +92,20 @@ def topology_of(harness: Harness) -> Topology:
 
 
 def not_as_declared(harness: Harness) -> list[str]:
-    """Returns the objects that are not there as the operator would make them for a new World."""
+    """Return the objects that are missing or differ from those that the operator would create for a new World."""
     wrong, genesis = [], harness.kube.read("ConfigMap", "aurora-genesis")
     for desired in objects_of(topology_of(harness), reached=int(annotation(genesis, REACHED_HEIGHT) or 0)):
         kind, name = desired["kind"], desired["metadata"]["name"]
-        desired["metadata"]["labels"].pop("app.kubernetes.io/instance", None)  # not on what outlives a World
-        desired.get("data", {}).pop("peers.json", None)  # it has the identities of the nodes
+        # Objects that outlive their World do not have this label.
+        desired["metadata"]["labels"].pop("app.kubernetes.io/instance", None)
+        desired.get("data", {}).pop("peers.json", None)  # This file contains the nodes' random identities.
         if not covers(harness.kube.objects.get((kind, "default", name)), desired):
             wrong.append(f"{kind} {name}")
     return wrong
 
 
 def made_for(harness: Harness) -> dict[Any, Any]:
-    """Returns what the operator has made, without what changes by itself."""
+    """Return the objects that the operator has created, without their status and volatile metadata."""
     made = {key: item for key, item in harness.kube.objects.items() if key[0] not in ("World", "Event", "Lease")}
     return {key: {**item, "status": None, "metadata": {**item["metadata"], **CHANGING}} for key, item in made.items()}
 
@@ -117,7 +118,7 @@ SECTIONS = [name for name in fields_of(WorldSpec) if name not in WITH_OTHERS]
 async def test_an_edit_of_a_running_world_is_done_or_refused_or_named_by_a_condition(section: str) -> None:
     unedited = await running(1, observers={"replicas": 1})
     found = values(fields_of(WorldSpec)[section].check, section)
-    # The operator does not look into an affinity.
+    # The operator passes an affinity on unchanged, so all of its subfields count as one field.
     for path, choices in itertools.groupby(found, lambda item: re.sub("(?<=affinity).*|\\[\\]", "", item[0])):
         if path.startswith(WITH_OTHERS):
             continue

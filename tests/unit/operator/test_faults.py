@@ -1,4 +1,4 @@
-"""A roll and a restore end as declared, however late lists are, and whatever watches do not tell."""
+"""Tests that rollouts and restores complete despite stale lists and lost watch events."""
 
 from __future__ import annotations
 
@@ -17,21 +17,21 @@ from tests.unit.operator.test_rollout import images
 
 
 async def rolled() -> Harness:
-    """A running World whose image was edited."""
+    """Return a running World whose image has just been changed."""
     harness = await running(4)
     harness.apply("World", "aurora", image={"tag": "2"})
     return harness
 
 
 async def brought_back() -> Harness:
-    """A World on an empty cluster, with the copy of a lost one."""
+    """Return a World on an empty cluster that is about to be restored from a backup."""
     harness, _ = await restored()
     harness.apply("World", "aurora", validators={"replicas": 4}, storage=STORE, backup=BACKUP, image={"tag": "2"})
     return harness
 
 
 def is_done(harness: Harness) -> bool:
-    """True when the world runs as its manifest says, with the keys that it had, and nothing is left to do."""
+    """Return whether the World has converged on the new image and the restore Secret is gone."""
     conditions = [harness.condition("World", "aurora", kind) for kind in ("Ready", "Progressing")]
     if conditions != [("True", "AsExpected"), ("False", "AsExpected")]:
         return False

@@ -1,4 +1,4 @@
-"""What leaves the process after another operator may lead: reads, and nothing that changes anything."""
+"""Tests of the fence, which blocks writes but allows reads once the operator may have lost leadership."""
 
 import aiohttp
 import pytest

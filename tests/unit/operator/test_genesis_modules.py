@@ -1,4 +1,4 @@
-"""A World on Kubernetes begins with modules from ConfigMaps, says what is wrong with them, and keeps them for ever."""
+"""Tests of a World's genesis: modules and forked state from ConfigMaps, protocol version and state limit."""
 
 import base64
 import json
@@ -24,7 +24,7 @@ REFERENCE = {"configMapKeyRef": {"name": "counter", "key": "counter.wasm"}}
 def config_map(
     name: str = "counter", *, code: bytes = CODE, text: str = TEXT, labels: dict[str, str] | None = None
 ) -> dict[str, Any]:
-    """What ``kubectl create configmap NAME --from-file=counter.wasm --from-file=manifest.json`` makes."""
+    """Return the result of ``kubectl create configmap NAME --from-file=counter.wasm --from-file=manifest.json``."""
     return {
         "apiVersion": "v1",
         "kind": "ConfigMap",
@@ -35,6 +35,7 @@ def config_map(
 
 
 def beginning(artifact: dict[str, Any] | None = None) -> Harness:
+    """Return a harness with a World that has one genesis module and has not been reconciled yet."""
     harness = Harness()
     modules = [{"moduleId": "counter", "version": "1.0.0", "artifact": artifact or REFERENCE}]
     harness.apply("World", "aurora", validators={"replicas": 1}, genesis={"modules": modules})
@@ -134,7 +135,7 @@ async def test_modules_that_are_not_those_of_the_genesis_are_named() -> None:
     harness = beginning()
     put(harness, config_map())
     await harness.settle()
-    # The API server refuses this edit; an operator that meets it all the same says so and changes nothing.
+    # The API server rejects this edit. If the operator sees it anyway, it must report it and change nothing.
     modules = [{"moduleId": "counter", "version": "2.0.0", "artifact": REFERENCE}]
     harness.apply("World", "aurora", genesis={"modules": modules})
     await harness.settle()

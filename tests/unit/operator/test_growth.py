@@ -1,4 +1,4 @@
-"""Volumes that ask for more storage before they are full, up to the size that the World allows."""
+"""Tests of automatic volume expansion up to ``storage.maxSize``, and of the warnings before space runs out."""
 
 from __future__ import annotations
 
@@ -28,14 +28,16 @@ def claim(asks_for: str, *, has: str = "", waits: str = "") -> dict[str, Any]:
     [
         (VolumeSpec(size="10Gi"), claim("10Gi"), NEARLY_FULL, Growth(blocker=NO_LIMIT)),
         (GROWS, claim("10Gi"), NodeStatus(storage_used_percent=79), Growth()),
-        (GROWS, claim("10Gi"), None, Growth()),  # the node does not answer
+        (GROWS, claim("10Gi"), None, Growth()),  # The node is unreachable.
         (GROWS, claim("10Gi"), NEARLY_FULL, Growth(request="15360Mi")),
-        (GROWS, claim("10Gi"), NodeStatus(storage_state="full"), Growth(request="15360Mi")),  # all that old nodes say
-        (GROWS, claim("30Gi"), NEARLY_FULL, Growth(request="40Gi")),  # the last step is what is left
+        # Older nodes report no percentage.
+        (GROWS, claim("10Gi"), NodeStatus(storage_state="full"), Growth(request="15360Mi")),
+        (GROWS, claim("30Gi"), NEARLY_FULL, Growth(request="40Gi")),  # The last step stops at maxSize.
         (GROWS, claim("40Gi"), NEARLY_FULL, Growth(blocker="has reached storage.maxSize, 40Gi: raise it")),
-        (GROWS, claim("50Gi"), NEARLY_FULL, Growth(blocker="has reached storage.maxSize, 40Gi: raise it")),  # by hand
-        (GROWS, claim("20Gi"), NEARLY_FULL, Growth(request="30720Mi")),  # by hand, too
-        (GROWS, claim("1Gi", has="10Gi"), NEARLY_FULL, Growth(request="15360Mi")),  # it got more than it requested
+        # This claim and the next one were resized manually.
+        (GROWS, claim("50Gi"), NEARLY_FULL, Growth(blocker="has reached storage.maxSize, 40Gi: raise it")),
+        (GROWS, claim("20Gi"), NEARLY_FULL, Growth(request="30720Mi")),
+        (GROWS, claim("1Gi", has="10Gi"), NEARLY_FULL, Growth(request="15360Mi")),  # It got more than requested.
         (GROWS, claim("15Gi", has="10Gi"), NEARLY_FULL, Growth(blocker=NO_RESIZER, may_resolve=True)),
         (
             GROWS,
@@ -43,7 +45,8 @@ def claim(asks_for: str, *, has: str = "", waits: str = "") -> dict[str, Any]:
             NEARLY_FULL,
             Growth(blocker="has yet to grow to 15Gi: start the pod again"),
         ),
-        (VolumeSpec(size="100M", max_size="1Ti"), claim("100M"), NEARLY_FULL, Growth(request="1120Mi")),  # 1Gi at least
+        # A step is at least 1Gi.
+        (VolumeSpec(size="100M", max_size="1Ti"), claim("100M"), NEARLY_FULL, Growth(request="1120Mi")),
     ],
 )
 def test_a_volume_grows_by_half_when_it_is_nearly_full(
@@ -59,7 +62,7 @@ def sizes(harness: Harness) -> list[str]:
 
 
 def grown(harness: Harness) -> None:
-    """The volumes have what their claims ask for."""
+    """Set each volume's capacity to the size that its claim requests."""
     for name, size in zip(harness.kube.names("PersistentVolumeClaim"), sizes(harness), strict=True):
         harness.kube.merge("PersistentVolumeClaim", name, {"status": {"capacity": {"storage": size}}})
 

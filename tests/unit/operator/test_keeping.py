@@ -1,4 +1,4 @@
-"""The operator gives nodes the keys of a World for its bucket, encrypted for the people that it names."""
+"""Tests of the encrypted key backup that the operator gives the nodes to upload, and of the backup status."""
 
 from __future__ import annotations
 
@@ -18,11 +18,13 @@ RECIPIENT = str(PERSON.to_public())
 
 
 def sealed(harness: Harness) -> dict[str, str]:
+    """Return the name and the encrypted data of the key backup in the node settings, or {} if there is none."""
     settings = json.loads(harness.kube.read("ConfigMap", "aurora-config")["data"]["settings.json"])
     return dict(settings.get("sealed", {}))
 
 
 def opened(harness: Harness) -> KeyBackup:
+    """Return the decrypted key backup from the node settings."""
     return unseal(base64.b64decode(sealed(harness)["data"]), str(PERSON))
 
 
@@ -56,7 +58,7 @@ async def test_an_identity_that_a_person_has_made_is_kept_too() -> None:
 async def test_how_far_the_copy_is_gets_known_soon_but_not_with_each_block() -> None:
     harness = await running(1, storage={"objectStore": {"bucket": "worlds"}}, backup={"recipients": [RECIPIENT]})
     assert "bucketTime" not in harness.world["storage"]
-    harness.nodes.commit()  # of the first one a note is made
+    harness.nodes.commit()  # The first block causes an extra write, which records the height.
     harness.nodes.bucket_ms = START_MS
     await harness.settle()
     assert harness.world["storage"]["bucketTime"] == "2026-01-01T00:00:00Z"

@@ -1,4 +1,4 @@
-"""Who looks after a namespace: never two operators, soon another one, and nobody is left to guess."""
+"""Tests of leader election per namespace: mutual exclusion, failover, and reporting a competing operator."""
 
 import asyncio
 import dataclasses
@@ -22,7 +22,7 @@ RETRY = TIMINGS.retry_period_ms / 1000
 
 
 class Clock:
-    """A clock that a test moves."""
+    """A clock that the test advances manually."""
 
     def __init__(self) -> None:
         self.now = 1000.0
@@ -32,7 +32,7 @@ class Clock:
 
 
 class Operator:
-    """One side of the Lease, and what it says to whoever looks after the worlds."""
+    """One candidate for the Lease. It stands in for the controller and records the callbacks."""
 
     def __init__(self, kube: FakeKube, name: str, clock: Clock):
         self.needed = True
@@ -54,7 +54,7 @@ class Operator:
         pass
 
     async def turn(self) -> bool:
-        """Takes a turn and returns whether it leads."""
+        """Try once to acquire or renew the Lease, and return whether this operator is the leader."""
         await self.leadership.sync_lease(PLACE)
         return self.leads
 
@@ -145,7 +145,7 @@ async def test_the_next_pod_of_the_same_deployment_is_no_other_operator() -> Non
 
 
 class Frozen(Clock):
-    """A clock of a process that is frozen for a minute when it has looked at it so many times."""
+    """A clock that jumps a minute ahead at read number ``looks``, as if the process had been frozen."""
 
     def __init__(self, harness: Harness, looks: int):
         super().__init__()
@@ -161,7 +161,7 @@ class Frozen(Clock):
         return super().__call__()
 
     def changes(self) -> list[int]:
-        """Counts all that an operator has changed."""
+        """Return the numbers of API writes, of commands sent to nodes, and of revocations that the nodes hold."""
         nodes = self.harness.nodes
         sent = [*nodes.submitted, *nodes.asked_to_hand_over, *nodes.commands]
         return [len(self.harness.kube.writes), len(sent), sum(len(node.revoked) for node in nodes.nodes.values())]
@@ -174,7 +174,7 @@ async def a_new_world() -> Harness:
 
 
 async def much_to_sign() -> Harness:
-    """A world that waits for a revocation, a new key and another writer."""
+    """Return a world with a pending revocation, key rotation and sequencer transfer."""
     harness = await running(4)
     harness.apply(
         "MembershipKey", "aurora-1", revoked=[{"keyId": harness.nodes.nodes["aurora-1"].active, "reason": "stolen"}]

@@ -1,4 +1,8 @@
-"""A world whose volumes are all gone: its nodes are told that it had blocks, and its World says what to do."""
+"""Tests of a world that has lost all of its volumes.
+
+The operator records the height that the world has reached and passes it to the nodes, so that they do not start a
+second history. The World's conditions say how to recover.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,7 @@ from tests.unit.operator.test_adoption import delete, do_as_told
 
 
 def told(harness: Harness) -> int:
-    """The height that nodes are told of, which is what keeps those without blocks from voting."""
+    """Return the reached height in the node settings. It keeps nodes without blocks from voting."""
     settings = json.loads(harness.kube.read("ConfigMap", "aurora-config")["data"]["settings.json"])
     return int(settings.get("reached", 0))
 
@@ -26,7 +30,7 @@ async def with_blocks(height: int = 411) -> Harness:
 
 
 def lose_all(harness: Harness) -> None:
-    """Every node begins with an empty volume."""
+    """Let every node start with an empty volume."""
     harness.nodes.height = 0
     harness.nodes.slow_sync = [f"aurora-{number}" for number in range(4)] + ["aurora-gateway-0"]
 
@@ -86,7 +90,7 @@ async def test_one_node_that_claims_a_height_does_not_keep_a_new_world_from_begi
 
 
 def older_volume(harness: Harness, height: int) -> None:
-    """One validator comes back with an older copy of the blocks, and the others have what it gives them."""
+    """Simulate that one validator returns with blocks up to ``height``, and that the others sync from it."""
     harness.nodes.slow_sync, harness.nodes.height = [], height
 
 
@@ -149,7 +153,7 @@ async def test_the_height_is_not_noted_for_a_validator_that_is_not_to_start() ->
 
 @pytest.mark.slow
 async def test_what_the_manual_says_begins_a_new_world_under_another_genesis() -> None:
-    """``kubectl delete aw aurora``, ``kubectl delete secret,configmap,pvc -l …``, and the World once more."""
+    """The steps: ``kubectl delete aw aurora``, ``kubectl delete secret,configmap,pvc -l …``, apply the World again."""
     harness = await with_blocks()
     lost = harness.world["genesisHash"]
     await delete(harness)

@@ -1,4 +1,4 @@
-"""The conditions of MembershipKeys and Validators never show the unknown as healthy, and each wait has a deadline."""
+"""Tests that MembershipKeys and Validators never show an unknown state as healthy, and that waits have deadlines."""
 
 from __future__ import annotations
 
@@ -138,7 +138,7 @@ async def test_a_validator_whose_pod_is_stuck_is_degraded_after_five_minutes(
     harness = await running(1)
     if state == "Terminating":
         harness.kube.merge("Pod", "aurora-0", {"metadata": {"finalizers": ["example.com/stuck"]}})
-    monkeypatch.setattr(harness.nodes, "step", lambda: None)  # the kubelet does nothing
+    monkeypatch.setattr(harness.nodes, "step", lambda: None)  # Freeze the kubelet.
     harness.kube.remove("Pod", "aurora-0")
     await harness.settle()
     assert harness.condition(*VALIDATOR, "Degraded") == HEALTHY

@@ -1,6 +1,6 @@
-"""What is seen of scaling, rotation and revocation on Kubernetes, and the operator killed at every single write.
+"""Tests of scaling, key rotation and revocation on Kubernetes, including lost Secrets and operator crashes.
 
-What the driver decides in any home is in ``tests/unit/control``.
+The decisions of the membership reconciler, which are the same for every backend, are tested in ``tests/unit/control``.
 """
 
 import base64
@@ -40,7 +40,7 @@ def states(harness: Harness, key: str) -> dict[int, str]:
 
 
 def assert_signed_once_per_epoch(harness: Harness) -> None:
-    """Governance never signs two documents for one epoch, whatever happened to the operator."""
+    """Assert that the operator never submitted two different membership directories for one epoch."""
     signed = {(directory.epoch, directory.signatures) for directory in harness.nodes.submitted}
     assert Counter(epoch for epoch, _ in signed).most_common(1)[0][1] == 1
 
@@ -268,7 +268,10 @@ async def test_who_has_to_confirm_a_new_key_is_named_and_when_the_next_one_comes
 
 
 async def _rotated(world: Harness, kill_at: int | None, *, before: bool) -> tuple[Harness, int]:
-    """Rotates one key to the end, with the operator killed before or after one of its writes."""
+    """Complete a key rotation in a copy of ``world``, and return the copy and the number of writes.
+
+    The operator is killed before or after write number ``kill_at``, unless that is None.
+    """
     harness = world.copy()
     first = len(harness.kube.writes)
     rotate(harness, "aurora-1", 2)
@@ -287,7 +290,8 @@ async def test_an_operator_killed_at_any_write_of_a_rotation_finishes_it(before:
     world = await running(2)
     _, writes = await _rotated(world, None, before=before)
     assert writes > 20
-    # Dead after a write is dead before the next one, but for what the nodes were told in between: a sample is enough.
+    # A crash after a write differs from a crash before the next one only in the requests sent to nodes in between, so a
+    # sample of those cases is enough.
     for number in range(first, writes + 1, 15 if before else 75):
         harness, _ = await _rotated(world, number, before=before)
         assert states(harness, "aurora-1") == {1: "Retired", 2: "Active"}, f"killed at write {number}"
@@ -426,7 +430,7 @@ async def test_a_node_that_signs_is_believed_nothing_that_is_not_signed() -> Non
     harness.nodes.unsigned = ["aurora-1"]
     await harness.once()
     assert harness.status("Validator", "aurora-1")["phase"] == "Starting"
-    harness.restart()  # an operator that has just started cannot know, and older nodes sign nothing
+    harness.restart()  # A new operator cannot know that the pod has signed before, and older nodes never sign.
     await harness.once()
     assert harness.status("Validator", "aurora-1")["phase"] == "Voting"
 
@@ -470,13 +474,13 @@ async def test_a_lost_secret_of_governance_is_missed_loudly_and_never_made_anew(
 
 
 def set_back(harness: Harness, to: Harness) -> None:
-    """Puts back an older copy of etcd while the pods run on."""
+    """Restore etcd to the state of ``to`` while the nodes keep running."""
     harness.kube.objects, harness.kube._applied = to.kube.objects, to.kube._applied
     harness.restart()
 
 
 async def rotated_away(harness: Harness, *keys: str) -> Harness:
-    """Rotates keys until nothing trusts the old ones; returns the cluster as it was before."""
+    """Rotate keys until the old generations are retired, and return a copy of the cluster from before."""
     before = harness.copy()
     for name in keys:
         rotate(harness, name, 2)
@@ -804,7 +808,7 @@ async def test_whoever_writes_config_maps_puts_no_other_world_in_the_place_of_on
     harness = await running(4)
     other = (await running(4, storage={"snapshotInterval": 7})).kube.read("ConfigMap", "aurora-genesis")
     before = harness.world["genesisHash"]
-    own = harness.kube.read("ConfigMap", "aurora-genesis")  # which is immutable, but may be made anew
+    own = harness.kube.read("ConfigMap", "aurora-genesis")  # It is immutable, but can be deleted and recreated.
     harness.kube.remove("ConfigMap", "aurora-genesis")
     metadata = {name: own["metadata"][name] for name in ("name", "namespace", "labels", "annotations")}
     harness.kube.put({**own, "metadata": metadata, "binaryData": other["binaryData"]})

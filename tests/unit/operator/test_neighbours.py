@@ -1,4 +1,4 @@
-"""The clients of the API server and of the nodes, each against a server on loopback."""
+"""Tests of the operator's clients for the API server and the nodes, against HTTP servers on loopback."""
 
 import asyncio
 import dataclasses
@@ -27,7 +27,7 @@ STATEMENT = Revocation(world_id="w", key_id="0" * 32, reason="r", revoked_at_ms=
 
 @asynccontextmanager
 async def served(handler: Handler) -> AsyncIterator[str]:
-    """Serves every request with the handler and yields ``host:port``."""
+    """Serve every request with the handler, and yield ``host:port``."""
     app = web.Application()
     app.router.add_route("*", "/{path:.*}", handler)
     runner = web.AppRunner(app)

@@ -1,4 +1,4 @@
-"""The objects that are made for a world: valid, restricted, least-privileged, complete."""
+"""Tests that the Kubernetes objects planned for a World are valid, restricted, least-privileged and complete."""
 
 import dataclasses
 from collections.abc import Iterator
@@ -49,7 +49,7 @@ def topology(replicas: int = 4, **spec: Any) -> Topology:
 
 
 def canary(*, keeps_volume: bool = True, **template: Any) -> dict[str, Any]:
-    """Returns the canary for a change of the template of a validator that runs."""
+    """Return the canary pod for a change to the template of a running validator."""
     plans = [topology(), topology(template={"template": template})]
     before, after = (validator_pod(plan, plan.members[0], IMAGE, claim="aurora-0") for plan in plans)
     return canary_pod(plans[1].world.metadata, after, before, keeps_volume=keeps_volume, now_ms=1)
@@ -261,7 +261,7 @@ def test_nodes_stay_out_of_a_service_mesh_unless_a_person_says_otherwise(own: di
 
 
 def test_the_cluster_autoscaler_may_take_the_machine_of_a_follower_but_not_that_of_a_validator() -> None:
-    """It keeps each machine with a pod that has an emptyDir, unless the pod says so."""
+    """The cluster autoscaler keeps any machine that runs a pod with an emptyDir, unless the pod has this annotation."""
     name, plan = "cluster-autoscaler.kubernetes.io/safe-to-evict", topology()
     for kind in ("gateway", "observer"):
         follower = follower_deployment(plan, kind, IMAGE)["spec"]["template"]
@@ -320,7 +320,7 @@ CHANGED = {
 def test_a_new_operator_does_not_make_the_pods_of_the_release_outdated(
     spec: dict[str, Any], own: dict[str, Any], released: str
 ) -> None:
-    """``released`` is the template hash that operators of 0.1.0 have written on running pods."""
+    """``released`` is the hash that operator 0.1.0 wrote on pods. A different hash would mark them as outdated."""
     plan = plan_world(world(**spec), [validator("own", **own)], [])
     node = next(node for node in plan.nodes if node.name == "own")
     assert template_hash(plan, node, IMAGE) == released
@@ -335,7 +335,7 @@ def test_a_new_operator_does_not_make_the_pods_of_the_release_outdated(
     ],
 )
 def test_a_new_operator_does_not_make_the_gateways_of_the_release_outdated(spec: dict[str, Any], released: str) -> None:
-    """``released`` is what the first operator that rolls by itself has written on Deployments."""
+    """``released`` is the hash that the first operator with automatic rollouts wrote on Deployments."""
     assert follower_hash(plan_world(world(**spec), [], []), "gateway", IMAGE) == released
 
 
@@ -488,7 +488,7 @@ def test_a_canary_is_placed_as_the_next_pod_will_be_once_the_running_one_has_gon
 
 
 def test_a_pod_restarts_until_it_is_ready_for_the_first_time() -> None:
-    """As the kubelet tells of it: Ready is False from the moment in which the pod was made."""
+    """The kubelet reports Ready as False from the moment the pod is created."""
     made, begun, ready = (f"2026-01-01T00:00:{second:02}Z" for second in (1, 3, 9))
     meta = {"name": "aurora-0", "creationTimestamp": made}
 

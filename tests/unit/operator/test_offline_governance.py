@@ -1,6 +1,7 @@
-"""Governance without its private keys in the cluster: documents wait in a ConfigMap for two of three signatures.
+"""Tests of governance with offline keys: drafts wait in a ConfigMap for two of three signatures.
 
-``make test`` shows what is slow here on one machine, where they wait in a folder.
+Most of these tests are slow. ``make test`` covers the same behavior on the supervisor, where drafts wait in a
+directory.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ def declared() -> Harness:
 
 
 def patched_by(command: str, folder: Path) -> dict[str, Any]:
-    """Types a command of a message, and returns the patch that kubectl gets."""
+    """Run a shell command from a condition message with a fake kubectl, and return the patch that it receives."""
     (folder / "kubectl").write_text("#!/bin/sh\nfor last; do :; done\ncat $last > patch.json\n")
     (folder / "kubectl").chmod(0o755)
     environment = {**os.environ, "PATH": f"{folder}:{os.environ['PATH']}"}
@@ -60,7 +61,7 @@ def put(harness: Harness, name: str, draft: Draft) -> None:
 
 
 def sign(harness: Harness, *signers: Ed25519Signer) -> None:
-    """Everybody takes each document that waits, signs it at home, and puts it back."""
+    """Sign every pending draft with each of the signers, and write it back to the ConfigMap."""
     for name, draft in waiting(harness).items():
         put(harness, name, functools.reduce(Draft.signed, signers, draft))
 
@@ -69,7 +70,7 @@ _BEGUN: list[Harness] = []
 
 
 async def running() -> Harness:
-    """Returns a world that two of three have signed into being; it comes up once, and each test gets a copy."""
+    """Return a running world whose genesis two of three keys have signed. It starts once; each test gets a copy."""
     if not _BEGUN:
         harness = declared()
         await harness.settle()
@@ -90,7 +91,7 @@ async def test_a_world_begins_when_two_of_three_have_signed_its_genesis() -> Non
     assert f"ada ({ADA.key_id})" in says
     assert "agentworld governance sign genesis.cbor" in says
     assert "patch configmap aurora-unsigned" in says
-    # The first round is the directory, the second the genesis around it.
+    # The first round signs the membership directory, and the second the genesis that contains it.
     sign(harness, ADA)
     await harness.settle()
     assert "1 more of bob" in harness.message("World", "aurora", "Degraded")
@@ -125,7 +126,7 @@ async def test_a_directory_waits_for_two_signatures_that_are_given_apart() -> No
     assert harness.condition("World", "aurora", "Ready")[0] == "True"
     ((name, draft),) = waiting(harness).items()
     assert name == "directory-2.cbor"
-    # Who puts a copy back that has not the other's signature does not undo it.
+    # Uploading a copy that lacks the other signature must not discard that signature.
     put(harness, name, draft.signed(ADA))
     await harness.once()
     put(harness, name, draft.signed(EVE))
@@ -150,7 +151,7 @@ async def test_a_revocation_waits_for_two_signatures() -> None:
     await harness.settle()
     assert all(EVE.key_id in node.revoked for node in harness.nodes.nodes.values())
     assert "set generation to 2, and publicKey to that of a new key" in harness.message("MembershipKey", "eve", "Ready")
-    # The directory that lists it is another document, which the revoked key may not sign.
+    # The membership directory that lists the revocation is a separate draft, which the revoked key may not sign.
     (draft,) = waiting(harness).values()
     assert [key.key_id for key in draft.lacks()[0].keys] == sorted([ADA.key_id, BOB.key_id])
 
@@ -196,7 +197,7 @@ async def test_a_stolen_key_alone_changes_nothing_and_neither_do_parts_of_other_
     await harness.settle()
     assert len(harness.members) == 1
     assert harness.nodes.submitted == []
-    # What somebody has damaged is put right, with the one signature that counts.
+    # The operator repairs the damaged draft and keeps its one valid signature.
     assert [*waiting(harness)] == [name]
     assert [lack.count for lack in waiting(harness)[name].lacks()] == [1]
 

@@ -1,4 +1,4 @@
-"""A World with ``spec.join``: one party of a shared world, which looks after its own validators and no others."""
+"""Tests of a World with ``spec.join``, which is one party of a shared world and manages only its own validators."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def addresses(harness: Harness) -> list[str]:
 
 
 def open_ports(harness: Harness, policy: str, direction: str) -> list[int]:
-    """Returns the ports that a NetworkPolicy opens to whatever host, but for those of DNS."""
+    """Return the ports that a NetworkPolicy opens to any host, except the DNS ports."""
     rules = harness.kube.read("NetworkPolicy", policy)["spec"][direction]
     found = [port["port"] for rule in rules if not rule.keys() & {"to", "from"} for port in rule["ports"]]
     return [port for port in found if port not in (53, 5353)]
@@ -59,7 +59,7 @@ def budget(harness: Harness) -> int:
     return harness.kube.read("PodDisruptionBudget", "aurora-validators")["spec"]["minAvailable"]
 
 
-# Before there is a world
+# Before the genesis exists
 
 
 async def test_a_party_shows_its_card_and_makes_no_genesis() -> None:
@@ -168,7 +168,7 @@ async def test_the_keys_of_a_card_outlive_their_world() -> None:
     assert harness.world["card"] == before
 
 
-# A party that runs
+# A running party
 
 
 async def test_the_status_speaks_of_the_whole_world_and_of_own_nodes() -> None:
@@ -296,7 +296,7 @@ async def test_a_party_has_no_writer_to_choose() -> None:
     assert "a shared world has no writer" in harness.events("TransferRefused")[0]
 
 
-# Drains and rolls
+# Drains and rollouts
 
 
 @pytest.mark.parametrize(
@@ -318,7 +318,8 @@ async def test_no_budget_blocks_drains_for_ever_where_every_party_is_needed() ->
 @pytest.mark.slow
 async def test_a_validator_is_replaced_in_its_turn_and_while_the_others_are_there() -> None:
     harness = await founder()
-    turn_ms = PARTY_TURN_MS * (4 * (harness.now_ms // (4 * PARTY_TURN_MS) + 1) + 1)  # of the second of four parties
+    # The turn of the second of four parties.
+    turn_ms = PARTY_TURN_MS * (4 * (harness.now_ms // (4 * PARTY_TURN_MS) + 1) + 1)
     harness.nodes.away, harness.now_ms = ["eve-0"], turn_ms - 60_000
     harness.apply("World", "aurora", image={"tag": "2"})
     while harness.now_ms < turn_ms + 60_000:
@@ -333,10 +334,10 @@ async def test_a_validator_is_replaced_in_its_turn_and_while_the_others_are_ther
     assert (harness.nodes.restarts.count("aurora-0"), harness.world["phase"]) == (2, "Ready")
 
 
-# A party that is lost
+# Restoring a party
 
 
-@pytest.mark.real_time  # the store has threads of its own
+@pytest.mark.real_time  # The object store uses its own threads.
 async def test_a_party_comes_back_with_its_own_keys_and_no_others(monkeypatch: pytest.MonkeyPatch) -> None:
     before = await founder(backup=buckets.BACKUP)
     genesis, store = before.nodes.document, buckets.Buckets(monkeypatch)

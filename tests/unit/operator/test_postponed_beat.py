@@ -1,4 +1,4 @@
-"""A World whose beat is postponed is not shown as healthy, although it still commits blocks."""
+"""Tests that a World that commits blocks is still degraded while its beat (the periodic timer event) is postponed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The operator as a process: settings, probes, metrics, watches, command line."""
+"""Tests of the operator process: settings, controller loop, probes, metrics, watches and command line."""
 
 import asyncio
 import dataclasses
@@ -99,7 +99,7 @@ async def test_a_busy_world_writes_one_status_in_ten_seconds_and_what_matters_at
     await driver._reconcile(key)
 
     async def minute() -> int:
-        """Lets a block come each second; returns how many passes that took."""
+        """Commit one block per second for a minute, and return the number of reconciles."""
         passes = 0
         for second in range(60):
             harness.now_ms += 1000
@@ -135,7 +135,7 @@ async def test_a_world_that_goes_while_the_nodes_are_polled_is_passed_over() -> 
     await driver.leadership.sync_lease("default")
     await driver._reconcile(key)
     polling = asyncio.create_task(driver.poll())
-    asyncio.get_running_loop().call_soon(driver._forget, key)  # before the first question
+    asyncio.get_running_loop().call_soon(driver._forget, key)  # Runs before the first request.
     await polling
     assert driver.worlds == 0
 
@@ -242,7 +242,7 @@ def test_kopf_only_watches() -> None:
 
 
 class FakeApi:
-    """An API server that knows some kinds."""
+    """A fake API client that raises the given error for a kind, and lists no objects otherwise."""
 
     def __init__(self, errors: dict[str, KubernetesError]):
         self._errors = errors
@@ -285,7 +285,8 @@ def test_wrong_settings_and_missing_credentials_end_with_a_sentence(
         app.main([])
     assert (caught.value.code, "LOG_LEVEL" in capsys.readouterr().err) == (2, True)
     monkeypatch.setenv("LOG_LEVEL", "error")
-    # The library has read KUBECONFIG when it was imported; the cluster of whoever runs the tests is none of theirs.
+    # The library read KUBECONFIG at import time. Override the path so that the test cannot reach the developer's
+    # cluster.
     monkeypatch.setattr("kubernetes.aio.config.kube_config.KUBE_CONFIG_DEFAULT_LOCATION", "/nonexistent")
     monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
     with pytest.raises(SystemExit) as caught:

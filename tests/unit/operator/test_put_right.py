@@ -1,4 +1,4 @@
-"""A wrong value that is put right is over, and one obstacle does not hide the next."""
+"""Tests that a World recovers when a wrong spec value is corrected, and that each blocker is reported accurately."""
 
 import json
 from typing import Any
@@ -9,7 +9,7 @@ from tests.unit.operator.harness import Harness, running
 
 
 def pending(harness: Harness, name: str, storage: dict[str, Any]) -> None:
-    """Does what the API server does to a claim that no provisioner serves."""
+    """Mark a claim as Pending, as if no provisioner served it, and assert that it requests ``storage``."""
     claim = harness.kube.read("PersistentVolumeClaim", name)
     harness.kube.merge("PersistentVolumeClaim", name, {"status": {"phase": "Pending"}})
     assert claim["spec"]["resources"]["requests"]["storage"] == storage.get("size", "10Gi")
@@ -56,12 +56,12 @@ async def test_a_volume_that_is_there_is_never_replaced() -> None:
 
 
 async def test_a_pod_that_waits_for_a_volume_that_was_given_up_gets_the_new_one() -> None:
-    """Claims have another name in a World that was made while a former one had left its volumes."""
+    """Claim names have a suffix if the World was created while volumes of a deleted World still existed."""
     harness = await running(1)
     claim = harness.kube.objects.pop(("PersistentVolumeClaim", "default", "aurora-0"))
     claim["metadata"]["name"] = "aurora-0-1a2b"
     harness.kube.objects["PersistentVolumeClaim", "default", "aurora-0-1a2b"] = claim
-    harness.nodes.image_missing = True  # so that the pod never runs
+    harness.nodes.image_missing = True  # The pod never runs.
     harness.kube.remove("Pod", "aurora-0")
     await harness.settle()
     harness.kube.remove("PersistentVolumeClaim", "aurora-0-1a2b")
@@ -75,7 +75,7 @@ async def test_a_volume_that_cannot_grow_can_be_taken_back() -> None:
     harness.kube.forbidden = ["patch PersistentVolumeClaim aurora-0"]
     harness.apply("World", "aurora", validators={"template": {"storage": {"size": "20Gi"}}})
     await harness.once()
-    # The rules of both resources let storage be taken back while this is True.
+    # The validation rules of both CRDs allow the size to be reduced again while this condition is True.
     assert harness.condition("World", "aurora", "Degraded") == ("True", "ObjectsRefused")
     assert harness.condition("Validator", "aurora-0", "Degraded") == ("True", "ObjectsRefused")
     harness.apply("World", "aurora", validators={"template": {"storage": {"size": "10Gi"}}})
@@ -96,13 +96,13 @@ async def test_one_obstacle_does_not_hide_the_next() -> None:
 
 
 def peer_ports(harness: Harness) -> dict[str, list[int]]:
-    """Returns where the nodes look for each validator."""
+    """Return the ports in ``peers.json`` at which the nodes dial each validator."""
     peers = json.loads(harness.kube.read("ConfigMap", "aurora-config")["data"]["peers.json"])
     return {row["node_id"]: [int(address.rpartition(":")[2]) for address in row["addresses"]] for row in peers}
 
 
 def open_ports(harness: Harness) -> set[int]:
-    """Returns the ports that validators may be reached at."""
+    """Return the ingress ports that the validators' NetworkPolicy allows."""
     policy = harness.kube.read("NetworkPolicy", "aurora-validators")
     return {port["port"] for rule in policy["spec"]["ingress"] for port in rule["ports"]}
 

@@ -1,4 +1,4 @@
-"""The work queue coalesces, serialises a key, and never loses a change."""
+"""Tests that the work queue coalesces keys, never processes a key concurrently, and never loses a change."""
 
 import asyncio
 from collections.abc import Callable, Iterator
@@ -12,7 +12,7 @@ from agentworld_operator.queue import Reconcile, WorkQueue
 
 
 class Clock:
-    """A clock that a test moves; the queue's real waits are then zero or for ever."""
+    """A clock that the test advances manually. The queue's real waits are then either zero or endless."""
 
     def __init__(self) -> None:
         self.now = 100.0
@@ -32,7 +32,7 @@ def working(queue: WorkQueue[str], reconcile: Reconcile[str], *, workers: int = 
 
 async def until(condition: Callable[[], bool]) -> None:
     async with asyncio.timeout(120):
-        while not condition():  # noqa: ASYNC110 - what is waited for is a field, and one turn of the loop is no sleep
+        while not condition():  # noqa: ASYNC110 - polls a plain field once per loop iteration
             await asyncio.sleep(0)
 
 
@@ -97,7 +97,7 @@ async def test_failures_back_off_and_a_success_forgets_them(caplog: pytest.LogCa
 
     async def reconcile(key: str) -> float | None:
         nonlocal attempts
-        if key == "nudge":  # wakes the workers, which go by the clock of the test
+        if key == "nudge":  # Only wakes the workers, so that they read the test's clock again.
             return None
         attempts += 1
         if attempts not in (4, 6):

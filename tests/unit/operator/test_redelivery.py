@@ -1,4 +1,4 @@
-"""Dead letters are replayed by the schedule of the World, by one coordinator at a time, and never in a burst."""
+"""Tests that dead letters are replayed on the World's schedule, by one coordinator at a time, and without bursts."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ HOUR_MS = 3_600_000
 
 
 def letters(dead: int, *, last_ms: int = 0, term: int = 0) -> AlertsState:
-    """The alerts of a node with dead letters."""
+    """Return the alert state of a node that has ``dead`` dead letters."""
     return AlertsState(accepted=dead, dead=dead, replay=ReplayState(last_ms=last_ms, term=term))
 
 
 async def with_letters(dead: int, **replay: object) -> Harness:
-    """A world in which aurora-1 has dead letters, before the operator has seen them."""
+    """Return a world in which aurora-1 has dead letters that the operator has not seen yet."""
     harness = await running(4)
     harness.apply("World", "aurora", replay=replay)
     harness.nodes.alerts = {"aurora-1": letters(dead)}
@@ -27,7 +27,7 @@ async def with_letters(dead: int, **replay: object) -> Harness:
 
 
 def edit_row(harness: Harness, **fields: object) -> None:
-    """Does what somebody does who writes the status."""
+    """Overwrite fields in every row of ``status.replay``, as a user with write access to the status could."""
     rows = [{**row, **fields} for row in harness.world["replay"]]
     harness.kube.merge("World", "aurora", {"status": {"replay": rows}})
 
@@ -59,7 +59,7 @@ async def test_a_world_with_dead_letters_writes_nothing_between_two_runs() -> No
 @pytest.mark.slow
 @pytest.mark.parametrize("shown", [None, 0, -7 * 24 * HOUR_MS, HOUR_MS])
 async def test_a_status_that_is_lost_or_wrong_causes_no_burst_and_loses_nothing(shown: int | None) -> None:
-    """Wiped, edited to never, restored from a week ago, or written by a clock that is an hour ahead."""
+    """The status is deleted, set to time zero, restored from a week ago, or written by a clock an hour ahead."""
     harness = await with_letters(5, maxPerRun=2)
     await harness.once()
     ran = harness.nodes.alerts["aurora-1"].replay.last_ms
@@ -186,6 +186,6 @@ async def test_sixteen_validators_have_the_same_share_however_much_waits_at_each
         await harness.once()
     shares = [harness.nodes.alerts[name].replay.replayed for name in harness.members]
     assert len(shares) == 16
-    # Jain's index: 1 when all have the same, 1/16 when one has everything.
+    # Jain's fairness index is 1 if all shares are equal, and 1/16 if one validator gets everything.
     assert min(shares) > 0
     assert sum(shares) ** 2 / (16 * sum(share**2 for share in shares)) >= 0.99

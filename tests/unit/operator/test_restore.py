@@ -1,4 +1,4 @@
-"""A World on an empty cluster goes on with the keys and the genesis that came from its bucket."""
+"""Tests of restoring a World on an empty cluster from the Secret in which the CLI hands over keys and genesis."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ BACKUP = {"recipients": [str(PERSON.to_public())]}
 
 
 async def restored(*, height: int = 411) -> tuple[Harness, RestoreHandoff]:
-    """An empty cluster with what the bucket of a world gives, whose cluster is gone."""
+    """Return an empty cluster that has the restore Secret of a lost world, and the content of that Secret."""
     before = await running(4, backup=BACKUP)
     before.kube.merge("MembershipKey", "aurora-1", {"spec": {"generation": 2}})
     await before.settle()
@@ -116,12 +116,12 @@ async def test_a_world_that_has_begun_anew_says_that_the_restored_one_came_too_l
 
 @pytest.mark.slow
 async def test_nobody_judges_or_signs_by_the_genesis_before_the_blocks_are_there() -> None:
-    """The nodes begin with the members of the genesis, and the world has had others since."""
+    """The nodes start from the genesis, whose membership directory has since been superseded."""
     before = await running(4, backup=BACKUP)
     before.kube.merge("MembershipKey", "aurora-1", {"spec": {"generation": 2}})
     for _ in range(3):
         await before.settle()
-        before.now_ms += 90_000_000  # so that the old key ends
+        before.now_ms += 90_000_000  # Let the overlap pass, so that the old key is retired.
     genesis, chain = read_genesis(before.kube.read("ConfigMap", "aurora-genesis")), before.nodes.chain
     assert [key.generation for key in chain[-1].members[1].keys] == [2]
     assert opened(before).keys["aurora-1"].signers.keys() == {2}

@@ -1,4 +1,4 @@
-"""A World with ``spec.restore`` begins with the copy in a bucket, and with nothing else."""
+"""Tests that a World with ``spec.restore`` starts from the backup in a bucket, or does not start at all."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from tests.unit.operator.buckets import (
 from tests.unit.operator.harness import Harness, running
 from tests.unit.operator.test_keeping import PERSON, opened
 
-pytestmark = pytest.mark.real_time  # the store has threads of its own
+pytestmark = pytest.mark.real_time  # The object store uses its own threads.
 
 
 @pytest.fixture
@@ -225,7 +225,7 @@ async def test_an_operator_that_is_killed_goes_on(buckets: Buckets, *, before: b
 
 
 def take_renewal(harness: Harness) -> None:
-    """Lets the fake nodes begin with the directory that real ones find in their settings."""
+    """Let the fake nodes activate the rekeyed membership directory, which real nodes read from their settings."""
     told = settings(harness)["renewal"]
     assert told["height"] == 6
     harness.nodes.chain.append(decode(Directory, base64.b64decode(told["directory"])))
@@ -238,7 +238,7 @@ async def test_validators_get_new_keys_where_theirs_are_lost(buckets: Buckets) -
     governor = kept.keys["aurora-governance"].signers[1]
     apply(harness, newKeys=True)
     await harness.settle()
-    # The key of governance is not there either, so whoever has it signs.
+    # The governance key is not in the cluster either, so its holder must sign offline.
     assert harness.condition("World", "aurora", "Ready") == ("False", "SignaturesMissing")
     assert "aurora-config" not in harness.kube.names("ConfigMap"), "no node may start before"
     waiting = harness.kube.read("ConfigMap", "aurora-unsigned")["binaryData"]["directory-2.cbor"]

@@ -1,4 +1,4 @@
-"""What becomes of an edit of a running World: its pods follow one at a time, and the world goes on."""
+"""Tests of rolling updates: after an edit, pods are replaced one at a time while the world keeps its quorum."""
 
 import random
 from typing import Any
@@ -18,7 +18,7 @@ NAMES = [f"aurora-{number}" for number in range(4)]
 
 
 class Watch:
-    """Lets a world go on step by step, and notes how few validators voted at once and in which order pods came."""
+    """Runs a world and records the order of pod starts and the lowest number of validators in sync (``fewest``)."""
 
     def __init__(self, harness: Harness):
         self.harness = harness
@@ -26,7 +26,7 @@ class Watch:
         self.begun = len(harness.nodes.restarts)
 
     async def settle(self, passes: int = 0) -> "Watch":
-        """Lets time pass until nothing changes any more, or for a number of passes."""
+        """Reconcile until the world has converged, or exactly ``passes`` times if that is not 0."""
         step, nodes = self.harness.nodes.step, self.harness.nodes
 
         def seen() -> None:
@@ -43,7 +43,7 @@ class Watch:
 
     @property
     def replaced(self) -> list[str]:
-        """The validators that were started since, in order."""
+        """The validators that have been started since this recorder was created, in order."""
         return [name for name in self.harness.nodes.restarts[self.begun :] if name in NAMES]
 
 
@@ -56,7 +56,7 @@ def progress(harness: Harness) -> tuple[str, str]:
 
 
 def upgrade(harness: Harness, image: str = "node:1") -> None:
-    """Starts an operator of another release."""
+    """Restart the operator with the given default image, as an upgrade does."""
     harness.image = image
     harness.restart()
 
@@ -258,7 +258,7 @@ async def test_a_restart_that_a_person_asks_for_is_done_once() -> None:
     [
         ({"pause": True}, "pause", {"pause": False}),
         ({"type": "OnDelete"}, "delete its pod", {"type": "RollingUpdate"}),
-        # The clock of these worlds begins at midnight.
+        # The harness's clock starts at midnight.
         ({"window": {"start": "22:00", "end": "23:00"}}, "from 22:00 UTC", {"window": None}),
     ],
 )
@@ -298,7 +298,7 @@ async def test_what_does_not_run_is_put_right_while_a_roll_is_held() -> None:
 @pytest.mark.parametrize("noted", [True, False])
 async def test_another_default_image_waits_for_the_turn_of_the_world(noted: bool) -> None:
     harness = await running(4)
-    if not noted:  # as operators of the first releases leave a Deployment
+    if not noted:  # The first operator releases wrote no template hash on Deployments.
         harness.kube.merge("Deployment", "aurora-gateway", {"metadata": {"annotations": {TEMPLATE_HASH: None}}})
     upgrade(harness, "node:2")
     for other in ("default/a", "default/b", "default/c"):
@@ -353,7 +353,7 @@ async def test_what_another_operator_writes_otherwise_about_a_gateway_comes_with
 
 
 async def test_a_sidecar_that_comes_first_is_not_taken_for_the_node() -> None:
-    """Service meshes put their container into pods, some of them before ours."""
+    """Service meshes inject their container into pods, and some put it before the node's."""
     harness = await running(4)
     for name in NAMES:
         containers = harness.kube.objects["Pod", "default", name]["spec"]["containers"]
@@ -408,7 +408,7 @@ async def test_the_next_one_waits_until_those_before_have_found_each_other() -> 
 
 
 def cordon(harness: Harness, *names: str) -> None:
-    """Lets the machines of validators take no other pod; who runs there goes on."""
+    """Make the machines of the named validators unschedulable. Their current pods keep running."""
     for name in names:
         uid = harness.kube.read("PersistentVolumeClaim", name)["metadata"]["uid"]
         harness.nodes.lost_machines[uid] = timestamp(harness.now_ms)
@@ -440,7 +440,7 @@ async def test_an_image_that_nobody_has_run_costs_no_vote_without_a_gateway_eith
     watch = await Watch(harness).settle()
     assert (watch.replaced, progress(harness)) == ([], ("True", "Rolling"))
     assert "its image node:2 cannot be pulled" in harness.message("World", "aurora", "Progressing")
-    # Corrected together with something else.
+    # Correct the image together with another edit.
     harness.apply("World", "aurora", image={"tag": "3"}, mempool={"maxActions": 5000})
     await watch.settle()
     assert (sorted(watch.replaced), progress(harness)[1]) == (NAMES[:replicas], "AsExpected")
@@ -541,7 +541,7 @@ async def test_a_wrong_image_in_the_middle_of_a_roll_leaves_the_validator_that_s
     while "aurora-1" in harness.kube.names("Pod"):
         await reconcile_world(harness.context, "default", "aurora")
         harness.nodes.step()
-    await reconcile_world(harness.context, "default", "aurora")  # which makes it again
+    await reconcile_world(harness.context, "default", "aurora")  # Recreates the pod.
     uid = harness.kube.read("Pod", "aurora-1")["metadata"]["uid"]
     harness.nodes.bad_images = ["node:2"]
     harness.apply("World", "aurora", image={"tag": "2"})

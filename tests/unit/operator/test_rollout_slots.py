@@ -1,4 +1,4 @@
-"""A World that is stuck for its own reasons does not keep a new default image from other tenants."""
+"""Tests that a World that is stuck for its own reasons does not block a new default image for other tenants."""
 
 from __future__ import annotations
 

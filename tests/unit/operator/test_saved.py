@@ -1,4 +1,7 @@
-"""A World whose nodes are stopped says how far its bucket is: their last blocks got there while they ended."""
+"""Tests of the backup status of a hibernated World.
+
+Nodes upload their last blocks while they shut down and cannot report that, so the operator checks the bucket itself.
+"""
 
 from __future__ import annotations
 
@@ -9,10 +12,11 @@ from agentworld_core.errors import NotAvailable
 from tests.unit.operator.buckets import BACKUP, NEW, SECRETS, Buckets, put_secret
 from tests.unit.operator.harness import Harness, running
 
-pytestmark = pytest.mark.real_time  # the store has threads of its own
+pytestmark = pytest.mark.real_time  # The object store uses its own threads.
 
 
 async def stopped(buckets: Buckets, *, saved: int) -> Harness:
+    """Return a World that was hibernated at height 9, whose bucket has the blocks up to ``saved``."""
     harness = await running(2, backup=BACKUP, storage={"objectStore": NEW})
     put_secret(harness, "s3", SECRETS["s3"])
     harness.nodes.height, harness.nodes.bucket_height = 9, 7

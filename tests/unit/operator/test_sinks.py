@@ -1,4 +1,4 @@
-"""Validators get the Secrets that the sinks of alerts name, and reach the sinks and nothing more."""
+"""Tests that validators get the Secrets and the minimal network access that alert sinks and buckets need."""
 
 from __future__ import annotations
 
@@ -25,6 +25,7 @@ def tcp(port: int | str) -> list[dict[str, Any]]:
 
 
 def to(url: str) -> World:
+    """Return a World with one Alertmanager sink at ``url``."""
     return world(revocation={"delivery": {"sinks": [{"alertmanager": {"url": url}}]}})
 
 

@@ -1,4 +1,4 @@
-"""A validator that is still loading its data directory is reported with its progress, and not as unreachable."""
+"""Tests that a validator that is still loading its data directory is reported with its progress, not as unreachable."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Conditions keep their times, and statuses are patched where they differ."""
+"""Tests of the building blocks of a status: conditions, merge patches, timestamps, pod states and node polls."""
 
 import re
 from pathlib import Path
@@ -149,7 +149,7 @@ def test_a_pod_that_has_started_or_begins_after_a_long_life_does_not_crash() -> 
 
 
 def test_a_pod_that_its_volume_keeps_from_moving_names_the_claim_and_the_machine() -> None:
-    """The scheduler's words for a validator on a local volume whose machine is dead or cordoned."""
+    """The message is the scheduler's for a validator whose local volume is on a dead or cordoned machine."""
     says = "0/2 nodes are available: 1 node(s) didn't match PersistentVolume's node affinity."
     condition = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": says}
     held = pod(conditions=[{**condition, "lastTransitionTime": "2026-01-01T00:00:00Z"}])

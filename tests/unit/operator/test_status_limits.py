@@ -1,4 +1,4 @@
-"""A status with more rows than the API server takes is cut, and written; the whole would be refused for ever."""
+"""Tests that a status is truncated to the CRD's limits. The API server would reject a larger one on every attempt."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A namespace or a World that fails does not affect the others, and its failure is reported."""
+"""Tests that a failing namespace or World is reported and does not affect the others."""
 
 from __future__ import annotations
 
@@ -267,7 +267,7 @@ async def test_a_failure_after_the_status_write_does_not_make_the_status_alterna
             with pytest.raises(KubernetesError, match="denied by a webhook"):
                 await operator._reconcile(KEY)
 
-    harness.nodes.unreachable = ["aurora-0"]  # which changes all statuses and the annotation
+    harness.nodes.unreachable = ["aurora-0"]  # This changes all statuses and the annotation.
     harness.kube.patch_status, harness.kube.patch = refuse_status, refuse_annotation
     await fail(17)
     written.clear()

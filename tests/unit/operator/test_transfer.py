@@ -1,4 +1,4 @@
-"""The writer is changed by an annotation of the World, and what somebody does to the Lease by hand is told."""
+"""Tests of transferring the sequencer role with an annotation, and of reporting manual edits of its Lease."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ EVERYBODY = ["aurora-0", "aurora-1", "aurora-2", "aurora-3", "aurora-gateway-0"]
 
 
 def ask(harness: Harness, target: str) -> None:
-    """Does what ``kubectl annotate`` does."""
+    """Request a transfer to ``target``, as ``kubectl annotate`` does."""
     harness.kube.merge("World", "aurora", {"metadata": {"annotations": {TRANSFER_TO: target}}})
 
 
 def is_asked(harness: Harness) -> bool:
-    """True while the annotation is there."""
+    """Return whether the World still has the transfer annotation."""
     return TRANSFER_TO in (harness.kube.read("World", "aurora")["metadata"].get("annotations") or {})
 
 
 def edit(harness: Harness, **spec: object) -> None:
-    """Does what ``kubectl edit lease`` does."""
+    """Change the spec of the sequencer Lease, as ``kubectl edit lease`` does."""
     harness.kube.merge("Lease", LEASE, {"spec": spec})
 
 
@@ -179,7 +179,7 @@ async def test_a_lowered_term_is_told() -> None:
 
 
 async def test_an_idle_world_whose_lease_nobody_renews_is_told() -> None:
-    """A block is not due, so no node misses the writer; they may not reach the API server at all."""
+    """No block is due, so no node reports the missing sequencer. The nodes may be unable to reach the API server."""
     harness = await running(4)
     harness.nodes.uptime_ms = 3_600_000
     for minutes, trouble in ((1, ("False", "AsExpected")), (9, ("True", "NoWriter")), (0, ("False", "AsExpected"))):
@@ -202,7 +202,7 @@ async def test_a_lease_that_was_deleted_is_told_when_it_is_made_again() -> None:
     await harness.once()
     harness.kube.remove("Lease", LEASE)
     await harness.once()
-    # No node answers, so the last term comes from the stored status; the fake nodes have then taken the lease.
+    # All nodes are unreachable, so the last term comes from the stored status. The fake nodes then acquire the Lease.
     assert harness.kube.read("Lease", LEASE)["spec"]["leaseTransitions"] == 7
     assert harness.events("LeaseMadeAgain") == [
         "LeaseMadeAgain: Lease aurora-sequencer was deleted and is made again; a validator takes it in a term above 7"

@@ -1,4 +1,7 @@
-"""Validators whose machine is gone or drained: they leave their volume there where the others have all that it had."""
+"""Tests of validators whose volume is on a lost or drained machine.
+
+Such a volume is abandoned only if the other validators have all of its blocks.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from tests.unit.operator.harness import Harness, running
 
 
 def take_machine(harness: Harness, *names: str) -> None:
-    """Ends pods and lets no other machine mount their volumes."""
+    """Delete the named pods, and make the machines that hold their volumes unschedulable."""
     for name in names:
         uid = harness.kube.read("PersistentVolumeClaim", name)["metadata"]["uid"]
         harness.nodes.lost_machines[uid] = timestamp(harness.now_ms)
@@ -82,7 +85,7 @@ async def test_the_only_validator_of_a_drained_machine_is_never_told_to_give_up_
 
 @pytest.mark.parametrize("lacks", ["the newest blocks", "the oldest blocks"])
 async def test_no_volume_is_to_be_given_up_while_the_others_lack_a_block(lacks: str) -> None:
-    """As right after a restore, when they still fetch the past, or where they were not there for the last block."""
+    """The others may have missed the last block, or may still be fetching old blocks after a restore."""
     harness = await running(4)
     harness.nodes.commit(18)
     await harness.settle()

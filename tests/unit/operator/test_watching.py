@@ -1,4 +1,4 @@
-"""Watch events become worlds to reconcile, noise does not, and a deaf watch is noticed."""
+"""Tests of which watch events trigger a reconcile, and of detecting a "deaf" watch that misses changes."""
 
 from typing import Any
 
@@ -99,7 +99,7 @@ def test_a_watch_that_misses_a_change_for_a_whole_round_is_deaf_until_it_is_seen
     watches.on_event("World", "", world(1))
     watches.check("World", [world(1)])
     watches.check("World", [world(2)])
-    assert not watches.deaf  # it may be on its way
+    assert not watches.deaf  # The event may still be in flight.
     watches.check("World", [world(2)])
     assert list(watches.deaf) == ["World"]
     watches.check("Validator", [])

@@ -1,4 +1,4 @@
-"""From a manifest to a running world, and back: the whole reconciler against an API server and nodes in memory."""
+"""Tests of a World's lifecycle, with the whole reconciler running against a fake API server and fake nodes."""
 
 import base64
 import copy
@@ -108,7 +108,7 @@ async def test_the_lease_that_an_older_operator_made_for_each_validator_goes_and
 @pytest.mark.slow
 async def test_while_blocks_are_committed_only_statuses_are_written_one_in_ten_seconds() -> None:
     harness = await running(4)
-    harness.nodes.commit()  # of the first one a note is made
+    harness.nodes.commit()  # The first block causes an extra write, which records the height.
     await harness.settle()
     before, began_ms = len(harness.kube.writes), harness.now_ms
     for _ in range(24):
@@ -218,7 +218,8 @@ async def test_what_somebody_changes_or_deletes_is_put_right() -> None:
     harness.kube.merge("Service", "aurora-gateway", {"spec": {"selector": {"app": "other"}}})
     harness.kube.remove("Role", "aurora-1")
     await harness.settle()
-    assert "app" in harness.kube.read("Service", "aurora-gateway")["spec"]["selector"]  # theirs, and harmless
+    # A foreign field is left in place.
+    assert "app" in harness.kube.read("Service", "aurora-gateway")["spec"]["selector"]
     assert harness.kube.read("Service", "aurora-gateway")["spec"]["selector"]["agentworld.dev/world"] == "aurora"
     assert "aurora-1" in harness.kube.names("Role")
 
@@ -485,7 +486,7 @@ async def test_one_of_four_lost_is_degraded_and_still_ready() -> None:
 
 
 async def test_what_is_wrong_stands_at_the_top_of_kubectl_describe_while_it_lasts() -> None:
-    """It begins with the annotations, and shows 138 characters of each of their lines."""
+    """``kubectl describe`` shows the annotations first, and truncates each of their lines to 138 characters."""
     harness = await running(4)
 
     def top() -> list[str]:
@@ -651,6 +652,7 @@ async def test_a_validator_without_a_world_says_so() -> None:
 
 
 def voted_twice(harness: Harness, name: str, *, signed_by: str = "") -> Equivocation:
+    """Return evidence of two conflicting votes of a validator. ``signed_by`` forges it with another validator's key."""
     folder = harness.kube.read("Secret", f"{signed_by or name}-keys")["data"]
     signer = Ed25519Signer.from_pem(base64.b64decode(folder["g1.pem"]))
     directory = harness.nodes.chain[-1]
