@@ -25,7 +25,7 @@ from agentworld_core.messages import Directory, Revocation
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.kube import KINDS
 from agentworld_operator.plan.files import HTTP_PORT
-from tests.unit.operator.fake_kube import FakeKube, carries
+from tests.unit.operator.fake_kube import FakeKube, has_labels
 from tests.unit.operator.fake_nodes import FakeNodes
 
 ROOTS = {kind: "/api/v1" if it.api_version == "v1" else f"/apis/{it.api_version}" for kind, it in KINDS.items()}
@@ -106,7 +106,7 @@ class KubeServer:
             items = ",".join(
                 self._text(obj)
                 for (other, place, _), obj in self.kube.objects.items()
-                if other == kind and namespace in (None, place) and carries(obj, labels)
+                if other == kind and namespace in (None, place) and has_labels(obj, labels)
             )
             listed = f'{{"items": [{items}], "metadata": {{"resourceVersion": "{self.kube.version}"}}}}'
             return web.json_response(text=listed)
@@ -164,7 +164,7 @@ class KubeServer:
         try:
             while True:
                 event, obj = await queue.get()
-                if carries(obj, labels):
+                if has_labels(obj, labels):
                     await stream.write(json.dumps({"type": event, "object": obj}).encode() + b"\n")
         except ConnectionError:
             return stream

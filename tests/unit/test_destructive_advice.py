@@ -17,15 +17,15 @@ DESTROYS = re.compile(
 CASES = {
     "delete pvc": (
         "operator/test_volumes.py",
-        "test_no_volume_is_to_be_given_up_while_the_others_lack_a_block",
+        "test_deleting_a_volume_is_not_suggested_while_the_others_are_missing_blocks",
     ),
     "Do not delete its claim": (
         "operator/test_volumes.py",
-        "test_the_only_validator_of_a_drained_machine_is_never_told_to_give_up_its_volume",
+        "test_deleting_the_volume_of_the_only_validator_is_never_suggested",
     ),
     "To have it done anyway": (
         "operator/test_membership.py",
-        "test_who_may_not_leave_now_is_told_with_the_way_out",
+        "test_refused_removal_is_reported_with_a_remedy",
     ),
     "of the World forces it": (
         "node/supervisor/test_merging.py",
@@ -33,7 +33,7 @@ CASES = {
     ),
     "aw/{world.name} {CONTINUE_AT}": (
         "operator/test_lost_blocks.py",
-        "test_an_older_copy_of_the_blocks_does_not_become_the_world_until_a_person_says_so",
+        "test_world_continues_from_older_blocks_only_with_the_continue_at_annotation",
     ),
     "annotation {CONTINUE_AT}": (
         "node/supervisor/test_reconciler.py",
@@ -41,31 +41,31 @@ CASES = {
     ),
     "patch secret": (
         "operator/test_membership.py",
-        "test_a_copy_of_the_governance_key_is_enough_and_another_key_is_named",
+        "test_governance_secret_is_restored_from_its_private_key_and_a_wrong_key_is_reported",
     ),
     "then put it back: printf": (
         "operator/test_offline_governance.py",
-        "test_a_directory_waits_for_two_signatures_that_are_given_apart",
+        "test_signatures_on_separate_copies_of_a_directory_are_merged",
     ),
     "keep a copy and delete it": (
         "operator/test_genesis_modules.py",
-        "test_the_genesis_has_the_modules_and_outlives_their_config_map",
+        "test_genesis_embeds_the_modules_and_outlives_their_config_map",
     ),
     "keep a copy of these Secrets": (
         "operator/test_restore_spec.py",
-        "test_keys_that_were_made_before_are_not_used",
+        "test_restore_is_refused_if_other_keys_were_already_generated",
     ),
     "Copy what is on it": (
         "operator/test_rollout.py",
-        "test_a_pod_that_alone_keeps_the_only_blocks_from_being_deleted_stays",
+        "test_only_validator_is_not_replaced_while_its_claim_is_terminating",
     ),
     "replaced when you delete": (
         "operator/test_rollout.py",
-        "test_a_pod_that_alone_keeps_the_only_blocks_from_being_deleted_stays",
+        "test_only_validator_is_not_replaced_while_its_claim_is_terminating",
     ),
     "make it, or delete this": (
         "operator/test_world.py",
-        "test_a_validator_without_a_world_says_so",
+        "test_validator_without_a_world_reports_world_missing",
     ),
     "remove this object from the bucket": (
         "node/backup/test_uploader.py",

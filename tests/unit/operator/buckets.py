@@ -22,7 +22,7 @@ from agentworld_core.signing import Ed25519Signer, sign
 from agentworld_operator.plan.files import read_genesis
 from tests.unit.core.ledger.every_field import sample
 from tests.unit.operator.harness import Harness, running
-from tests.unit.operator.test_keeping import PERSON, opened, sealed
+from tests.unit.operator.test_keeping import PERSON, decrypted_backup, sealed
 
 OLD = {"bucket": "worlds", "endpoint": "http://minio:9000", "prefix": "old", "secretRef": {"name": "s3"}}
 NEW = {**OLD, "prefix": "new"}
@@ -53,11 +53,11 @@ class Buckets:
         genesis = encode(read_genesis(before.kube.read("ConfigMap", "aurora-genesis")))
         store, genesis_hash, rows = self.at(prefix), content_id(genesis), []
         store.put(f"{genesis_hash[:2]}/{genesis_hash}", genesis)
-        held = {item.key_id: item for key in opened(before).keys.values() for item in key.signers.values()}
+        held = {item.key_id: item for key in decrypted_backup(before).keys.values() for item in key.signers.values()}
         held |= {item.key_id: item for item in others}  # The validator keys of other parties.
         for history, last in histories:
             for height in range(len(rows) + 1, last + 1):
-                documents = a_block(before.nodes.chain[epoch - 1], held, height=height, history=history)
+                documents = build_block(before.nodes.chain[epoch - 1], held, height=height, history=history)
                 ids = [content_id(encode(document)) for document in documents]
                 for name, document in zip(ids, documents, strict=True):
                     store.put(f"{name[:2]}/{name}", encode(document))
@@ -84,7 +84,7 @@ class Buckets:
         return name
 
 
-def a_block(
+def build_block(
     directory: Directory, held: dict[str, Ed25519Signer], *, height: int, history: str = ""
 ) -> tuple[WorldBlock, CommitCertificate, ActionBatch]:
     """Return an empty block, its commit certificate and its batch. All members sign with their keys in ``held``."""
@@ -128,7 +128,7 @@ async def lost_world(**spec: Any) -> tuple[Harness, Harness, KeyBackup, Genesis]
     after.nodes.document, after.nodes.chain, after.nodes.height = genesis, before.nodes.chain, 6
     for name, entries in SECRETS.items():
         put_secret(after, name, entries)
-    return before, after, opened(before), genesis
+    return before, after, decrypted_backup(before), genesis
 
 
 def put_secret(harness: Harness, name: str, entries: dict[str, str]) -> None:

@@ -75,7 +75,7 @@ class FakeKube:
 
     async def find(self, kind: str, namespace: str | None, *, labels: Mapping[str, str] | None = None) -> list[Object]:
         found = sorted(key for key in self.objects if key[0] == kind and namespace in (None, key[1]))
-        return [_read(obj) for key in found if carries(obj := self.objects[key], labels or {})]
+        return [_read(obj) for key in found if has_labels(obj := self.objects[key], labels or {})]
 
     async def create(self, obj: Object) -> Object:
         with self._writing("create", obj["kind"], obj["metadata"]["name"]):
@@ -190,26 +190,26 @@ class FakeKube:
 class _Write:
     """A context manager around one write. It checks the fence, records the write and injects failures."""
 
-    def __init__(self, kube: FakeKube, what: str):
+    def __init__(self, kube: FakeKube, description: str):
         self._kube = kube
-        self._what = what
+        self._description = description
 
     def __enter__(self) -> None:
         check_fence()
-        self._kube.writes.append(self._what)
-        if self._what in self._kube.forbidden:
-            raise KubernetesError(f"{self._what} is forbidden{self._kube.why_forbidden}", status=403)
+        self._kube.writes.append(self._description)
+        if self._description in self._kube.forbidden:
+            raise KubernetesError(f"{self._description} is forbidden{self._kube.why_forbidden}", status=403)
         if self._kube.kill_before:
-            self._perhaps_kill()
+            self._kill_if_due()
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if kind is None and not self._kube.kill_before:
-            self._perhaps_kill()
+            self._kill_if_due()
 
-    def _perhaps_kill(self) -> None:
+    def _kill_if_due(self) -> None:
         if self._kube.kill_at is not None and len(self._kube.writes) >= self._kube.kill_at:
             self._kube.kill_at = None
-            raise Killed(self._what)
+            raise Killed(self._description)
 
 
 def _copy(value: Any) -> Any:
@@ -240,7 +240,7 @@ def _key(obj: Object) -> Key:
     return (obj["kind"], obj["metadata"]["namespace"], obj["metadata"]["name"])
 
 
-def carries(obj: Object, labels: Mapping[str, str]) -> bool:
+def has_labels(obj: Object, labels: Mapping[str, str]) -> bool:
     """Return whether the object has all of the labels."""
     have = obj["metadata"].get("labels") or {}
     return all(have.get(key) == value for key, value in labels.items())

@@ -39,7 +39,7 @@ read_key = functools.cache(Ed25519Signer.from_pem)
 
 
 @functools.cache
-def written(status: NodeStatus) -> str:
+def status_json(status: NodeStatus) -> str:
     """Return a status as JSON text. This is cached because a status rarely changes between reconciles."""
     return json.dumps(status.to_json())
 
@@ -107,7 +107,7 @@ class FakeNodes:
         self.surging: set[str] = set()
         """The pods that replace an older pod and are not ready yet."""
         self.height = 0
-        self.claims: dict[str, int] = {}
+        self.claimed_heights: dict[str, int] = {}
         """Heights that individual nodes report instead of ``height``, by node id."""
         self.term = 0
         self.uptime_ms = 0
@@ -123,7 +123,7 @@ class FakeNodes:
         self.bad_images: list[str] = []
         """Images that cannot be pulled."""
         self.slow_sync: list[str] = []
-        self.strangers: list[set[str]] = []
+        self.disconnected_pairs: list[set[str]] = []
         self.lost_machines: dict[str, str] = {}
         """The claims whose volume is on an unschedulable machine: claim uid -> timestamp since when."""
         self.sync_reason = ""
@@ -141,7 +141,7 @@ class FakeNodes:
         self.clock_ahead_ms = 0
         """How far the clocks of all nodes are ahead of the operator's clock."""
         self.now_ms: Callable[[], int] = lambda: 0
-        self.asked_to_hand_over: list[str] = []
+        self.transfer_recipients: list[str] = []
         self.unfit: dict[str, str] = {}
         self.silent_to_transfers: list[str] = []
         self.refuses_directories = 0
@@ -154,7 +154,7 @@ class FakeNodes:
 
     async def status(self, address: str) -> dict[str, Any]:
         node = self._at(address)
-        said = NodeStatus(
+        node_status = NodeStatus(
             node_id=node.node_id,
             peer_id=node.peer_id,
             genesis_hash=content_id(encode(self._genesis())),
@@ -162,7 +162,7 @@ class FakeNodes:
             data_format=self.data_format,
             uptime_ms=self.uptime_ms,
             head=Head(
-                height=self.claims.get(node.node_id, self.height),
+                height=self.claimed_heights.get(node.node_id, self.height),
                 block_hash=content_id(b"block%d" % self.height),
                 state_root=content_id(b"state"),
                 time_ms=1_000 * self.height,
@@ -197,7 +197,7 @@ class FakeNodes:
             reconciliation=self.comparisons.get(node.node_id, Reconciliation()),
             alerts=self.alerts.get(node.node_id, AlertsState()),
         )
-        document: dict[str, Any] = json.loads(written(said))
+        document: dict[str, Any] = json.loads(status_json(node_status))
         return document
 
     async def signed_status(self, address: str) -> tuple[dict[str, Any], str]:
@@ -247,7 +247,7 @@ class FakeNodes:
 
     async def transfer_writer(self, address: str, wish: WriterTransfer) -> None:
         node = self._at(address)
-        self.asked_to_hand_over.append(node.node_id)
+        self.transfer_recipients.append(node.node_id)
         if node.node_id in self.silent_to_transfers:
             raise GatewayUnreachable(f"{address} does not answer")
         lease = self.kube.read("Lease", f"{self.world}-sequencer")
@@ -332,15 +332,17 @@ class FakeNodes:
                 self.kube.merge("Pod", name, {"status": {"phase": "Pending", "containerStatuses": state}})
                 continue
             claims = [volume.get("persistentVolumeClaim", {}).get("claimName") for volume in pod["spec"]["volumes"]]
-            on_it = [self.kube.objects.get(("PersistentVolumeClaim", "default", claim)) for claim in claims if claim]
-            since = next((self.lost_machines.get(claim["metadata"]["uid"]) for claim in on_it if claim), None)
+            claim_objects = [
+                self.kube.objects.get(("PersistentVolumeClaim", "default", claim)) for claim in claims if claim
+            ]
+            since = next((self.lost_machines.get(claim["metadata"]["uid"]) for claim in claim_objects if claim), None)
             if since is not None and name not in self.nodes:
-                says = "0/2 nodes are available: 1 node(s) didn't match PersistentVolume's node affinity."
-                placed = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": says}
+                message = "0/2 nodes are available: 1 node(s) didn't match PersistentVolume's node affinity."
+                condition = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": message}
                 self.kube.merge(
                     "Pod",
                     name,
-                    {"status": {"phase": "Pending", "conditions": [{**placed, "lastTransitionTime": since}]}},
+                    {"status": {"phase": "Pending", "conditions": [{**condition, "lastTransitionTime": since}]}},
                 )
                 continue
             if pod["metadata"]["labels"]["app.kubernetes.io/component"] == "canary":
@@ -473,7 +475,7 @@ class FakeNodes:
     def _connected(self, node: Node) -> Iterator[str]:
         """Yield the peer ids of all other nodes, except those paired with this one in ``disconnected_pairs``."""
         for other in self.nodes.values():
-            if other is not node and {node.node_id, other.node_id} not in self.strangers:
+            if other is not node and {node.node_id, other.node_id} not in self.disconnected_pairs:
                 yield other.peer_id
 
     def _signing_key(self, node: Node) -> str:

@@ -46,7 +46,7 @@ class Harness:
         twin.restart()
         return twin
 
-    def list_late(self, rng: random.Random) -> Callable[[], int]:
+    def make_lists_stale(self, rng: random.Random) -> Callable[[], int]:
         """Make lists stale in about 40% of the reconciles, and return a function that counts those reconciles.
 
         A stale list is missing the writes of the previous reconcile and their effects.

@@ -18,14 +18,14 @@ def row(harness: Harness, name: str) -> dict[str, Any]:
     return next(row for row in harness.world["replay"] if row["targetNode"] == name)
 
 
-async def test_a_world_without_alerts_says_so_and_writes_nothing_more() -> None:
+async def test_world_without_alerts_has_no_alert_or_replay_status() -> None:
     harness = await running(4)
     assert harness.world["deadLetters"] == 0
     assert harness.condition("World", "aurora", "AlertsDelivered") == ALERTS
     assert not {"replay", "alerts"} & harness.world.keys()
 
 
-async def test_alerts_are_counted_for_each_validator_and_in_all() -> None:
+async def test_alerts_are_counted_per_validator_and_in_total() -> None:
     harness = await running(4)
     raised = LastAlert(node_id="aurora-3", code="reconcile_diverged", raised_ms=START_MS)
     harness.nodes.alerts = {
@@ -45,7 +45,7 @@ async def test_alerts_are_counted_for_each_validator_and_in_all() -> None:
 
 
 @pytest.mark.slow
-async def test_dead_letters_are_told_once_until_all_of_them_have_gone() -> None:
+async def test_dead_letters_emit_one_event_until_all_are_delivered() -> None:
     harness = await running(4)
     dead = AlertsState(accepted=2, dead=2, sinks=(SinkState(name="webhook", error="refuses connections"),))
     harness.nodes.alerts = {"aurora-1": dead}
@@ -68,7 +68,7 @@ async def test_dead_letters_are_told_once_until_all_of_them_have_gone() -> None:
     assert len(harness.events("DeadLettersReplayed")) == 1
 
 
-async def test_the_schedule_follows_the_interval_and_shows_what_the_advisor_did() -> None:
+async def test_replay_row_follows_the_interval_and_shows_the_advisor_decision() -> None:
     harness = await running(4)
     replay = ReplayState(last_ms=START_MS, replayed=3)
     harness.nodes.alerts = {"aurora-2": AlertsState(accepted=9, dead=9, replay=replay)}
@@ -87,7 +87,7 @@ async def test_the_schedule_follows_the_interval_and_shows_what_the_advisor_did(
     assert shown["decision"] == "80 a run"
 
 
-async def test_names_that_the_api_server_would_refuse_spoil_no_status() -> None:
+async def test_alerts_with_names_that_violate_the_schema_are_left_out_of_the_status() -> None:
     harness = await running(4)
     strange = tuple(
         LastAlert(node_id=name, code=code) for name, code in (("Ä", "x"), ("aurora-0", ""), ("a", "c" * 65))

@@ -31,7 +31,7 @@ from tests.unit.operator.buckets import (
     refusal,
 )
 from tests.unit.operator.harness import Harness, running
-from tests.unit.operator.test_keeping import PERSON, opened
+from tests.unit.operator.test_keeping import PERSON, decrypted_backup
 
 pytestmark = pytest.mark.real_time  # The object store uses its own threads.
 
@@ -70,7 +70,7 @@ def governors(harness: Harness) -> set[str]:
     return {key.key_id for key in harness.nodes.chain[-1].governance}
 
 
-async def back(harness: Harness, genesis: Genesis) -> None:
+async def assert_restored_unchanged(harness: Harness, genesis: Genesis) -> None:
     """Restore the World, and assert that it has the members and governance keys of its genesis."""
     apply(harness, identityRef=IDENTITY)
     await harness.settle()
@@ -79,33 +79,33 @@ async def back(harness: Harness, genesis: Genesis) -> None:
     assert harness.nodes.chain[-1].members == genesis.directory.members
 
 
-async def test_a_forged_generation_of_the_governance_key_never_governs(buckets: Buckets) -> None:
+async def test_forged_governance_key_generation_is_not_restored(buckets: Buckets) -> None:
     before, harness, kept, genesis = await lost_world()
     genesis_hash = buckets.fill("old", before, ("", 6))
     buckets.add_copy(genesis_hash, with_key(without_private_keys(kept), GOVERNANCE, FORGED, generation=2))
-    await back(harness, genesis)
-    assert FORGED.key_id not in opened(harness).key_ids
+    await assert_restored_unchanged(harness, genesis)
+    assert FORGED.key_id not in decrypted_backup(harness).key_ids
 
 
-async def test_a_forged_validator_does_not_join(buckets: Buckets) -> None:
+async def test_forged_validator_manifest_is_not_restored(buckets: Buckets) -> None:
     before, harness, kept, genesis = await lost_world()
     genesis_hash = buckets.fill("old", before, ("", 6))
     heavy = manifest("Validator", "heavy", weight=1_000_000)
     buckets.add_copy(genesis_hash, dataclasses.replace(without_private_keys(kept), manifests=[heavy]))
-    await back(harness, genesis)
+    await assert_restored_unchanged(harness, genesis)
     assert "heavy" not in harness.kube.names("Validator")
 
 
-async def test_a_signature_of_a_validator_is_none_of_governance(buckets: Buckets) -> None:
+async def test_backup_signed_by_a_validator_key_is_not_trusted(buckets: Buckets) -> None:
     before, harness, kept, genesis = await lost_world()
     genesis_hash = buckets.fill("old", before, ("", 6))
     own = kept.keys["aurora-1"].signers[1]
     buckets.add_copy(genesis_hash, with_key(without_private_keys(kept), GOVERNANCE, own, generation=2), own)
-    await back(harness, genesis)
-    assert opened(harness).keys[GOVERNANCE].signers.keys() == {1}
+    await assert_restored_unchanged(harness, genesis)
+    assert decrypted_backup(harness).keys[GOVERNANCE].signers.keys() == {1}
 
 
-async def test_a_copy_of_another_world_does_not_count(buckets: Buckets) -> None:
+async def test_backup_signed_for_another_world_is_not_trusted(buckets: Buckets) -> None:
     before, harness, kept, genesis = await lost_world()
     genesis_hash = buckets.fill("old", before, ("", 6))
     governor = kept.keys[GOVERNANCE].signers[1]
@@ -113,22 +113,24 @@ async def test_a_copy_of_another_world_does_not_count(buckets: Buckets) -> None:
     newest = buckets.add_copy(genesis_hash, forged)
     other = buckets.add_copy("ab" * 32, forged, governor, place="other")
     buckets.at("old").put(newest, bytes(buckets.at("other").get(other).bytes()))
-    await back(harness, genesis)
-    assert FORGED.key_id not in opened(harness).key_ids
+    await assert_restored_unchanged(harness, genesis)
+    assert FORGED.key_id not in decrypted_backup(harness).key_ids
 
 
-async def test_an_old_copy_under_a_new_name_stays_old(buckets: Buckets) -> None:
+async def test_old_backup_under_a_newer_name_is_not_preferred(buckets: Buckets) -> None:
     before, harness, kept, genesis = await lost_world()
     genesis_hash = buckets.fill("old", before, ("", 6))
     governor = kept.keys[GOVERNANCE].signers[1]
     forged = dataclasses.replace(kept, manifests=[manifest("Validator", "gone")])
     old, store = buckets.add_copy(genesis_hash, forged, governor, now_ms=5), buckets.at("old")
     store.put(old.replace("/000000000000005-", "/900000000000005-"), bytes(store.get(old).bytes()))
-    await back(harness, genesis)
+    await assert_restored_unchanged(harness, genesis)
     assert "gone" not in harness.kube.names("Validator")
 
 
-async def test_unsigned_revocations_are_ignored_and_named(buckets: Buckets, caplog: pytest.LogCaptureFixture) -> None:
+async def test_revocations_without_a_governance_signature_are_ignored_and_logged(
+    buckets: Buckets, caplog: pytest.LogCaptureFixture
+) -> None:
     before, harness, kept, genesis = await lost_world()
     genesis_hash = buckets.fill("old", before, ("", 6))
     own = kept.keys["aurora-1"].signers[1]
@@ -137,13 +139,13 @@ async def test_unsigned_revocations_are_ignored_and_named(buckets: Buckets, capl
         statement = dataclasses.replace(sample(Revocation), world_id="aurora", key_id=key_id, signatures=())
         signed = statement if name == GOVERNANCE else add_signature(statement, own)
         buckets.at("old").put(f"{genesis_hash}/revocations/{key_id}", encode(signed))
-    await back(harness, genesis)
-    assert opened(harness).key_ids == kept.key_ids, "none was destroyed"
+    await assert_restored_unchanged(harness, genesis)
+    assert decrypted_backup(harness).key_ids == kept.key_ids, "none was destroyed"
     assert "revocations that governance has not signed are ignored, of the keys" in caplog.text
     assert kept.keys["aurora-0"].ring.active_key_id in caplog.text
 
 
-async def test_a_revocation_that_governance_has_signed_counts(buckets: Buckets) -> None:
+async def test_revocation_signed_by_governance_is_applied(buckets: Buckets) -> None:
     before, harness, kept, _ = await lost_world()
     genesis_hash = buckets.fill("old", before, ("", 6))
     key_id = kept.keys["aurora-0"].ring.active_key_id
@@ -155,15 +157,15 @@ async def test_a_revocation_that_governance_has_signed_counts(buckets: Buckets) 
     assert key_id not in member_keys(harness)
 
 
-async def test_a_directory_that_follows_from_nothing_is_ignored(buckets: Buckets) -> None:
+async def test_unsigned_directory_in_the_bucket_is_ignored(buckets: Buckets) -> None:
     before, harness, _, genesis = await lost_world()
     genesis_hash = buckets.fill("old", before, ("", 6))
     other = dataclasses.replace(genesis.directory, epoch=2, signatures=())
     buckets.at("old").put(f"{genesis_hash}/directories/000002", encode(other))
-    await back(harness, genesis)
+    await assert_restored_unchanged(harness, genesis)
 
 
-async def test_a_block_that_no_quorum_has_signed_is_no_end_of_a_world(buckets: Buckets) -> None:
+async def test_restore_is_refused_if_the_last_block_has_the_wrong_certificate(buckets: Buckets) -> None:
     before, harness, _, _ = await lost_world()
     genesis_hash = buckets.fill("old", before, ("", 6))
     store = buckets.at("old")
@@ -178,7 +180,7 @@ async def test_a_block_that_no_quorum_has_signed_is_no_end_of_a_world(buckets: B
 # Unsigned key backups, as earlier releases wrote them
 
 
-async def of_an_earlier_release(buckets: Buckets, before: Harness, *, manifests: list[dict[str, Any]]) -> str:
+async def fill_with_unsigned_backup(buckets: Buckets, before: Harness, *, manifests: list[dict[str, Any]]) -> str:
     """Fill a bucket whose only key backup is unsigned, and return the genesis hash.
 
     The backup also contains a forged governance key and the given manifests.
@@ -186,30 +188,30 @@ async def of_an_earlier_release(buckets: Buckets, before: Harness, *, manifests:
     genesis_hash = buckets.fill("old", before, ("", 6), epoch=len(before.nodes.chain))
     for item in buckets.at("old").list(f"{genesis_hash}/keys").collect():
         buckets.at("old").delete(item["path"])
-    kept = opened(before)
+    kept = decrypted_backup(before)
     forged = with_key(kept, GOVERNANCE, FORGED, generation=2)
     buckets.add_copy(genesis_hash, dataclasses.replace(forged, manifests=[*kept.manifests, *manifests]))
     return genesis_hash
 
 
-async def test_of_an_unsigned_copy_only_keys_count_that_a_directory_names(buckets: Buckets) -> None:
+async def test_unsigned_backup_provides_only_keys_listed_in_the_directory(buckets: Buckets) -> None:
     before, harness, kept, genesis = await lost_world()
     heavy = manifest("Validator", "heavy", weight=1_000_000)
-    await of_an_earlier_release(buckets, before, manifests=[heavy])
-    await back(harness, genesis)
-    assert opened(harness).key_ids == kept.key_ids
-    assert {name: signer.seed for name, signer in opened(harness).identities.items()} == {
+    await fill_with_unsigned_backup(buckets, before, manifests=[heavy])
+    await assert_restored_unchanged(harness, genesis)
+    assert decrypted_backup(harness).key_ids == kept.key_ids
+    assert {name: signer.seed for name, signer in decrypted_backup(harness).identities.items()} == {
         name: signer.seed for name, signer in kept.identities.items()
     }
     assert "heavy" not in harness.kube.names("Validator")
 
 
 @pytest.mark.slow
-async def test_members_that_people_had_made_come_back_as_the_directory_names_them(buckets: Buckets) -> None:
+async def test_standalone_validator_is_restored_with_its_weight_from_the_directory(buckets: Buckets) -> None:
     before = await running(3, backup=BACKUP)
     before.apply("Validator", "extra", world="aurora", weight=2)
     await before.settle()
-    await of_an_earlier_release(buckets, before, manifests=[manifest("Validator", "extra", weight=900)])
+    await fill_with_unsigned_backup(buckets, before, manifests=[manifest("Validator", "extra", weight=900)])
     harness, genesis = Harness(), read_genesis(before.kube.read("ConfigMap", "aurora-genesis"))
     harness.nodes.document, harness.nodes.chain, harness.nodes.height = genesis, before.nodes.chain, 6
     for name, entries in SECRETS.items():
@@ -231,7 +233,7 @@ async def planned(buckets: Buckets, genesis_hash: str, *documents: dict[str, Any
     return await plan_restore(place, given, height=None, identity=str(PERSON))
 
 
-async def test_a_forged_world_does_not_count(buckets: Buckets) -> None:
+async def test_restore_plan_ignores_a_forged_world_manifest(buckets: Buckets) -> None:
     before, _, kept, _ = await lost_world()
     genesis_hash = buckets.fill("old", before, ("", 6))
     evil = {"image": {"repository": "evil"}, "backup": {"recipients": [str(type(PERSON).generate().to_public())]}}
@@ -243,9 +245,11 @@ async def test_a_forged_world_does_not_count(buckets: Buckets) -> None:
     assert found.restore_point.ignored == ()
 
 
-async def test_without_any_signed_copy_a_world_is_what_its_directory_says(buckets: Buckets) -> None:
+async def test_restore_plan_is_derived_from_the_directory_if_no_backup_is_signed(buckets: Buckets) -> None:
     before, _, kept, genesis = await lost_world()
-    genesis_hash = await of_an_earlier_release(buckets, before, manifests=[manifest("Validator", "heavy", weight=900)])
+    genesis_hash = await fill_with_unsigned_backup(
+        buckets, before, manifests=[manifest("Validator", "heavy", weight=900)]
+    )
     found = await planned(buckets, genesis_hash)
     topology = DesiredState(found.manifest_set.manifests).topology()
     assert topology.problems == ()
@@ -259,7 +263,7 @@ async def test_without_any_signed_copy_a_world_is_what_its_directory_says(bucket
 
 
 @pytest.mark.slow
-async def test_another_world_of_the_same_name_is_taken_only_without_the_hash(buckets: Buckets) -> None:
+async def test_other_world_with_the_same_name_is_restored_only_if_no_genesis_hash_is_pinned(buckets: Buckets) -> None:
     before, harness, _, genesis = await lost_world()
     other = await running(4, backup=BACKUP, storage={"snapshotInterval": 7})
     theirs = buckets.fill("old", other, ("", 6))

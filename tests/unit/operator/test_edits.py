@@ -23,7 +23,7 @@ from tests.unit.core.manifests.samples import world
 from tests.unit.core.planning.test_node_settings import REQUIRED_WITH, values
 from tests.unit.operator.harness import Harness, running
 
-DECIDED_ELSEWHERE = (
+TESTED_ELSEWHERE = (
     "consensus.faultModel",
     "deletionPolicy",
     "genesis.modules",
@@ -37,7 +37,7 @@ DECIDED_ELSEWHERE = (
 )
 """Fields that affect no Kubernetes object, or only in combination with another field. They have their own tests."""
 
-WITH_OTHERS = ("governance.threshold", "observers.service.peerPort", "restore", "updateStrategy")
+SKIPPED_WHILE_RUNNING = ("governance.threshold", "observers.service.peerPort", "restore", "updateStrategy")
 """The fields that the test of a running World skips, for the same reason."""
 
 IMAGE = Image(reference="node:1")
@@ -61,8 +61,8 @@ def objects_of(plan: Topology, *, reached: int = 0) -> list[Object]:
     return [item for item in made if item is not None]
 
 
-@pytest.mark.parametrize("section", [name for name in fields_of(WorldSpec) if name not in DECIDED_ELSEWHERE])
-def test_an_edit_of_any_field_changes_an_object_or_is_named(section: str) -> None:
+@pytest.mark.parametrize("section", [name for name in fields_of(WorldSpec) if name not in TESTED_ELSEWHERE])
+def test_edit_of_any_field_changes_an_object_or_is_reported_as_ineffective(section: str) -> None:
     def edited(value: Any) -> Topology:
         observers = {"replicas": 1} | (value if section == "observers" else {})
         return plan_world(world(**{section: value, "observers": observers}), [], [])
@@ -79,7 +79,7 @@ def test_an_edit_of_any_field_changes_an_object_or_is_named(section: str) -> Non
         says = any(
             ineffective_fields(plan.world) or fields_overridden_by_genesis(plan.world, NEW_WORLD) for plan in plans
         )
-        if not path.startswith(tuple(DECIDED_ELSEWHERE)):
+        if not path.startswith(tuple(TESTED_ELSEWHERE)):
             assert says or any(objects_of(plan) != before for plan in plans), f"an edit of {path} is lost"
 
 
@@ -104,30 +104,33 @@ def not_as_declared(harness: Harness) -> list[str]:
     return wrong
 
 
-def made_for(harness: Harness) -> dict[Any, Any]:
+def created_objects(harness: Harness) -> dict[Any, Any]:
     """Return the objects that the operator has created, without their status and volatile metadata."""
     made = {key: item for key, item in harness.kube.objects.items() if key[0] not in ("World", "Event", "Lease")}
-    return {key: {**item, "status": None, "metadata": {**item["metadata"], **CHANGING}} for key, item in made.items()}
+    return {
+        key: {**item, "status": None, "metadata": {**item["metadata"], **VOLATILE_METADATA}}
+        for key, item in made.items()
+    }
 
 
-CHANGING = dict.fromkeys(("uid", "generation", "resourceVersion", "creationTimestamp"))
-SECTIONS = [name for name in fields_of(WorldSpec) if name not in WITH_OTHERS]
+VOLATILE_METADATA = dict.fromkeys(("uid", "generation", "resourceVersion", "creationTimestamp"))
+SECTIONS = [name for name in fields_of(WorldSpec) if name not in SKIPPED_WHILE_RUNNING]
 
 
 @pytest.mark.parametrize("section", few_of(SECTIONS))
-async def test_an_edit_of_a_running_world_is_done_or_refused_or_named_by_a_condition(section: str) -> None:
+async def test_edit_of_a_running_world_is_applied_rejected_or_reported_in_a_condition(section: str) -> None:
     unedited = await running(1, observers={"replicas": 1})
     found = values(fields_of(WorldSpec)[section].check, section)
     # The operator passes an affinity on unchanged, so all of its subfields count as one field.
     for path, choices in itertools.groupby(found, lambda item: re.sub("(?<=affinity).*|\\[\\]", "", item[0])):
-        if path.startswith(WITH_OTHERS):
+        if path.startswith(SKIPPED_WHILE_RUNNING):
             continue
         world, required = unedited, REQUIRED_WITH.get(path)
         if required:
             world = unedited.copy()
             world.apply("World", "aurora", **{section: required})
             await world.settle()
-        before = made_for(world)
+        before = created_objects(world)
         for _, value in choices:
             harness = world.copy()
             harness.apply("World", "aurora", **{section: required | value if required else value})
@@ -145,6 +148,6 @@ async def test_an_edit_of_a_running_world_is_done_or_refused_or_named_by_a_condi
         await harness.settle()
         if f"spec.{path}" in " ".join(item["message"] for item in harness.world["conditions"]):
             continue
-        assert made_for(harness) != before, f"an edit of {path} is lost"
+        assert created_objects(harness) != before, f"an edit of {path} is lost"
         assert not_as_declared(harness) == [], path
         assert harness.condition("World", "aurora", "Progressing") == ("False", "AsExpected"), path

@@ -16,14 +16,14 @@ from tests.unit.operator.test_restore import BACKUP, STORE, restored
 from tests.unit.operator.test_rollout import images
 
 
-async def rolled() -> Harness:
+async def pending_rollout() -> Harness:
     """Return a running World whose image has just been changed."""
     harness = await running(4)
     harness.apply("World", "aurora", image={"tag": "2"})
     return harness
 
 
-async def brought_back() -> Harness:
+async def pending_restore() -> Harness:
     """Return a World on an empty cluster that is about to be restored from a backup."""
     harness, _ = await restored()
     harness.apply("World", "aurora", validators={"replicas": 4}, storage=STORE, backup=BACKUP, image={"tag": "2"})
@@ -38,14 +38,14 @@ def is_done(harness: Harness) -> bool:
     return images(harness) == ["node:2"] * 4 and "aurora-restored" not in harness.kube.names("Secret")
 
 
-BEGIN = pytest.mark.parametrize("begin", [rolled, brought_back])
+BEGIN = pytest.mark.parametrize("begin", [pending_rollout, pending_restore])
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", few_of(range(4)))
-async def test_a_restore_takes_lists_of_a_moment_ago(seed: int) -> None:
-    harness = await brought_back()
-    epochs, late = len(harness.nodes.chain), harness.list_late(random.Random(seed))
+async def test_restore_completes_despite_stale_lists(seed: int) -> None:
+    harness = await pending_restore()
+    epochs, late = len(harness.nodes.chain), harness.make_lists_stale(random.Random(seed))
     for _ in range(60):
         await harness.once()
     assert late() > 10
@@ -55,7 +55,9 @@ async def test_a_restore_takes_lists_of_a_moment_ago(seed: int) -> None:
 
 @BEGIN
 @pytest.mark.parametrize("seed", few_of(range(4)))
-async def test_events_that_never_come_hold_nothing_up(begin: Callable[[], Awaitable[Harness]], seed: int) -> None:
+async def test_rollout_and_restore_complete_despite_lost_watch_events(
+    begin: Callable[[], Awaitable[Harness]], seed: int
+) -> None:
     harness, rng = await begin(), random.Random(seed)
     driver, lost = Controller(harness.context), 0
 

@@ -10,7 +10,7 @@ from agentworld_operator.fence import fence_requests, fenced
 
 
 @pytest.mark.parametrize("method", ["POST", "PATCH", "DELETE"])
-async def test_a_change_is_checked_when_its_connection_is_there_and_a_read_never_is(method: str) -> None:
+async def test_fence_checks_writes_after_connecting_and_never_checks_reads(method: str) -> None:
     arrived, refuses = [], False
 
     async def answer(request: web.Request) -> web.Response:

@@ -34,7 +34,7 @@ def config_map(
     }
 
 
-def beginning(artifact: dict[str, Any] | None = None) -> Harness:
+def world_with_module(artifact: dict[str, Any] | None = None) -> Harness:
     """Return a harness with a World that has one genesis module and has not been reconciled yet."""
     harness = Harness()
     modules = [{"moduleId": "counter", "version": "1.0.0", "artifact": artifact or REFERENCE}]
@@ -48,8 +48,8 @@ def put(harness: Harness, obj: dict[str, Any]) -> None:
     harness.kube.put(obj)
 
 
-async def test_the_genesis_has_the_modules_and_outlives_their_config_map() -> None:
-    harness = beginning()
+async def test_genesis_embeds_the_modules_and_outlives_their_config_map() -> None:
+    harness = world_with_module()
     put(harness, config_map())
     await harness.settle()
     assert harness.world["phase"] == "Ready"
@@ -65,8 +65,8 @@ async def test_the_genesis_has_the_modules_and_outlives_their_config_map() -> No
     assert harness.kube.read("ConfigMap", "aurora-genesis")["binaryData"], "it came back from the nodes, code and all"
 
 
-async def test_a_blob_is_looked_for_where_the_label_says() -> None:
-    harness = beginning({"blob": content_id(CODE)})
+async def test_blob_is_looked_up_only_in_labeled_config_maps() -> None:
+    harness = world_with_module({"blob": content_id(CODE)})
     put(harness, config_map("unlabelled"))
     await harness.once()
     assert "has this content id in 0 places" in harness.message("World", "aurora", "Ready")
@@ -97,10 +97,8 @@ async def test_a_blob_is_looked_for_where_the_label_says() -> None:
         ),
     ],
 )
-async def test_what_is_wrong_with_a_config_map_is_said_and_what_is_mended_is_taken(
-    bad: dict[str, Any] | None, says: str
-) -> None:
-    harness = beginning()
+async def test_invalid_module_config_map_is_reported_and_used_once_fixed(bad: dict[str, Any] | None, says: str) -> None:
+    harness = world_with_module()
     if bad is not None:
         put(harness, bad)
     outcome = [await harness.once() for _ in range(3)][-1]
@@ -122,8 +120,8 @@ async def test_what_is_wrong_with_a_config_map_is_said_and_what_is_mended_is_tak
     assert harness.condition("World", "aurora", "Initialized")[0] == "True"
 
 
-async def test_an_operator_that_is_killed_while_it_waits_goes_on() -> None:
-    harness = beginning()
+async def test_world_starts_if_the_operator_restarts_while_waiting_for_a_module() -> None:
+    harness = world_with_module()
     await harness.once()
     harness.restart()
     put(harness, config_map())
@@ -131,8 +129,8 @@ async def test_an_operator_that_is_killed_while_it_waits_goes_on() -> None:
     assert harness.world["phase"] == "Ready"
 
 
-async def test_modules_that_are_not_those_of_the_genesis_are_named() -> None:
-    harness = beginning()
+async def test_modules_that_differ_from_the_genesis_are_reported() -> None:
+    harness = world_with_module()
     put(harness, config_map())
     await harness.settle()
     # The API server rejects this edit. If the operator sees it anyway, it must report it and change nothing.
@@ -144,7 +142,7 @@ async def test_modules_that_are_not_those_of_the_genesis_are_named() -> None:
     assert harness.nodes.document.modules == (MODULE,)
 
 
-async def test_a_world_goes_on_from_another_one_whose_state_is_in_a_config_map() -> None:
+async def test_world_is_forked_from_the_state_in_a_config_map() -> None:
     def past(data: bytes) -> dict[str, Any]:
         return {**config_map("past"), "data": {}, "binaryData": {"past.state": base64.b64encode(data).decode()}}
 

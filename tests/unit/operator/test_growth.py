@@ -49,7 +49,7 @@ def claim(asks_for: str, *, has: str = "", waits: str = "") -> dict[str, Any]:
         (VolumeSpec(size="100M", max_size="1Ti"), claim("100M"), NEARLY_FULL, Growth(request="1120Mi")),
     ],
 )
-def test_a_volume_grows_by_half_when_it_is_nearly_full(
+def test_nearly_full_volume_grows_by_half(
     storage: VolumeSpec, volume: dict[str, Any], status: NodeStatus | None, plan: Growth
 ) -> None:
     assert plan_growth(storage, volume, status) == plan
@@ -61,27 +61,27 @@ def sizes(harness: Harness) -> list[str]:
     return [item["spec"]["resources"]["requests"]["storage"] for item in claims]
 
 
-def grown(harness: Harness) -> None:
+def finish_resizes(harness: Harness) -> None:
     """Set each volume's capacity to the size that its claim requests."""
     for name, size in zip(harness.kube.names("PersistentVolumeClaim"), sizes(harness), strict=True):
         harness.kube.merge("PersistentVolumeClaim", name, {"status": {"capacity": {"storage": size}}})
 
 
-async def test_volumes_grow_step_by_step_up_to_the_limit_and_then_a_person_is_told() -> None:
+async def test_volumes_grow_in_steps_and_reaching_the_limit_is_reported() -> None:
     template = {"storage": {"size": "10Gi", "maxSize": "20Gi"}}
     harness = Harness()
     harness.apply("World", "aurora", validators={"replicas": 4, "template": template})
     await harness.settle()
-    grown(harness)
+    finish_resizes(harness)
     restarts = len(harness.nodes.restarts)
     harness.nodes.used_percent = {"aurora-0": 85, "aurora-2": 99}
     await harness.settle()
     assert sizes(harness) == ["15360Mi", "10Gi", "15360Mi", "10Gi"]
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected"), "they are growing"
-    grown(harness)
+    finish_resizes(harness)
     await harness.settle()
     assert sizes(harness) == ["20Gi", "10Gi", "20Gi", "10Gi"]
-    grown(harness)
+    finish_resizes(harness)
     await harness.settle()
     assert harness.condition("World", "aurora", "Degraded") == ("True", "VolumeNearlyFull")
     says = harness.message("World", "aurora", "Degraded")
@@ -94,7 +94,7 @@ async def test_volumes_grow_step_by_step_up_to_the_limit_and_then_a_person_is_to
     assert sizes(harness) == ["20Gi", "10Gi", "20Gi", "10Gi"], "a volume never shrinks"
 
 
-async def test_a_storage_class_that_allows_no_expansion_is_named_before_the_volume_is_full() -> None:
+async def test_storage_class_without_expansion_is_reported_before_the_volume_is_full() -> None:
     harness = Harness()
     storage = {"size": "10Gi", "maxSize": "20Gi"}
     harness.apply("World", "aurora", validators={"replicas": 1, "template": {"storage": storage}})
@@ -127,7 +127,7 @@ async def test_a_resize_that_does_not_finish_is_reported_after_five_minutes(
     storage: dict[str, str], used_percent: int, reason: str
 ) -> None:
     harness = await running(1)
-    grown(harness)
+    finish_resizes(harness)
     harness.apply("World", "aurora", validators={"template": {"storage": storage}})
     harness.nodes.used_percent = {"aurora-0": used_percent}
     await harness.settle()
@@ -138,7 +138,7 @@ async def test_a_resize_that_does_not_finish_is_reported_after_five_minutes(
     await harness.once()
     assert harness.condition("World", "aurora", "Degraded") == ("True", reason)
     assert "has yet to grow to 15" in harness.message("World", "aurora", "Degraded")
-    grown(harness)
+    finish_resizes(harness)
     harness.nodes.used_percent = {}
     await harness.settle()
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")

@@ -23,14 +23,14 @@ def sealed(harness: Harness) -> dict[str, str]:
     return dict(settings.get("sealed", {}))
 
 
-def opened(harness: Harness) -> KeyBackup:
+def decrypted_backup(harness: Harness) -> KeyBackup:
     """Return the decrypted key backup from the node settings."""
     return unseal(base64.b64decode(sealed(harness)["data"]), str(PERSON))
 
 
-async def test_keys_are_kept_and_again_after_each_change() -> None:
+async def test_keys_are_backed_up_initially_and_after_each_change() -> None:
     harness = await running(2, backup={"recipients": [RECIPIENT]})
-    kept, before = opened(harness), sealed(harness)
+    kept, before = decrypted_backup(harness), sealed(harness)
     assert kept.keys.keys() == {"aurora-0", "aurora-1", "aurora-governance"}
     assert all(key.signers for key in kept.keys.values())
     assert kept.identities.keys() == {"aurora-0", "aurora-1"}
@@ -39,23 +39,23 @@ async def test_keys_are_kept_and_again_after_each_change() -> None:
     assert sealed(harness) == before, "nothing has changed"
     harness.apply("MembershipKey", "aurora-0", world="aurora", validator="aurora-0", generation=2)
     await harness.settle()
-    assert 2 in opened(harness).keys["aurora-0"].signers
+    assert 2 in decrypted_backup(harness).keys["aurora-0"].signers
     harness.apply("World", "aurora", backup={"recipients": []})
     await harness.settle()
     assert sealed(harness) == {}
 
 
-async def test_an_identity_that_a_person_has_made_is_kept_too() -> None:
+async def test_user_provided_identity_is_backed_up() -> None:
     harness = await running(2, backup={"recipients": [RECIPIENT]})
     mine = Ed25519Signer(b"i" * 32)
     harness.kube.put(secret("mine", identity_pem=mine.pem()))
     harness.apply("Validator", "own", world="aurora", identity={"secretRef": {"name": "mine"}})
     await harness.settle()
-    assert opened(harness).identities["own"].seed == mine.seed
+    assert decrypted_backup(harness).identities["own"].seed == mine.seed
 
 
 @pytest.mark.slow
-async def test_how_far_the_copy_is_gets_known_soon_but_not_with_each_block() -> None:
+async def test_bucket_height_is_reported_promptly_but_not_for_every_block() -> None:
     harness = await running(1, storage={"objectStore": {"bucket": "worlds"}}, backup={"recipients": [RECIPIENT]})
     assert "bucketTime" not in harness.world["storage"]
     harness.nodes.commit()  # The first block causes an extra write, which records the height.
@@ -78,7 +78,7 @@ async def test_how_far_the_copy_is_gets_known_soon_but_not_with_each_block() -> 
     assert harness.world["storage"]["bucketHeight"] == last, "it stays known"
 
 
-async def test_a_copy_without_the_keys_is_none_and_a_restored_world_says_what_it_lacks() -> None:
+async def test_backup_without_keys_is_incomplete_and_degrades_only_a_restored_world() -> None:
     harness = await running(1, storage={"objectStore": {"bucket": "worlds"}}, backup={"recipients": [RECIPIENT]})
     harness.nodes.bucket_ms = START_MS
     await harness.settle()
@@ -96,17 +96,17 @@ async def test_a_copy_without_the_keys_is_none_and_a_restored_world_says_what_it
 
 
 @pytest.mark.parametrize("text", ["{", json.dumps({"logging": {"level": "of a later release"}})])
-async def test_settings_that_cannot_be_read_are_written_again(text: str) -> None:
+async def test_unreadable_node_settings_are_rewritten(text: str) -> None:
     harness = await running(2, backup={"recipients": [RECIPIENT]})
     harness.kube.merge("ConfigMap", "aurora-config", {"data": {"settings.json": text}})
     await harness.settle()
-    assert opened(harness).identities.keys() == {"aurora-0", "aurora-1"}
+    assert decrypted_backup(harness).identities.keys() == {"aurora-0", "aurora-1"}
 
 
 @pytest.mark.slow
-async def test_a_damaged_identity_is_named_and_all_else_is_kept() -> None:
+async def test_damaged_identity_is_reported_and_the_rest_is_backed_up() -> None:
     harness = await running(2, backup={"recipients": [RECIPIENT]})
     harness.kube.merge("Secret", "aurora-1-identity", {"data": {"identity.pem": "YWJj"}})
     await harness.settle()
     assert "aurora-1" in harness.message("World", "aurora", "Degraded")
-    assert opened(harness).identities.keys() == {"aurora-0"}
+    assert decrypted_backup(harness).identities.keys() == {"aurora-0"}

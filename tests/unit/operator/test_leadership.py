@@ -16,8 +16,8 @@ from tests.unit.node.running import eventually
 from tests.unit.operator.fake_kube import FakeKube
 from tests.unit.operator.harness import Harness, running
 
-PLACE = "default"
-KEY = WorldKey(PLACE, "aurora")
+NAMESPACE = "default"
+KEY = WorldKey(NAMESPACE, "aurora")
 RETRY = TIMINGS.retry_period_ms / 1000
 
 
@@ -39,7 +39,7 @@ class Operator:
         self.led = 0
         self.others: list[str] = []
         self.leadership = Leadership(kube, name, self, clock=clock)
-        self.leadership.join(PLACE)
+        self.leadership.join(NAMESPACE)
 
     def has_worlds(self, _namespace: str) -> bool:
         return self.needed
@@ -55,21 +55,21 @@ class Operator:
 
     async def turn(self) -> bool:
         """Try once to acquire or renew the Lease, and return whether this operator is the leader."""
-        await self.leadership.sync_lease(PLACE)
+        await self.leadership.sync_lease(NAMESPACE)
         return self.leads
 
     @property
     def leads(self) -> bool:
-        return self.leadership.term(PLACE) is not None
+        return self.leadership.term(NAMESPACE) is not None
 
 
-def two() -> tuple[FakeKube, Clock, Operator, Operator]:
+def two_operators() -> tuple[FakeKube, Clock, Operator, Operator]:
     kube, clock = FakeKube(), Clock()
     return kube, clock, Operator(kube, "one", clock), Operator(kube, "two", clock)
 
 
-async def test_one_leads_and_the_other_says_by_whom_it_is_kept_out() -> None:
-    _, clock, one, other = two()
+async def test_one_operator_leads_and_the_other_reports_the_leader() -> None:
+    _, clock, one, other = two_operators()
     assert await one.turn()
     for _ in range(8):
         assert not await other.turn()
@@ -80,21 +80,21 @@ async def test_one_leads_and_the_other_says_by_whom_it_is_kept_out() -> None:
     assert (other.leadership.held, other.leadership.held_by_others) == (0, 1)
 
 
-async def test_a_clean_end_hands_over_at_once_and_raises_the_term() -> None:
-    _, _, one, other = two()
+async def test_released_lease_is_taken_over_immediately_with_a_new_term() -> None:
+    _, _, one, other = two_operators()
     await one.turn()
-    first = one.leadership.term(PLACE)
+    first = one.leadership.term(NAMESPACE)
     assert not await other.turn()
     await one.leadership.release()
     assert not one.leads
     assert await other.turn()
     assert first is not None
     with pytest.raises(NotLeading):
-        other.leadership.check(PLACE, first)
+        other.leadership.check(NAMESPACE, first)
 
 
-async def test_after_a_crash_another_leads_only_when_the_first_has_stopped_by_its_own_clock() -> None:
-    _, clock, one, other = two()
+async def test_failover_after_a_crash_waits_until_the_old_leader_has_timed_out() -> None:
+    _, clock, one, other = two_operators()
     await one.turn()
     await other.turn()
     began = clock.now
@@ -106,16 +106,16 @@ async def test_after_a_crash_another_leads_only_when_the_first_has_stopped_by_it
     assert not await one.turn()
 
 
-async def test_a_namespace_without_worlds_is_given_up() -> None:
-    kube, _, one, other = two()
+async def test_lease_of_a_namespace_without_worlds_is_released() -> None:
+    kube, _, one, other = two_operators()
     await one.turn()
     one.needed = False
-    assert await one.leadership.sync_lease(PLACE) is None
+    assert await one.leadership.sync_lease(NAMESPACE) is None
     assert kube.read("Lease", LEASE)["spec"]["holderIdentity"] == ""
     assert await other.turn()
 
 
-async def test_in_a_namespace_that_goes_no_lease_is_needed_to_let_things_go(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_terminating_namespace_needs_no_lease_for_cleanup(monkeypatch: pytest.MonkeyPatch) -> None:
     kube, clock = FakeKube(), Clock()
 
     async def create(_obj: Any) -> Any:
@@ -129,7 +129,7 @@ async def test_in_a_namespace_that_goes_no_lease_is_needed_to_let_things_go(monk
     assert not await only.turn(), "in a namespace that was made again the Lease counts"
 
 
-async def test_the_next_pod_of_the_same_deployment_is_no_other_operator() -> None:
+async def test_next_pod_of_the_same_deployment_is_not_reported_as_another_operator() -> None:
     kube, clock = FakeKube(), Clock()
     one, other, third = (
         Operator(kube, f"operators/{name}", clock) for name in ("aw-5f6-abcde", "aw-7c8-fghij", "aw-two-7c8-klmno")
@@ -144,7 +144,7 @@ async def test_the_next_pod_of_the_same_deployment_is_no_other_operator() -> Non
     assert (third.others, third.leadership.held_by_others) == (["operators/aw-5f6-abcde"], 1)
 
 
-class Frozen(Clock):
+class FreezingClock(Clock):
     """A clock that jumps a minute ahead at read number ``looks``, as if the process had been frozen."""
 
     def __init__(self, harness: Harness, looks: int):
@@ -163,17 +163,17 @@ class Frozen(Clock):
     def changes(self) -> list[int]:
         """Return the numbers of API writes, of commands sent to nodes, and of revocations that the nodes hold."""
         nodes = self.harness.nodes
-        sent = [*nodes.submitted, *nodes.asked_to_hand_over, *nodes.commands]
+        sent = [*nodes.submitted, *nodes.transfer_recipients, *nodes.commands]
         return [len(self.harness.kube.writes), len(sent), sum(len(node.revoked) for node in nodes.nodes.values())]
 
 
-async def a_new_world() -> Harness:
+async def new_world() -> Harness:
     harness = Harness()
     harness.apply("World", "aurora", validators={"replicas": 2})
     return harness
 
 
-async def much_to_sign() -> Harness:
+async def world_with_pending_changes() -> Harness:
     """Return a world with a pending revocation, key rotation and sequencer transfer."""
     harness = await running(4)
     harness.apply(
@@ -185,17 +185,17 @@ async def much_to_sign() -> Harness:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("begin", [a_new_world, much_to_sign])
-async def test_a_leader_that_was_frozen_at_any_moment_of_a_pass_changes_nothing_when_it_returns(begin: Any) -> None:
+@pytest.mark.parametrize("begin", [new_world, world_with_pending_changes])
+async def test_leader_frozen_at_any_point_of_a_reconcile_changes_nothing_afterwards(begin: Any) -> None:
     looks, passes = 0, 0
     while True:
         looks += 1
         harness = await begin()
-        clock = Frozen(harness, 0)
+        clock = FreezingClock(harness, 0)
         driver = Controller(harness.context, clock=clock)
-        driver.leadership.join(PLACE)
+        driver.leadership.join(NAMESPACE)
         driver._known_keys.add(KEY)
-        await driver.leadership.sync_lease(PLACE)
+        await driver.leadership.sync_lease(NAMESPACE)
         clock.looks = looks
         await driver._reconcile(KEY)
         if clock.seen is None:
@@ -206,7 +206,7 @@ async def test_a_leader_that_was_frozen_at_any_moment_of_a_pass_changes_nothing_
 
 
 @pytest.mark.slow
-async def test_of_two_operators_for_one_world_one_writes_and_the_next_goes_on() -> None:
+async def test_only_one_of_two_controllers_reconciles_and_the_other_takes_over() -> None:
     harness = Harness()
     harness.apply("World", "aurora", validators={"replicas": 1})
     drivers = [

@@ -12,10 +12,10 @@ import pytest
 
 from tests.unit.operator.fake_nodes import FakeNodes
 from tests.unit.operator.harness import Harness, running
-from tests.unit.operator.test_adoption import delete, do_as_told
+from tests.unit.operator.test_adoption import adopt_as_suggested, delete
 
 
-def told(harness: Harness) -> int:
+def recorded_height(harness: Harness) -> int:
     """Return the reached height in the node settings. It keeps nodes without blocks from voting."""
     settings = json.loads(harness.kube.read("ConfigMap", "aurora-config")["data"]["settings.json"])
     return int(settings.get("reached", 0))
@@ -23,7 +23,7 @@ def told(harness: Harness) -> int:
 
 async def with_blocks(height: int = 411) -> Harness:
     harness = await running(4)
-    assert told(harness) == 0, "a new world begins at once"
+    assert recorded_height(harness) == 0, "a new world begins at once"
     harness.nodes.commit(height - harness.nodes.height)
     await harness.settle()
     return harness
@@ -35,9 +35,9 @@ def lose_all(harness: Harness) -> None:
     harness.nodes.slow_sync = [f"aurora-{number}" for number in range(4)] + ["aurora-gateway-0"]
 
 
-async def test_a_world_without_volumes_says_that_its_blocks_are_lost_and_which() -> None:
+async def test_loss_of_all_volumes_is_reported_with_the_lost_height() -> None:
     harness = await with_blocks()
-    assert told(harness) > 0
+    assert recorded_height(harness) > 0
     assert len(harness.nodes.restarts) == 5, "telling the nodes replaces no pod"
     lose_all(harness)
     await harness.settle()
@@ -52,57 +52,57 @@ async def test_a_world_without_volumes_says_that_its_blocks_are_lost_and_which()
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
 
 
-async def test_nodes_of_a_world_that_was_deleted_and_applied_again_are_told_before_they_start() -> None:
+async def test_nodes_of_an_adopted_world_get_the_reached_height_before_they_start() -> None:
     harness = await with_blocks()
     await delete(harness)
     lose_all(harness)
     harness.apply("World", "aurora", validators={"replicas": 4})
     await harness.settle()
-    do_as_told(harness)
+    adopt_as_suggested(harness)
     before = len(harness.nodes.restarts)
     while len(harness.nodes.restarts) == before:
         await harness.once()
-    assert told(harness) > 0
+    assert recorded_height(harness) > 0
     await harness.settle()
     assert harness.condition("World", "aurora", "Ready") == ("False", "BlocksLost")
 
 
-async def test_a_pod_that_is_refused_again_and_again_has_the_height_noted_once() -> None:
+async def test_height_is_recorded_only_once_while_a_pod_is_repeatedly_rejected() -> None:
     harness = await with_blocks()
     harness.kube.forbidden = ["create Pod aurora-2"]
     harness.kube.remove("Pod", "aurora-2")
     await harness.once()
-    assert told(harness) == 411
+    assert recorded_height(harness) == 411
     harness.nodes.commit(100)
     await harness.once()
     assert harness.condition("World", "aurora", "Degraded") == ("True", "ObjectsRefused")
-    assert told(harness) == 411
+    assert recorded_height(harness) == 411
 
 
 @pytest.mark.parametrize("noted", ["", "many"])
-async def test_one_node_that_claims_a_height_does_not_keep_a_new_world_from_beginning(noted: str) -> None:
+async def test_height_claimed_by_a_single_node_is_not_recorded(noted: str) -> None:
     harness = await running(4)
     harness.kube.merge("ConfigMap", "aurora-genesis", {"metadata": {"annotations": {"agentworld.dev/reached": noted}}})
-    harness.nodes.claims = {"aurora-2": 10**9}
+    harness.nodes.claimed_heights = {"aurora-2": 10**9}
     await harness.settle()
     assert harness.world["head"]["height"] == 0
-    assert told(harness) == 0
+    assert recorded_height(harness) == 0
 
 
-def older_volume(harness: Harness, height: int) -> None:
+def restore_older_volume(harness: Harness, height: int) -> None:
     """Simulate that one validator returns with blocks up to ``height``, and that the others sync from it."""
     harness.nodes.slow_sync, harness.nodes.height = [], height
 
 
 @pytest.mark.slow
-async def test_an_older_copy_of_the_blocks_does_not_become_the_world_until_a_person_says_so() -> None:
+async def test_world_continues_from_older_blocks_only_with_the_continue_at_annotation() -> None:
     harness = await with_blocks()
     lose_all(harness)
     for name in [f"aurora-{number}" for number in range(4)]:
         harness.kube.remove("Pod", name)
     await harness.settle()
-    assert told(harness) == 411, "nodes are told the newest height before they start"
-    older_volume(harness, 400)
+    assert recorded_height(harness) == 411, "nodes are told the newest height before they start"
+    restore_older_volume(harness, 400)
     await harness.settle()
     assert harness.condition("World", "aurora", "Ready") == ("False", "BlocksLost")
     says = harness.message("World", "aurora", "Ready")
@@ -110,13 +110,13 @@ async def test_an_older_copy_of_the_blocks_does_not_become_the_world_until_a_per
     for wrong in ("399", "411", "yes", ""):
         harness.kube.merge("World", "aurora", {"metadata": {"annotations": {"agentworld.dev/continue-at": wrong}}})
         await harness.settle()
-        assert told(harness) == 411
+        assert recorded_height(harness) == 411
     command = says[says.index("kubectl -n default annotate") :]
     assert command == "kubectl -n default annotate --overwrite aw/aurora agentworld.dev/continue-at=400"
     harness.kube.merge("World", "aurora", {"metadata": {"annotations": {"agentworld.dev/continue-at": "400"}}})
     before = len(harness.kube.writes)
     await harness.settle()
-    assert told(harness) == 400
+    assert recorded_height(harness) == 400
     written = harness.kube.writes[before:]
     assert written.index("status World aurora") < written.index("patch ConfigMap aurora-genesis"), "it may be killed"
     assert harness.world["head"]["height"] == 400
@@ -125,34 +125,34 @@ async def test_an_older_copy_of_the_blocks_does_not_become_the_world_until_a_per
 
 
 @pytest.mark.slow
-async def test_while_blocks_are_made_the_height_is_noted_for_nodes_that_start_alone() -> None:
+async def test_height_is_recorded_when_a_pod_starts_but_not_for_every_block() -> None:
     harness = await with_blocks()
-    noted = told(harness)
+    noted = recorded_height(harness)
     for _ in range(5):
         harness.nodes.commit(100)
         await harness.settle()
-    assert told(harness) == noted
+    assert recorded_height(harness) == noted
     harness.kube.remove("Pod", "aurora-2")
     await harness.settle()
-    assert told(harness) == 911
+    assert recorded_height(harness) == 911
 
 
 @pytest.mark.slow
-async def test_the_height_is_not_noted_for_a_validator_that_is_not_to_start() -> None:
+async def test_height_is_not_recorded_for_a_suspended_validator() -> None:
     harness = await with_blocks()
     harness.kube.merge("Validator", "aurora-3", {"spec": {"suspend": True}})
     await harness.settle()
-    noted = told(harness)
+    noted = recorded_height(harness)
     harness.nodes.commit(100)
     await harness.settle()
-    assert told(harness) == noted
+    assert recorded_height(harness) == noted
     harness.kube.merge("Validator", "aurora-3", {"spec": {"suspend": False}})
     await harness.settle()
-    assert told(harness) == 511
+    assert recorded_height(harness) == 511
 
 
 @pytest.mark.slow
-async def test_what_the_manual_says_begins_a_new_world_under_another_genesis() -> None:
+async def test_documented_reset_starts_a_new_world_with_a_new_genesis() -> None:
     """The steps: ``kubectl delete aw aurora``, ``kubectl delete secret,configmap,pvc -l …``, apply the World again."""
     harness = await with_blocks()
     lost = harness.world["genesisHash"]
@@ -167,4 +167,4 @@ async def test_what_the_manual_says_begins_a_new_world_under_another_genesis() -
     await harness.settle()
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
     assert harness.world["genesisHash"] != lost
-    assert told(harness) == 0
+    assert recorded_height(harness) == 0

@@ -30,7 +30,7 @@ async def wait_five_minutes(harness: Harness) -> None:
 
 
 @pytest.mark.parametrize("cause", ["NodesUnreachable", "Hibernated", "Paused"])
-async def test_a_rotation_that_cannot_start_says_what_it_waits_for(cause: str) -> None:
+async def test_blocked_rotation_reports_its_cause(cause: str) -> None:
     harness = await running(1)
     await stop_nodes(harness, cause)
     assert harness.condition(*KEY, "Rotating") == HEALTHY, "no rotation was requested"
@@ -88,7 +88,7 @@ async def test_the_members_of_an_invalid_world_do_not_stay_healthy() -> None:
     assert harness.condition(*VALIDATOR, "Ready") == ("Unknown", "InvalidSpec")
 
 
-async def test_two_rotations_between_two_syncs_create_one_key() -> None:
+async def test_two_generation_bumps_between_reconciles_create_one_key() -> None:
     harness = await running(1)
     harness.apply(*KEY, generation=3)
     await harness.settle()
@@ -170,7 +170,7 @@ async def test_a_validator_that_is_not_polled_is_not_shown_as_voting(cause: str)
     assert "phase" not in harness.status(*VALIDATOR)
 
 
-async def test_a_validator_that_does_not_answer_is_not_known_to_be_healthy() -> None:
+async def test_unreachable_validator_has_an_unknown_degraded_condition() -> None:
     harness = await running(1)
     await stop_nodes(harness, "NodesUnreachable")
     assert harness.condition(*VALIDATOR, "Degraded") == ("Unknown", "NodesUnreachable")
@@ -193,7 +193,7 @@ async def test_a_first_key_that_cannot_be_created_is_reported_with_its_cause(cau
     assert cause in harness.message(*key, "Degraded")
 
 
-async def test_a_rotation_whose_secret_is_refused_names_the_refusal() -> None:
+async def test_rotation_whose_secret_is_rejected_reports_the_api_error() -> None:
     harness = await running(1)
     harness.kube.forbidden = ["create Secret aurora-0-g2"]
     harness.apply(*KEY, generation=2)

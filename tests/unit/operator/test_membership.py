@@ -49,7 +49,7 @@ def assert_signed_once_per_epoch(harness: Harness) -> None:
 
 
 @pytest.mark.parametrize("roles", [("storage",), ("executor", "storage")])
-async def test_a_node_that_stores_without_a_vote_is_no_member_and_counts_as_a_holder(roles: tuple[str, ...]) -> None:
+async def test_storage_node_is_not_a_member_but_counts_as_a_holder_of_blocks(roles: tuple[str, ...]) -> None:
     harness = await running(1)
     harness.nodes.roles["store"] = roles
     harness.apply("Validator", "store", world="aurora", roles=list(roles))
@@ -81,7 +81,7 @@ async def test_a_node_that_stores_without_a_vote_is_no_member_and_counts_as_a_ho
 
 
 @pytest.mark.slow
-async def test_a_new_validator_syncs_first_and_whoever_leaves_leaves_its_volume_alone() -> None:
+async def test_new_validator_syncs_before_joining_and_its_volume_is_kept_after_leaving() -> None:
     harness = await running(4)
     harness.nodes.slow_sync = ["aurora-4"]
     harness.apply("World", "aurora", validators={"replicas": 5})
@@ -109,7 +109,7 @@ async def test_a_new_validator_syncs_first_and_whoever_leaves_leaves_its_volume_
 
 
 @pytest.mark.slow
-async def test_who_may_not_leave_now_is_told_with_the_way_out() -> None:
+async def test_refused_removal_is_reported_with_a_remedy() -> None:
     harness = await running(4)
     harness.nodes.unreachable = ["aurora-1"]
     harness.apply("World", "aurora", validators={"replicas": 3})
@@ -124,7 +124,7 @@ async def test_who_may_not_leave_now_is_told_with_the_way_out() -> None:
 
 
 @pytest.mark.slow
-async def test_a_world_shrinks_step_by_step_and_force_counts_once() -> None:
+async def test_scale_down_stops_at_three_validators_until_forced_and_force_applies_once() -> None:
     harness = await running(5)
     harness.apply("World", "aurora", validators={"replicas": 1})
     await harness.settle()
@@ -137,7 +137,7 @@ async def test_a_world_shrinks_step_by_step_and_force_counts_once() -> None:
     assert FORCE_REMOVE not in harness.kube.read("World", "aurora")["metadata"]["annotations"]
 
 
-async def test_force_of_a_drained_validator_does_not_outlast_its_removal() -> None:
+async def test_force_annotation_is_removed_after_a_drained_validator_has_left() -> None:
     harness = await running(2)
     harness.apply("Validator", "aurora-1", {"annotations": {FORCE_REMOVE: "true"}}, drain=True)
     await harness.settle()
@@ -146,7 +146,7 @@ async def test_force_of_a_drained_validator_does_not_outlast_its_removal() -> No
 
 
 @pytest.mark.slow
-async def test_a_drained_validator_leaves_and_returns() -> None:
+async def test_drained_validator_leaves_and_rejoins() -> None:
     harness = await running(5)
     harness.apply("Validator", "aurora-2", drain=True)
     await harness.settle()
@@ -160,7 +160,7 @@ async def test_a_drained_validator_leaves_and_returns() -> None:
 
 
 @pytest.mark.slow
-async def test_a_suspended_validator_keeps_its_seat() -> None:
+async def test_suspended_validator_stays_a_member() -> None:
     harness = await running(4)
     harness.apply("Validator", "aurora-2", suspend=True)
     await harness.settle()
@@ -170,7 +170,7 @@ async def test_a_suspended_validator_keeps_its_seat() -> None:
     assert harness.condition("World", "aurora", "Ready")[0] == "True"
 
 
-async def test_a_hand_made_validator_joins_and_its_pod_stays_until_it_has_left() -> None:
+async def test_standalone_validator_joins_and_its_pod_runs_until_it_has_left() -> None:
     harness = await running(4)
     harness.apply("Validator", "hand", world="aurora", weight=1)
     await harness.settle()
@@ -190,7 +190,7 @@ async def test_a_hand_made_validator_joins_and_its_pod_stays_until_it_has_left()
 
 
 @pytest.mark.parametrize("forced", few_of([False, True]))
-async def test_a_deleted_validator_that_may_not_leave_runs_on_until_it_may_or_must(forced: bool) -> None:
+async def test_deleted_validator_keeps_running_until_its_removal_is_safe_or_forced(forced: bool) -> None:
     harness = await running(1)
     for name in ("b", "c", "d"):
         harness.apply("Validator", name, world="aurora")
@@ -213,7 +213,7 @@ async def test_a_deleted_validator_that_may_not_leave_runs_on_until_it_may_or_mu
 
 
 @pytest.mark.parametrize("world_is_there", [True, False])
-async def test_the_finalizer_of_an_older_operator_is_taken_away(world_is_there: bool) -> None:
+async def test_finalizer_of_an_older_operator_is_removed(world_is_there: bool) -> None:
     harness = await running(1)
     harness.apply("Validator", "hand", {"finalizers": ["agentworld.dev/leave"]}, world="aurora")
     if not world_is_there:
@@ -224,7 +224,7 @@ async def test_the_finalizer_of_an_older_operator_is_taken_away(world_is_there: 
     assert "hand" not in harness.kube.names("Validator")
 
 
-async def test_a_validator_deleted_by_mistake_is_made_again_and_its_pod_untouched() -> None:
+async def test_deleted_replica_validator_is_recreated_without_restarting_its_pod() -> None:
     harness = await running(4)
     harness.kube.remove("Validator", "aurora-1")
     await harness.settle()
@@ -236,7 +236,7 @@ async def test_a_validator_deleted_by_mistake_is_made_again_and_its_pod_untouche
 # Rotation
 
 
-async def test_a_rotation_is_shown_restarts_nothing_and_leaves_no_private_key_behind() -> None:
+async def test_rotation_updates_the_status_restarts_no_pod_and_destroys_the_old_key() -> None:
     harness = await running(4)
     rotate(harness, "aurora-1", 2)
     await harness.settle()
@@ -255,7 +255,7 @@ async def test_a_rotation_is_shown_restarts_nothing_and_leaves_no_private_key_be
     assert all(harness.nodes.restarts.count(f"aurora-{n}") == 1 for n in range(4))
 
 
-async def test_who_has_to_confirm_a_new_key_is_named_and_when_the_next_one_comes() -> None:
+async def test_status_lists_unconfirmed_nodes_and_the_next_rotation_time() -> None:
     harness = await running(4)
     harness.nodes.unreachable = ["aurora-3"]
     rotate(harness, "aurora-1", 2)
@@ -286,7 +286,7 @@ async def _rotated(world: Harness, kill_at: int | None, *, before: bool) -> tupl
 @pytest.mark.slow
 @pytest.mark.parametrize("before", few_of([True, False]), ids=["before", "after"])
 @pytest.mark.parametrize("first", few_of(range(1, 16), 1, 2))
-async def test_an_operator_killed_at_any_write_of_a_rotation_finishes_it(before: bool, first: int) -> None:
+async def test_rotation_completes_after_a_crash_at_any_write(before: bool, first: int) -> None:
     world = await running(2)
     _, writes = await _rotated(world, None, before=before)
     assert writes > 20
@@ -303,7 +303,7 @@ async def test_an_operator_killed_at_any_write_of_a_rotation_finishes_it(before:
 
 @pytest.mark.parametrize("before", few_of([True, False]), ids=["before", "after"])
 @pytest.mark.parametrize("first", few_of((1, 6, 11), 1, 1))
-async def test_an_operator_killed_at_any_write_of_coming_up_makes_one_world(before: bool, first: int) -> None:
+async def test_world_creation_completes_after_a_crash_at_any_write(before: bool, first: int) -> None:
     writes = len((await running(2)).kube.writes)
     for number in range(first, writes + 1, 15):
         harness = Harness()
@@ -314,7 +314,7 @@ async def test_an_operator_killed_at_any_write_of_coming_up_makes_one_world(befo
         assert harness.members == ["aurora-0", "aurora-1"]
 
 
-async def test_a_broken_secret_is_repaired_and_one_with_another_key_named() -> None:
+async def test_corrupt_key_secret_is_repaired_and_one_with_a_different_key_is_reported() -> None:
     harness = await running(4)
     good = harness.kube.read("Secret", "aurora-1-g1")["data"]
     harness.kube.merge("Secret", "aurora-1-g1", {"data": {"private.pem": "bm90IGEga2V5"}})
@@ -333,7 +333,7 @@ async def test_a_broken_secret_is_repaired_and_one_with_another_key_named() -> N
 
 
 @pytest.mark.parametrize("generation", [1, 2])
-async def test_a_lost_secret_of_a_validator_comes_back_from_its_key_folder(generation: int) -> None:
+async def test_lost_validator_key_secret_is_recovered_from_the_key_directory(generation: int) -> None:
     harness = await running(4)
     if generation == 2:
         harness.kube.merge("MembershipKey", "aurora-1", {"spec": {"rotation": {"interval": "48h"}}})
@@ -350,7 +350,7 @@ async def test_a_lost_secret_of_a_validator_comes_back_from_its_key_folder(gener
 
 
 @pytest.mark.slow
-async def test_all_lost_secrets_of_validators_are_replaced_one_by_one_while_blocks_go_on() -> None:
+async def test_lost_secrets_of_all_validators_are_replaced_without_losing_the_quorum() -> None:
     harness = await running(4)
     for name in harness.kube.names("Secret"):
         if not name.startswith("aurora-governance"):
@@ -367,7 +367,7 @@ async def test_all_lost_secrets_of_validators_are_replaced_one_by_one_while_bloc
 
 
 @pytest.mark.slow
-async def test_a_world_that_lost_all_its_secrets_runs_on_until_they_are_restored() -> None:
+async def test_world_keeps_running_without_any_secrets_until_they_are_restored() -> None:
     harness = await running(4)
     saved = [harness.kube.read("Secret", name) for name in harness.kube.names("Secret")]
     for secret_ in saved:
@@ -389,7 +389,7 @@ async def test_a_world_that_lost_all_its_secrets_runs_on_until_they_are_restored
 
 
 @pytest.mark.slow
-async def test_new_identities_count_one_after_the_other_when_their_pods_run_with_them() -> None:
+async def test_lost_identities_are_replaced_one_validator_at_a_time() -> None:
     harness = await running(4)
     before = [member.peer_id for member in harness.nodes.chain[-1].members]
     for number in range(4):
@@ -410,12 +410,12 @@ async def test_new_identities_count_one_after_the_other_when_their_pods_run_with
     assert harness.condition("World", "aurora", "Progressing") == ("False", "AsExpected")
 
 
-async def test_what_a_pod_says_under_an_identity_that_nobody_knows_does_not_count_and_it_starts_again() -> None:
+async def test_pod_with_an_unknown_identity_is_ignored_and_restarted() -> None:
     harness = await running(4)
     await harness.once()
     (stranger,) = [node for node in harness.nodes.nodes.values() if node.node_id == "aurora-1"]
     stranger.peer_id = peer_id_of(bytes(32))
-    harness.nodes.height, harness.nodes.claims["aurora-1"] = 5, 10**9
+    harness.nodes.height, harness.nodes.claimed_heights["aurora-1"] = 5, 10**9
     await harness.once()
     assert harness.world["head"]["height"] == 5
     await harness.settle()
@@ -424,7 +424,7 @@ async def test_what_a_pod_says_under_an_identity_that_nobody_knows_does_not_coun
     assert len(harness.nodes.chain) == 1
 
 
-async def test_a_node_that_signs_is_believed_nothing_that_is_not_signed() -> None:
+async def test_unsigned_status_is_ignored_from_a_pod_that_has_signed_before() -> None:
     harness = await running(4)
     await harness.once()
     harness.nodes.unsigned = ["aurora-1"]
@@ -435,7 +435,7 @@ async def test_a_node_that_signs_is_believed_nothing_that_is_not_signed() -> Non
     assert harness.status("Validator", "aurora-1")["phase"] == "Voting"
 
 
-async def test_an_identity_that_no_other_can_replace_is_missed_loudly_and_restored_from_its_private_key() -> None:
+async def test_irreplaceable_lost_identity_is_reported_and_restored_from_its_private_key() -> None:
     harness = await running(2)
     lost = harness.kube.read("Secret", "aurora-1-identity")["data"]
     harness.kube.remove("Secret", "aurora-1-identity")
@@ -453,7 +453,7 @@ async def test_an_identity_that_no_other_can_replace_is_missed_loudly_and_restor
 
 
 @pytest.mark.parametrize("also", ["nothing", "what was signed", "and every status"])
-async def test_a_lost_secret_of_governance_is_missed_loudly_and_never_made_anew(also: str) -> None:
+async def test_lost_governance_secret_is_reported_and_never_regenerated(also: str) -> None:
     harness = await running(1)
     stored = harness.kube.read("Secret", "aurora-governance-g1")
     harness.kube.remove("Secret", "aurora-governance-g1")
@@ -473,7 +473,7 @@ async def test_a_lost_secret_of_governance_is_missed_loudly_and_never_made_anew(
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
 
 
-def set_back(harness: Harness, to: Harness) -> None:
+def roll_back_etcd(harness: Harness, to: Harness) -> None:
     """Restore etcd to the state of ``to`` while the nodes keep running."""
     harness.kube.objects, harness.kube._applied = to.kube.objects, to.kube._applied
     harness.restart()
@@ -492,12 +492,12 @@ async def rotated_away(harness: Harness, *keys: str) -> Harness:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("pods", few_of(["run on", "restart"]))
-async def test_keys_that_etcd_forgot_are_named_and_replaced_while_the_pods_that_have_them_run(pods: str) -> None:
+async def test_keys_lost_in_an_etcd_rollback_are_reported_and_then_replaced_or_restored(pods: str) -> None:
     harness = await running(2)
     names = ("aurora-0", "aurora-1")
     before = await rotated_away(harness, *names)
     trusted = {name: harness.kube.read("Secret", f"{name}-g2") for name in names}
-    set_back(harness, before)
+    roll_back_etcd(harness, before)
     if pods == "restart":
         for name in names:
             harness.kube.remove("Pod", name)
@@ -525,7 +525,7 @@ async def test_keys_that_etcd_forgot_are_named_and_replaced_while_the_pods_that_
     assert all(min(harness.member_keys(name)) > 1 for name in names), "an old key is not used again"
 
 
-async def test_a_pod_whose_key_is_lost_starts_without_one_and_takes_it_up_when_it_is_restored() -> None:
+async def test_pod_starts_without_its_lost_key_and_loads_it_once_restored() -> None:
     harness = await running(1)
     lost = harness.kube.read("Secret", "aurora-0-g1")["data"]["private.pem"]
     for kind, name in (("Secret", "aurora-0-g1"), ("Secret", "aurora-0-keys"), ("Pod", "aurora-0")):
@@ -539,12 +539,12 @@ async def test_a_pod_whose_key_is_lost_starts_without_one_and_takes_it_up_when_i
 
 
 @pytest.mark.parametrize("how", ["its Secret is deleted", "etcd is set back"])
-async def test_a_governance_key_lost_after_a_rotation_is_named_and_restored_from_its_private_key(how: str) -> None:
+async def test_governance_key_lost_after_a_rotation_is_reported_and_restored(how: str) -> None:
     harness = await running(2)
     before = await rotated_away(harness, "aurora-governance")
     lost = harness.kube.read("Secret", "aurora-governance-g2")["data"]
     if how == "etcd is set back":
-        set_back(harness, before)
+        roll_back_etcd(harness, before)
     else:
         harness.kube.remove("Secret", "aurora-governance-g2")
     await harness.settle()
@@ -566,7 +566,7 @@ async def test_a_governance_key_lost_after_a_rotation_is_named_and_restored_from
 
 
 @pytest.mark.slow
-async def test_a_copy_of_the_governance_key_is_enough_and_another_key_is_named() -> None:
+async def test_governance_secret_is_restored_from_its_private_key_and_a_wrong_key_is_reported() -> None:
     harness = await running(4)
     rotate(harness, "aurora-governance", 2)
     await harness.settle()
@@ -592,7 +592,7 @@ async def test_a_copy_of_the_governance_key_is_enough_and_another_key_is_named()
     assert harness.member_keys("aurora-1") == [1, 2]
 
 
-async def test_a_key_that_a_person_brings_to_a_running_validator_takes_the_place_of_its_own() -> None:
+async def test_user_provided_key_replaces_the_generated_key_of_a_running_validator() -> None:
     harness = await running(2)
     mine = Ed25519Signer(b"1" * 32)
     harness.kube.put(secret("my-key", private_pem=mine.pem()))
@@ -603,7 +603,7 @@ async def test_a_key_that_a_person_brings_to_a_running_validator_takes_the_place
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
 
 
-async def test_a_key_that_a_person_brought_is_used_and_a_wrong_one_explained() -> None:
+async def test_user_provided_key_is_reported_while_missing_and_then_used() -> None:
     mine, next_one = Ed25519Signer(b"1" * 32), Ed25519Signer(b"2" * 32)
     harness = Harness()
     harness.apply("World", "aurora", validators={"replicas": 2})
@@ -626,7 +626,7 @@ async def test_a_key_that_a_person_brought_is_used_and_a_wrong_one_explained() -
 # Revocation
 
 
-async def test_a_revocation_is_shown_until_every_node_has_confirmed_it() -> None:
+async def test_revocation_is_pending_until_every_node_has_confirmed_it() -> None:
     harness = await running(4)
     harness.nodes.unreachable = ["aurora-3"]
     old = harness.status("MembershipKey", "aurora-1")["activeKeyId"]
@@ -656,7 +656,7 @@ async def test_a_revocation_is_shown_until_every_node_has_confirmed_it() -> None
     assert harness.context.event_counts["KeyRevoked"] == harness.context.event_counts["KeyRotated"] == 1
 
 
-async def test_the_comparison_of_the_lease_holder_is_shown_and_its_times_alone_write_nothing() -> None:
+async def test_status_shows_the_lease_holders_comparison_and_new_times_alone_cause_no_write() -> None:
     harness = await running(4)
     harness.kube.merge("Lease", "aurora-reconcile", {"spec": {"holderIdentity": "aurora-0"}})
 
@@ -679,7 +679,7 @@ async def test_the_comparison_of_the_lease_holder_is_shown_and_its_times_alone_w
     assert harness.world["reconcile"]["lastReconcileTime"] == "1970-01-01T00:02:30Z"
 
 
-async def test_a_revocation_that_has_to_wait_says_why() -> None:
+async def test_delayed_revocation_reports_its_cause() -> None:
     harness = await running(1)
     keys = ("aurora-0", "aurora-governance")
     for name in keys:
@@ -698,7 +698,7 @@ async def test_a_revocation_that_has_to_wait_says_why() -> None:
 
 
 @pytest.mark.slow
-async def test_a_forced_revocation_counts_once_and_for_nodes_that_come_back() -> None:
+async def test_forced_revocation_applies_once_and_reaches_nodes_that_return() -> None:
     harness = await running(4)
     name = "aurora-governance"
     rotate(harness, name, 2)
@@ -720,7 +720,7 @@ async def test_a_forced_revocation_counts_once_and_for_nodes_that_come_back() ->
     assert harness.condition("MembershipKey", name, "RevocationsConverged") == ("False", "UnknownKey")
 
 
-async def test_an_id_that_no_key_has_is_not_reported_as_revoked() -> None:
+async def test_unknown_key_id_is_not_reported_as_revoked() -> None:
     harness = await running(1)
     revoke(harness, "aurora-0", "ab" * 16)
     await harness.settle()
@@ -730,7 +730,7 @@ async def test_an_id_that_no_key_has_is_not_reported_as_revoked() -> None:
 
 
 @pytest.mark.slow
-async def test_a_deleted_membership_key_leaves_its_revocations_standing() -> None:
+async def test_revocations_survive_the_deletion_of_their_membership_key() -> None:
     harness = await running(4)
     old = harness.status("MembershipKey", "aurora-1")["activeKeyId"]
     revoke(harness, "aurora-1", old)
@@ -744,7 +744,7 @@ async def test_a_deleted_membership_key_leaves_its_revocations_standing() -> Non
 
 
 @pytest.mark.slow
-async def test_a_revocation_survives_the_loss_of_every_status() -> None:
+async def test_revocation_survives_the_loss_of_all_statuses() -> None:
     harness = await running(4)
     old = harness.status("MembershipKey", "aurora-1")["activeKeyId"]
     revoke(harness, "aurora-1", old)
@@ -760,7 +760,7 @@ async def test_a_revocation_survives_the_loss_of_every_status() -> None:
 
 
 @pytest.mark.slow
-async def test_a_cluster_restored_from_before_a_revocation_does_not_undo_it() -> None:
+async def test_revocation_survives_restoring_an_older_cluster_backup() -> None:
     harness = await running(4)
     old = harness.status("MembershipKey", "aurora-1")["activeKeyId"]
     backup = copy.deepcopy((harness.kube.objects, harness.kube._applied))
@@ -776,7 +776,7 @@ async def test_a_cluster_restored_from_before_a_revocation_does_not_undo_it() ->
     assert harness.status("Validator", "aurora-1")["phase"] == "Voting"
 
 
-async def test_no_node_receives_a_directory_that_cannot_be_stored() -> None:
+async def test_directory_is_not_submitted_until_it_has_been_stored() -> None:
     harness = await running(4)
     harness.kube.forbidden = ["apply ConfigMap aurora-membership"]
     rotate(harness, "aurora-1", 2)
@@ -790,7 +790,7 @@ async def test_no_node_receives_a_directory_that_cannot_be_stored() -> None:
 
 
 @pytest.mark.parametrize("known", [True, False])
-async def test_whoever_writes_config_maps_revokes_no_key(*, known: bool) -> None:
+async def test_forged_revocation_in_the_config_map_is_ignored(*, known: bool) -> None:
     harness = await running(4)
     if not known:
         harness.restart()
@@ -804,7 +804,7 @@ async def test_whoever_writes_config_maps_revokes_no_key(*, known: bool) -> None
     assert harness.world.get("revocations", []) == []
 
 
-async def test_whoever_writes_config_maps_puts_no_other_world_in_the_place_of_one() -> None:
+async def test_replaced_genesis_config_map_is_reported_and_not_used() -> None:
     harness = await running(4)
     other = (await running(4, storage={"snapshotInterval": 7})).kube.read("ConfigMap", "aurora-genesis")
     before = harness.world["genesisHash"]

@@ -55,7 +55,7 @@ async def kube(handler: Handler) -> AsyncIterator[KubernetesApi]:
             await api.close()
 
 
-async def test_apply_is_a_server_side_apply_by_our_manager() -> None:
+async def test_apply_uses_server_side_apply_with_the_operators_field_manager() -> None:
     seen: dict[str, Any] = {}
 
     async def handler(request: web.Request) -> web.Response:
@@ -74,7 +74,7 @@ async def test_apply_is_a_server_side_apply_by_our_manager() -> None:
     }
 
 
-async def test_neither_the_api_server_nor_a_node_is_asked_through_a_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_clients_ignore_proxy_environment_variables(monkeypatch: pytest.MonkeyPatch) -> None:
     async def handler(_request: web.Request) -> web.Response:
         return web.json_response({"node_id": "v"})
 
@@ -85,7 +85,7 @@ async def test_neither_the_api_server_nor_a_node_is_asked_through_a_proxy(monkey
         assert (await node_client(session, address).status())["node_id"] == "v"
 
 
-async def test_a_read_waits_as_an_overloaded_api_server_asks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_read_is_retried_after_a_429_with_retry_after(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     answers = [web.json_response({}, status=429, headers={"Retry-After": "0"}), web.json_response({"items": []})]
 
     async def handler(_request: web.Request) -> web.Response:
@@ -109,7 +109,7 @@ async def test_a_read_waits_as_an_overloaded_api_server_asks(tmp_path: Path, mon
     assert not answers
 
 
-async def test_an_api_server_that_puts_reads_off_again_and_again_does_not_answer() -> None:
+async def test_read_times_out_if_the_api_server_keeps_throttling() -> None:
     async def handler(_request: web.Request) -> web.Response:
         return web.json_response({}, status=429, headers={"Retry-After": "60"})
 
@@ -118,7 +118,7 @@ async def test_an_api_server_that_puts_reads_off_again_and_again_does_not_answer
             await dataclasses.replace(api, timeout_seconds=0.2).find("Pod", "n")
 
 
-async def test_a_list_is_read_to_its_end_and_reads_are_no_writes() -> None:
+async def test_list_follows_pagination_and_requests_are_counted() -> None:
     async def handler(request: web.Request) -> web.Response:
         assert request.query["labelSelector"] == "a=b"
         if "continue" in request.query:
@@ -135,7 +135,9 @@ async def test_a_list_is_read_to_its_end_and_reads_are_no_writes() -> None:
     ("status", "reason", "expected"),
     [(409, "AlreadyExists", AlreadyExists), (409, "Conflict", Conflict), (403, "Forbidden", KubernetesError)],
 )
-async def test_refusals_are_typed_and_keep_the_words(status: int, reason: str, expected: type[Exception]) -> None:
+async def test_api_errors_are_typed_and_keep_the_server_message(
+    status: int, reason: str, expected: type[Exception]
+) -> None:
     async def handler(_request: web.Request) -> web.Response:
         return web.json_response({"reason": reason, "message": "because"}, status=status)
 
@@ -144,7 +146,7 @@ async def test_refusals_are_typed_and_keep_the_words(status: int, reason: str, e
             await api.create({"kind": "Pod", "metadata": {"name": "p", "namespace": "n"}})
 
 
-async def test_nothing_there_is_none_and_deleting_it_is_fine() -> None:
+async def test_missing_object_reads_as_none_and_deleting_it_succeeds() -> None:
     async def handler(request: web.Request) -> web.Response:
         status = 409 if request.path.endswith("replaced") else 404
         return web.json_response({"reason": "x", "message": "y"}, status=status)
@@ -155,7 +157,7 @@ async def test_nothing_there_is_none_and_deleting_it_is_fine() -> None:
         await api.delete("Pod", "n", "replaced", uid="u")
 
 
-async def test_an_api_server_that_is_not_there_is_a_typed_error(silent_address: str) -> None:
+async def test_unreachable_api_server_raises_kubernetes_error(silent_address: str) -> None:
     api = connection_to(silent_address, timeout_seconds=2)
     with pytest.raises(KubernetesError) as caught:
         await api.get("Pod", "n", "p")
@@ -176,7 +178,7 @@ async def test_status_patches_go_to_the_subresource() -> None:
     assert seen == [(path, "application/merge-patch+json", {"status": {"phase": "Ready"}})]
 
 
-async def test_who_may_not_write_any_more_reads_on_and_writes_nothing() -> None:
+async def test_fenced_client_can_read_but_not_write() -> None:
     asked: list[str] = []
 
     async def handler(request: web.Request) -> web.Response:
@@ -202,7 +204,7 @@ async def test_who_may_not_write_any_more_reads_on_and_writes_nothing() -> None:
         assert asked == ["GET"]
 
 
-async def test_a_revocation_reaches_a_node_as_cbor() -> None:
+async def test_revocation_is_sent_to_a_node_as_cbor() -> None:
     seen: list[Any] = []
 
     async def handler(request: web.Request) -> web.Response:
@@ -216,7 +218,7 @@ async def test_a_revocation_reaches_a_node_as_cbor() -> None:
     assert seen == [(path, {}, STATEMENT), (path, {"force": "1"}, STATEMENT)]
 
 
-async def test_a_node_is_asked_once_and_can_neither_fill_the_memory_nor_send_elsewhere() -> None:
+async def test_node_client_does_not_retry_follow_redirects_or_accept_huge_responses() -> None:
     asked: list[str] = []
 
     async def handler(request: web.Request) -> web.StreamResponse:

@@ -87,7 +87,7 @@ def everything() -> list[dict[str, Any]]:
 
 
 @pytest.mark.parametrize("obj", everything(), ids=lambda obj: f"{obj['kind']}-{obj['metadata']['name']}")
-def test_every_object_is_valid_by_the_schema_of_kubernetes(obj: dict[str, Any]) -> None:
+def test_every_object_is_valid_against_the_kubernetes_schema(obj: dict[str, Any]) -> None:
     validate(obj, KUBERNETES, strict=True)
 
 
@@ -112,7 +112,7 @@ def test_pods_meet_the_restricted_pod_security_standard(name: str, spec: dict[st
         assert container["imagePullPolicy"] == "IfNotPresent"
 
 
-def test_where_the_cluster_chooses_the_user_pods_name_none() -> None:
+def test_pods_set_no_user_id_if_the_cluster_assigns_one() -> None:
     for name, spec in pods(Image(reference="node:1", user_id=None)):
         contexts = [spec["securityContext"], *(container["securityContext"] for container in spec["containers"])]
         assert not {"runAsUser", "runAsGroup", "fsGroup"} & {field for context in contexts for field in context}, name
@@ -120,7 +120,7 @@ def test_where_the_cluster_chooses_the_user_pods_name_none() -> None:
 
 
 @pytest.mark.parametrize(("name", "spec"), list(pods()))
-def test_pods_have_probes_a_grace_period_and_no_token_that_they_do_not_need(name: str, spec: dict[str, Any]) -> None:
+def test_pods_have_probes_and_a_grace_period_and_only_validators_get_a_token(name: str, spec: dict[str, Any]) -> None:
     assert spec["automountServiceAccountToken"] is False
     assert spec["enableServiceLinks"] is False
     assert spec["terminationGracePeriodSeconds"] >= 15
@@ -132,7 +132,7 @@ def test_pods_have_probes_a_grace_period_and_no_token_that_they_do_not_need(name
 
 
 @pytest.mark.parametrize(("name", "spec"), list(pods()))
-def test_every_mount_has_its_volume_and_only_data_and_tmp_can_be_written(name: str, spec: dict[str, Any]) -> None:
+def test_every_mount_has_a_volume_and_only_data_and_tmp_are_writable(name: str, spec: dict[str, Any]) -> None:
     volumes = [volume["name"] for volume in spec["volumes"]]
     assert len(volumes) == len(dict.fromkeys(volumes)), name
     for mount in spec["containers"][0]["volumeMounts"]:
@@ -140,14 +140,14 @@ def test_every_mount_has_its_volume_and_only_data_and_tmp_can_be_written(name: s
         assert mount.get("readOnly", False) == (mount["mountPath"] not in ("/data", "/tmp"))
 
 
-def test_no_secret_material_is_in_arguments_environment_annotations_or_config_maps() -> None:
+def test_private_keys_appear_only_in_secrets() -> None:
     pem = SIGNER.pem().decode().splitlines()[1]
     for obj in everything():
         if obj["kind"] != "Secret":
             assert pem not in str(obj)
 
 
-def test_a_node_may_only_renew_the_leases_that_it_may_hold() -> None:
+def test_node_role_grants_access_only_to_its_leases() -> None:
     plan = topology()
     _, role, binding = services.node_access(plan, plan.members[2])
     assert role["rules"] == [
@@ -161,12 +161,12 @@ def test_a_node_may_only_renew_the_leases_that_it_may_hold() -> None:
     assert binding["subjects"][0]["name"] == "aurora-2"
 
 
-def test_the_writers_lease_continues_with_the_last_term() -> None:
+def test_sequencer_lease_continues_from_the_last_term() -> None:
     assert services.leases(topology(), last_term=0)[0]["spec"] == {}
     assert services.leases(topology(), last_term=7)[0]["spec"] == {"leaseTransitions": 6}
 
 
-def test_the_template_reaches_the_pod_and_cannot_take_our_labels() -> None:
+def test_template_is_applied_to_the_pod_and_claim_and_keeps_the_operators_labels() -> None:
     template = {
         "template": {
             "nodeSelector": {"disk": "fast"},
@@ -200,7 +200,7 @@ def test_the_template_reaches_the_pod_and_cannot_take_our_labels() -> None:
 
 
 @pytest.mark.parametrize(("kind", "field"), [("gateway", "gateway"), ("observer", "observers")])
-def test_followers_have_a_template_of_their_own_which_all_containers_keep_to(kind: str, field: str) -> None:
+def test_gateway_and_observer_templates_apply_to_all_their_containers(kind: str, field: str) -> None:
     template = {
         "resources": {"limits": {"cpu": "250m"}},
         "nodeSelector": {"disk": "fast"},
@@ -233,7 +233,7 @@ def test_followers_have_a_template_of_their_own_which_all_containers_keep_to(kin
         ([{"operator": "Exists", "effect": "NoSchedule"}], ["not-ready", "unreachable"]),
     ],
 )
-def test_who_has_no_data_leaves_a_dead_machine_soon_unless_a_person_says_otherwise(
+def test_gateway_is_evicted_quickly_from_a_dead_machine_unless_overridden(
     said: list[dict[str, Any]], added: list[str]
 ) -> None:
     template = {"template": {"tolerations": said}}
@@ -251,7 +251,7 @@ def test_who_has_no_data_leaves_a_dead_machine_soon_unless_a_person_says_otherwi
     [({}, "false"), ({"podLabels": {"sidecar.istio.io/inject": "true"}}, "true")],
     ids=["unsaid", "said"],
 )
-def test_nodes_stay_out_of_a_service_mesh_unless_a_person_says_otherwise(own: dict[str, Any], says: str) -> None:
+def test_pods_opt_out_of_service_meshes_unless_overridden(own: dict[str, Any], says: str) -> None:
     plan = topology(gateway={"template": own}, template={"template": own})
     follower = follower_deployment(plan, "gateway", IMAGE)["spec"]["template"]
     for pod in (follower, validator_pod(plan, plan.members[0], IMAGE, claim="c")):
@@ -260,7 +260,7 @@ def test_nodes_stay_out_of_a_service_mesh_unless_a_person_says_otherwise(own: di
         assert pod["metadata"]["annotations"]["linkerd.io/inject"] == "disabled"
 
 
-def test_the_cluster_autoscaler_may_take_the_machine_of_a_follower_but_not_that_of_a_validator() -> None:
+def test_gateways_and_observers_are_safe_to_evict_but_validators_are_not() -> None:
     """The cluster autoscaler keeps any machine that runs a pod with an emptyDir, unless the pod has this annotation."""
     name, plan = "cluster-autoscaler.kubernetes.io/safe-to-evict", topology()
     for kind in ("gateway", "observer"):
@@ -271,13 +271,13 @@ def test_the_cluster_autoscaler_may_take_the_machine_of_a_follower_but_not_that_
     assert follower_deployment(kept, "gateway", IMAGE)["spec"]["template"]["metadata"]["annotations"][name] == "false"
 
 
-def test_a_gateway_that_nobody_described_fits_a_namespace_of_one_cpu_a_container() -> None:
+def test_default_gateway_limits_are_one_cpu_and_1gi_per_container() -> None:
     spec = follower_deployment(topology(), "gateway", IMAGE)["spec"]["template"]["spec"]
     for container in (*spec["initContainers"], *spec["containers"]):
         assert container["resources"]["limits"] == {"cpu": "1", "memory": "1Gi"}
 
 
-def test_the_template_hash_follows_what_a_person_changes_and_nothing_else() -> None:
+def test_template_hash_changes_with_image_and_config_but_not_with_replicas() -> None:
     plan, node = topology(), topology().members[0]
     same = template_hash(plan, node, IMAGE)
     assert template_hash(topology(5), node, IMAGE) == same
@@ -317,7 +317,7 @@ CHANGED = {
         (CHANGED, TEMPLATE, "cce388321cce2614"),
     ],
 )
-def test_a_new_operator_does_not_make_the_pods_of_the_release_outdated(
+def test_validator_template_hash_is_unchanged_since_the_release(
     spec: dict[str, Any], own: dict[str, Any], released: str
 ) -> None:
     """``released`` is the hash that operator 0.1.0 wrote on pods. A different hash would mark them as outdated."""
@@ -334,12 +334,12 @@ def test_a_new_operator_does_not_make_the_pods_of_the_release_outdated(
         ({"gateway": {"template": {key: TEMPLATE[key] for key in TEMPLATE if key != "storage"}}}, "a104f09c6dbb5ab7"),
     ],
 )
-def test_a_new_operator_does_not_make_the_gateways_of_the_release_outdated(spec: dict[str, Any], released: str) -> None:
+def test_gateway_template_hash_is_unchanged_since_the_release(spec: dict[str, Any], released: str) -> None:
     """``released`` is the hash that the first operator with automatic rollouts wrote on Deployments."""
     assert follower_hash(plan_world(world(**spec), [], []), "gateway", IMAGE) == released
 
 
-def test_a_person_asks_for_a_restart_of_all_pods_or_of_one_validator() -> None:
+def test_restarted_at_annotation_changes_the_hash_of_all_pods_or_of_one_validator() -> None:
     asked = {"annotations": {RESTARTED_AT: "2026-12-21"}}
     plan, one = topology(), plan_world(world(), [validator("own", asked), validator("other")], [])
     metadata = dataclasses.replace(plan.world.metadata, **asked)
@@ -358,14 +358,14 @@ def test_a_person_asks_for_a_restart_of_all_pods_or_of_one_validator() -> None:
     ("replicas", "by_hand", "stay"),
     [(1, 0, None), (3, 0, None), (4, 0, 3), (7, 0, 5), (1, 3, 3), (4, 3, 5), (3, 4, 5), (0, 4, 3)],
 )
-def test_the_disruption_budget_leaves_a_quorum_of_all_validators(replicas: int, by_hand: int, stay: int | None) -> None:
+def test_disruption_budget_keeps_a_quorum_of_all_validators(replicas: int, by_hand: int, stay: int | None) -> None:
     mine = [validator(f"hand-{number}") for number in range(by_hand)]
     made = services.disruption_budget(plan_world(world(validators={"replicas": replicas}), mine, []))
     assert (made["spec"]["minAvailable"] if made else None) == stay
     assert made is None or "maxUnavailable" not in made["spec"], "Kubernetes would not count those made by hand"
 
 
-def test_a_pod_that_is_no_member_yet_may_not_stand_in_for_one() -> None:
+def test_disruption_budget_does_not_let_a_ready_non_member_stand_in_for_a_member() -> None:
     plan = topology(5)
     members = [node for node in plan.members if node.name != "aurora-4"]
     smaller = topology(4)
@@ -377,7 +377,7 @@ def test_a_pod_that_is_no_member_yet_may_not_stand_in_for_one() -> None:
     assert [made["spec"]["minAvailable"] for made in (joining, ready) if made] == [3, 4]
 
 
-def test_policies_let_peers_the_operator_and_clients_in_and_can_be_switched_off() -> None:
+def test_network_policies_admit_peers_operator_and_clients_and_can_be_disabled() -> None:
     validators, gateway = services.network_policies(topology(), "operators")
     ports = [rule["ports"] for rule in validators["spec"]["ingress"]]
     assert [[port["port"] for port in row] for row in ports] == [[4001, 8080], [8080]]
@@ -387,7 +387,7 @@ def test_policies_let_peers_the_operator_and_clients_in_and_can_be_switched_off(
     assert services.network_policies(topology(network={"networkPolicy": False}), "operators") == []
 
 
-def test_policies_know_the_ports_of_the_cluster_and_who_reads_metrics() -> None:
+def test_network_policies_allow_api_server_ports_dns_and_metrics_readers() -> None:
     prometheus = {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "monitoring"}}}
     validators, gateway = services.network_policies(
         topology(), "operators", api_server_ports=(8443,), readers=(prometheus,)
@@ -399,7 +399,7 @@ def test_policies_know_the_ports_of_the_cluster_and_who_reads_metrics() -> None:
 
 
 @pytest.mark.parametrize("kind", ["ClusterIP", "NodePort", "LoadBalancer"])
-def test_only_the_peer_port_of_observers_is_ever_open_to_others_than_nodes_of_the_world(kind: str) -> None:
+def test_only_observers_expose_their_peer_port_outside_the_world(kind: str) -> None:
     service = {"type": kind, "port": 80, "peerPort": 4100, "annotations": {"a": "b"}}
     plan = topology(gateway={"service": {"type": kind}}, observers={"replicas": 1, "service": service})
     made = services.follower_service(plan, "observer")
@@ -426,7 +426,7 @@ def test_only_the_peer_port_of_observers_is_ever_open_to_others_than_nodes_of_th
         ({"type": "LoadBalancer", "ports": [{"name": "p2p", "port": 4001}]}, {"hostname": "lb.test"}, "lb.test:4001"),
     ],
 )
-def test_the_address_of_observers_is_the_one_that_the_cluster_gave(
+def test_observer_address_comes_from_the_node_port_or_load_balancer(
     service: dict[str, Any], status: dict[str, Any], address: str
 ) -> None:
     live = {"spec": service, "status": {"loadBalancer": {"ingress": [status]} if status else {}}}
@@ -434,7 +434,7 @@ def test_the_address_of_observers_is_the_one_that_the_cluster_gave(
     assert services.peer_address(None, ["192.0.2.1"]) == ""
 
 
-def test_a_service_finds_its_pods_before_they_are_ready() -> None:
+def test_peers_service_publishes_pods_before_they_are_ready() -> None:
     service = services.peers_service(topology())["spec"]
     assert (service["clusterIP"], service["publishNotReadyAddresses"]) == ("None", True)
     pod = validator_pod(topology(), topology().members[0], IMAGE, claim="c")
@@ -442,7 +442,7 @@ def test_a_service_finds_its_pods_before_they_are_ready() -> None:
     assert (pod["spec"]["hostname"], pod["spec"]["subdomain"]) == ("aurora-0", "aurora-peers")
 
 
-def test_the_gateway_makes_its_own_identity_and_holds_no_key() -> None:
+def test_gateway_generates_its_own_identity_and_mounts_no_secret() -> None:
     deployment = follower_deployment(topology(gateway={"replicas": 3}), "gateway", IMAGE)
     spec = deployment["spec"]["template"]["spec"]
     assert deployment["spec"]["replicas"] == 3
@@ -453,7 +453,7 @@ def test_the_gateway_makes_its_own_identity_and_holds_no_key() -> None:
     assert 0 < int(drain) < spec["terminationGracePeriodSeconds"], "clients are sent to it for a moment more"
 
 
-def test_a_hand_made_validator_with_an_id_of_its_own_is_reached_by_its_pod() -> None:
+def test_standalone_validator_with_a_custom_id_is_addressed_by_its_pod_name() -> None:
     mine = validator("hand", validatorId="handmade", identity={"secretRef": {"name": "mine", "key": "id"}})
     plan = plan_world(world(), [mine], [])
     node = next(node for node in plan.nodes if node.name == "hand")
@@ -465,7 +465,7 @@ def test_a_hand_made_validator_with_an_id_of_its_own_is_reached_by_its_pod() -> 
     assert '"hand.aurora-peers.default.svc:4001"' in files.peers_document(plan, {"hand": "12D3"}, {})
 
 
-def test_a_canary_needs_room_for_what_the_next_pod_asks_for_beyond_the_running_one() -> None:
+def test_canary_requests_only_the_resources_that_the_new_pod_adds() -> None:
     def asked(**resources: dict[str, str]) -> dict[str, dict[str, str]]:
         return dict(canary(resources=resources)["spec"]["containers"][0]["resources"])
 
@@ -475,7 +475,7 @@ def test_a_canary_needs_room_for_what_the_next_pod_asks_for_beyond_the_running_o
     assert asked(requests={"cpu": "10m"}) == {"requests": {"cpu": "0"}, "limits": {}}
 
 
-def test_a_canary_is_placed_as_the_next_pod_will_be_once_the_running_one_has_gone() -> None:
+def test_canary_is_scheduled_like_the_new_pod_but_without_anti_affinity() -> None:
     alone = {"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "kubernetes.io/hostname"}]}
     placed = {"nodeSelector": {"disk": "fast"}, "affinity": {"podAntiAffinity": alone, "podAffinity": alone}}
     made = canary(**placed, podLabels={"team": "sea"})
@@ -487,7 +487,7 @@ def test_a_canary_is_placed_as_the_next_pod_will_be_once_the_running_one_has_gon
     assert canary(keeps_volume=False)["spec"]["volumes"] == []
 
 
-def test_a_pod_restarts_until_it_is_ready_for_the_first_time() -> None:
+def test_pod_counts_as_restarting_until_it_is_first_ready() -> None:
     """The kubelet reports Ready as False from the moment the pod is created."""
     made, begun, ready = (f"2026-01-01T00:00:{second:02}Z" for second in (1, 3, 9))
     meta = {"name": "aurora-0", "creationTimestamp": made}

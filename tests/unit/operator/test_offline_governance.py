@@ -26,7 +26,7 @@ from tests.unit.operator.harness import Harness
 
 ADA, BOB, EVE, ZOE = (Ed25519Signer(bytes([number]) * 32) for number in (201, 202, 203, 204))
 PEOPLE = {"ada": ADA, "bob": BOB, "eve": EVE}
-PLACE = "aurora-unsigned"
+UNSIGNED_CONFIG_MAP = "aurora-unsigned"
 
 
 def declared() -> Harness:
@@ -49,15 +49,15 @@ def patched_by(command: str, folder: Path) -> dict[str, Any]:
 
 
 def waiting(harness: Harness) -> dict[str, Draft]:
-    if PLACE not in harness.kube.names("ConfigMap"):
+    if UNSIGNED_CONFIG_MAP not in harness.kube.names("ConfigMap"):
         return {}
-    found = harness.kube.read("ConfigMap", PLACE).get("binaryData") or {}
+    found = harness.kube.read("ConfigMap", UNSIGNED_CONFIG_MAP).get("binaryData") or {}
     return {name: read_draft(base64.b64decode(data), file=name) for name, data in found.items()}
 
 
 def put(harness: Harness, name: str, draft: Draft) -> None:
     data = base64.b64encode(draft.encode()).decode()
-    harness.kube.merge("ConfigMap", PLACE, {"binaryData": {name: data}})
+    harness.kube.merge("ConfigMap", UNSIGNED_CONFIG_MAP, {"binaryData": {name: data}})
 
 
 def sign(harness: Harness, *signers: Ed25519Signer) -> None:
@@ -80,7 +80,7 @@ async def running() -> Harness:
     return _BEGUN[0].copy()
 
 
-async def test_a_world_begins_when_two_of_three_have_signed_its_genesis() -> None:
+async def test_world_starts_once_two_of_three_keys_have_signed_its_genesis() -> None:
     harness = declared()
     await harness.settle()
     assert harness.kube.names("Pod") == []
@@ -106,7 +106,7 @@ async def test_a_world_begins_when_two_of_three_have_signed_its_genesis() -> Non
     assert not any("private.pem" in harness.kube.read("Secret", f"{name}-g1")["data"] for name in PEOPLE)
 
 
-async def test_a_large_document_can_be_put_back_as_the_message_says(tmp_path: Path) -> None:
+async def test_suggested_patch_command_works_for_a_large_document(tmp_path: Path) -> None:
     harness = declared()
     await harness.settle()
     _, _, command = harness.message("World", "aurora", "Degraded").partition("then put it back: ")
@@ -116,7 +116,7 @@ async def test_a_large_document_can_be_put_back_as_the_message_says(tmp_path: Pa
 
 
 @pytest.mark.slow
-async def test_a_directory_waits_for_two_signatures_that_are_given_apart() -> None:
+async def test_signatures_on_separate_copies_of_a_directory_are_merged() -> None:
     harness = await running()
     harness.apply("World", "aurora", validators={"replicas": 2})
     await harness.settle()
@@ -137,7 +137,7 @@ async def test_a_directory_waits_for_two_signatures_that_are_given_apart() -> No
 
 
 @pytest.mark.slow
-async def test_a_revocation_waits_for_two_signatures() -> None:
+async def test_revocation_waits_for_two_signatures() -> None:
     harness = await running()
     revoked = [{"keyId": EVE.key_id, "reason": "stolen"}]
     harness.kube.merge("MembershipKey", "eve", {"spec": {"revoked": revoked}})
@@ -157,7 +157,7 @@ async def test_a_revocation_waits_for_two_signatures() -> None:
 
 
 @pytest.mark.slow
-async def test_what_people_have_prepared_waits_beside_it_once_one_of_them_has_signed() -> None:
+async def test_user_prepared_draft_is_kept_only_once_it_has_a_governance_signature() -> None:
     harness = await running()
     current = harness.nodes.chain[-1]
     statement = Revocation(
@@ -179,12 +179,12 @@ async def test_what_people_have_prepared_waits_beside_it_once_one_of_them_has_si
 
 
 @pytest.mark.slow
-async def test_a_stolen_key_alone_changes_nothing_and_neither_do_parts_of_other_documents() -> None:
+async def test_one_stolen_key_and_signatures_of_other_documents_do_not_complete_a_draft() -> None:
     harness = await running()
     harness.apply("World", "aurora", validators={"replicas": 2})
     await harness.settle()
     ((name, draft),) = waiting(harness).items()
-    other = waiting_of_another_world()
+    other = draft_of_another_world()
     tampered: Sequence[tuple[str, Draft]] = [
         (name, draft.signed(ADA)),
         ("genesis.cbor", other.signed(BOB)),
@@ -193,7 +193,7 @@ async def test_a_stolen_key_alone_changes_nothing_and_neither_do_parts_of_other_
     for entry, copy in tampered:
         put(harness, entry, copy)
         await harness.settle()
-    harness.kube.merge("ConfigMap", PLACE, {"binaryData": {name: "bm90aGluZw=="}})
+    harness.kube.merge("ConfigMap", UNSIGNED_CONFIG_MAP, {"binaryData": {name: "bm90aGluZw=="}})
     await harness.settle()
     assert len(harness.members) == 1
     assert harness.nodes.submitted == []
@@ -202,7 +202,7 @@ async def test_a_stolen_key_alone_changes_nothing_and_neither_do_parts_of_other_
     assert [lack.count for lack in waiting(harness)[name].lacks()] == [1]
 
 
-def waiting_of_another_world() -> Draft:
+def draft_of_another_world() -> Draft:
     from tests.unit.core.membership.test_drafts import genesis
 
     made = genesis()
@@ -211,21 +211,21 @@ def waiting_of_another_world() -> Draft:
 
 
 @pytest.mark.slow
-async def test_a_draft_that_is_taken_away_is_made_anew_of_what_is_wished_for_now() -> None:
+async def test_deleted_draft_is_rebuilt_from_the_current_spec() -> None:
     harness = await running()
     harness.apply("World", "aurora", validators={"replicas": 2})
     await harness.settle()
     harness.apply("World", "aurora", validators={"replicas": 1})
     await harness.settle()
     assert [*waiting(harness)] == ["directory-2.cbor"]
-    harness.kube.remove("ConfigMap", PLACE)
+    harness.kube.remove("ConfigMap", UNSIGNED_CONFIG_MAP)
     await harness.settle()
     assert waiting(harness) == {}
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
 
 
 @pytest.mark.slow
-async def test_a_new_generation_needs_a_new_public_key_and_the_signature_of_both() -> None:
+async def test_offline_key_is_rotated_with_a_new_public_key_and_two_signatures() -> None:
     harness = await running()
     harness.apply("MembershipKey", "eve", generation=2, publicKey=ZOE.public_key.hex())
     await harness.settle()
@@ -241,7 +241,7 @@ async def test_a_new_generation_needs_a_new_public_key_and_the_signature_of_both
 
 @pytest.mark.parametrize("before", few_of([True, False]), ids=["before", "after"])
 @pytest.mark.parametrize("first", few_of(range(1, 10), 0, 1))
-async def test_an_operator_killed_at_any_write_loses_no_signature(before: bool, first: int) -> None:
+async def test_no_signature_is_lost_after_a_crash_at_any_write(before: bool, first: int) -> None:
     world = await running()
     world.apply("World", "aurora", validators={"replicas": 2})
     await world.settle()

@@ -36,7 +36,7 @@ from tests.unit.operator.parties import (
 )
 
 
-def said(harness: Harness, condition: str) -> str:
+def world_message(harness: Harness, condition: str) -> str:
     return harness.message("World", "aurora", condition)
 
 
@@ -62,22 +62,22 @@ def budget(harness: Harness) -> int:
 # Before the genesis exists
 
 
-async def test_a_party_shows_its_card_and_makes_no_genesis() -> None:
+async def test_party_publishes_its_card_and_creates_no_genesis() -> None:
     harness = await with_card()
     assert [(item.member_id, address_of(item)) for item in own_card(harness).members] == [("aurora-0", ADDRESS)]
     assert (harness.kube.names("ConfigMap"), harness.kube.names("Pod")) == (["aurora-unsigned"], [])
     assert harness.condition("World", "aurora", "Initialized") == ("False", "WaitingForGenesis")
     assert harness.condition("World", "aurora", "Degraded")[0] == "False"
-    assert "kubectl get aw aurora -n default -o jsonpath='{.status.card}'" in said(harness, "Ready")
+    assert "kubectl get aw aurora -n default -o jsonpath='{.status.card}'" in world_message(harness, "Ready")
     assert harness.outcome.requeue_seconds is None
 
 
-async def test_the_card_waits_for_the_address_of_the_load_balancer() -> None:
+async def test_card_waits_for_the_load_balancer_address() -> None:
     harness = await with_card(join={"service": {"annotations": {"example.org/kind": "tcp"}}})
     service = harness.kube.read("Service", "aurora-0-p2p")
     assert (service["spec"]["type"], service["metadata"]["annotations"]["example.org/kind"]) == ("LoadBalancer", "tcp")
     assert "card" not in harness.world
-    assert "Service aurora-0-p2p; where there is none, set spec.join.addresses" in said(harness, "Ready")
+    assert "Service aurora-0-p2p; where there is none, set spec.join.addresses" in world_message(harness, "Ready")
     harness.kube.merge("Service", "aurora-0-p2p", {"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.7"}]}}})
     await harness.settle()
     assert address_of(own_card(harness).members[0]) == "192.0.2.7:4001"
@@ -86,7 +86,7 @@ async def test_the_card_waits_for_the_address_of_the_load_balancer() -> None:
     assert harness.nodes.board == []
 
 
-async def test_each_address_leads_to_its_own_validator() -> None:
+async def test_each_join_address_gets_a_service_for_its_validator() -> None:
     harness = await with_card(2, {"addresses": ["a.example:30001", "a.example:30002"]})
     for number in (0, 1):
         spec = harness.kube.read("Service", f"aurora-{number}-p2p")["spec"]
@@ -94,7 +94,7 @@ async def test_each_address_leads_to_its_own_validator() -> None:
         assert (spec["ports"][0]["port"], spec["publishNotReadyAddresses"]) == (30_001 + number, True)
 
 
-async def test_the_genesis_comes_from_the_peers_by_a_pod_that_goes_again() -> None:
+async def test_genesis_is_fetched_from_peers_by_a_temporary_pod() -> None:
     harness = await with_card()
     genesis = founded(own_card(harness), *map(card, OTHERS))
     harness.apply("World", "aurora", join={"genesisHash": genesis_hash(genesis), "peers": ["wrong.example:4300"]})
@@ -105,36 +105,36 @@ async def test_the_genesis_comes_from_the_peers_by_a_pod_that_goes_again() -> No
     state = {"state": {"waiting": {"reason": "CrashLoopBackOff"}}, "lastState": {"terminated": ended}}
     harness.kube.merge("Pod", FETCHER, {"status": {"containerStatuses": [state]}})
     await harness.settle()
-    assert "no peer answers" in said(harness, "Initialized")
+    assert "no peer answers" in world_message(harness, "Initialized")
     await pin(harness, genesis)
     assert read_genesis(harness.kube.read("ConfigMap", "aurora-genesis")) == genesis
     assert harness.world["phase"] == "Ready"
     assert FETCHER not in (*harness.kube.names("Pod"), *harness.kube.names("NetworkPolicy"))
 
 
-async def test_no_other_genesis_than_the_pinned_one_of_a_shared_world_is_taken() -> None:
+async def test_fetched_genesis_must_be_pinned_and_belong_to_a_shared_world() -> None:
     harness, alone = await with_card(), read_genesis((await running(1)).kube.read("ConfigMap", "aurora-genesis"))
     harness.nodes.served = founded(*map(card, GOVERNANCE))
     harness.apply("World", "aurora", join={"genesisHash": "ab" * 32, "peers": ["first.example:4200"]})
     await harness.settle()
-    assert "the genesis that is there is another one" in said(harness, "Initialized")
+    assert "the genesis that is there is another one" in world_message(harness, "Initialized")
     harness.apply("World", "aurora", worldId="aurora")
     await pin(harness, alone)
-    assert "belongs to one home" in said(harness, "Initialized")
+    assert "belongs to one home" in world_message(harness, "Initialized")
     assert "aurora-genesis" not in harness.kube.names("ConfigMap")
 
 
-async def test_a_genesis_that_people_hand_in_counts_once_it_is_complete_and_pinned() -> None:
+async def test_uploaded_genesis_is_accepted_once_it_is_complete_and_pinned() -> None:
     harness = await with_card()
     cards = [own_card(harness), *map(card, OTHERS)]
     genesis, bare = founded(*cards), unsigned_genesis(*cards)
     harness.apply("World", "aurora", join={"genesisHash": genesis_hash(bare.document)})
     await harness.settle()
-    assert "kubectl agentworld sign aurora -n default --filename genesis.cbor" in said(harness, "Initialized")
+    assert "kubectl agentworld sign aurora -n default --filename genesis.cbor" in world_message(harness, "Initialized")
     for draft in (bare, Draft(document=genesis)):
         hand_in(harness, draft)
         await harness.settle()
-        assert "genesis.cbor in ConfigMap aurora-unsigned does not count" in said(harness, "Initialized")
+        assert "genesis.cbor in ConfigMap aurora-unsigned does not count" in world_message(harness, "Initialized")
     harness.apply("World", "aurora", join={"genesisHash": genesis_hash(genesis)})
     await harness.settle()
     assert (harness.world["phase"], waiting(harness)) == ("Ready", {})
@@ -144,7 +144,7 @@ async def test_a_genesis_that_people_hand_in_counts_once_it_is_complete_and_pinn
     ("join", "says"),
     [(None, "spec.join: is missing"), ({}, "genesisHash: is missing"), ({"genesisHash": "ab" * 32}, "another one")],
 )
-async def test_a_genesis_that_lies_there_is_refused_unless_it_is_pinned(join: Any, says: str) -> None:
+async def test_adopted_shared_genesis_is_refused_unless_it_is_pinned(join: Any, says: str) -> None:
     harness = await founder()
     uid = harness.kube.read("World", "aurora")["metadata"]["uid"]
     harness.kube.remove("World", "aurora")
@@ -152,17 +152,17 @@ async def test_a_genesis_that_lies_there_is_refused_unless_it_is_pinned(join: An
     adopt = {"annotations": {"agentworld.dev/adopt": uid}}
     harness.apply("World", "aurora", adopt, worldId="commons", **({} if join is None else {"join": join}))
     await harness.settle()
-    assert says in said(harness, "Degraded")
+    assert says in world_message(harness, "Degraded")
     assert harness.kube.names("Pod") == []
 
 
-async def test_the_keys_of_a_card_outlive_their_world() -> None:
+async def test_card_keys_survive_the_deletion_of_the_world() -> None:
     harness = await with_card()
     before, uid = harness.world["card"], harness.kube.read("World", "aurora")["metadata"]["uid"]
     harness.kube.remove("World", "aurora")
     harness.apply("World", "aurora", worldId="commons", join={"addresses": [ADDRESS]})
     await harness.settle()
-    assert f"agentworld.dev/adopt={uid}" in said(harness, "Ready")
+    assert f"agentworld.dev/adopt={uid}" in world_message(harness, "Ready")
     harness.apply("World", "aurora", {"annotations": {"agentworld.dev/adopt": uid}})
     await harness.settle()
     assert harness.world["card"] == before
@@ -171,7 +171,7 @@ async def test_the_keys_of_a_card_outlive_their_world() -> None:
 # A running party
 
 
-async def test_the_status_speaks_of_the_whole_world_and_of_own_nodes() -> None:
+async def test_status_reports_all_parties_and_the_local_validators() -> None:
     harness = await founder()
     counts = {"desired": 1, "ready": 1, "inSync": 1, "summary": "1/1", "quorum": 3, "tolerates": 1, "votes": "4/4"}
     assert (harness.world["validators"], harness.world["phase"]) == (counts, "Ready")
@@ -190,7 +190,7 @@ async def test_the_status_speaks_of_the_whole_world_and_of_own_nodes() -> None:
     assert harness.members == ["ada-0", "aurora-0", "bob-0", "eve-0"]
 
 
-async def test_an_idle_party_writes_nothing_and_a_busy_one_seldom() -> None:
+async def test_idle_party_writes_nothing_and_a_busy_one_writes_rarely() -> None:
     harness = await founder()
     harness.nodes.commit()
     await harness.settle()
@@ -206,7 +206,7 @@ async def test_an_idle_party_writes_nothing_and_a_busy_one_seldom() -> None:
     assert len(harness.kube.writes) <= 4
 
 
-async def test_nodes_reach_the_others_and_have_no_rights_that_they_do_not_need() -> None:
+async def test_nodes_can_reach_other_parties_and_have_minimal_permissions() -> None:
     harness = await founder()
     others = ["ada.example:4100", "bob.example:4100", "eve.example:4100", "first.example:4200"]
     assert addresses(harness) == ["aurora-0.aurora-peers.default.svc:4001", *others]
@@ -222,7 +222,7 @@ async def test_nodes_reach_the_others_and_have_no_rights_that_they_do_not_need()
     assert [rule["verbs"] for rule in harness.kube.read("Role", "aurora-0")["rules"]] == [["get"], ["create"]]
 
 
-async def test_another_partys_new_address_is_signed_and_followed_without_a_restart() -> None:
+async def test_new_address_of_another_party_is_signed_and_used_without_a_restart() -> None:
     harness = await founder()
     members, restarts = harness.nodes.chain[-1].members, [*harness.nodes.restarts]
     moved = with_party_labels(members[0], governance=GOVERNANCE["ada"].key_id, address="moved.example:4400")
@@ -238,7 +238,7 @@ async def test_another_partys_new_address_is_signed_and_followed_without_a_resta
     assert {row["present"] for row in harness.world["parties"]} == {0}
 
 
-async def test_a_party_rotates_its_key_once_other_homes_have_signed() -> None:
+async def test_party_rotates_its_key_once_other_parties_have_signed() -> None:
     harness = await founder()
     harness.apply("MembershipKey", "aurora-0", generation=2)
     await harness.settle()
@@ -248,12 +248,12 @@ async def test_a_party_rotates_its_key_once_other_homes_have_signed() -> None:
     assert len(harness.events("KeyRotated")) == 1
 
 
-async def test_a_change_of_members_waits_for_a_person_who_is_told_the_command() -> None:
+async def test_membership_change_waits_for_a_manual_signature_and_shows_the_command() -> None:
     harness = await founder()
     harness.nodes.propose(removal_changes(harness.nodes.chain[-1], ["eve"]), "ada", "bob")
     await harness.settle()
     ((name, draft),) = waiting(harness).items()
-    assert f"kubectl agentworld sign aurora -n default --document {name}" in said(harness, "Progressing")
+    assert f"kubectl agentworld sign aurora -n default --document {name}" in world_message(harness, "Progressing")
     assert "eve-0" in harness.members
     pem = base64.b64decode(harness.kube.read("Secret", "aurora-governance-g1")["data"]["private.pem"])
     hand_in(harness, draft.signed(Ed25519Signer.from_pem(pem)))
@@ -262,7 +262,7 @@ async def test_a_change_of_members_waits_for_a_person_who_is_told_the_command() 
     assert ("eve.example:4100" in addresses(harness), waiting(harness)) == (False, {})
 
 
-async def test_a_newcomer_follows_and_votes_once_its_card_is_admitted() -> None:
+async def test_new_party_votes_once_its_card_is_admitted() -> None:
     harness = await with_card()
     await pin(harness, founded(*map(card, GOVERNANCE)))
     assert harness.condition("World", "aurora", "Progressing") == ("True", "NotAdmitted")
@@ -275,13 +275,13 @@ async def test_a_newcomer_follows_and_votes_once_its_card_is_admitted() -> None:
 
 
 @pytest.mark.slow
-async def test_a_deleted_validator_runs_on_and_says_whose_signatures_it_waits_for() -> None:
+async def test_deleted_validator_keeps_running_and_reports_the_missing_signatures() -> None:
     harness = await founder(2, (*OTHERS, "zoe"))
     harness.apply("World", "aurora", validators={"replicas": 1})
     await harness.settle()
     harness.kube.remove("Validator", "aurora-1")
     await harness.settle()
-    assert "waits for signatures: 2 more of" in said(harness, "Progressing")
+    assert "waits for signatures: 2 more of" in world_message(harness, "Progressing")
     assert ("aurora-1" in harness.kube.names("Pod"), "aurora-1-p2p" in harness.kube.names("Service")) == (True, True)
     harness.nodes.cosign("ada", "bob")
     await harness.settle()
@@ -289,7 +289,7 @@ async def test_a_deleted_validator_runs_on_and_says_whose_signatures_it_waits_fo
     assert [name for _, _, name in harness.kube.objects if name.startswith("aurora-1-")] == []
 
 
-async def test_a_party_has_no_writer_to_choose() -> None:
+async def test_sequencer_transfer_is_refused_in_a_shared_world() -> None:
     harness = await founder()
     harness.apply("World", "aurora", {"annotations": {"agentworld.dev/transfer-to": "aurora-0"}})
     await harness.settle()
@@ -303,20 +303,22 @@ async def test_a_party_has_no_writer_to_choose() -> None:
     ("replicas", "away", "must_stay"),
     [(1, [], 0), (1, ["ada-0"], 1), (1, ["ada-0", "bob-0"], 0), (2, [], 1), (2, ["ada-0"], 2)],
 )
-async def test_the_budget_holds_what_the_quorum_needs_of_own_pods(replicas: int, away: Any, must_stay: int) -> None:
+async def test_disruption_budget_protects_the_local_pods_that_the_quorum_needs(
+    replicas: int, away: Any, must_stay: int
+) -> None:
     harness = await founder(replicas)
     harness.nodes.away = away
     await harness.settle()
     assert budget(harness) == must_stay
 
 
-async def test_no_budget_blocks_drains_for_ever_where_every_party_is_needed() -> None:
+async def test_no_disruption_budget_is_created_if_the_quorum_needs_every_party() -> None:
     harness = await founder(1, ("ada", "bob"))
     assert (harness.world["phase"], harness.kube.names("PodDisruptionBudget")) == ("Ready", [])
 
 
 @pytest.mark.slow
-async def test_a_validator_is_replaced_in_its_turn_and_while_the_others_are_there() -> None:
+async def test_validator_is_replaced_only_in_its_turn_and_while_the_others_are_reachable() -> None:
     harness = await founder()
     # The turn of the second of four parties.
     turn_ms = PARTY_TURN_MS * (4 * (harness.now_ms // (4 * PARTY_TURN_MS) + 1) + 1)
@@ -324,10 +326,10 @@ async def test_a_validator_is_replaced_in_its_turn_and_while_the_others_are_ther
     harness.apply("World", "aurora", image={"tag": "2"})
     while harness.now_ms < turn_ms + 60_000:
         await harness.once()
-    assert "the quorum needs aurora-0 while others are away: eve-0" in said(harness, "Progressing")
+    assert "the quorum needs aurora-0 while others are away: eve-0" in world_message(harness, "Progressing")
     harness.nodes.away = []
     await harness.settle()
-    assert "parties take turns" in said(harness, "Progressing")
+    assert "parties take turns" in world_message(harness, "Progressing")
     assert harness.nodes.restarts.count("aurora-0") == 1
     harness.now_ms += int(1000 * harness.outcome.requeue_seconds) - 5_000
     await harness.settle()
@@ -338,7 +340,7 @@ async def test_a_validator_is_replaced_in_its_turn_and_while_the_others_are_ther
 
 
 @pytest.mark.real_time  # The object store uses its own threads.
-async def test_a_party_comes_back_with_its_own_keys_and_no_others(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_party_is_restored_with_only_its_own_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     before = await founder(backup=buckets.BACKUP)
     genesis, store = before.nodes.document, buckets.Buckets(monkeypatch)
     others = [Ed25519Signer(bytes([one.seed[0] + 10]) * 32) for one in GOVERNANCE.values()]

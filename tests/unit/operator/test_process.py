@@ -22,7 +22,7 @@ from tests.scraping import scraped
 from tests.unit.operator.harness import Harness, running
 
 
-def test_the_environment_sets_everything_and_its_absence_nothing() -> None:
+def test_settings_are_read_from_the_environment_and_have_defaults() -> None:
     assert settings_from({}) == Settings()
     settings = settings_from(
         {
@@ -58,7 +58,7 @@ def test_the_environment_sets_everything_and_its_absence_nothing() -> None:
         ("NODE_READERS", "{}"),
     ],
 )
-def test_a_wrong_variable_is_named(name: str, value: str) -> None:
+def test_invalid_environment_variable_is_named_in_the_error(name: str, value: str) -> None:
     with pytest.raises(InvalidField) as caught:
         settings_from({name: value})
     assert caught.value.field == name
@@ -68,7 +68,7 @@ def controller(harness: Harness, **options: Any) -> Controller:
     return Controller(dataclasses.replace(harness.context, settings=Settings(**options)))
 
 
-async def test_a_controller_brings_a_world_up_from_one_watch_event_and_the_nodes_words() -> None:
+async def test_controller_brings_a_world_to_ready_from_watch_events_and_node_polls() -> None:
     harness = Harness()
     harness.apply("World", "aurora", validators={"replicas": 1})
     driver = controller(harness, poll_seconds=0.01, relist_seconds=3600)
@@ -89,7 +89,7 @@ async def test_a_controller_brings_a_world_up_from_one_watch_event_and_the_nodes
 
 
 @pytest.mark.slow
-async def test_a_busy_world_writes_one_status_in_ten_seconds_and_what_matters_at_once() -> None:
+async def test_busy_world_throttles_status_writes_but_a_health_change_is_queued_immediately() -> None:
     harness = await running(4)
     harness.nodes.commit()
     driver = Controller(harness.context, clock=lambda: harness.now_ms / 1000)
@@ -128,7 +128,7 @@ async def test_a_busy_world_writes_one_status_in_ten_seconds_and_what_matters_at
     assert driver.worlds == 0, "who does not lead any more asks no nodes"
 
 
-async def test_a_world_that_goes_while_the_nodes_are_polled_is_passed_over() -> None:
+async def test_world_deleted_during_a_poll_is_skipped() -> None:
     harness = await running(1)
     driver, key = Controller(harness.context), WorldKey("default", "aurora")
     await driver._reconcile(key)
@@ -140,7 +140,7 @@ async def test_a_world_that_goes_while_the_nodes_are_polled_is_passed_over() -> 
     assert driver.worlds == 0
 
 
-async def test_nothing_is_kept_of_a_world_that_is_gone() -> None:
+async def test_controller_keeps_no_state_of_a_deleted_world() -> None:
     harness = await running(1)
     driver, key = Controller(harness.context), WorldKey("default", "aurora")
     await driver._reconcile(key)
@@ -153,7 +153,7 @@ async def test_nothing_is_kept_of_a_world_that_is_gone() -> None:
     assert harness.context.membership == {}
 
 
-async def test_a_relist_finds_what_no_event_told_of() -> None:
+async def test_relist_queues_worlds_that_no_watch_event_announced() -> None:
     harness = Harness()
     harness.apply("World", "aurora", validators={"replicas": 1})
     harness.apply("Validator", "lost", world="elsewhere")
@@ -164,7 +164,7 @@ async def test_a_relist_finds_what_no_event_told_of() -> None:
     assert driver.queue.depth() == 2
 
 
-async def test_events_of_other_namespaces_are_left_alone() -> None:
+async def test_events_of_unwatched_namespaces_are_ignored() -> None:
     harness = Harness()
     harness.apply("World", "aurora")
     driver = controller(harness, namespaces=("mine",))
@@ -172,7 +172,7 @@ async def test_events_of_other_namespaces_are_left_alone() -> None:
     assert driver.queue.depth() == 0
 
 
-async def test_probes_and_metrics(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_probes_and_metrics_reflect_the_controller_state(monkeypatch: pytest.MonkeyPatch) -> None:
     driver = controller(Harness())
     requests = Counter({"GET": 7, "PATCH": 2})
     driver.watch_events = 12345678
@@ -229,7 +229,7 @@ async def test_probes_and_metrics(monkeypatch: pytest.MonkeyPatch) -> None:
     }
 
 
-def test_kopf_only_watches() -> None:
+def test_kopf_is_used_only_for_watching() -> None:
     registry = watch_registry(controller(Harness()).on_event)
     assert len(list(registry._watching.get_all_handlers())) == 10
     assert not list(registry._changing.get_all_handlers())
@@ -264,7 +264,7 @@ class FakeApi:
         ({"Validator": KubernetesError("forbidden", status=403)}, 1, "rbac"),
     ],
 )
-def test_check_says_what_is_missing(
+def test_check_command_reports_missing_crds_and_permissions(
     errors: dict[str, KubernetesError], code: int, says: str, monkeypatch: pytest.MonkeyPatch, capsys: Any
 ) -> None:
     async def connect() -> FakeApi:
@@ -277,7 +277,7 @@ def test_check_says_what_is_missing(
     assert says in capsys.readouterr().out
 
 
-def test_wrong_settings_and_missing_credentials_end_with_a_sentence(
+def test_invalid_settings_and_missing_credentials_exit_with_an_error_message(
     monkeypatch: pytest.MonkeyPatch, capsys: Any
 ) -> None:
     monkeypatch.setenv("LOG_LEVEL", "loud")

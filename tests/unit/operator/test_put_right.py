@@ -17,7 +17,7 @@ def pending(harness: Harness, name: str, storage: dict[str, Any]) -> None:
 
 
 @pytest.mark.slow
-async def test_a_claim_that_never_got_a_volume_is_made_again_as_storage_says() -> None:
+async def test_unbound_claim_is_recreated_when_the_storage_spec_changes() -> None:
     wrong = {"size": "900Ti", "storageClassName": "fats"}
     harness = Harness()
     harness.apply("World", "aurora", validators={"replicas": 1, "template": {"storage": wrong}})
@@ -33,7 +33,7 @@ async def test_a_claim_that_never_got_a_volume_is_made_again_as_storage_says() -
     assert harness.kube.read("PersistentVolumeClaim", "aurora-0")["metadata"]["uid"] == uid, "one that fits is left"
 
 
-async def test_a_claim_that_waits_for_its_volume_is_left_when_the_api_server_writes_its_size_another_way() -> None:
+async def test_unbound_claim_is_kept_if_the_api_server_only_normalized_its_size() -> None:
     harness = Harness()
     harness.apply("World", "aurora", validators={"replicas": 1, "template": {"storage": {"size": "1.3Gi"}}})
     await harness.settle()
@@ -44,7 +44,7 @@ async def test_a_claim_that_waits_for_its_volume_is_left_when_the_api_server_wri
     assert harness.kube.read("PersistentVolumeClaim", "aurora-0")["metadata"]["uid"] == uid
 
 
-async def test_a_volume_that_is_there_is_never_replaced() -> None:
+async def test_bound_claim_is_never_replaced() -> None:
     harness = await running(1)
     harness.kube.merge(
         "PersistentVolumeClaim", "aurora-0", {"spec": {"volumeName": "pv-1"}, "status": {"phase": "Bound"}}
@@ -55,7 +55,7 @@ async def test_a_volume_that_is_there_is_never_replaced() -> None:
     assert harness.kube.read("PersistentVolumeClaim", "aurora-0")["metadata"]["uid"] == uid
 
 
-async def test_a_pod_that_waits_for_a_volume_that_was_given_up_gets_the_new_one() -> None:
+async def test_pending_pod_whose_claim_was_deleted_gets_the_new_claim() -> None:
     """Claim names have a suffix if the World was created while volumes of a deleted World still existed."""
     harness = await running(1)
     claim = harness.kube.objects.pop(("PersistentVolumeClaim", "default", "aurora-0"))
@@ -70,7 +70,7 @@ async def test_a_pod_that_waits_for_a_volume_that_was_given_up_gets_the_new_one(
     assert [volumes[0]["persistentVolumeClaim"]["claimName"]] == harness.kube.names("PersistentVolumeClaim")
 
 
-async def test_a_volume_that_cannot_grow_can_be_taken_back() -> None:
+async def test_rejected_volume_expansion_can_be_reverted() -> None:
     harness = await running(1)
     harness.kube.forbidden = ["patch PersistentVolumeClaim aurora-0"]
     harness.apply("World", "aurora", validators={"template": {"storage": {"size": "20Gi"}}})
@@ -84,7 +84,7 @@ async def test_a_volume_that_cannot_grow_can_be_taken_back() -> None:
     assert harness.condition("Validator", "aurora-0", "Degraded") == ("False", "AsExpected")
 
 
-async def test_one_obstacle_does_not_hide_the_next() -> None:
+async def test_degraded_reports_several_blockers_together() -> None:
     harness = Harness()
     harness.nodes.image_missing = True
     harness.kube.forbidden = ["apply Service aurora-gateway"]
@@ -108,7 +108,7 @@ def open_ports(harness: Harness) -> set[int]:
 
 
 @pytest.mark.slow
-async def test_a_changed_port_counts_for_each_validator_when_its_pod_is_replaced() -> None:
+async def test_old_peer_port_stays_usable_until_each_pod_is_replaced() -> None:
     harness = await running()
     harness.apply("World", "aurora", network={"port": 5001}, updateStrategy={"type": "OnDelete"})
     await harness.settle()
@@ -126,7 +126,7 @@ async def test_a_changed_port_counts_for_each_validator_when_its_pod_is_replaced
     assert open_ports(harness) == {5001, 8080}
 
 
-async def test_a_pod_that_is_lost_while_the_world_is_paused_is_not_called_starting() -> None:
+async def test_pod_deleted_while_the_world_is_paused_is_reported_as_paused() -> None:
     harness = await running()
     harness.apply("World", "aurora", paused=True)
     harness.kube.remove("Pod", "aurora-1")
@@ -136,7 +136,7 @@ async def test_a_pod_that_is_lost_while_the_world_is_paused_is_not_called_starti
 
 
 @pytest.mark.slow
-async def test_a_world_moves_to_another_storage_class_without_a_pause() -> None:
+async def test_world_moves_to_another_storage_class_by_replacing_its_validators() -> None:
     harness = await running()
     fast = [f"fast-{n}" for n in range(4)]
     for name in fast:
@@ -149,7 +149,7 @@ async def test_a_world_moves_to_another_storage_class_without_a_pause() -> None:
     assert harness.condition("World", "aurora", "Progressing") == ("False", "AsExpected")
 
 
-async def test_a_pod_that_cannot_end_names_the_machine_that_holds_it_up() -> None:
+async def test_terminating_pod_is_reported_with_its_machine() -> None:
     harness = await running()
     pod = harness.kube.objects["Pod", "default", "aurora-1"]
     pod["spec"]["nodeName"] = "node2"

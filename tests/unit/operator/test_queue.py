@@ -36,7 +36,7 @@ async def until(condition: Callable[[], bool]) -> None:
             await asyncio.sleep(0)
 
 
-async def test_a_key_added_often_is_worked_on_once() -> None:
+async def test_key_added_repeatedly_is_processed_once() -> None:
     seen: list[str] = []
 
     async def reconcile(key: str) -> float | None:
@@ -52,7 +52,7 @@ async def test_a_key_added_often_is_worked_on_once() -> None:
     assert queue.depth() == 0
 
 
-async def test_a_change_during_the_work_is_worked_on_afterwards_and_never_at_the_same_time() -> None:
+async def test_key_added_while_in_progress_is_processed_afterwards_and_not_concurrently() -> None:
     gate, running, most, count = asyncio.Event(), 0, 0, 0
 
     async def reconcile(_key: str) -> float | None:
@@ -75,7 +75,7 @@ async def test_a_change_during_the_work_is_worked_on_afterwards_and_never_at_the
     assert (count, most) == (2, 1)
 
 
-async def test_different_keys_are_worked_on_at_the_same_time() -> None:
+async def test_different_keys_are_processed_concurrently() -> None:
     started: list[str] = []
     gate = asyncio.Event()
 
@@ -92,7 +92,7 @@ async def test_different_keys_are_worked_on_at_the_same_time() -> None:
         gate.set()
 
 
-async def test_failures_back_off_and_a_success_forgets_them(caplog: pytest.LogCaptureFixture) -> None:
+async def test_failures_back_off_and_a_success_resets_the_backoff(caplog: pytest.LogCaptureFixture) -> None:
     clock, attempts = Clock(), 0
 
     async def reconcile(key: str) -> float | None:
@@ -123,7 +123,7 @@ async def test_failures_back_off_and_a_success_forgets_them(caplog: pytest.LogCa
     assert "a bug" in caplog.text
 
 
-async def test_a_later_wish_is_kept_and_an_earlier_one_wins() -> None:
+async def test_earliest_delay_wins_and_a_requested_requeue_is_honored() -> None:
     clock, seen = Clock(), 0
 
     async def reconcile(_key: str) -> float | None:
@@ -146,7 +146,7 @@ async def test_a_later_wish_is_kept_and_an_earlier_one_wins() -> None:
         await until(lambda: seen >= 2)
 
 
-async def test_a_long_queue_is_no_standstill_while_work_is_done() -> None:
+async def test_stall_time_counts_from_the_last_completed_key_and_not_from_the_oldest() -> None:
     clock, goes_on = Clock(), asyncio.Event()
 
     async def reconcile(key: str) -> None:
@@ -166,7 +166,7 @@ async def test_a_long_queue_is_no_standstill_while_work_is_done() -> None:
 
 
 @pytest.mark.slow
-async def test_one_key_whose_work_never_ends_is_a_standstill_once_it_is_asked_for_again() -> None:
+async def test_hanging_key_counts_as_stalled_only_once_it_is_added_again() -> None:
     clock, begun = Clock(), asyncio.Event()
 
     async def reconcile(_key: str) -> None:

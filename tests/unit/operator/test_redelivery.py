@@ -33,7 +33,7 @@ def edit_row(harness: Harness, **fields: object) -> None:
 
 
 @pytest.mark.slow
-async def test_letters_are_replayed_at_once_and_then_once_an_interval() -> None:
+async def test_dead_letters_are_replayed_immediately_and_then_once_per_interval() -> None:
     harness = await with_letters(5, maxPerRun=2)
     first = harness.now_ms
     await harness.once()
@@ -48,7 +48,7 @@ async def test_letters_are_replayed_at_once_and_then_once_an_interval() -> None:
     assert harness.now_ms - first >= 2 * 60_000
 
 
-async def test_a_world_with_dead_letters_writes_nothing_between_two_runs() -> None:
+async def test_nothing_is_written_between_two_replays() -> None:
     harness = await with_letters(5, maxPerRun=2, interval="24h")
     await harness.settle()
     before = len(harness.kube.writes)
@@ -58,7 +58,7 @@ async def test_a_world_with_dead_letters_writes_nothing_between_two_runs() -> No
 
 @pytest.mark.slow
 @pytest.mark.parametrize("shown", [None, 0, -7 * 24 * HOUR_MS, HOUR_MS])
-async def test_a_status_that_is_lost_or_wrong_causes_no_burst_and_loses_nothing(shown: int | None) -> None:
+async def test_lost_or_wrong_status_does_not_change_the_replay_schedule(shown: int | None) -> None:
     """The status is deleted, set to time zero, restored from a week ago, or written by a clock an hour ahead."""
     harness = await with_letters(5, maxPerRun=2)
     await harness.once()
@@ -76,7 +76,7 @@ async def test_a_status_that_is_lost_or_wrong_causes_no_burst_and_loses_nothing(
 
 
 @pytest.mark.slow
-async def test_a_node_that_has_lost_its_record_does_not_begin_anew() -> None:
+async def test_node_that_lost_its_replay_record_is_not_replayed_early() -> None:
     harness = await with_letters(5, maxPerRun=2)
     await harness.once()
     harness.nodes.alerts["aurora-1"] = letters(3)
@@ -90,7 +90,7 @@ async def test_a_node_that_has_lost_its_record_does_not_begin_anew() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("ahead", [HOUR_MS, -HOUR_MS])
-async def test_where_clocks_differ_by_an_hour_the_node_goes_on_by_itself(ahead: int) -> None:
+async def test_replay_is_left_to_the_node_if_the_clocks_differ_by_an_hour(ahead: int) -> None:
     harness = await with_letters(5, maxPerRun=2)
     harness.nodes.clock_ahead_ms = ahead
     for _ in range(6):
@@ -100,7 +100,7 @@ async def test_where_clocks_differ_by_an_hour_the_node_goes_on_by_itself(ahead: 
     assert not harness.kube.read("Lease", LEASE)["spec"]["holderIdentity"], "free for the node"
 
 
-async def test_a_node_that_has_taken_over_is_left_alone() -> None:
+async def test_operator_does_not_replay_while_the_node_holds_the_lease() -> None:
     harness = await with_letters(5)
     harness.kube.merge("Lease", LEASE, {"spec": {"holderIdentity": "aurora-1", "leaseTransitions": 4}})
     await harness.settle()
@@ -111,7 +111,7 @@ async def test_a_node_that_has_taken_over_is_left_alone() -> None:
     assert [command.term for command in harness.nodes.commands] == [6]
 
 
-async def test_of_two_coordinators_the_one_that_stood_still_is_refused() -> None:
+async def test_command_from_a_stale_coordinator_is_rejected() -> None:
     harness = await with_letters(5, maxPerRun=2, interval="1s")
     await harness.once()
     late = harness.nodes.commands[0]
@@ -122,7 +122,7 @@ async def test_of_two_coordinators_the_one_that_stood_still_is_refused() -> None
     assert harness.nodes.alerts["aurora-1"].dead == 1
 
 
-async def test_whoever_writes_the_lease_first_replays(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_operator_does_not_replay_after_losing_the_race_for_the_lease(monkeypatch: pytest.MonkeyPatch) -> None:
     harness = await with_letters(5)
     patch = harness.kube.patch
 
@@ -136,7 +136,7 @@ async def test_whoever_writes_the_lease_first_replays(monkeypatch: pytest.Monkey
     assert harness.nodes.commands == []
 
 
-async def test_a_lease_that_was_deleted_goes_on_with_higher_terms() -> None:
+async def test_deleted_replay_lease_continues_with_a_higher_term() -> None:
     harness = await with_letters(0)
     harness.nodes.alerts["aurora-1"] = letters(5, term=7)
     harness.kube.remove("Lease", LEASE)
@@ -144,7 +144,7 @@ async def test_a_lease_that_was_deleted_goes_on_with_higher_terms() -> None:
     assert [command.term for command in harness.nodes.commands] == [8]
 
 
-async def test_an_annotation_replays_at_once_also_what_is_suspended_and_goes() -> None:
+async def test_annotation_triggers_a_replay_even_if_suspended_and_is_removed() -> None:
     harness = await with_letters(5, suspend=True)
     await harness.settle()
     assert harness.nodes.commands == []
@@ -156,7 +156,7 @@ async def test_an_annotation_replays_at_once_also_what_is_suspended_and_goes() -
     assert harness.events("DeadLettersReplayed") == [told]
 
 
-async def test_a_validator_that_has_left_leaves_no_lease_and_no_row() -> None:
+async def test_removed_validator_loses_its_replay_lease_and_status_row() -> None:
     harness = await with_letters(5, suspend=True)
     harness.nodes.alerts = {"aurora-3": letters(2)}
     await harness.settle()
@@ -167,7 +167,7 @@ async def test_a_validator_that_has_left_leaves_no_lease_and_no_row() -> None:
     assert harness.world["deadLetters"] == 0
 
 
-async def test_a_run_counts_although_it_ended_after_the_pass_had_begun() -> None:
+async def test_replay_time_later_than_the_start_of_the_reconcile_is_accepted() -> None:
     harness = await with_letters(5, maxPerRun=2)
     harness.nodes.clock_ahead_ms = 2_000
     first = harness.now_ms
@@ -178,7 +178,7 @@ async def test_a_run_counts_although_it_ended_after_the_pass_had_begun() -> None
 
 
 @pytest.mark.slow
-async def test_sixteen_validators_have_the_same_share_however_much_waits_at_each() -> None:
+async def test_sixteen_validators_get_equal_replay_shares_regardless_of_backlog() -> None:
     harness = await running(16)
     harness.apply("World", "aurora", replay={"interval": "5s", "maxPerRun": 2})
     harness.nodes.alerts = {f"aurora-{number}": letters(50 * (number + 1)) for number in range(16)}

@@ -13,7 +13,7 @@ from agentworld_core.manifests.world_spec import ObjectStoreSpec, RestoreSpec
 from agentworld_core.messages import Revocations
 from agentworld_operator.plan.files import read_genesis
 from tests.unit.operator.harness import Harness, running
-from tests.unit.operator.test_keeping import PERSON, opened
+from tests.unit.operator.test_keeping import PERSON, decrypted_backup
 
 STORE = {"objectStore": {"bucket": "worlds", "endpoint": "http://minio:9000", "secretRef": {"name": "s3"}}}
 BACKUP = {"recipients": [str(PERSON.to_public())]}
@@ -25,7 +25,9 @@ async def restored(*, height: int = 411) -> tuple[Harness, RestoreHandoff]:
     before.kube.merge("MembershipKey", "aurora-1", {"spec": {"generation": 2}})
     await before.settle()
     genesis = read_genesis(before.kube.read("ConfigMap", "aurora-genesis"))
-    found = RestoreHandoff(genesis=genesis, kept=opened(before), revocations=Revocations("aurora", ()), height=height)
+    found = RestoreHandoff(
+        genesis=genesis, kept=decrypted_backup(before), revocations=Revocations("aurora", ()), height=height
+    )
     after = Harness()
     after.nodes.document, after.nodes.chain, after.nodes.height = genesis, before.nodes.chain, height
     secret = found.manifest("aurora")
@@ -33,7 +35,7 @@ async def restored(*, height: int = 411) -> tuple[Harness, RestoreHandoff]:
     return after, found
 
 
-async def test_a_world_goes_on_with_its_keys() -> None:
+async def test_world_is_restored_with_its_genesis_and_keys() -> None:
     harness, found = await restored()
     harness.apply("World", "aurora", validators={"replicas": 4}, storage=STORE, backup=BACKUP)
     await harness.once()
@@ -44,14 +46,14 @@ async def test_a_world_goes_on_with_its_keys() -> None:
     assert len(harness.events("FormerWorldAdopted")) == 1
     await harness.settle()
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
-    kept = opened(harness)
+    kept = decrypted_backup(harness)
     assert {name: key.signers.keys() for name, key in kept.keys.items()} == {
         name: key.signers.keys() for name, key in found.kept.keys.items()
     }
     assert kept.identities["aurora-1"].seed == found.kept.identities["aurora-1"].seed
 
 
-async def test_one_that_goes_back_has_its_past_in_another_place_than_its_future() -> None:
+async def test_point_in_time_restore_reads_the_old_prefix_and_writes_to_a_new_one() -> None:
     harness, _ = await restored()
     old, new = STORE["objectStore"], {**STORE["objectStore"], "prefix": "since-411"}
     restore = {"from": old, "height": 411}
@@ -62,7 +64,7 @@ async def test_one_that_goes_back_has_its_past_in_another_place_than_its_future(
     assert (told["restored"], told["objectStore"]) == (restore, new)
 
 
-async def test_a_rehearsal_reads_the_bucket_of_the_other_and_writes_to_none() -> None:
+async def test_rehearsal_reads_the_original_bucket_and_writes_to_none() -> None:
     harness, found = await restored()
     past = RestoreSpec(from_=read_spec(ObjectStoreSpec, STORE["objectStore"]), height=411)
     secret = dataclasses.replace(found, past=past).manifest("aurora")
@@ -76,7 +78,7 @@ async def test_a_rehearsal_reads_the_bucket_of_the_other_and_writes_to_none() ->
     assert "objectStore" not in told
 
 
-async def test_without_a_bucket_it_says_what_is_missing() -> None:
+async def test_restore_without_a_bucket_reports_the_missing_field() -> None:
     harness, _ = await restored()
     harness.apply("World", "aurora", validators={"replicas": 4})
     await harness.once()
@@ -87,7 +89,7 @@ async def test_without_a_bucket_it_says_what_is_missing() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("before", [True, False])
-async def test_an_operator_killed_at_any_write_goes_on(*, before: bool) -> None:
+async def test_restore_completes_after_a_crash_at_any_write(*, before: bool) -> None:
     calm, found = await restored()
     calm.apply("World", "aurora", validators={"replicas": 4}, storage=STORE, backup=BACKUP)
     number, more = int(before), True
@@ -99,11 +101,11 @@ async def test_an_operator_killed_at_any_write_goes_on(*, before: bool) -> None:
         number += 2
         assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected"), f"killed at write {number}"
         assert read_genesis(harness.kube.read("ConfigMap", "aurora-genesis")) == found.genesis
-        assert opened(harness).keys["aurora-1"].signers.keys() == {1, 2}
+        assert decrypted_backup(harness).keys["aurora-1"].signers.keys() == {1, 2}
         assert "aurora-restored" not in harness.kube.names("Secret")
 
 
-async def test_a_world_that_has_begun_anew_says_that_the_restored_one_came_too_late() -> None:
+async def test_restore_secret_is_reported_as_too_late_if_a_new_world_has_started() -> None:
     _, found = await restored()
     harness = await running(4)
     secret = found.manifest("aurora")
@@ -115,7 +117,7 @@ async def test_a_world_that_has_begun_anew_says_that_the_restored_one_came_too_l
 
 
 @pytest.mark.slow
-async def test_nobody_judges_or_signs_by_the_genesis_before_the_blocks_are_there() -> None:
+async def test_membership_is_not_reconciled_until_the_nodes_have_restored_the_blocks() -> None:
     """The nodes start from the genesis, whose membership directory has since been superseded."""
     before = await running(4, backup=BACKUP)
     before.kube.merge("MembershipKey", "aurora-1", {"spec": {"generation": 2}})
@@ -124,11 +126,13 @@ async def test_nobody_judges_or_signs_by_the_genesis_before_the_blocks_are_there
         before.now_ms += 90_000_000  # Let the overlap pass, so that the old key is retired.
     genesis, chain = read_genesis(before.kube.read("ConfigMap", "aurora-genesis")), before.nodes.chain
     assert [key.generation for key in chain[-1].members[1].keys] == [2]
-    assert opened(before).keys["aurora-1"].signers.keys() == {2}
+    assert decrypted_backup(before).keys["aurora-1"].signers.keys() == {2}
     harness = Harness()
     harness.nodes.document, harness.nodes.chain, harness.nodes.height = genesis, chain[:1], 0
     harness.nodes.slow_sync = [*(f"aurora-{number}" for number in range(4)), "aurora-gateway-0"]
-    found = RestoreHandoff(genesis=genesis, kept=opened(before), revocations=Revocations("aurora", ()), height=411)
+    found = RestoreHandoff(
+        genesis=genesis, kept=decrypted_backup(before), revocations=Revocations("aurora", ()), height=411
+    )
     secret = found.manifest("aurora")
     harness.kube.put({**secret, "metadata": {**secret["metadata"], "namespace": "default"}})
     harness.apply("World", "aurora", validators={"replicas": 4}, storage=STORE, backup=BACKUP)

@@ -30,7 +30,7 @@ from tests.unit.operator.buckets import (
     settings,
 )
 from tests.unit.operator.harness import Harness, running
-from tests.unit.operator.test_keeping import PERSON, opened
+from tests.unit.operator.test_keeping import PERSON, decrypted_backup
 
 pytestmark = pytest.mark.real_time  # The object store uses its own threads.
 
@@ -40,7 +40,7 @@ def buckets(monkeypatch: pytest.MonkeyPatch) -> Buckets:
     return Buckets(monkeypatch)
 
 
-async def test_a_world_comes_back_from_its_own_bucket(buckets: Buckets) -> None:
+async def test_world_is_restored_from_its_own_bucket(buckets: Buckets) -> None:
     before, harness, kept, genesis = await lost_world()
     buckets.fill("old", before, ("", 6))
     apply(harness, identityRef=IDENTITY)
@@ -49,12 +49,12 @@ async def test_a_world_comes_back_from_its_own_bucket(buckets: Buckets) -> None:
     assert read_genesis(config) == genesis
     assert config["metadata"]["annotations"]["agentworld.dev/reached"] == "6"
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
-    assert opened(harness).keys["aurora-1"].signers.keys() == kept.keys["aurora-1"].signers.keys()
+    assert decrypted_backup(harness).keys["aurora-1"].signers.keys() == kept.keys["aurora-1"].signers.keys()
     assert "restored" not in settings(harness)
     assert len(harness.events("FormerWorldAdopted")) == 1
 
 
-async def test_a_bucket_that_never_answers_keeps_no_worker_from_other_worlds(
+async def test_restore_times_out_if_the_bucket_does_not_respond(
     buckets: Buckets, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _, harness, _, _ = await lost_world()
@@ -64,7 +64,7 @@ async def test_a_bucket_that_never_answers_keeps_no_worker_from_other_worlds(
     assert "spec.storage.objectStore: has not given the copy within 0.1 s" in await refusal(harness)
 
 
-async def test_a_manifest_of_the_copy_that_cannot_be_read_is_named(buckets: Buckets) -> None:
+async def test_invalid_manifest_in_the_backup_is_reported(buckets: Buckets) -> None:
     before, harness, kept, _ = await lost_world()
     genesis_hash = buckets.fill("old", before, ("", 6))
     later = {**kept.manifests[0], "kind": "Validator", "metadata": {"name": "later"}, "spec": {"weight": "heavy"}}
@@ -74,7 +74,7 @@ async def test_a_manifest_of_the_copy_that_cannot_be_read_is_named(buckets: Buck
     assert "Validator later" in await refusal(harness)
 
 
-async def test_once_it_has_begun_the_wish_is_ignored(buckets: Buckets) -> None:
+async def test_spec_restore_is_ignored_once_the_world_has_started(buckets: Buckets) -> None:
     harness = await running(4)
     apply(harness, None, **{"from": OLD, "height": 3})
     await harness.settle()
@@ -82,7 +82,7 @@ async def test_once_it_has_begun_the_wish_is_ignored(buckets: Buckets) -> None:
     assert "restored" not in settings(harness)
 
 
-async def test_nodes_are_told_where_the_past_is_and_where_it_ends(buckets: Buckets) -> None:
+async def test_restore_source_and_height_stay_in_the_node_settings(buckets: Buckets) -> None:
     before, harness, _, _ = await lost_world()
     buckets.fill("old", before, ("", 9))
     apply(harness, NEW, identityRef=IDENTITY, height=6, **{"from": OLD})
@@ -96,7 +96,7 @@ async def test_nodes_are_told_where_the_past_is_and_where_it_ends(buckets: Bucke
     assert settings(harness)["restored"] == told, "a node that starts later must not take block 7"
 
 
-async def test_a_world_that_is_lost_again_goes_on_where_it_was(buckets: Buckets) -> None:
+async def test_second_restore_continues_from_the_blocks_in_the_new_bucket(buckets: Buckets) -> None:
     before, harness, _, _ = await lost_world()
     buckets.fill("old", before, ("", 9))
     buckets.fill("new", before, ("", 6), ("later", 8))
@@ -106,7 +106,7 @@ async def test_a_world_that_is_lost_again_goes_on_where_it_was(buckets: Buckets)
 
 
 @pytest.mark.parametrize("last", [7, 9])
-async def test_blocks_that_do_not_lead_to_the_wanted_one_are_in_the_way(buckets: Buckets, last: int) -> None:
+async def test_restore_is_refused_if_the_new_bucket_has_a_diverging_history(buckets: Buckets, last: int) -> None:
     before, harness, _, _ = await lost_world()
     buckets.fill("old", before, ("", 9))
     buckets.fill("new", before, ("", 5), ("other", last))
@@ -115,7 +115,7 @@ async def test_blocks_that_do_not_lead_to_the_wanted_one_are_in_the_way(buckets:
     assert says in await refusal(harness)
 
 
-async def test_what_nodes_had_begun_to_copy_is_no_obstacle(buckets: Buckets) -> None:
+async def test_restore_accepts_a_partial_copy_of_the_same_history_in_the_new_bucket(buckets: Buckets) -> None:
     before, harness, _, _ = await lost_world()
     buckets.fill("old", before, ("", 9))
     buckets.fill("new", before, ("", 5))
@@ -143,7 +143,7 @@ async def test_what_nodes_had_begun_to_copy_is_no_obstacle(buckets: Buckets) -> 
         (OLD, {"genesisHash": "ab" * 32}, "spec.restore.from: there is no such world in the bucket"),
     ],
 )
-async def test_a_wish_that_cannot_be_fulfilled_is_explained(
+async def test_impossible_restore_is_refused_with_an_explanation(
     buckets: Buckets, store: dict[str, Any] | None, restore: dict[str, Any], says: str
 ) -> None:
     before, harness, _, _ = await lost_world()
@@ -153,7 +153,7 @@ async def test_a_wish_that_cannot_be_fulfilled_is_explained(
     assert says in await refusal(harness)
 
 
-async def test_a_secret_that_comes_later_is_taken_up(buckets: Buckets) -> None:
+async def test_restore_proceeds_once_the_bucket_secret_exists(buckets: Buckets) -> None:
     before, harness, _, genesis = await lost_world()
     buckets.fill("old", before, ("", 6))
     harness.kube.remove("Secret", "s3")
@@ -164,7 +164,7 @@ async def test_a_secret_that_comes_later_is_taken_up(buckets: Buckets) -> None:
     assert read_genesis(harness.kube.read("ConfigMap", "aurora-genesis")) == genesis
 
 
-async def test_keys_that_were_made_before_are_not_used(buckets: Buckets) -> None:
+async def test_restore_is_refused_if_other_keys_were_already_generated(buckets: Buckets) -> None:
     before, harness, _, _ = await lost_world()
     buckets.fill("old", before, ("", 6))
     harness.apply("World", "aurora", validators={"replicas": 4}, genesis={"modules": [MISSING]})
@@ -178,7 +178,7 @@ PRIVATE = generate()
 MISSING = {"moduleId": "counter", "version": "1.0.0", "artifact": {"blob": "ab" * 32}}
 
 
-async def test_validators_that_people_had_made_come_back_too(buckets: Buckets) -> None:
+async def test_standalone_validators_are_restored_with_their_identity_secrets(buckets: Buckets) -> None:
     before = await running(3, backup=BACKUP)
     put_secret(before, "extra-net", {"identity.pem": PRIVATE.pem().decode()})
     before.apply("Validator", "extra", world="aurora", weight=2, identity={"secretRef": {"name": "extra-net"}})
@@ -208,7 +208,7 @@ async def test_validators_that_people_had_made_come_back_too(buckets: Buckets) -
 
 @pytest.mark.slow
 @pytest.mark.parametrize("before", [True, False])
-async def test_an_operator_that_is_killed_goes_on(buckets: Buckets, *, before: bool) -> None:
+async def test_restore_completes_after_an_operator_crash(buckets: Buckets, *, before: bool) -> None:
     lost, calm, _, genesis = await lost_world()
     buckets.fill("old", lost, ("", 9))
     apply(calm, NEW, identityRef=IDENTITY, height=6, **{"from": OLD})
@@ -224,7 +224,7 @@ async def test_an_operator_that_is_killed_goes_on(buckets: Buckets, *, before: b
         assert settings(harness)["restored"]["height"] == 6
 
 
-def take_renewal(harness: Harness) -> None:
+def apply_rekey(harness: Harness) -> None:
     """Let the fake nodes activate the rekeyed membership directory, which real nodes read from their settings."""
     told = settings(harness)["renewal"]
     assert told["height"] == 6
@@ -232,7 +232,7 @@ def take_renewal(harness: Harness) -> None:
     harness.nodes.height += 1
 
 
-async def test_validators_get_new_keys_where_theirs_are_lost(buckets: Buckets) -> None:
+async def test_validators_are_rekeyed_if_their_keys_are_lost(buckets: Buckets) -> None:
     lost, harness, kept, _ = await lost_world()
     buckets.fill("old", lost, ("", 6))
     governor = kept.keys["aurora-governance"].signers[1]
@@ -248,7 +248,7 @@ async def test_validators_get_new_keys_where_theirs_are_lost(buckets: Buckets) -
         "ConfigMap", "aurora-unsigned", {"binaryData": {"directory-2.cbor": base64.b64encode(signed.encode()).decode()}}
     )
     await harness.once()
-    take_renewal(harness)
+    apply_rekey(harness)
     put_secret(harness, "aurora-governance-g1", {"private.pem": governor.pem().decode()})
     await harness.settle()
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
@@ -258,7 +258,7 @@ async def test_validators_get_new_keys_where_theirs_are_lost(buckets: Buckets) -
     assert len(harness.nodes.chain) == 2, "nothing has to be changed afterwards"
 
 
-async def test_a_governance_key_that_a_person_has_brought_signs_by_itself(buckets: Buckets) -> None:
+async def test_user_provided_governance_key_signs_the_rekey_automatically(buckets: Buckets) -> None:
     lost, harness, kept, _ = await lost_world()
     buckets.fill("old", lost, ("", 6))
     put_secret(harness, "mine", {"private.pem": kept.keys["aurora-governance"].signers[1].pem().decode()})
@@ -268,17 +268,17 @@ async def test_a_governance_key_that_a_person_has_brought_signs_by_itself(bucket
     apply(harness, newKeys=True)
     while "aurora-config" not in harness.kube.names("ConfigMap"):
         await harness.once()
-    take_renewal(harness)
+    apply_rekey(harness)
     await harness.settle()
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
     assert "aurora-restored" not in harness.kube.names("Secret")
 
 
 @pytest.mark.slow
-async def test_keys_that_are_there_are_not_replaced(buckets: Buckets) -> None:
+async def test_new_keys_option_keeps_the_keys_that_the_backup_has(buckets: Buckets) -> None:
     lost, harness, kept, _ = await lost_world()
     buckets.fill("old", lost, ("", 6))
     apply(harness, newKeys=True, identityRef=IDENTITY)
     await harness.settle()
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
-    assert opened(harness).key_ids == kept.key_ids
+    assert decrypted_backup(harness).key_ids == kept.key_ids

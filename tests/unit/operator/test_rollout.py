@@ -17,7 +17,7 @@ from tests.unit.operator.harness import Harness, running
 NAMES = [f"aurora-{number}" for number in range(4)]
 
 
-class Watch:
+class RolloutRecorder:
     """Runs a world and records the order of pod starts and the lowest number of validators in sync (``fewest``)."""
 
     def __init__(self, harness: Harness):
@@ -65,11 +65,11 @@ def gateway(harness: Harness) -> str:
     return str(harness.kube.read("Pod", "aurora-gateway-0")["spec"]["containers"][0]["image"])
 
 
-async def test_an_edit_replaces_one_validator_after_the_other_and_the_writer_last() -> None:
+async def test_rollout_replaces_validators_one_at_a_time_and_the_sequencer_last() -> None:
     harness = await running(4)
     harness.kube.merge("Lease", "aurora-sequencer", {"spec": {"holderIdentity": "aurora-1"}})
     harness.apply("World", "aurora", image={"tag": "2"})
-    watch = await Watch(harness).settle()
+    watch = await RolloutRecorder(harness).settle()
     assert watch.replaced == ["aurora-0", "aurora-2", "aurora-3", "aurora-1"]
     assert watch.fewest == 3
     assert images(harness) == ["node:2"] * 4
@@ -90,33 +90,33 @@ EDITS: dict[str, dict[str, Any]] = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("edit", EDITS.values(), ids=EDITS)
-async def test_every_edit_ends_in_pods_that_are_as_declared(edit: dict[str, Any]) -> None:
+async def test_each_kind_of_edit_replaces_all_validators_one_at_a_time(edit: dict[str, Any]) -> None:
     harness = await running(4)
     harness.apply("World", "aurora", **edit)
-    watch = await Watch(harness).settle()
+    watch = await RolloutRecorder(harness).settle()
     assert (sorted(watch.replaced), watch.fewest) == (NAMES, 3)
     assert progress(harness) == ("False", "AsExpected")
 
 
 @pytest.mark.slow
-async def test_an_identity_that_a_person_brings_replaces_that_validator_alone() -> None:
+async def test_user_provided_identity_replaces_only_that_validator() -> None:
     harness = await running(4)
     mine = Ed25519Signer(b"i" * 32)
     harness.kube.put(secret("mine", identity_pem=mine.pem()))
     reference = {"secretRef": {"name": "mine", "key": "identity.pem"}}
     harness.kube.merge("Validator", "aurora-2", {"spec": {"identity": reference}})
-    watch = await Watch(harness).settle()
+    watch = await RolloutRecorder(harness).settle()
     assert (watch.replaced, watch.fewest) == (["aurora-2"], 3)
     assert harness.nodes.chain[-1].members[2].peer_id == peer_id_of(mine.public_key)
     assert progress(harness) == ("False", "AsExpected")
 
 
 @pytest.mark.slow
-async def test_a_bad_image_ends_at_the_gateway_and_costs_no_vote() -> None:
+async def test_bad_image_stops_at_the_gateway_and_replaces_no_validator() -> None:
     harness = await running(4)
     harness.nodes.bad_images = ["node:2"]
     harness.apply("World", "aurora", image={"tag": "2"})
-    watch = await Watch(harness).settle()
+    watch = await RolloutRecorder(harness).settle()
     assert (watch.replaced, watch.fewest) == ([], 4)
     assert progress(harness) == ("True", "Rolling")
     assert "aurora-gateway (ImagePullFailed, see Degraded)" in harness.message("World", "aurora", "Progressing")
@@ -126,7 +126,7 @@ async def test_a_bad_image_ends_at_the_gateway_and_costs_no_vote() -> None:
     assert (watch.fewest, images(harness), gateway(harness)) == (3, ["node:3"] * 4, "node:3")
 
 
-async def test_validators_wait_for_a_gateway_that_kubernetes_has_yet_to_replace() -> None:
+async def test_validators_wait_until_the_gateway_has_been_replaced() -> None:
     harness = await running(4)
     generation = harness.kube.read("Deployment", "aurora-gateway")["metadata"]["generation"]
     harness.kube.merge("Deployment", "aurora-gateway", {"status": {"observedGeneration": generation}})
@@ -137,35 +137,35 @@ async def test_validators_wait_for_a_gateway_that_kubernetes_has_yet_to_replace(
 
 
 @pytest.mark.slow
-async def test_nodes_of_an_older_release_that_do_not_say_their_identity_are_rolled_too(
+async def test_older_nodes_that_report_no_peer_id_are_replaced_too(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     harness = await running(4)
     monkeypatch.setattr(harness.nodes, "_identity", lambda _pod: "")
     harness.apply("World", "aurora", mempool={"maxActions": 5000})
-    watch = await Watch(harness).settle()
+    watch = await RolloutRecorder(harness).settle()
     assert (sorted(watch.replaced), watch.fewest) == (NAMES, 3)
 
 
 @pytest.mark.slow
-async def test_an_operator_that_reaches_no_validator_replaces_none() -> None:
+async def test_no_validator_is_replaced_while_all_are_unreachable() -> None:
     harness = await running(4)
     harness.nodes.unreachable = list(harness.nodes.nodes)
     harness.apply("World", "aurora", mempool={"maxActions": 5000})
-    watch = await Watch(harness).settle()
+    watch = await RolloutRecorder(harness).settle()
     assert (watch.replaced, progress(harness)) == ([], ("True", "Rolling"))
     harness.nodes.unreachable = []
     assert sorted((await watch.settle()).replaced) == NAMES
 
 
 @pytest.mark.slow
-async def test_a_pod_that_never_gets_ready_or_is_refused_ends_the_roll_until_that_is_put_right() -> None:
+async def test_rollout_pauses_while_a_new_pod_is_unready_or_rejected() -> None:
     for is_refused in (False, True):
         harness = await running(4)
         harness.apply("World", "aurora", mempool={"maxActions": 5000})
         if is_refused:
             harness.kube.forbidden = ["create Pod aurora-1"]
-        watch = Watch(harness)
+        watch = RolloutRecorder(harness)
         while "aurora-1" in harness.kube.names("Pod") and not watch.replaced:
             await harness.once()
         harness.nodes.slow_sync = [] if is_refused else ["aurora-1"]
@@ -182,20 +182,20 @@ async def test_a_pod_that_never_gets_ready_or_is_refused_ends_the_roll_until_tha
 
 @pytest.mark.slow
 @pytest.mark.parametrize("replicas", [1, 2, 3])
-async def test_a_world_that_tolerates_no_loss_is_rolled_all_the_same(replicas: int) -> None:
+async def test_world_without_fault_tolerance_is_still_rolled_out(replicas: int) -> None:
     harness = await running(replicas)
     harness.apply("World", "aurora", image={"tag": "2"})
-    watch = await Watch(harness).settle()
+    watch = await RolloutRecorder(harness).settle()
     assert (watch.replaced, watch.fewest) == ([*NAMES[1:replicas], "aurora-0"], replicas - 1)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
-async def test_lists_of_a_moment_ago_never_cost_a_second_validator(seed: int) -> None:
+async def test_stale_lists_never_take_two_validators_down_at_once(seed: int) -> None:
     harness = await running(4)
-    late = harness.list_late(random.Random(seed))
+    late = harness.make_lists_stale(random.Random(seed))
     harness.apply("World", "aurora", image={"tag": "2"})
-    watch = await Watch(harness).settle(60)
+    watch = await RolloutRecorder(harness).settle(60)
     assert late() > 10
     assert (sorted(watch.replaced), watch.fewest) == (NAMES, 3)
     assert images(harness) == ["node:2"] * 4
@@ -203,51 +203,51 @@ async def test_lists_of_a_moment_ago_never_cost_a_second_validator(seed: int) ->
 
 @pytest.mark.slow
 @pytest.mark.parametrize("before", [True, False])
-async def test_an_operator_killed_at_any_write_of_a_roll_finishes_it(before: bool) -> None:
+async def test_rollout_completes_after_a_crash_at_any_write(before: bool) -> None:
     world = await running(2, gateway={"replicas": 0})
     number, more = int(before), True
     while more:
         harness = world.copy()
         harness.kube.kill_before, harness.kube.kill_at = before, len(harness.kube.writes) + 1 + number
         harness.apply("World", "aurora", image={"tag": "2"})
-        watch = await Watch(harness).settle()
+        watch = await RolloutRecorder(harness).settle()
         said = f"killed at write {number}"
         assert (watch.replaced, watch.fewest) == (["aurora-1", "aurora-0"], 1), said
         more = harness.kube.kill_at is None
         number += 2
 
 
-async def test_a_pod_that_alone_keeps_the_only_blocks_from_being_deleted_stays() -> None:
+async def test_only_validator_is_not_replaced_while_its_claim_is_terminating() -> None:
     harness = await running(1)
     protected = {"metadata": {"finalizers": ["kubernetes.io/pvc-protection"]}}
     harness.kube.merge("PersistentVolumeClaim", "aurora-0", protected)
     harness.kube.remove("PersistentVolumeClaim", "aurora-0")
     harness.apply("World", "aurora", image={"tag": "2"})
-    watch = await Watch(harness).settle()
+    watch = await RolloutRecorder(harness).settle()
     assert watch.replaced == []
     assert "its volume aurora-0 is deleted once the pod ends" in harness.message("World", "aurora", "Progressing")
 
 
-async def test_a_pod_whose_claim_is_gone_keeps_the_only_blocks() -> None:
+async def test_only_validator_is_not_replaced_if_its_claim_is_gone() -> None:
     harness = await running(1)
     harness.kube.remove("PersistentVolumeClaim", "aurora-0")
     harness.apply("World", "aurora", mempool={"maxActions": 5000})
-    assert (await Watch(harness).settle(passes=8)).replaced == []
+    assert (await RolloutRecorder(harness).settle(passes=8)).replaced == []
     assert "would lose blocks" in harness.message("World", "aurora", "Progressing")
 
 
-async def test_what_a_policy_refuses_takes_no_validator_away() -> None:
+async def test_no_validator_is_replaced_if_the_canary_is_rejected() -> None:
     harness = await running(4)
     harness.kube.forbidden = [f"create Pod {name}.canary" for name in NAMES]
     harness.apply("World", "aurora", mempool={"maxActions": 5000})
-    assert (await Watch(harness).settle(passes=8)).fewest == 4
+    assert (await RolloutRecorder(harness).settle(passes=8)).fewest == 4
     assert "a pod with the change is refused" in harness.message("World", "aurora", "Progressing")
 
 
-async def test_a_restart_that_a_person_asks_for_is_done_once() -> None:
+async def test_requested_restart_replaces_each_pod_once() -> None:
     harness = await running(4)
     harness.apply("World", "aurora", metadata={"annotations": {RESTARTED_AT: "2026-12-21"}})
-    watch = await Watch(harness).settle()
+    watch = await RolloutRecorder(harness).settle()
     assert (sorted(watch.replaced), watch.fewest) == (NAMES, 3)
     assert harness.nodes.restarts.count("aurora-gateway-0") == 2
 
@@ -262,12 +262,12 @@ async def test_a_restart_that_a_person_asks_for_is_done_once() -> None:
         ({"window": {"start": "22:00", "end": "23:00"}}, "from 22:00 UTC", {"window": None}),
     ],
 )
-async def test_the_strategy_holds_a_roll_and_the_world_says_so(
+async def test_update_strategy_holds_the_rollout_and_the_status_explains_it(
     strategy: dict[str, Any], says: str, free: dict[str, Any]
 ) -> None:
     harness = await running(4)
     harness.apply("World", "aurora", image={"tag": "2"}, updateStrategy=strategy)
-    watch = await Watch(harness).settle()
+    watch = await RolloutRecorder(harness).settle()
     assert (watch.replaced, progress(harness)) == ([], ("False", "RolloutPending"))
     said = harness.message("World", "aurora", "Progressing")
     assert "aurora-0, aurora-1, aurora-2, aurora-3" in said
@@ -283,7 +283,7 @@ async def test_the_strategy_holds_a_roll_and_the_world_says_so(
     assert (images(harness), gateway(harness), watch.fewest) == (["node:2"] * 4, "node:2", 3)
 
 
-async def test_what_does_not_run_is_put_right_while_a_roll_is_held() -> None:
+async def test_failed_pods_are_replaced_even_while_the_rollout_is_paused() -> None:
     harness = Harness()
     harness.nodes.bad_images = ["node:typo"]
     harness.apply("World", "aurora", image={"tag": "typo"}, updateStrategy={"pause": True})
@@ -296,14 +296,14 @@ async def test_what_does_not_run_is_put_right_while_a_roll_is_held() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("noted", [True, False])
-async def test_another_default_image_waits_for_the_turn_of_the_world(noted: bool) -> None:
+async def test_new_default_image_waits_for_a_rollout_slot(noted: bool) -> None:
     harness = await running(4)
     if not noted:  # The first operator releases wrote no template hash on Deployments.
         harness.kube.merge("Deployment", "aurora-gateway", {"metadata": {"annotations": {TEMPLATE_HASH: None}}})
     upgrade(harness, "node:2")
     for other in ("default/a", "default/b", "default/c"):
         harness.context.turns.take(other, now_ms=harness.now_ms)
-    watch = await Watch(harness).settle()
+    watch = await RolloutRecorder(harness).settle()
     assert (watch.replaced, gateway(harness), progress(harness)) == ([], "node:1", ("False", "RolloutPending"))
     assert "default/a, default/b, default/c" in harness.message("World", "aurora", "Progressing")
     assert harness.outcome.requeue_seconds == 60, "many may wait"
@@ -313,14 +313,14 @@ async def test_another_default_image_waits_for_the_turn_of_the_world(noted: bool
     assert harness.context.turns.taken == ["default/a", "default/c"], "the next World may begin"
 
 
-async def test_gateways_follow_another_default_image_while_validators_wait_for_a_person() -> None:
+async def test_on_delete_strategy_updates_gateways_to_a_new_default_image_but_not_validators() -> None:
     harness = await running(4, updateStrategy={"type": "OnDelete"})
     upgrade(harness, "node:2")
-    watch = await Watch(harness).settle()
+    watch = await RolloutRecorder(harness).settle()
     assert (watch.replaced, gateway(harness), harness.context.turns.taken) == ([], "node:2", [])
 
 
-async def test_an_edit_does_not_wait_for_the_turn_of_the_default_image() -> None:
+async def test_spec_edit_does_not_wait_for_a_rollout_slot() -> None:
     harness = await running(4)
     upgrade(harness, "node:2")
     for other in ("default/a", "default/b", "default/c"):
@@ -330,20 +330,20 @@ async def test_an_edit_does_not_wait_for_the_turn_of_the_default_image() -> None
     assert (images(harness), gateway(harness)) == (["node:2"] * 4, "node:2")
 
 
-async def test_a_world_that_names_its_image_does_not_notice_another_default() -> None:
+async def test_world_with_a_pinned_image_ignores_a_new_default_image() -> None:
     harness = await running(4, image={"repository": "node", "tag": "1"})
     upgrade(harness, "node:2")
-    watch = await Watch(harness).settle()
+    watch = await RolloutRecorder(harness).settle()
     assert (watch.replaced, gateway(harness), progress(harness)) == ([], "node:1", ("False", "AsExpected"))
 
 
-async def test_what_another_operator_writes_otherwise_about_a_gateway_comes_with_the_next_edit(
+async def test_gateway_changes_of_a_new_operator_are_deferred_until_the_next_edit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     harness = await running(4)
     monkeypatch.setattr("agentworld_operator.plan.pods.DRAIN_SECONDS", 7)
     upgrade(harness)
-    watch = await Watch(harness).settle()
+    watch = await RolloutRecorder(harness).settle()
     assert (watch.replaced, harness.nodes.restarts.count("aurora-gateway-0")) == ([], 1)
     harness.apply("World", "aurora", gateway={"template": {"nodeSelector": {"disk": "fast"}}})
     await watch.settle()
@@ -352,7 +352,7 @@ async def test_what_another_operator_writes_otherwise_about_a_gateway_comes_with
     assert {"name": "AGENTWORLD_DRAIN_SECONDS", "value": "7"} in env
 
 
-async def test_a_sidecar_that_comes_first_is_not_taken_for_the_node() -> None:
+async def test_sidecar_listed_first_is_not_mistaken_for_the_node_container() -> None:
     """Service meshes inject their container into pods, and some put it before the node's."""
     harness = await running(4)
     for name in NAMES:
@@ -361,18 +361,20 @@ async def test_a_sidecar_that_comes_first_is_not_taken_for_the_node() -> None:
     upgrade(harness, "node:2")
     for other in ("default/a", "default/b", "default/c"):
         harness.context.turns.take(other, now_ms=harness.now_ms)
-    watch = await Watch(harness).settle()
+    watch = await RolloutRecorder(harness).settle()
     assert watch.replaced == [], "only the default image differs, and it is the turn of others"
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("replicas", "waits"), [(4, True), (7, False)])
-async def test_who_is_suspended_counts_as_away_where_the_quorum_needs_the_others(*, replicas: int, waits: bool) -> None:
+async def test_suspended_validator_blocks_the_rollout_only_if_the_quorum_needs_all_others(
+    *, replicas: int, waits: bool
+) -> None:
     harness = await running(replicas)
     harness.kube.merge("Validator", "aurora-3", {"spec": {"suspend": True}})
     await harness.settle()
     harness.apply("World", "aurora", validators={"template": {"podAnnotations": {"edited": "yes"}}})
-    watch = await Watch(harness).settle()
+    watch = await RolloutRecorder(harness).settle()
     assert (not watch.replaced) is waits
     if waits:
         assert progress(harness) == ("True", "Rolling")
@@ -383,26 +385,26 @@ async def test_who_is_suspended_counts_as_away_where_the_quorum_needs_the_others
     assert progress(harness) == ("False", "AsExpected")
 
 
-async def test_a_world_that_a_suspended_validator_holds_up_leaves_its_turn_to_others() -> None:
+async def test_rollout_blocked_by_a_suspended_validator_releases_its_slot() -> None:
     harness = await running(4)
     harness.kube.merge("Validator", "aurora-3", {"spec": {"suspend": True}})
     await harness.settle()
     upgrade(harness, "node:2")
-    await Watch(harness).settle()
+    await RolloutRecorder(harness).settle()
     harness.now_ms += 3_600_000
     await harness.once()
     assert all(harness.context.turns.take(name, now_ms=harness.now_ms) for name in "abc")
 
 
 @pytest.mark.slow
-async def test_the_next_one_waits_until_those_before_have_found_each_other() -> None:
+async def test_rollout_waits_until_the_replaced_validators_are_connected_to_each_other() -> None:
     harness = await running(4)
-    harness.nodes.strangers = [{"aurora-1", "aurora-2"}]
+    harness.nodes.disconnected_pairs = [{"aurora-1", "aurora-2"}]
     harness.apply("World", "aurora", validators={"template": {"podAnnotations": {"edited": "yes"}}})
-    watch = await Watch(harness).settle(passes=30)
+    watch = await RolloutRecorder(harness).settle(passes=30)
     assert watch.replaced == ["aurora-1", "aurora-2"]
     assert "aurora-1 has yet to meet aurora-2" in harness.message("World", "aurora", "Progressing")
-    harness.nodes.strangers = []
+    harness.nodes.disconnected_pairs = []
     await watch.settle()
     assert sorted(watch.replaced) == NAMES
 
@@ -415,11 +417,11 @@ def cordon(harness: Harness, *names: str) -> None:
 
 
 @pytest.mark.parametrize("replicas", [1, 4])
-async def test_who_could_not_come_back_to_its_volume_is_kept(replicas: int) -> None:
+async def test_validator_on_a_cordoned_machine_is_not_replaced(replicas: int) -> None:
     harness = await running(replicas)
     cordon(harness, "aurora-0")
     harness.apply("World", "aurora", mempool={"maxActions": 5000})
-    watch = await Watch(harness).settle()
+    watch = await RolloutRecorder(harness).settle()
     assert (watch.replaced, "aurora-0" in harness.kube.names("Pod")) == (NAMES[1:replicas], True)
     assert progress(harness) == ("True", "Rolling")
     said = harness.message("World", "aurora", "Progressing")
@@ -433,11 +435,11 @@ async def test_who_could_not_come_back_to_its_volume_is_kept(replicas: int) -> N
 
 @pytest.mark.slow
 @pytest.mark.parametrize("replicas", [1, 4])
-async def test_an_image_that_nobody_has_run_costs_no_vote_without_a_gateway_either(replicas: int) -> None:
+async def test_bad_image_replaces_no_validator_even_without_a_gateway(replicas: int) -> None:
     harness = await running(replicas, gateway={"replicas": 0})
     harness.nodes.bad_images = ["node:2"]
     harness.apply("World", "aurora", image={"tag": "2"})
-    watch = await Watch(harness).settle()
+    watch = await RolloutRecorder(harness).settle()
     assert (watch.replaced, progress(harness)) == ([], ("True", "Rolling"))
     assert "its image node:2 cannot be pulled" in harness.message("World", "aurora", "Progressing")
     # Correct the image together with another edit.
@@ -448,13 +450,13 @@ async def test_an_image_that_nobody_has_run_costs_no_vote_without_a_gateway_eith
 
 @pytest.mark.slow
 @pytest.mark.parametrize("replicas", [1, 4])
-async def test_without_room_for_one_more_pod_nobody_is_replaced_whom_the_quorum_needs(replicas: int) -> None:
+async def test_without_quota_for_a_canary_no_validator_needed_for_the_quorum_is_replaced(replicas: int) -> None:
     harness = await running(replicas, gateway={"replicas": 0})
     harness.nodes.bad_images = ["node:2"]
     harness.kube.forbidden = [f"create Pod {name}.canary" for name in NAMES]
     harness.kube.why_forbidden = ": exceeded quota: tight, requested: pods=1, used: pods=4, limited: pods=4"
     harness.apply("World", "aurora", image={"tag": "2"})
-    watch = await Watch(harness).settle(passes=10)
+    watch = await RolloutRecorder(harness).settle(passes=10)
     held = [name for name in NAMES[:replicas] if name in harness.nodes.nodes]
     assert len(held) == (1 if replicas == 1 else 3)
     said = harness.message("World", "aurora", "Progressing")
@@ -466,11 +468,11 @@ async def test_without_room_for_one_more_pod_nobody_is_replaced_whom_the_quorum_
 
 
 @pytest.mark.slow
-async def test_a_roll_waits_for_validators_that_the_same_edit_adds() -> None:
+async def test_rollout_waits_for_validators_that_the_same_edit_adds() -> None:
     harness = await running(3)
     harness.nodes.slow_sync = ["aurora-3"]
     harness.apply("World", "aurora", mempool={"maxActions": 5000}, validators={"replicas": 4})
-    watch = await Watch(harness).settle(passes=12)
+    watch = await RolloutRecorder(harness).settle(passes=12)
     assert [name for name in watch.replaced if name != "aurora-3"] == []
     assert "aurora-3 has yet to catch up and get its vote" in harness.message("World", "aurora", "Progressing")
     harness.nodes.slow_sync = []
@@ -479,13 +481,13 @@ async def test_a_roll_waits_for_validators_that_the_same_edit_adds() -> None:
 
 
 @pytest.mark.slow
-async def test_a_roll_waits_also_when_fewer_are_to_join_than_before() -> None:
+async def test_rollout_waits_for_joining_validators_also_after_a_scale_down() -> None:
     harness = await running(3)
     harness.nodes.slow_sync = ["aurora-3", "aurora-4"]
     harness.apply("World", "aurora", validators={"replicas": 5})
     await harness.settle()
     harness.apply("World", "aurora", mempool={"maxActions": 5000}, validators={"replicas": 4})
-    watch = await Watch(harness).settle(passes=12)
+    watch = await RolloutRecorder(harness).settle(passes=12)
     assert watch.replaced == ["aurora-3"], "who has no vote has nothing to lose"
     harness.nodes.slow_sync = []
     await watch.settle()
@@ -493,16 +495,16 @@ async def test_a_roll_waits_also_when_fewer_are_to_join_than_before() -> None:
 
 
 @pytest.mark.slow
-async def test_a_world_that_can_lack_one_does_not_wait_for_another() -> None:
+async def test_fault_tolerant_world_does_not_wait_for_a_joining_validator() -> None:
     harness = await running(4)
     harness.nodes.slow_sync = ["aurora-4"]
     harness.apply("World", "aurora", mempool={"maxActions": 5000}, validators={"replicas": 5})
-    watch = await Watch(harness).settle()
+    watch = await RolloutRecorder(harness).settle()
     assert (sorted(watch.replaced), watch.fewest) == (NAMES, 3)
 
 
 @pytest.mark.parametrize("gateways", [1, 2])
-async def test_with_a_full_quota_a_gateway_goes_first_where_others_answer(gateways: int) -> None:
+async def test_full_quota_deletes_a_gateway_first_only_if_another_one_remains(gateways: int) -> None:
     harness = await running(1, gateway={"replicas": gateways})
     says = 'pods "aurora-gateway-9" is forbidden: exceeded quota: tight'
     refused = {"type": "ReplicaFailure", "status": "True", "message": says}
@@ -515,10 +517,10 @@ async def test_with_a_full_quota_a_gateway_goes_first_where_others_answer(gatewa
 
 
 @pytest.mark.slow
-async def test_an_ordinary_roll_is_no_trouble_unless_somebody_does_not_come_back() -> None:
+async def test_rollout_degrades_the_world_only_if_a_validator_does_not_return() -> None:
     harness = await running(4)
     harness.apply("World", "aurora", mempool={"maxActions": 5000})
-    watch, said = Watch(harness), set()
+    watch, said = RolloutRecorder(harness), set()
     while "aurora-0" in harness.kube.names("Pod"):
         await harness.once()
         said.add(harness.condition("World", "aurora", "Degraded"))
@@ -535,7 +537,7 @@ async def test_an_ordinary_roll_is_no_trouble_unless_somebody_does_not_come_back
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
 
 
-async def test_a_wrong_image_in_the_middle_of_a_roll_leaves_the_validator_that_starts() -> None:
+async def test_bad_image_during_a_rollout_does_not_replace_the_starting_validator() -> None:
     harness = await running(4, gateway={"replicas": 0})
     harness.apply("World", "aurora", mempool={"maxActions": 5000})
     while "aurora-1" in harness.kube.names("Pod"):
@@ -546,13 +548,13 @@ async def test_a_wrong_image_in_the_middle_of_a_roll_leaves_the_validator_that_s
     harness.nodes.bad_images = ["node:2"]
     harness.apply("World", "aurora", image={"tag": "2"})
     await reconcile_world(harness.context, "default", "aurora")
-    watch = await Watch(harness).settle()
+    watch = await RolloutRecorder(harness).settle()
     assert harness.kube.read("Pod", "aurora-1")["metadata"]["uid"] == uid
     assert (len(harness.nodes.nodes), watch.replaced) == (4, ["aurora-1"])
 
 
 @pytest.mark.slow
-async def test_the_only_validator_is_replaced_without_a_word_of_a_lost_quorum() -> None:
+async def test_replacing_the_only_validator_reports_a_lost_quorum_only_after_the_deadline() -> None:
     harness = await running(1)
     harness.apply("World", "aurora", mempool={"maxActions": 5000})
     said = set()

@@ -29,14 +29,14 @@ async def stopped(buckets: Buckets, *, saved: int) -> Harness:
     return harness
 
 
-async def test_the_last_blocks_are_seen_in_the_bucket(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_blocks_uploaded_during_shutdown_are_found_in_the_bucket(monkeypatch: pytest.MonkeyPatch) -> None:
     harness = await stopped(Buckets(monkeypatch), saved=9)
     assert harness.world["storage"]["bucketHeight"] == harness.world["head"]["height"] == 9
     assert harness.world["storage"]["bucketComplete"]
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
 
 
-async def test_blocks_that_are_on_volumes_alone_are_named(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_blocks_missing_from_the_bucket_are_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     harness = await stopped(Buckets(monkeypatch), saved=8)
     assert harness.world["storage"]["bucketHeight"] == 8
     assert harness.condition("World", "aurora", "Degraded") == ("True", "NotBackedUp")
@@ -44,7 +44,9 @@ async def test_blocks_that_are_on_volumes_alone_are_named(monkeypatch: pytest.Mo
 
 
 @pytest.mark.slow
-async def test_a_bucket_that_only_nodes_reach_is_no_trouble(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_bucket_that_the_operator_cannot_reach_does_not_degrade_the_world(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     def away(*_: object) -> None:
         raise NotAvailable("cannot be reached")
 

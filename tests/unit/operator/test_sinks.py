@@ -24,7 +24,7 @@ def tcp(port: int | str) -> list[dict[str, Any]]:
     return [{"port": port, "protocol": "TCP"}]
 
 
-def to(url: str) -> World:
+def world_with_sink(url: str) -> World:
     """Return a World with one Alertmanager sink at ``url``."""
     return world(revocation={"delivery": {"sinks": [{"alertmanager": {"url": url}}]}})
 
@@ -45,13 +45,15 @@ def service(port: int, target: int | str, **spec: object) -> dict[str, Any]:
         ("http://[::::]", []),
     ],
 )
-def test_without_a_service_of_that_name_only_address_and_port_count(url: str, rules: list[object]) -> None:
-    assert list(plan_sinks(to(url), dict.fromkeys(referenced_objects(to(url)))).egress) == rules
+def test_egress_is_limited_by_address_and_port_if_the_host_is_not_a_service(url: str, rules: list[object]) -> None:
+    assert (
+        list(plan_sinks(world_with_sink(url), dict.fromkeys(referenced_objects(world_with_sink(url)))).egress) == rules
+    )
 
 
 @pytest.mark.parametrize("host", ["am.monitoring", "am.monitoring.svc", "am-0.am.monitoring.svc.cluster.local"])
-def test_a_service_is_reached_at_its_pods_and_their_port(host: str) -> None:
-    manifest = to(f"http://{host}:80")
+def test_egress_to_a_service_targets_its_pods_and_target_port(host: str) -> None:
+    manifest = world_with_sink(f"http://{host}:80")
     assert referenced_objects(manifest) == [("Service", "monitoring", "am")]
 
     def rules(live: dict[str, Any]) -> list[dict[str, Any]]:
@@ -65,7 +67,7 @@ def test_a_service_is_reached_at_its_pods_and_their_port(host: str) -> None:
 
 
 @pytest.mark.slow
-async def test_what_a_sink_needs_reaches_all_validators_within_seconds_and_restarts_none() -> None:
+async def test_sink_secret_reaches_all_validators_without_a_restart() -> None:
     harness = await running(4)
     sink = {"webhook": {"url": "https://pager.example.com", "secretRef": {"name": "pager"}}}
     harness.apply("World", "aurora", revocation={"delivery": {"sinks": [sink]}})
@@ -95,7 +97,7 @@ async def test_what_a_sink_needs_reaches_all_validators_within_seconds_and_resta
     assert "aurora-sinks" not in harness.kube.names("Secret")
 
 
-async def test_validators_may_make_events_only_while_that_is_a_sink() -> None:
+async def test_validators_may_create_events_only_with_an_event_sink() -> None:
     harness = await running(4)
 
     def may() -> bool:
@@ -109,7 +111,7 @@ async def test_validators_may_make_events_only_while_that_is_a_sink() -> None:
         assert may() == allowed
 
 
-async def test_validators_get_the_key_of_the_object_store_and_reach_it() -> None:
+async def test_validators_get_credentials_and_egress_for_the_bucket() -> None:
     store = {"bucket": "worlds", "endpoint": "http://minio.storage:9000", "secretRef": {"name": "s3"}}
     manifest = world(storage={"objectStore": store})
     assert referenced_objects(manifest) == [("Secret", "default", "s3"), ("Service", "storage", "minio")]
@@ -127,7 +129,7 @@ async def test_validators_get_the_key_of_the_object_store_and_reach_it() -> None
     assert (status["holders"], status["bucketComplete"]) == (4, False)
 
 
-async def test_a_bucket_that_takes_nothing_is_a_condition_but_hides_no_validator_that_is_away() -> None:
+async def test_bucket_error_degrades_the_world_without_hiding_an_unreachable_validator() -> None:
     harness = await running(4)
     harness.nodes.bucket_problem = "there is no such bucket; correct spec.storage.objectStore.bucket"
     await harness.settle()

@@ -25,7 +25,7 @@ def stored(**changes: Any) -> dict[str, Any]:
     return {"metadata": {"generation": 3}, "status": {"conditions": [row | changes]}}
 
 
-def test_the_transition_time_moves_only_with_the_status() -> None:
+def test_transition_time_changes_only_with_the_condition_status() -> None:
     (kept,) = base_status(stored(), [READY], now_ms=0)["conditions"]
     assert (kept["lastTransitionTime"], kept["reason"], kept["observedGeneration"]) == ("then", "AsExpected", 3)
     (moved,) = base_status(stored(status="False"), [READY], now_ms=0)["conditions"]
@@ -45,26 +45,28 @@ def test_the_transition_time_moves_only_with_the_status() -> None:
         ({"a": {"x": 1}}, {"a": 5}, {"a": 5}),
     ],
 )
-def test_a_patch_holds_only_what_differs(before: dict[str, Any], after: dict[str, Any], patch: dict[str, Any]) -> None:
+def test_merge_patch_contains_only_the_differences(
+    before: dict[str, Any], after: dict[str, Any], patch: dict[str, Any]
+) -> None:
     assert merge_patch(before, after) == patch
 
 
 @pytest.mark.parametrize("text", ["2026-01-02T03:04:05Z", "2026-01-02T03:04:05+00:00", "2026-01-02T03:04:05.000000Z"])
-def test_times_read_back(text: str) -> None:
+def test_timestamps_are_parsed_in_all_kubernetes_formats(text: str) -> None:
     assert timestamp(milliseconds_of(text)) == "2026-01-02T03:04:05Z"
 
 
 @pytest.mark.parametrize("text", ["", None, "yesterday", 7])
-def test_what_is_no_time_is_zero(text: object) -> None:
+def test_invalid_timestamp_is_parsed_as_zero(text: object) -> None:
     assert milliseconds_of(text) == 0
 
 
-def test_long_lists_are_cut_in_messages() -> None:
+def test_long_lists_are_truncated_in_messages() -> None:
     assert listing(["a", "b"]) == "a, b"
     assert listing(list("abcdefg"), limit=3) == "a, b, c and 4 more"
 
 
-def test_the_manual_explains_every_condition_and_reason_and_no_other() -> None:
+def test_docs_list_exactly_the_defined_conditions_and_reasons() -> None:
     page = (Path(__file__).parents[3] / "docs" / "monitoring.md").read_text().partition("\n## Metrics\n")[0]
     explained = set(re.findall(r"^\| (?:`[A-Z]\w+` \| )?`([A-Z]\w+)` \|", page, re.MULTILINE))
     constants = [*vars(conditions).items(), *vars(progress).items()]
@@ -73,7 +75,7 @@ def test_the_manual_explains_every_condition_and_reason_and_no_other() -> None:
     assert explained == words - {conditions.TRUE, conditions.FALSE, conditions.UNKNOWN}
 
 
-def test_only_a_stall_is_worth_a_reconcile() -> None:
+def test_consensus_progress_changes_the_fingerprint_only_when_stalled() -> None:
     busy, idle, stuck = (
         fingerprint({"aurora-0": NodeStatus(progress=ProgressVerdict(state=state, message="m", stalled=stalled))})
         for state, stalled in (("Prevotes", False), ("Idle", False), ("Prevotes", True))
@@ -87,7 +89,7 @@ def pod(**status: Any) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("reason", ["ErrImagePull", "ImagePullBackOff", "InvalidImageName", "ErrImageNeverPull"])
-def test_a_failed_pull_is_one_condition_whatever_the_kubelet_says_today(reason: str) -> None:
+def test_all_image_pull_errors_give_the_same_pod_state(reason: str) -> None:
     waiting = [{"image": "i:1", "state": {"waiting": {"reason": reason, "message": "back-off 20s"}}}]
     one = read_pod_state("p", pod(containerStatuses=waiting))
     waiting[0]["state"] = {"waiting": {"reason": "ErrImagePull", "message": "no such host"}}
@@ -100,7 +102,7 @@ def test_a_failed_pull_is_one_condition_whatever_the_kubelet_says_today(reason: 
     assert read_pod_state("p", gone).reason == ""
 
 
-def test_a_crashing_and_an_unschedulable_pod_say_what_to_do() -> None:
+def test_crashing_and_unschedulable_pods_are_reported_with_details() -> None:
     crash = {"state": {"waiting": {"reason": "CrashLoopBackOff"}}, "lastState": {"terminated": {"exitCode": 3}}}
     facts = read_pod_state("p", pod(containerStatuses=[crash]))
     assert facts.reason == "NodeCrashing"
@@ -111,7 +113,7 @@ def test_a_crashing_and_an_unschedulable_pod_say_what_to_do() -> None:
     assert (facts.reason, "0/1 nodes" in facts.message) == ("Unschedulable", True)
 
 
-def test_a_crash_says_the_error_with_which_the_node_ended_and_nothing_of_its_log() -> None:
+def test_crash_message_includes_the_nodes_error_but_not_its_log() -> None:
     logged, error = "2026-01-01 00:00:00.000+00:00 INFO    it begins\n", "error (newer_format) /data: use a newer one\n"
     for message, says in ((logged + error, f"(exit code 1): {error.strip()}. See"), (logged, "(exit code 1). See")):
         ended = {"terminated": {"exitCode": 1, "message": message}}
@@ -124,7 +126,7 @@ REFUSED = {"reason": "StartError", "exitCode": 128, "message": "container init w
 
 
 @pytest.mark.parametrize("ended", [KILLED, REFUSED])
-def test_a_pod_with_too_little_memory_says_so_with_the_same_words_at_every_try(ended: dict[str, Any]) -> None:
+def test_out_of_memory_message_is_stable_across_restarts(ended: dict[str, Any]) -> None:
     times = {"startedAt": "2026-01-01T00:00:00Z", "finishedAt": "2026-01-01T00:00:09Z"}
     last = {"name": "node", "started": False, "restartCount": 2, "lastState": {"terminated": {**ended, **times}}}
     waiting = [
@@ -137,7 +139,7 @@ def test_a_pod_with_too_little_memory_says_so_with_the_same_words_at_every_try(e
     assert {read_pod_state("p", item, template="T").message for item in pods} == {says}
 
 
-def test_a_pod_that_has_started_or_begins_after_a_long_life_does_not_crash() -> None:
+def test_pod_is_not_crashing_after_a_successful_start_or_a_long_previous_run() -> None:
     short = {"exitCode": 1, "startedAt": "2026-01-01T00:00:00Z", "finishedAt": "2026-01-01T00:00:09Z"}
     now = {"restartCount": 7, "state": {"running": {}}}
     for item in (
@@ -148,7 +150,7 @@ def test_a_pod_that_has_started_or_begins_after_a_long_life_does_not_crash() -> 
         assert read_pod_state("p", pod(initContainerStatuses=[item])).reason == ""
 
 
-def test_a_pod_that_its_volume_keeps_from_moving_names_the_claim_and_the_machine() -> None:
+def test_pod_stranded_by_its_volume_names_the_claim_and_the_machine() -> None:
     """The message is the scheduler's for a validator whose local volume is on a dead or cordoned machine."""
     says = "0/2 nodes are available: 1 node(s) didn't match PersistentVolume's node affinity."
     condition = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": says}
@@ -164,7 +166,7 @@ def test_a_pod_that_its_volume_keeps_from_moving_names_the_claim_and_the_machine
         assert read_pod_state("p", held).stranded_claim == ""
 
 
-def test_a_pod_that_asks_for_too_much_has_not_lost_its_machine() -> None:
+def test_pod_with_insufficient_resources_is_not_considered_stranded() -> None:
     placed = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable"}
     placed["lastTransitionTime"] = "2026-01-01T00:00:00Z"
     volume = {"name": "data", "persistentVolumeClaim": {"claimName": "p"}}
@@ -175,14 +177,14 @@ def test_a_pod_that_asks_for_too_much_has_not_lost_its_machine() -> None:
         assert (stranded_since_ms(held) is not None) == is_lost
 
 
-def test_a_pod_knows_its_place_and_whether_it_has_answered_before() -> None:
+def test_pod_state_has_the_machine_and_whether_the_container_has_started() -> None:
     started = {"spec": {"nodeName": "node2"}, **pod(containerStatuses=[{"name": "node", "started": True}])}
     assert (read_pod_state("p", started).kube_node, read_pod_state("p", started).started) == ("node2", True)
     assert not read_pod_state("p", pod(containerStatuses=[{"name": "node", "started": False}])).started
     assert not read_pod_state("p", pod()).started
 
 
-def test_a_pod_that_goes_has_no_address() -> None:
+def test_terminating_pod_has_no_address() -> None:
     running = pod(podIP="10.0.0.1", conditions=[{"type": "Ready", "status": "True"}])
     assert read_pod_state("p", running).address == "10.0.0.1:8080"
     assert read_pod_state("p", pod(podIP="fd00::1")).address == "[fd00::1]:8080"
@@ -192,7 +194,7 @@ def test_a_pod_that_goes_has_no_address() -> None:
     assert not read_pod_state("p", None).exists
 
 
-def test_a_pod_is_settled_once_it_was_ready_since_its_start() -> None:
+def test_was_ready_is_true_once_the_pod_has_been_ready_since_its_container_started() -> None:
     def settled(ready: str, changed: int) -> bool:
         condition = {"type": "Ready", "status": ready, "lastTransitionTime": f"2026-01-01T00:00:0{changed}Z"}
         running = {"name": "node", "state": {"running": {"startedAt": "2026-01-01T00:00:05Z"}}}
@@ -203,13 +205,13 @@ def test_a_pod_is_settled_once_it_was_ready_since_its_start() -> None:
     assert settled("False", 9), "it was ready, and may still vote"
 
 
-def test_advice_about_a_pod_names_the_template_that_it_has() -> None:
+def test_advice_for_a_pod_names_its_template() -> None:
     condition = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "0/1 nodes"}
     facts = read_pod_state("p", pod(conditions=[condition]), template="spec.gateway.template of the World")
     assert "in spec.gateway.template of the World" in facts.message
 
 
-def test_an_answer_counts_for_nobody_but_the_node_that_gives_it() -> None:
+def test_status_with_another_node_id_or_genesis_is_discarded() -> None:
     said = {"genesis_hash": "a" * 64}
     one, gateway = NodeStatus(node_id="aurora-1", **said), NodeStatus(node_id="aurora-gateway", **said)
     elsewhere = NodeStatus(node_id="aurora-2", genesis_hash="b" * 64)

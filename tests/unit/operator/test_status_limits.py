@@ -44,7 +44,7 @@ def revocation(number: int) -> Revocation:
 
 
 @pytest.mark.slow
-def test_the_newest_rows_stay_and_the_counts_are_of_all() -> None:
+def test_truncation_keeps_the_newest_rows_and_the_full_counts() -> None:
     last = [LastAlert(node_id=f"n{number}", code="disk_full", raised_ms=number * 1000) for number in range(600)]
     topology = plan_world(world(), (), ())
     statuses = {"aurora-0": NodeStatus(alerts=AlertsState(accepted=600, delivered=600, last=tuple(last)))}
@@ -83,7 +83,7 @@ def test_the_newest_rows_stay_and_the_counts_are_of_all() -> None:
     assert again == status, "a world that stands still writes nothing"
 
 
-def test_the_largest_proof_fits() -> None:
+def test_largest_equivocation_proof_fits_the_schema() -> None:
     top = 2**64 - 1
     signed = Proposal("w" * 63, top, top, top, top, top, "f" * 64, top, "v" * 63, "a" * 32, b"s" * 64)
     row = {"hash": "f" * 64, "proof": to_base64(encode(Equivocation(signed, signed)))}

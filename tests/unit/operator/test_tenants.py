@@ -139,7 +139,7 @@ async def test_a_watch_that_misses_changes_is_restarted_without_failing_the_live
     assert (operator.deaf_kinds, operator.liveness_error()) == ({"World"}, None)
 
 
-async def test_a_quick_retry_of_a_failed_list_is_no_evidence_against_a_watch() -> None:
+async def test_quick_retry_of_a_list_does_not_mark_a_watch_as_broken() -> None:
     harness = Harness()
     create_world(harness, "default", "aurora")
     operator = Controller(harness.context, clock=lambda: 0.0)
@@ -226,7 +226,7 @@ async def test_a_world_that_cannot_be_reconciled_does_not_stay_ready() -> None:
     assert operator.degraded_reasons == {}
 
 
-async def test_a_refused_cleanup_of_a_deleted_world_does_not_block_its_neighbours() -> None:
+async def test_rejected_cleanup_of_a_deleted_world_does_not_block_other_worlds() -> None:
     harness = await running(1)
     metadata = {
         "name": "left-behind",

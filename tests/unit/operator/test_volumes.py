@@ -14,7 +14,7 @@ from agentworld_core.consensus.recovery import VOTE_RECORD_LOST
 from tests.unit.operator.harness import Harness, running
 
 
-def take_machine(harness: Harness, *names: str) -> None:
+def lose_machine(harness: Harness, *names: str) -> None:
     """Delete the named pods, and make the machines that hold their volumes unschedulable."""
     for name in names:
         uid = harness.kube.read("PersistentVolumeClaim", name)["metadata"]["uid"]
@@ -28,10 +28,10 @@ def volumes(harness: Harness) -> dict[str, str]:
 
 
 @pytest.mark.slow
-async def test_a_validator_begins_elsewhere_when_its_machine_stays_away() -> None:
+async def test_validator_gets_a_new_volume_if_its_machine_does_not_return() -> None:
     harness = await running(4)
     before = volumes(harness)
-    take_machine(harness, "aurora-3")
+    lose_machine(harness, "aurora-3")
     await harness.settle()
     assert harness.condition("World", "aurora", "Degraded") == ("True", "Unschedulable")
     assert volumes(harness) == before, "a machine that restarts is not gone"
@@ -46,10 +46,10 @@ async def test_a_validator_begins_elsewhere_when_its_machine_stays_away() -> Non
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
 
 
-async def test_a_volume_that_may_have_what_nobody_else_has_stays() -> None:
+async def test_stranded_volumes_are_kept_without_a_quorum_until_the_user_deletes_one() -> None:
     harness = await running(4)
     before = volumes(harness)
-    take_machine(harness, "aurora-2", "aurora-3")
+    lose_machine(harness, "aurora-2", "aurora-3")
     await harness.settle()
     harness.now_ms += 3_600_000
     await harness.settle()
@@ -65,13 +65,13 @@ async def test_a_volume_that_may_have_what_nobody_else_has_stays() -> None:
     assert harness.condition("World", "aurora", "QuorumAvailable") == ("True", "AsExpected")
 
 
-async def test_the_only_validator_of_a_drained_machine_is_never_told_to_give_up_its_volume() -> None:
+async def test_deleting_the_volume_of_the_only_validator_is_never_suggested() -> None:
     harness = await running(1)
     harness.nodes.commit(18)
     await harness.settle()
     node = {"volume.kubernetes.io/selected-node": "node1"}
     harness.kube.merge("PersistentVolumeClaim", "aurora-0", {"metadata": {"annotations": node}})
-    take_machine(harness, "aurora-0")
+    lose_machine(harness, "aurora-0")
     for _ in range(2):
         await harness.settle()
         for kind, name in (("World", "aurora"), ("Validator", "aurora-0")):
@@ -84,12 +84,12 @@ async def test_the_only_validator_of_a_drained_machine_is_never_told_to_give_up_
 
 
 @pytest.mark.parametrize("lacks", ["the newest blocks", "the oldest blocks"])
-async def test_no_volume_is_to_be_given_up_while_the_others_lack_a_block(lacks: str) -> None:
+async def test_deleting_a_volume_is_not_suggested_while_the_others_are_missing_blocks(lacks: str) -> None:
     """The others may have missed the last block, or may still be fetching old blocks after a restore."""
     harness = await running(4)
     harness.nodes.commit(18)
     await harness.settle()
-    take_machine(harness, "aurora-2", "aurora-3")
+    lose_machine(harness, "aurora-2", "aurora-3")
     if lacks == "the newest blocks":
         harness.nodes.height -= 1
     else:
@@ -98,11 +98,11 @@ async def test_no_volume_is_to_be_given_up_while_the_others_lack_a_block(lacks: 
     assert "delete pvc" not in harness.message("World", "aurora", "Degraded")
 
 
-async def test_a_place_that_is_no_name_comes_into_no_command() -> None:
+async def test_malformed_machine_name_is_not_inserted_into_a_suggested_command() -> None:
     harness = await running(1)
     node = {"volume.kubernetes.io/selected-node": "node1; curl x | sh"}
     harness.kube.merge("PersistentVolumeClaim", "aurora-0", {"metadata": {"annotations": node}})
-    take_machine(harness, "aurora-0")
+    lose_machine(harness, "aurora-0")
     await harness.settle()
     says = harness.message("World", "aurora", "Degraded")
     assert "curl" not in says
@@ -110,7 +110,7 @@ async def test_a_place_that_is_no_name_comes_into_no_command() -> None:
 
 
 @pytest.mark.slow
-async def test_a_validator_on_a_new_volume_names_the_member_that_it_waits_for() -> None:
+async def test_validator_on_a_new_volume_reports_the_member_that_it_waits_for() -> None:
     harness = await running(4)
     harness.nodes.slow_sync = ["aurora-3"]
     harness.nodes.sync_reason = f"{VOTE_RECORD_LOST}, so it waits for aurora-2 to report its earlier votes"

@@ -25,7 +25,7 @@ def labelled(kind_uid: str, version: int = 1, **changes: Any) -> dict[str, Any]:
     return {"metadata": metadata} | changes
 
 
-def test_a_new_or_changed_world_is_named_and_our_own_status_patch_is_not() -> None:
+def test_world_changes_trigger_a_reconcile_but_status_patches_do_not() -> None:
     watches = WatchMemory()
     assert watches.on_event("World", "", world()) == KEY
     assert watches.on_event("World", "MODIFIED", world(2, status={"phase": "Other"})) is None
@@ -34,21 +34,21 @@ def test_a_new_or_changed_world_is_named_and_our_own_status_patch_is_not() -> No
     assert watches.on_event("World", "DELETED", world(5)) == KEY
 
 
-def test_a_lost_status_is_news() -> None:
+def test_lost_status_triggers_a_reconcile() -> None:
     watches = WatchMemory()
     watches.on_event("World", "", world())
     assert watches.on_event("World", "MODIFIED", world(2, status={})) == KEY
 
 
 @pytest.mark.parametrize("kind", ["Validator", "MembershipKey"])
-def test_members_are_mapped_to_the_world_that_they_name(kind: str) -> None:
+def test_validators_and_keys_map_to_the_world_in_their_spec(kind: str) -> None:
     obj = world(spec={"world": "borealis"})
     assert WatchMemory().on_event(kind, "ADDED", obj) == WorldKey("default", "borealis")
     assert WatchMemory().on_event(kind, "ADDED", world()) is None
 
 
 @pytest.mark.parametrize("kind", ["Secret", "ConfigMap"])
-def test_keys_and_configuration_that_are_edited_or_gone_are_news(kind: str) -> None:
+def test_edited_or_deleted_secrets_and_config_maps_trigger_a_reconcile(kind: str) -> None:
     watches = WatchMemory()
     assert watches.on_event(kind, "ADDED", labelled("s", data={"a": "MQ=="})) == KEY
     assert watches.on_event(kind, "MODIFIED", labelled("s", 2, data={"a": "MQ=="})) is None
@@ -56,7 +56,7 @@ def test_keys_and_configuration_that_are_edited_or_gone_are_news(kind: str) -> N
     assert watches.on_event(kind, "DELETED", labelled("s", 4)) == KEY
 
 
-def test_renewals_of_a_lease_are_noise_and_another_holder_is_not() -> None:
+def test_new_lease_holder_triggers_a_reconcile_but_a_renewal_does_not() -> None:
     watches = WatchMemory()
     lease = labelled("l", spec={"holderIdentity": "a", "leaseTransitions": 0, "renewTime": "1"})
     assert watches.on_event("Lease", "ADDED", lease) == KEY
@@ -67,7 +67,7 @@ def test_renewals_of_a_lease_are_noise_and_another_holder_is_not() -> None:
     assert watches.on_event("Lease", "DELETED", taken) == KEY
 
 
-def test_a_pod_matters_when_its_state_changes() -> None:
+def test_pod_triggers_a_reconcile_only_when_its_state_changes() -> None:
     watches = WatchMemory()
     assert watches.on_event("Pod", "ADDED", labelled("p", status={"phase": "Pending"})) == KEY
     assert watches.on_event("Pod", "MODIFIED", labelled("p", 2, status={"phase": "Pending", "qosClass": "x"})) is None
@@ -75,7 +75,7 @@ def test_a_pod_matters_when_its_state_changes() -> None:
     assert watches.on_event("Pod", "ADDED", {"metadata": {"name": "other", "namespace": "default", "uid": "x"}}) is None
 
 
-def test_a_deployment_matters_when_its_pods_are_refused() -> None:
+def test_deployment_triggers_a_reconcile_when_its_pods_are_rejected() -> None:
     watches = WatchMemory()
     progress = {"type": "Progressing", "status": "True"}
     refusal = {"type": "ReplicaFailure", "status": "True"}
@@ -86,7 +86,7 @@ def test_a_deployment_matters_when_its_pods_are_refused() -> None:
     assert watches.on_event("Deployment", "MODIFIED", refused) == KEY
 
 
-def test_a_service_matters_when_it_gets_an_address() -> None:
+def test_service_triggers_a_reconcile_when_it_gets_an_address() -> None:
     watches = WatchMemory()
     assert watches.on_event("Service", "ADDED", labelled("s", status={"loadBalancer": {}})) == KEY
     given = {"loadBalancer": {"ingress": [{"ip": "192.0.2.9"}]}}
@@ -94,7 +94,7 @@ def test_a_service_matters_when_it_gets_an_address() -> None:
     assert watches.on_event("Service", "MODIFIED", labelled("s", 3, status=given)) is None
 
 
-def test_a_watch_that_misses_a_change_for_a_whole_round_is_deaf_until_it_is_seen() -> None:
+def test_watch_is_deaf_after_missing_a_change_for_two_checks_until_it_catches_up() -> None:
     watches = WatchMemory()
     watches.on_event("World", "", world(1))
     watches.check("World", [world(1)])
@@ -109,7 +109,7 @@ def test_a_watch_that_misses_a_change_for_a_whole_round_is_deaf_until_it_is_seen
     assert not watches.deaf
 
 
-def test_a_world_that_changes_all_the_time_is_not_taken_for_a_deaf_watch() -> None:
+def test_frequently_changing_world_does_not_mark_the_watch_as_deaf() -> None:
     watches = WatchMemory()
     for version in range(2, 10):
         watches.check("World", [world(version)])

@@ -20,7 +20,7 @@ from tests.unit.operator.fake_nodes import secret
 from tests.unit.operator.harness import Harness, running
 
 
-async def test_a_six_line_world_comes_up_and_is_ready() -> None:
+async def test_minimal_world_becomes_ready() -> None:
     harness = await running(4)
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
     status = harness.world
@@ -46,7 +46,7 @@ async def test_a_six_line_world_comes_up_and_is_ready() -> None:
     assert harness.condition("World", "aurora", "FaultTolerant") == ("True", "AsExpected")
 
 
-async def test_the_events_of_coming_up_are_told_once() -> None:
+async def test_startup_events_are_emitted_once() -> None:
     harness = await running(4)
     assert len(harness.events("WorldInitialized")) == 1
     assert harness.events("WriterChanged") == ["WriterChanged: aurora-0 is the writer (term 1)"]
@@ -55,7 +55,7 @@ async def test_the_events_of_coming_up_are_told_once() -> None:
 
 
 @pytest.mark.slow
-async def test_a_world_that_stands_still_is_not_written_to() -> None:
+async def test_idle_world_causes_no_writes() -> None:
     harness = await running(1)
     before = len(harness.kube.writes)
     for _ in range(40):  # ten minutes
@@ -65,7 +65,7 @@ async def test_a_world_that_stands_still_is_not_written_to() -> None:
 
 
 @pytest.mark.slow
-async def test_a_world_that_is_stalled_says_what_is_missing_and_is_not_written_to_while_that_stays_so() -> None:
+async def test_stalled_world_reports_the_cause_and_causes_no_further_writes() -> None:
     harness = await running(4)
     stuck = ProgressVerdict(state="Precommits", message="waits for 1 more of 3 precommits: a, b missing", stalled=True)
     harness.nodes.progress = dict.fromkeys(["aurora-0", "aurora-1", "aurora-3"], stuck)
@@ -86,7 +86,7 @@ async def test_a_world_that_is_stalled_says_what_is_missing_and_is_not_written_t
     assert harness.kube.writes[before:] == [], "idle or busy is no matter for a status"
 
 
-async def test_not_even_by_an_operator_that_has_just_started() -> None:
+async def test_idle_world_causes_no_writes_after_an_operator_restart() -> None:
     harness = await running(1)
     before = len(harness.kube.writes)
     harness.restart()
@@ -94,7 +94,7 @@ async def test_not_even_by_an_operator_that_has_just_started() -> None:
     assert harness.kube.writes[before:] == []
 
 
-async def test_the_lease_that_an_older_operator_made_for_each_validator_goes_and_no_pod_is_outdated() -> None:
+async def test_per_validator_lease_of_an_older_operator_is_deleted_without_a_rollout() -> None:
     harness = await running(1)
     lease = harness.kube.read("Lease", "aurora-replay-aurora-0")
     harness.kube.put({**lease, "metadata": {**lease["metadata"], "name": "aurora-0"}})
@@ -106,7 +106,7 @@ async def test_the_lease_that_an_older_operator_made_for_each_validator_goes_and
 
 
 @pytest.mark.slow
-async def test_while_blocks_are_committed_only_statuses_are_written_one_in_ten_seconds() -> None:
+async def test_busy_world_writes_only_one_status_per_ten_seconds() -> None:
     harness = await running(4)
     harness.nodes.commit()  # The first block causes an extra write, which records the height.
     await harness.settle()
@@ -122,7 +122,7 @@ async def test_while_blocks_are_committed_only_statuses_are_written_one_in_ten_s
     assert {harness.status(*name)["head"]["height"] for name in names} == {harness.nodes.height}
 
 
-async def test_everything_that_can_be_made_again_is_owned_by_the_world() -> None:
+async def test_world_owns_every_object_that_can_be_recreated() -> None:
     harness = await running(1)
     lasting = ("World", "Event", "PersistentVolumeClaim", "Secret")
     uid = harness.kube.read("World", "aurora")["metadata"]["uid"]
@@ -134,7 +134,7 @@ async def test_everything_that_can_be_made_again_is_owned_by_the_world() -> None
             assert owners == [uid], f"{kind} {name}"
 
 
-async def test_with_deletion_policy_delete_volumes_go_too_even_when_it_was_set_late() -> None:
+async def test_deletion_policy_delete_removes_volumes_even_if_set_later() -> None:
     harness = await running(1)
     harness.apply("World", "aurora", deletionPolicy="Delete")
     await harness.settle()
@@ -143,7 +143,7 @@ async def test_with_deletion_policy_delete_volumes_go_too_even_when_it_was_set_l
     assert {kind for kind, _, _ in harness.kube.objects} == {"Event"}
 
 
-async def test_volumes_of_a_former_world_alone_are_never_mounted_nor_begun_beside() -> None:
+async def test_orphaned_volumes_without_keys_block_a_new_world_until_deleted() -> None:
     harness = await running(1)
     harness.kube.remove("World", "aurora")
     await harness.once()
@@ -163,7 +163,7 @@ async def test_volumes_of_a_former_world_alone_are_never_mounted_nor_begun_besid
 
 
 @pytest.mark.slow
-async def test_a_world_that_runs_beside_old_volumes_keeps_its_own() -> None:
+async def test_running_world_keeps_its_own_volumes_next_to_orphaned_ones() -> None:
     harness = await running(1)
     mine = harness.kube.objects.pop(("PersistentVolumeClaim", "default", "aurora-0"))
     old = copy.deepcopy(mine)
@@ -180,7 +180,7 @@ async def test_a_world_that_runs_beside_old_volumes_keeps_its_own() -> None:
     assert harness.condition("World", "aurora", "Ready")[0] == "True"
 
 
-async def test_a_field_of_one_replica_that_the_world_decides_about_is_named() -> None:
+async def test_replica_field_overridden_by_the_world_template_is_reported() -> None:
     harness = await running(2)
     harness.kube.merge("Validator", "aurora-1", {"spec": {"nodeSelector": {"disk": "fast"}, "weight": 2}})
     await harness.settle()
@@ -193,7 +193,7 @@ async def test_a_field_of_one_replica_that_the_world_decides_about_is_named() ->
     assert [member.weight for member in harness.nodes.chain[-1].members] == [1, 2]
 
 
-async def test_what_is_known_of_pods_goes_with_them() -> None:
+async def test_cached_state_of_a_deleted_pod_is_dropped() -> None:
     harness = await running(2)
     await harness.once()
     before = set(harness.context.signing_pods)
@@ -204,7 +204,7 @@ async def test_what_is_known_of_pods_goes_with_them() -> None:
     assert known != before
 
 
-async def test_a_deleted_pod_comes_back_with_its_volume() -> None:
+async def test_deleted_pod_is_recreated_with_its_volume() -> None:
     harness = await running(4)
     harness.kube.remove("Pod", "aurora-2")
     await harness.settle()
@@ -213,7 +213,7 @@ async def test_a_deleted_pod_comes_back_with_its_volume() -> None:
     assert harness.condition("World", "aurora", "Ready")[0] == "True"
 
 
-async def test_what_somebody_changes_or_deletes_is_put_right() -> None:
+async def test_deleted_objects_are_recreated_and_foreign_fields_are_kept() -> None:
     harness = await running(4)
     harness.kube.merge("Service", "aurora-gateway", {"spec": {"selector": {"app": "other"}}})
     harness.kube.remove("Role", "aurora-1")
@@ -224,7 +224,7 @@ async def test_what_somebody_changes_or_deletes_is_put_right() -> None:
     assert "aurora-1" in harness.kube.names("Role")
 
 
-async def test_a_deleted_writer_lease_comes_back_with_a_term_that_only_grows() -> None:
+async def test_deleted_sequencer_lease_is_recreated_with_a_higher_term() -> None:
     harness = await running(1)
     harness.kube.merge("Lease", "aurora-sequencer", {"spec": {"holderIdentity": "nobody", "leaseTransitions": 6}})
     await harness.settle()
@@ -234,7 +234,7 @@ async def test_a_deleted_writer_lease_comes_back_with_a_term_that_only_grows() -
     assert harness.world["sequencer"]["term"] == 9
 
 
-async def test_each_node_gets_a_configuration_that_it_can_start_from() -> None:
+async def test_each_node_gets_a_valid_configuration() -> None:
     harness = await running(4, sequencer={"leaseDuration": "6s", "renewDeadline": "4s", "retryPeriod": "1s"})
     files = harness.kube.read("ConfigMap", "aurora-config")["data"]
     assert sorted(files) == [
@@ -261,7 +261,7 @@ async def test_each_node_gets_a_configuration_that_it_can_start_from() -> None:
     assert all(peer["peer_id"].startswith("12D3Koo") for peer in peers)
 
 
-async def test_what_nodes_follow_while_they_run_reaches_them_at_once_and_replaces_no_pod() -> None:
+async def test_live_settings_reach_the_nodes_without_replacing_pods() -> None:
     harness = await running(1)
     pods = {name: harness.kube.read("Pod", name)["metadata"] for name in harness.kube.names("Pod")}
     revocation = {"reconcileInterval": "5s", "autoRevokeMissingKeys": False}
@@ -290,7 +290,7 @@ async def test_hibernation_stops_pods_and_keeps_data() -> None:
     assert harness.world["phase"] == "Ready"
 
 
-async def test_a_paused_world_is_watched_and_not_touched() -> None:
+async def test_paused_world_is_observed_but_not_changed() -> None:
     harness = await running(4)
     harness.apply("World", "aurora", paused=True)
     await harness.settle()
@@ -314,9 +314,7 @@ async def test_a_paused_world_is_watched_and_not_touched() -> None:
         ({"governance": {"keys": ["nobody"]}}, "spec.governance.keys"),
     ],
 )
-async def test_an_invalid_spec_is_explained_and_the_running_world_left_alone(
-    change: dict[str, Any], field: str
-) -> None:
+async def test_invalid_spec_is_reported_and_the_running_world_is_unchanged(change: dict[str, Any], field: str) -> None:
     harness = await running(4)
     pods = {name: harness.kube.read("Pod", name)["metadata"]["uid"] for name in harness.kube.names("Pod")}
     harness.apply("World", "aurora", **change)
@@ -330,7 +328,7 @@ async def test_an_invalid_spec_is_explained_and_the_running_world_left_alone(
     assert harness.members == [f"aurora-{n}" for n in range(4)]
 
 
-async def test_an_invalid_validator_does_not_count_as_one_that_left() -> None:
+async def test_validator_with_an_invalid_spec_stays_a_member() -> None:
     harness = await running(4)
     harness.kube.merge("Validator", "aurora-1", {"spec": {"weight": 0}})
     await harness.settle()
@@ -339,7 +337,7 @@ async def test_an_invalid_validator_does_not_count_as_one_that_left() -> None:
     assert harness.members == [f"aurora-{n}" for n in range(4)]
 
 
-async def test_a_new_validator_does_not_take_the_place_of_other_nodes_and_files_of_the_world() -> None:
+async def test_new_validator_with_a_reserved_name_is_rejected() -> None:
     harness = await running(1)
     config = harness.kube.read("ConfigMap", "aurora-config")["data"]
     for name in ("aurora-gateway", "aurora-observer-0", "peers", "settings"):
@@ -353,7 +351,7 @@ async def test_a_new_validator_does_not_take_the_place_of_other_nodes_and_files_
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
 
 
-async def test_a_validator_that_exists_goes_on_under_a_name_that_no_new_one_gets() -> None:
+async def test_existing_validator_may_keep_a_reserved_name() -> None:
     harness = await running(1, gateway={"replicas": 0})
     secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "aurora-gateway-keys", "namespace": "default"}}
     secret["metadata"]["labels"] = {"agentworld.dev/world": "aurora"}
@@ -364,7 +362,7 @@ async def test_a_validator_that_exists_goes_on_under_a_name_that_no_new_one_gets
 
 
 @pytest.mark.parametrize("kind", ["gateway", "observer"])
-async def test_gateways_and_observers_leave_a_validator_of_their_name_as_it_is(
+async def test_gateways_and_observers_do_not_overwrite_the_config_of_a_validator_with_their_name(
     kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     harness = await running(1, gateway={"replicas": 0})
@@ -397,7 +395,7 @@ async def test_gateways_and_observers_leave_a_validator_of_their_name_as_it_is(
         ("Pod", "v1", "aurora-0"),
     ],
 )
-async def test_a_foreign_object_is_never_adopted(kind: str, api_version: str, name: str) -> None:
+async def test_foreign_object_is_never_adopted(kind: str, api_version: str, name: str) -> None:
     harness = Harness()
     theirs = {"apiVersion": api_version, "kind": kind, "metadata": {"name": name, "namespace": "default"}, "spec": {}}
     stored = harness.kube.put(theirs)
@@ -415,7 +413,7 @@ async def test_a_foreign_object_is_never_adopted(kind: str, api_version: str, na
     assert len(harness.events("ForeignObject")) == 1
 
 
-async def test_a_missing_image_is_explained_and_recovers() -> None:
+async def test_missing_image_is_reported_and_the_world_recovers() -> None:
     harness = Harness()
     harness.nodes.image_missing = True
     harness.apply("World", "aurora", validators={"replicas": 4})
@@ -429,7 +427,7 @@ async def test_a_missing_image_is_explained_and_recovers() -> None:
     assert harness.world["phase"] == "Ready"
 
 
-async def test_what_never_ran_is_replaced_at_once_when_its_template_is_put_right() -> None:
+async def test_pod_that_never_ran_is_replaced_immediately_when_its_template_is_fixed() -> None:
     harness = Harness()
     harness.nodes.image_missing = True
     harness.apply("World", "aurora", validators={"replicas": 1}, image={"tag": "typo"})
@@ -443,7 +441,7 @@ async def test_what_never_ran_is_replaced_at_once_when_its_template_is_put_right
     assert harness.world["phase"] == "Ready"
 
 
-async def test_a_gateway_whose_pods_are_refused_is_named_with_the_field_that_changes_them() -> None:
+async def test_rejected_gateway_pods_are_reported_with_the_field_to_change() -> None:
     harness = await running(1)
     refusal = {"type": "ReplicaFailure", "status": "True", "message": "maximum cpu usage per Container is 500m"}
     harness.kube.merge("Deployment", "aurora-gateway", {"status": {"conditions": [refusal]}})
@@ -458,7 +456,7 @@ async def test_a_gateway_whose_pods_are_refused_is_named_with_the_field_that_cha
     assert harness.condition("World", "aurora", "Degraded")[0] == "False"
 
 
-async def test_a_lost_quorum_is_told_once_and_its_return_shown() -> None:
+async def test_lost_quorum_emits_one_event_and_the_world_recovers() -> None:
     harness = await running(4)
     harness.nodes.unreachable = ["aurora-1", "aurora-3"]
     await harness.settle()
@@ -471,7 +469,7 @@ async def test_a_lost_quorum_is_told_once_and_its_return_shown() -> None:
     assert harness.world["phase"] == "Ready"
 
 
-async def test_one_of_four_lost_is_degraded_and_still_ready() -> None:
+async def test_world_with_one_of_four_validators_unreachable_is_degraded_but_ready() -> None:
     harness = await running(4)
     harness.nodes.unreachable = ["aurora-1"]
     await harness.settle()
@@ -485,7 +483,7 @@ async def test_one_of_four_lost_is_degraded_and_still_ready() -> None:
     assert "was started on a machine and does not answer" in harness.message("Validator", "aurora-1", "Ready")
 
 
-async def test_what_is_wrong_stands_at_the_top_of_kubectl_describe_while_it_lasts() -> None:
+async def test_problem_annotation_shows_the_degraded_message_until_it_is_resolved() -> None:
     """``kubectl describe`` shows the annotations first, and truncates each of their lines to 138 characters."""
     harness = await running(4)
 
@@ -502,7 +500,7 @@ async def test_what_is_wrong_stands_at_the_top_of_kubectl_describe_while_it_last
     assert top() == [""]
 
 
-async def test_a_validator_that_finds_nobody_says_why() -> None:
+async def test_validator_without_peers_reports_why_it_is_not_in_sync() -> None:
     harness = await running(4)
     harness.nodes.slow_sync, harness.nodes.sync_reason = ["aurora-1"], "no peer is connected: see that DNS works"
     await harness.settle()
@@ -510,7 +508,7 @@ async def test_a_validator_that_finds_nobody_says_why() -> None:
     assert "see that DNS works" in harness.message("Validator", "aurora-1", "Ready")
 
 
-async def test_when_nobody_answers_the_last_known_head_stands() -> None:
+async def test_last_known_head_is_kept_while_all_nodes_are_unreachable() -> None:
     harness = await running(1)
     harness.nodes.commit(7)
     await harness.settle()
@@ -522,7 +520,7 @@ async def test_when_nobody_answers_the_last_known_head_stands() -> None:
 
 
 @pytest.mark.slow
-async def test_observers_run_beside_the_gateways_and_all_of_them_goes_with_the_last() -> None:
+async def test_observers_are_created_scaled_and_removed_with_all_their_objects() -> None:
     harness = await running(1)
     assert "observers" not in harness.world
 
@@ -561,7 +559,7 @@ async def test_observers_run_beside_the_gateways_and_all_of_them_goes_with_the_l
 
 
 @pytest.mark.slow
-async def test_volumes_follow_the_labels_and_annotations_of_the_template_and_keep_those_of_others() -> None:
+async def test_claim_labels_and_annotations_follow_the_template_and_foreign_ones_are_kept() -> None:
     harness = await running(1)
 
     def template(**storage: Any) -> None:
@@ -585,7 +583,7 @@ async def test_volumes_follow_the_labels_and_annotations_of_the_template_and_kee
     assert found() == ("", "", "1")
 
 
-async def test_a_volume_grows_with_the_template_and_a_refusal_is_named() -> None:
+async def test_volume_grows_with_the_template_and_a_rejection_is_reported() -> None:
     harness = await running(1)
     harness.apply("World", "aurora", validators={"replicas": 1, "template": {"storage": {"size": "20Gi"}}})
     await harness.settle()
@@ -600,7 +598,7 @@ async def test_a_volume_grows_with_the_template_and_a_refusal_is_named() -> None
 
 
 @pytest.mark.parametrize("with_status", [True, False])
-async def test_a_lost_genesis_is_recovered_from_the_nodes_and_never_made_anew(with_status: bool) -> None:
+async def test_lost_genesis_is_recovered_from_the_nodes_and_never_regenerated(with_status: bool) -> None:
     harness = await running(1)
     genesis = harness.kube.read("ConfigMap", "aurora-genesis")["binaryData"]
     if not with_status:
@@ -611,7 +609,7 @@ async def test_a_lost_genesis_is_recovered_from_the_nodes_and_never_made_anew(wi
     assert harness.world["phase"] == "Ready"
 
 
-async def test_a_genesis_that_nobody_has_is_missed_loudly() -> None:
+async def test_lost_genesis_is_reported_while_no_node_can_provide_it() -> None:
     harness = await running(1)
     before = harness.world["genesisHash"]
     harness.nodes.unreachable = list(harness.nodes.nodes)
@@ -624,14 +622,14 @@ async def test_a_genesis_that_nobody_has_is_missed_loudly() -> None:
     assert harness.world["genesisHash"] == before
 
 
-async def test_a_world_of_one_warns_that_it_tolerates_no_fault() -> None:
+async def test_single_validator_world_reports_that_it_tolerates_no_fault() -> None:
     harness = await running(1)
     assert harness.condition("World", "aurora", "FaultTolerant") == ("False", "NoFaultTolerated")
     assert harness.condition("World", "aurora", "Ready")[0] == "True"
     assert harness.kube.names("PodDisruptionBudget") == []
 
 
-async def test_a_lost_status_is_made_anew() -> None:
+async def test_lost_status_is_rebuilt() -> None:
     harness = await running(1)
     before = harness.world
     harness.kube.merge("World", "aurora", {"status": None})
@@ -641,7 +639,7 @@ async def test_a_lost_status_is_made_anew() -> None:
         assert after[field] == before[field]
 
 
-async def test_a_validator_without_a_world_says_so() -> None:
+async def test_validator_without_a_world_reports_world_missing() -> None:
     harness = Harness("elsewhere")
     harness.apply("Validator", "v", world="elsewhere")
     await harness.once()
@@ -668,7 +666,7 @@ def voted_twice(harness: Harness, name: str, *, signed_by: str = "") -> Equivoca
     return build_evidence(*votes)
 
 
-async def test_evidence_of_two_votes_is_shown_and_told_once() -> None:
+async def test_equivocation_evidence_is_shown_in_the_status_and_emits_one_event() -> None:
     harness = await running(4)
     found = voted_twice(harness, "aurora-2")
     harness.nodes.proofs = [found]
@@ -695,7 +693,7 @@ async def test_evidence_of_two_votes_is_shown_and_told_once() -> None:
 
 
 @pytest.mark.slow
-async def test_a_row_of_an_operator_that_showed_no_proof_gets_one_and_is_told_no_second_time() -> None:
+async def test_evidence_row_of_an_older_operator_gets_its_proof_without_a_second_event() -> None:
     harness = await running(4)
     found = voted_twice(harness, "aurora-2")
     harness.nodes.proofs = [found]
@@ -712,7 +710,7 @@ async def test_a_row_of_an_operator_that_showed_no_proof_gets_one_and_is_told_no
 
 
 @pytest.mark.slow
-async def test_what_definitions_of_an_older_release_drop_is_not_sent_again_until_something_changes() -> None:
+async def test_status_fields_pruned_by_older_crds_are_not_resent_until_something_changes() -> None:
     def prune(stored: dict[str, Any]) -> None:
         for row in (stored.get("status") or {}).get("evidence", []):
             row.pop("proof", None)
@@ -737,7 +735,7 @@ async def test_what_definitions_of_an_older_release_drop_is_not_sent_again_until
     assert len(set(harness.events("Equivocation"))) == 1
 
 
-async def test_no_node_is_believed_that_another_one_voted_twice() -> None:
+async def test_forged_equivocation_evidence_is_ignored() -> None:
     harness = await running(4)
     harness.nodes.proofs = [voted_twice(harness, "aurora-2", signed_by="aurora-1")]
     before = len(harness.kube.writes)
@@ -748,7 +746,7 @@ async def test_no_node_is_believed_that_another_one_voted_twice() -> None:
 
 
 @pytest.mark.slow
-async def test_an_identity_that_a_person_brought_is_used() -> None:
+async def test_user_provided_identity_is_used() -> None:
     from agentworld_core.ids import peer_id_of
     from agentworld_core.signing import Ed25519Signer
 
