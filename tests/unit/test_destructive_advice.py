@@ -16,11 +16,11 @@ DESTROYS = re.compile(
 # A part of each such text, and the file and the test that show when it is given.
 CASES = {
     "delete pvc": (
-        "operator/test_volumes.py",
+        "operator/test_stranded_volumes.py",
         "test_deleting_a_volume_is_not_suggested_while_the_others_are_missing_blocks",
     ),
     "Do not delete its claim": (
-        "operator/test_volumes.py",
+        "operator/test_stranded_volumes.py",
         "test_deleting_the_volume_of_the_only_validator_is_never_suggested",
     ),
     "To have it done anyway": (

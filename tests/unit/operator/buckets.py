@@ -22,7 +22,7 @@ from agentworld_core.signing import Ed25519Signer, sign
 from agentworld_operator.plan.files import read_genesis
 from tests.unit.core.ledger.every_field import sample
 from tests.unit.operator.harness import Harness, running
-from tests.unit.operator.test_keeping import PERSON, decrypted_backup, sealed
+from tests.unit.operator.test_key_backup import PERSON, decrypted_backup, sealed
 
 OLD = {"bucket": "worlds", "endpoint": "http://minio:9000", "prefix": "old", "secretRef": {"name": "s3"}}
 NEW = {**OLD, "prefix": "new"}

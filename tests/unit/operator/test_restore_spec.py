@@ -30,7 +30,7 @@ from tests.unit.operator.buckets import (
     settings,
 )
 from tests.unit.operator.harness import Harness, running
-from tests.unit.operator.test_keeping import PERSON, decrypted_backup
+from tests.unit.operator.test_key_backup import PERSON, decrypted_backup
 
 pytestmark = pytest.mark.real_time  # The object store uses its own threads.
 

@@ -12,7 +12,7 @@ from agentworld_operator.controller import Controller
 from tests.effort import few_of
 from tests.unit.operator.fake_kube import Object
 from tests.unit.operator.harness import Harness, running
-from tests.unit.operator.test_restore import BACKUP, STORE, restored
+from tests.unit.operator.test_restore_handoff import BACKUP, STORE, restored
 from tests.unit.operator.test_rollout import images
 
 

@@ -13,7 +13,7 @@ from agentworld_core.manifests.world_spec import ObjectStoreSpec, RestoreSpec
 from agentworld_core.messages import Revocations
 from agentworld_operator.plan.files import read_genesis
 from tests.unit.operator.harness import Harness, running
-from tests.unit.operator.test_keeping import PERSON, decrypted_backup
+from tests.unit.operator.test_key_backup import PERSON, decrypted_backup
 
 STORE = {"objectStore": {"bucket": "worlds", "endpoint": "http://minio:9000", "secretRef": {"name": "s3"}}}
 BACKUP = {"recipients": [str(PERSON.to_public())]}
