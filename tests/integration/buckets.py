@@ -1,4 +1,4 @@
-"""An S3-compatible server of its own for a test, and the manifests of a world that uses it."""
+"""A local S3-compatible server (rclone) for tests, and manifest fragments for a world that uses it."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Any
 
 KEY_ID, KEY = "worlds-key-id", "worlds-secret-key"
 RECIPIENT = "age10g6z3qwlzqjxke7fvgycce0jxhsxgecyn98fjdk7yusc7vgm6vasuk822a"
-"""A public key of age whose private half nobody has."""
+"""An age public key whose private key was discarded."""
 SECRET = {
     "apiVersion": "v1",
     "kind": "Secret",
@@ -31,7 +31,7 @@ def object_store(port: int) -> dict[str, Any]:
 
 @contextmanager
 def serving(folder: Path, port: int, *, host: str = "127.0.0.1") -> Iterator[None]:
-    """Runs the server on an address of this machine; each folder below ``folder``/buckets is a bucket."""
+    """Run the server on a local address. Each directory in ``folder``/buckets is a bucket."""
     (folder / "buckets" / "worlds").mkdir(parents=True, exist_ok=True)
     command = [Path(sysconfig.get_path("scripts")) / "rclone", "serve", "s3", "--addr", f"{host}:{port}"]
     environment = {"RCLONE_AUTH_KEY": f'"{KEY_ID},{KEY}"', "RCLONE_CONFIG": ""}

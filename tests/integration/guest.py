@@ -1,4 +1,7 @@
-"""A browser on another host comes into a world by its link. Runs in namespaces of its own, with no way out."""
+"""Scenario: a browser on another host joins a world through a share link.
+
+``test_sharing.py`` runs this program in its own network namespaces, which have no route to the outside.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +51,7 @@ async def visit(folder: Path, links: dict[str, str]) -> None:
             await session.get(f"http://{HOST}:8080/v1/status")
     async with page(folder, Guest) as seen:
         await seen.open(f"https://{HOST}:8443/")
-        await seen.shows("#details-button", "")  # of the browser's warning
+        await seen.shows("#details-button", "")  # on the browser's certificate warning
         await until(lambda: seen.run("document.readyState === 'complete'"), "the warning takes clicks")
         await seen.click("#details-button")
         await seen.click("#proceed-link")

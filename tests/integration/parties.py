@@ -1,6 +1,7 @@
-"""Five parties on hosts of their own run one world, by the commands of the manual. Runs in namespaces of its own.
+"""Scenario: parties on separate hosts run a shared world, using only the documented commands.
 
-``python -m tests.integration.parties FOLDER [SECONDS]`` keeps one party away for so long.
+The hosts are network namespaces. ``python -m tests.integration.parties FOLDER [SECONDS]`` keeps one party offline for
+that many seconds.
 """
 
 from __future__ import annotations
@@ -40,10 +41,10 @@ def say(what: str) -> None:
 
 
 class Host:
-    """A machine with one party; its gateway can be reached there alone."""
+    """The machine of one party. Its gateway is reachable only from that machine."""
 
     code: str = ""
-    """The folder ``node`` of another version, which is installed there in the place of this one."""
+    """The ``node`` directory of another version, which this host runs instead of this checkout."""
 
     def __init__(self, name: str, number: int, folder: Path):
         self.name, self.address, self.folder = name, f"198.18.0.{10 + number}:4001", folder / name
@@ -71,15 +72,17 @@ class Host:
         )
 
     async def ended(self, process: asyncio.subprocess.Process) -> tuple[str, str]:
+        """Wait for a command, assert that it succeeded, and return its stdout and stderr."""
         out, err = await asyncio.wait_for(process.communicate(), SECONDS)
         assert process.returncode == 0, f"{self.name}: {out.decode()} {err.decode()}"
         return out.decode(), err.decode()
 
     async def does(self, *words: object) -> Any:
+        """Run ``agentworld`` on this host and return its JSON output."""
         return json.loads((await self.ended(await self.start(*words, "-o", "json")))[0])
 
     async def registers(self, agent: str, *where: str) -> None:
-        """Returns when an agent's first action is committed; asks again, as the command advises, while that is open."""
+        """Register an agent and wait for the commit. Retry while the outcome is unknown, as the command advises."""
         words = ("submit", *where, "--nonce", time.time_ns() // 1000, "--agent", agent, "agent.register")
 
         async def is_committed() -> bool:
@@ -91,7 +94,7 @@ class Host:
         await until(is_committed, f"{self.name} has committed the action of {agent}")
 
     async def when(self, check: Callable[[Any], Any], what: str) -> Any:
-        """Returns what the check finds in the state of the world, as ``agentworld status`` has it."""
+        """Poll the world's state from ``agentworld status`` until `check` returns a true value, and return that."""
         state: Any = None
 
         async def look() -> Any:
@@ -106,14 +109,14 @@ class Host:
             raise AssertionError(f"{error}: {state}") from None
 
     async def signs(self, reason: str) -> None:
-        """Signs a document by the command that the status gives."""
+        """Wait for a document that needs signatures, and sign it with the command that the status suggests."""
         pattern = re.compile(rf"\({reason}\) waits for signatures(?:(?!waits for).)*? Next: agentworld ([^;\n]*)")
         found = await self.when(lambda state: pattern.search("\n".join(state["notes"])), f"{reason} waits")
         await self.does(*found[1].split())
 
 
 class World:
-    """The hosts, and what they have acknowledged."""
+    """The hosts of a shared world, and the agents whose registration they have acknowledged."""
 
     def __init__(self, folder: Path, names: tuple[str, ...], first: int = 0):
         self.hosts = [Host(name, number, folder) for number, name in enumerate(names, first)]
@@ -126,6 +129,7 @@ class World:
             self.agents.append(agent)
 
     async def decide(self, words: list[object], reason: str, first: Host, *others: Host) -> None:
+        """Prepare, sign and submit a governance change on `first`, and let the others sign it."""
         file = (await first.does("governance", "prepare", *words))["file"]
         await first.does("governance", "sign", file)
         await first.does("governance", "submit", file)
@@ -133,13 +137,14 @@ class World:
             await host.signs(reason)
 
     async def found(self, first: Host, *others: Host) -> None:
+        """Found the world on `first`, and let the others join it by invitation."""
         hosts = [first, *others]
         said = [("--address", host.address) if host.address else () for host in hosts]
         cards = await asyncio.gather(*(host.does("card", host.name, *at) for host, at in zip(hosts, said, strict=True)))
         founding = await first.start("found", "shared", *(card["card"] for card in cards), "--detach")
         while (line := (await founding.stderr.readline()).decode().split())[:2] != ["agentworld", "join"]:
             assert not founding.stderr.at_eof(), "no invitation was printed"
-        # Those whom the threshold does not need come when the others run already.
+        # The parties that are not needed for the signature threshold join after the world has started.
         joining = [await host.start("join", line[2], "--detach") for host in others[: len(hosts) // 2]]
         await asyncio.gather(*(host.ended(one) for host, one in zip(hosts, [founding, *joining], strict=False)))
         for host in others[len(joining) :]:
@@ -147,7 +152,7 @@ class World:
 
 
 async def vote_twice(cheat: Host, witness: Host) -> None:
-    """Sends two votes of one round with the keys of a party that is down."""
+    """Equivocate with the keys of a stopped party, until the witness has evidence of it."""
     home, name = cheat.home, f"{cheat.name}-0"
     network = TlsNetwork(NetworkConfig(seed=home.identity(name).seed))
     await network.start()
@@ -168,7 +173,10 @@ async def vote_twice(cheat: Host, witness: Host) -> None:
 
 
 async def name_an_administrator(ada: Host, *others: Host) -> list[str]:
-    """A party grants nothing until enough of the others have approved that it may; returns their new agents."""
+    """Make ada an administrator by proposal, and check that she cannot grant resources before it is approved.
+
+    Return the ids of the agents that were registered to author and approve the proposal.
+    """
     key = next(ada.home.folder.glob("keys/*governance*/g1.pem"))
     grant = ("resource.grant", '{"agent_id": "agent-0", "kind": "gold", "amount": 5}')
     changes = {"patch": [{"set": {"path": ["administrators"], "value": [ada.name]}}]}
@@ -187,6 +195,7 @@ async def name_an_administrator(ada: Host, *others: Host) -> list[str]:
 
 
 async def live(world: World, away_seconds: float) -> None:
+    """Run the main scenario: founding, an outage, a key rotation, an admission, an expulsion and restarts."""
     ada, bo, cy, di, eve = world.hosts
     await world.found(ada, bo, cy, di)
     for host in (ada, bo, cy, di):
@@ -249,7 +258,7 @@ async def live(world: World, away_seconds: float) -> None:
 
 
 async def two_friends(folder: Path) -> None:
-    """One of them is behind a router, and has no address."""
+    """Run a world of two parties, one of which is behind NAT and has no public address."""
     world = World(folder, ("fay", "gus"), first=20)
     fay, gus = world.hosts
     gus.address = ""

@@ -1,8 +1,9 @@
-"""Random histories of a world from a seed, and a program that writes down every byte that each of them makes.
+"""Generate random world histories from seeds, and print a hash of everything that they produce.
 
-A history takes two sources of chance. The seed decides what happens. ``order`` decides what must not matter: in which
-order the entries of maps, the members, keys and revocations of a directory, signatures and votes are given, and whether
-the chain goes on from what it has in memory or from the snapshot that it has just written.
+A history has two sources of randomness. The seed determines what happens. ``order`` shuffles things that must not
+affect the result: map entries, signatures, votes, and the members, keys and revocations of a membership directory. With
+``--restarts``, the chain continues from each snapshot that it writes instead of from memory, which must not affect the
+result either.
 """
 
 from __future__ import annotations
@@ -57,12 +58,12 @@ _T = TypeVar("_T")
 
 @functools.cache
 def signer(name: str) -> Ed25519Signer:
-    """The key that a name always has."""
+    """Return the deterministic key for a name."""
     return Ed25519Signer(digest(name.encode()))
 
 
 class History:
-    """One history of a world; ``lines`` names every byte of it by content id, and says why what was refused was."""
+    """One random history. ``lines`` has the content id of everything it produced, and the reason for each refusal."""
 
     def __init__(self, seed: int, order: random.Random, *, restarts: bool = False):
         self.seed = seed
@@ -80,7 +81,7 @@ class History:
         self.mempool = Mempool(MempoolLimits(), LIMITS)
 
     def run(self) -> History:
-        """Makes all blocks."""
+        """Produce all blocks."""
         self._note("genesis", encode(self.genesis))
         for _ in range(BLOCKS):
             self._block()
@@ -94,7 +95,7 @@ class History:
         self.lines.append(f"{self.seed} {self.chain.height} {what} refused: {error.code}: {error}")
 
     def _anyhow(self, items: Iterable[_T]) -> list[_T]:
-        """The items in an order that must not matter."""
+        """Return the items in a random order, which must not affect the result."""
         shuffled = list(items)
         self.order.shuffle(shuffled)
         return shuffled
@@ -167,7 +168,7 @@ class History:
     # Actions
 
     def _submit(self, action: ActionEnvelope) -> None:
-        """Puts an action into the mempool, also one that the world will refuse; not one that no block may hold."""
+        """Add an action to the mempool even if the world will refuse it, unless it would make a block invalid."""
         try:
             check_admission(self.chain.tree, action, world_id=WORLD, now_ms=self.chain.time_ms)
         except AgentWorldError as error:
@@ -223,7 +224,7 @@ class History:
         return dict(self._anyhow(zip(chosen, values, strict=True)))
 
     def _flood(self) -> None:
-        """Fills the mailbox of joe, a part in every block."""
+        """Send this block's share of the messages that overflow joe's mailbox."""
         if self.chain.height == 0:
             for name in ("ada", "joe"):
                 self._submit(self._act(name, "agent.register", {"position": [0, 0]}))
@@ -277,9 +278,8 @@ class History:
             signatures=(),
         )
         segment, snapshots = self.rng.choice((1, 3, 50)), self.rng.choice((1, 2))
-        rules = (
-            1 if self.seed % (2 * FLOOD_EVERY) == FLOOD_EVERY else MAX_PROTOCOL_VERSION
-        )  # by which a full mailbox refuses
+        # Under protocol version 1, a full mailbox refuses further messages.
+        rules = 1 if self.seed % (2 * FLOOD_EVERY) == FLOOD_EVERY else MAX_PROTOCOL_VERSION
         limit = MIN_STATE_LIMIT if self._has_small_state_limit else 0
         parameters = Parameters(
             0, 64, 64 * 1024, segment, snapshots, leaseless=False, rules=rules, max_state_bytes=limit
@@ -291,7 +291,7 @@ class History:
         return Member(name, f"peer-{name}", (key_entry(signer(name).public_key, 1),), 1, ("validator",))
 
     def _directory(self) -> Directory | None:
-        """A next epoch for the next block; None when it is refused, which is written down."""
+        """Return a random next membership directory for the next block, or None. A refusal is recorded."""
         current = self.rng.choice((*[self.directories[-1]] * 5, self.directories[0]))
         changes = self._changes(current)
         proposed = dataclasses.replace(
@@ -310,7 +310,7 @@ class History:
             return None
         self.seen.add("directory")
         self._note("directory", encode(proposed))
-        # It may have expired by the time of its block.
+        # A directory that expires now may have expired by the time of its block, so it is not used.
         return proposed if proposed.expires_at_ms in (None, 2**50) else None
 
     def _changes(self, current: Directory) -> DirectoryChanges:
@@ -350,12 +350,12 @@ class History:
 
 
 def write(lines: Iterable[str]) -> None:
-    """Writes lines in UTF-8, whatever the locale says."""
+    """Write lines to stdout in UTF-8, regardless of the locale."""
     sys.stdout.buffer.write("".join(f"{line}\n" for line in lines).encode())
 
 
 def main() -> None:
-    """Prints the lines of all histories in order of their seeds, then what was seen in any of them."""
+    """Print the lines of all histories in seed order, followed by the kinds of outcomes that occurred."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--first", type=int, default=0, help="first seed")
     parser.add_argument("--count", type=int, default=1, help="number of histories")

@@ -1,4 +1,4 @@
-"""Time passes in a world of real processes in which nobody acts, also without its writer."""
+"""Beats in a world of real processes without actions, including while the sequencer is down."""
 
 from __future__ import annotations
 
@@ -22,7 +22,9 @@ CLOCK = {
 
 
 async def beats(client: GatewayClient) -> int:
-    """Returns how many beats the module has counted, which are all that there were."""
+    """Return the number of beats that the clock module has counted, and assert that this equals the number of the last
+    beat.
+    """
     value = await read_value(client, ModuleStateRecord.key("clock"))
     if value is None:
         return 0

@@ -1,4 +1,4 @@
-"""The control endpoint of a supervisor: who may talk to it, and what it answers to nonsense."""
+"""The supervisor's control server: authentication, and errors for malformed requests."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What other programs make of the description of a world: shells, type checkers, and a browser."""
+"""Consumers of a world's API description: the web page's forms, shell completion, mypy and tsc."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ from tests.system_packages import provide
 __all__ = ["package", "project"]  # fixtures
 AGENTWORLD = (sys.executable, "-m", "agentworld_node")
 MAIN = "import sys; sys.argv[0] = 'agentworld'; from agentworld_node.cli import main; main()"
-PATIENT = "from agentworld_node.cli import completion; completion._TIMEOUT_SECONDS = 60"  # on a busy machine
+PATIENT = "from agentworld_node.cli import completion; completion._TIMEOUT_SECONDS = 60"  # a busy machine needs longer
 
 
 @contextlib.asynccontextmanager
 async def harbour(folder: Path) -> AsyncIterator[str]:
-    """The address of a world that has these rules."""
+    """Run a world with the HARBOUR rules, and yield the URL of its gateway."""
     artifact = {"configMapKeyRef": {"name": "harbour", "key": "harbour.wasm"}}
     modules = [{"moduleId": "harbour", "version": "1.0.0", "artifact": artifact}]
     async with LocalWorld(folder, world(1, genesis={"modules": modules})) as local:

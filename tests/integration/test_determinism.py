@@ -1,6 +1,6 @@
-"""The same histories in processes that differ in everything that must not matter: every byte is the same.
+"""Histories are byte-identical in processes that differ in hash seed, locale, time zone, threads and input order.
 
-``make integration ARGS='-k determinism --histories 1000'`` tries more of them.
+``make integration ARGS='-k determinism --histories 1000'`` compares more histories.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ EVENTS = (
     "action.rejected", "agent.moved", "agent.registered", "directory.scheduled", "mailbox.cleared", "message.sent",
     "nonces.used", "object.created", "object.deleted", "object.updated", "step.started",
 )  # fmt: skip
-# What only modules and their governance refuse; the schedules of tests/unit/core/world/modules have these.
+# Refusal codes that only modules and their governance cause. tests/unit/core/world/modules covers them.
 OF_MODULES = (
     "already_settled", "denied", "expired", "hash_mismatch", "insufficient_resources", "invalid_signature",
     "invalid_state", "rule_failed", "shadow_failed", "stale_base", "wrong_world",
 )  # fmt: skip
-# What checks of actions and directories refuse, before anything is executed.
+# Error codes from the validation of actions and membership directories, before anything is executed.
 REFUSALS = (
     "directory_pending", "hash_mismatch", "invalid_field", "invalid_signature", "nonce_used", "state_mismatch",
     "unauthorized", "unsupported", "wrong_world",

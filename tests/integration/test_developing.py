@@ -1,4 +1,4 @@
-"""``agentworld dev`` activates the rules at each save, and leaves nothing running."""
+"""``agentworld dev`` activates the rules on every save, and leaves no processes behind."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ SUBMIT = ["submit", "lake.fish", '{"fish": 3}']
 
 
 class Session:
-    """``agentworld dev`` as a process, and what it has printed."""
+    """A running ``agentworld dev`` process and its output."""
 
     def __init__(self, process: subprocess.Popen[bytes], out: Path):
         self.process = process
@@ -46,6 +46,8 @@ class Session:
         return self._out.read_text(encoding="utf-8")
 
     async def says(self, text: str) -> None:
+        """Wait until the output contains the text."""
+
         async def look() -> bool:
             assert self.process.poll() is None, self.text()
             return text in self.text()
@@ -96,7 +98,7 @@ async def test_rules_follow_each_save(tmp_path: Path, monkeypatch: pytest.Monkey
         assert "lake 1.0.0 is in force" in dev.text()
         tried = shlex.split(dev.text().partition("try it: agentworld ")[2].splitlines()[0])
         assert tried[:3] == ["submit", "lake.fish", '{"fish": 1}']
-        submit = [*SUBMIT, *tried[3:]]  # with the gateway, where port 8080 was taken
+        submit = [*SUBMIT, *tried[3:]]  # the suggestion has --gateway if port 8080 was taken
         caught = await run_cli(*submit)
         assert (caught.returncode, "lake answers 97" in caught.stdout) == (0, True), caught.stdout + caught.stderr
         await dev.says('lake.caught {"fish": 3')

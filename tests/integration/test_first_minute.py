@@ -1,4 +1,4 @@
-"""What somebody does first: a world from nothing, an action, the world anew."""
+"""A new user's first steps: start a world without manifests, submit an action, and reset the world."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``agentworld follow`` while gateways restart and go away, and what ``agentworld network`` says of them."""
+"""``agentworld follow`` fails over between gateways, and ``agentworld network`` reports their connections."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ async def test_all_blocks_are_printed_once_while_the_gateways_go_and_come(tmp_pa
             for number in range(BLOCKS):
                 found.append(json.loads(await asyncio.wait_for(follower.stdout.readline(), 60))["height"])
                 if number in (3, 7):
-                    # First the one that is followed, then the one that took its place, once the first is there again.
+                    # Kill the followed gateway. Later, once it is back, kill the one that replaced it.
                     await local.same_head(gateways)
                     os.kill(local.note_processes()[gateways[number == 7]], signal.SIGKILL)
                 await client.submit(moves(actors, 1), wait=True)

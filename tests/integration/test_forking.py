@@ -1,4 +1,4 @@
-"""Another future of a world that runs, and of its archive: real nodes go on with its agents and rules."""
+"""Forks of a running world and of its archive keep the agents and rules, and run on real nodes."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.integration.worlds import CLI, LocalWorld, agents, registrations, run
 
 @asynccontextmanager
 async def running(folder: Path) -> AsyncIterator[GatewayClient]:
-    """The gateway of the world in a folder, which stops afterwards."""
+    """Start the world in a data directory, yield a client of its gateway, and stop it afterwards."""
     try:
         state = await said("up", "--data", str(folder), "--port", "0", "--detach")
         async with GatewayClient(state["gateway"], patience=200) as client:
@@ -28,7 +28,7 @@ async def running(folder: Path) -> AsyncIterator[GatewayClient]:
 
 
 async def answer(client: GatewayClient, actor: Agent, by: int) -> Any:
-    """What the counter says when an agent adds something."""
+    """Add to the counter and return its new value."""
     (receipt,) = await client.submit([actor.act("counter.add", {"by": by})], wait=True)
     assert receipt["ok"], receipt
     return receipt["results"]["counter"]
@@ -46,12 +46,12 @@ async def test_agents_act_on_in_other_futures_of_a_world(tmp_path: Path) -> None
             height = (await client.status())["head"]["height"]
             assert await answer(client, ada, 1) == 6
 
-            # A program plays her without her key: from the gateway, and from the folder while it is in use.
+            # An in-process fork needs no agent key. It can read from the gateway or from the live data directory.
             for source in (client.url, local.data):
                 now = await asyncio.to_thread(World.from_source, source, height=height)
                 assert now.agent(ada.actor_id).act("counter.add", by=2).results == {"counter": 7}
 
-            # One that is killed leaves nothing that counts.
+            # A fork command that is killed must not leave a data directory at the target path.
             words = ["fork", "--as", "first", "--height", str(height), "--gateway", client.url, "--data", str(first)]
             killed = await asyncio.create_subprocess_exec(*CLI, *words)
 

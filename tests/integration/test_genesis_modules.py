@@ -1,4 +1,4 @@
-"""A world of real processes that begins with the modules of an example: actions, replay, archive, a node that joins."""
+"""A world of real processes with example modules in its genesis: actions, replay, archives and a joining node."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ MODULES = [
 
 
 def place(folder: Path) -> None:
-    """Puts what stands for the ConfigMap of a module beside the manifests, as beside those of the examples."""
+    """Copy the example modules next to the manifests, into the directories that stand in for their ConfigMaps."""
     for name in ("counter", "market"):
         (folder / name).mkdir()
         for file in (f"{name}.wasm", "manifest.json"):
@@ -52,7 +52,7 @@ async def test_a_world_that_begins_with_modules(tmp_path: Path) -> None:
                 ("market", "genesis"),
             ]
 
-            # Files and folders beside the manifest are not needed any more: a node that joins gets all from the world.
+            # The module files are not needed after the genesis: a joining node fetches the code from its peers.
             for name in ("counter", "market"):
                 for file in (tmp_path / "manifests" / name).iterdir():
                     file.unlink()

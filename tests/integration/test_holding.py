@@ -1,4 +1,4 @@
-"""Pause, step and faster in real worlds of this machine: by the command, the keys of ``dev``, and the page."""
+"""Pausing, stepping and speeding up a local world, from the CLI, the hotkeys of ``dev``, and the web page."""
 
 from __future__ import annotations
 
@@ -62,14 +62,14 @@ async def test_a_pause_holds_beats_and_actions_and_a_step_lets_them_in(
             await ada.register()
             client = ada.client
             await local.control().time({"do": "pause"})
-            await local.settled()  # a gateway that is behind would get beats in the pause
+            await local.settled()  # a lagging gateway would otherwise receive beats during the pause
             beat = (await local.control().time({"do": "step"}))["beat"]
             before = await head(client)
 
-            client.patience = 2  # far less than the pause takes
+            client.patience = 2  # much shorter than the pause
             walking = asyncio.create_task(ada.act("agent.move", to=[3, 4]))
             async with GatewayClient(gateway, patience=0) as hasty:
-                for _ in range(3):  # longer than it takes to be called stalled
+                for _ in range(3):  # long enough that an unpaused world would be reported as stalled
                     with pytest.raises(GatewayError, match=r"paused.*agentworld time run"):
                         await hasty.submit([ada.agent.act("agent.move", {"to": [9, 9]})])
             assert not walking.done()
@@ -105,7 +105,7 @@ async def test_a_fast_world_gets_ahead_of_the_clock_and_goes_on_from_there(tmp_p
             assert fast.stdout == "the world runs 10 times as fast\n", fast.stderr
 
             async def is_ahead() -> bool:
-                await ada.act("agent.move", to=[1, 1])  # which must not put beats off
+                await ada.act("agent.move", to=[1, 1])  # actions must not postpone beats
                 return (await head(ada.client))["time_ms"] > unix_ms() + 80_000
 
             await until(is_ahead, "it is further ahead than clocks may differ")

@@ -1,4 +1,4 @@
-"""A program of others, on js-libp2p and the documented wire alone, uses the network of a world of real processes."""
+"""An independent js-libp2p client, written only from the wire documentation, reads a world of real processes."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.js_packages import ROOT, run, with_packages
 
 @pytest.fixture(scope="session")
 def client() -> Path:
-    """The client, where it finds its packages."""
+    """The path of the client script, next to its installed npm packages."""
     if shutil.which("npm") is None:
         pytest.skip("npm is not installed; Node.js 20 or newer has it")
     return with_packages(Path(__file__).parent / "js" / "client.js")
@@ -26,7 +26,7 @@ def client() -> Path:
 
 @contextlib.asynccontextmanager
 async def traffic(gateway: GatewayClient) -> AsyncIterator[None]:
-    """Actions one after the other, so that there are new heads to hear of."""
+    """Submit actions continuously, so that nodes keep gossiping new heads."""
 
     async def act() -> None:
         actors = agents(1)
@@ -45,11 +45,11 @@ async def traffic(gateway: GatewayClient) -> AsyncIterator[None]:
 
 async def test_a_client_on_js_libp2p_reads_a_world(client: Path, tmp_path: Path) -> None:
     quick = world(3, gateway={"replicas": 0}, network={"republishInterval": "5s", "libp2p": True})
-    # The last epoch comes soon after nodes have told the DHT of the one before, so it lacks that of the heads at first.
+    # The last epoch starts soon after the previous one was published, so at first the DHT lacks the heads' epoch.
     signing = {"rotation": {"overlap": "4s"}}
     async with LocalWorld(tmp_path, quick, key(**signing)) as local:
         state = await local.up()
-        # The genesis alone does not prove the heads of later epochs.
+        # Rotate a key, because the genesis alone cannot verify the heads of later epochs.
         await local.apply(quick, key(**signing, generation=2))
         await local.when(lambda now: now.epoch == 3, "the old key is dropped")
         async with local.client() as gateway:

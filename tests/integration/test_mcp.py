@@ -1,4 +1,4 @@
-"""``agentworld mcp`` as a process before a world of real processes, by the official client of both generations."""
+"""``agentworld mcp`` against a world of real processes, with the official client in its current and legacy modes."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ async def test_models_live_in_a_town_whose_rules_change(tmp_path, monkeypatch):
             process = await stack.enter_async_context(mcp_process(*words))
             served = await first_line(process)
             async with on_http(served, "dan", mode="legacy") as dan:
-                await dan.list_tools()  # and is gone when they change
+                await dan.list_tools()  # dan disconnects before the tools change
             command = [*CLI, "mcp", "--agent", "ada", "--record", str(folder), "--model", "by hand"]
             stdio = StdioServerParameters(command=command[0], args=command[1:], env=dict(os.environ))
             async with (
@@ -108,14 +108,14 @@ async def test_models_live_in_a_town_whose_rules_change(tmp_path, monkeypatch):
                 for name, client in (("ada", ada), ("bob", bob), ("cleo", cleo)):
                     assert "town_work" in [tool.name for tool in (await client.list_tools()).tools]
                     assert (await call(client, "look")).startswith(f'You are "{name}"')
-                await call(ada, "agent_move", to=[0, 0])  # where the land gives bread
+                await call(ada, "agent_move", to=[0, 0])  # a position that yields bread
                 await call(ada, "town_work")
                 await call(ada, "town_sell", goods="bread", price=12)
                 assert "town answers 12" in await call(bob, "town_buy", goods="bread", most=20)
                 assert '"seller": "ada"' in await call(ada, "wait")
                 await call(ada, "speak", to="cleo", text="good morning")
                 assert '"ada" wrote to "cleo": "good morning"' in await call(cleo, "wait")
-                for agent in ("ada", "bob"):  # one is named by it, the other has caused it
+                for agent in ("ada", "bob"):  # the event names one of them and was caused by the other
                     followed = await run_cli("follow", "--from", "1", "--no-follow", "--agent", agent)
                     assert "town.sold" in followed.stdout
 
@@ -130,7 +130,7 @@ async def test_models_live_in_a_town_whose_rules_change(tmp_path, monkeypatch):
         files = [str(folder / f"{name}.jsonl") for name in ("bob", "cleo")]
         checked = await run_cli("records", *files, "-o", "json")
         assert [(one["actions"], one["unsealed"]) for one in json.loads(checked.stdout)["records"]] == [(2, 0), (1, 0)]
-        # The client of ada kills a server that needs more than a moment, whose last lines are then not sealed.
+        # Ada's stdio client kills a server that is slow to exit, so the end of her transcript may be unsealed.
         assert (await run_cli("records", str(folder))).stdout.count("record-") == 4
         assert (await run_cli("export", str(tmp_path / "world.tar"))).returncode == 0
         archived = await run_cli("records", *files, "--source", str(tmp_path / "world.tar"), "-o", "json")

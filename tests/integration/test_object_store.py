@@ -1,4 +1,4 @@
-"""A world on one machine keeps a copy of everything in a bucket of an S3-compatible server, rclone."""
+"""A local world backs up its data to a bucket on an S3-compatible server (rclone)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.integration.worlds import LocalWorld, agents, moves, registrations, u
 
 @pytest.fixture
 def port() -> int:
-    return free_port()  # none that an outgoing connection could take while the server is away
+    return free_port()  # outgoing connections cannot take this port while the server is down
 
 
 async def test_a_bucket_is_one_more_holder_and_may_go_away(tmp_path: Path, port: int) -> None:
@@ -61,7 +61,7 @@ async def test_a_bucket_is_one_more_holder_and_may_go_away(tmp_path: Path, port:
 
 
 async def check_keys(port: int, folder: Path, blob_id: str) -> None:
-    """The right key reads the world, another one is refused in words."""
+    """Check that the correct credentials can read the bucket, and that wrong ones or a missing bucket are explained."""
     spec = ObjectStoreSpec(
         bucket="worlds", endpoint=f"http://127.0.0.1:{port}", prefix="games", secret_ref=SecretName(name="s3")
     )

@@ -1,4 +1,4 @@
-"""A world that is watched from outside, with real processes: one address and one hash are enough."""
+"""``agentworld observe`` follows a world of real processes, given only a peer address and the genesis hash."""
 
 from __future__ import annotations
 
@@ -31,7 +31,8 @@ async def test_an_observer_reaches_the_same_state_and_follows(tmp_path: Path) ->
 
             url = f"http://127.0.0.1:{free_port()}"
             words += ["--data-folder", str(tmp_path / "observer"), "--port", url.rpartition(":")[2]]
-            in_background = functools.partial(signal.signal, signal.SIGINT, signal.SIG_IGN)  # as a shell starts jobs
+            # as a shell does for background jobs
+            in_background = functools.partial(signal.signal, signal.SIGINT, signal.SIG_IGN)
             process = await asyncio.create_subprocess_exec(
                 *CLI, *words, stdout=asyncio.subprocess.PIPE, preexec_fn=in_background
             )

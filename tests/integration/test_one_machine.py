@@ -1,4 +1,4 @@
-"""A world on one machine, with real processes: what it promises to who starts it, edits it, and depends on it."""
+"""A local world under ``agentworld up``, with real processes: starting, stopping, and applying manifests."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ async def test_a_key_is_rotated_while_actions_flow_and_everything_verifies(tmp_p
 
 
 async def flow(client: Any, actors: list[Any]) -> list[dict[str, Any]]:
-    """Submits small batches, one after the other."""
+    """Submit ten small batches in sequence, and return their receipts."""
     receipts: list[dict[str, Any]] = []
     for _ in range(10):
         receipts += await client.submit(moves(actors, 8), wait=True)
@@ -129,7 +129,7 @@ async def test_one_of_four_may_stand_still_two_may_not(tmp_path: Path, monkeypat
     def suspended(number: int, suspend: bool) -> dict[str, Any]:
         return resource("Validator", f"aurora-{number}", world="aurora", suspend=suspend)
 
-    # The lease is only handed over: a busy machine is not to lose it in between.
+    # Use a long lease, so that it changes hands only by transfer and never expires on a busy machine.
     steady = {"leaseDuration": "120s", "renewDeadline": "90s", "retryPeriod": "500ms"}
     async with LocalWorld(tmp_path, world(4, gateway={"replicas": 0}, sequencer=steady)) as local:
         state = await local.up()
@@ -137,7 +137,7 @@ async def test_one_of_four_may_stand_still_two_may_not(tmp_path: Path, monkeypat
         async with local.client("aurora-0") as client:
             await client.submit(registrations(actors), wait=True)
 
-            # The governance keys of a world that runs here are found without being named.
+            # The command finds the governance keys of a local world without --key.
             monkeypatch.setenv("AGENTWORLD_DATA", str(local.data))
 
             async def transferred() -> bool:
@@ -260,7 +260,7 @@ async def test_a_rate_limit_holds_at_every_node_and_is_taken_away_while_the_worl
             async with local.client(name, patience=0) as client:
                 results = await client.submit(registrations(agents(9, prefix=f"at-{name}")))
             codes = [result.get("status") or result["error"]["code"] for result in results]
-            # Whoever is slow enough may submit one more.
+            # A slow run may earn one more token, so the results in between are not checked.
             assert (codes[:2], codes[-1]) == (["pooled"] * 2, "rate_limited")
         key_file = tmp_path / "ada.pem"
         save(agents(1)[0].signer, key_file)
@@ -339,7 +339,7 @@ async def test_broken_files_are_all_named(tmp_path: Path, words: tuple[str, ...]
 
 
 async def test_a_world_goes_on_when_the_reader_of_its_output_has_gone(tmp_path: Path) -> None:
-    noted = world(1, network={"port": 4002})  # which means nothing here, and is said on standard error
+    noted = world(1, network={"port": 4002})  # this field has no effect locally, so a notice goes to stderr
     async with LocalWorld(tmp_path, noted) as local:
         output = local.start(stdout=subprocess.PIPE).stdout
         assert output is not None
@@ -373,7 +373,7 @@ async def test_two_of_three_people_govern_a_world_that_has_none_of_their_keys(tm
         await local.apply(world(2, **rules), *held, wait=False)
         waits = "directory epoch 2 of world aurora (add aurora-1) waits for signatures: 2 more of"
         await local.when(lambda state: any(waits in problem for problem in state.problems), "the directory waits")
-        # Each signs a copy at home, and somebody hands both in.
+        # Two key holders each sign their own copy, and both copies are submitted together.
         copies = [tmp_path / "one.cbor", tmp_path / "other.cbor"]
         for copy, name in zip(copies, ("eve", "ada"), strict=True):
             copy.write_bytes((local.data / "unsigned" / "directory-2.cbor").read_bytes())

@@ -1,4 +1,4 @@
-"""Power failures and killed supervisors on one machine: what was reported committed is there, once, on every node."""
+"""A local world survives killed nodes and supervisors: every acknowledged action is on every node exactly once."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ NO_GATEWAY = {"gateway": {"replicas": 0}}
 
 
 class Submitters:
-    """Clients of all nodes that submit what is not committed yet, and remember every promise they were given."""
+    """One client per validator. They submit the uncommitted actions, and record each acknowledged position."""
 
     def __init__(self, local: LocalWorld, actions: Sequence[ActionEnvelope]):
         self._local = local
@@ -36,7 +36,7 @@ class Submitters:
         self.promised: dict[str, tuple[int, int]] = {}
 
     async def run_until(self, count: int) -> None:
-        """Submits until this many actions are promised; the others are still under way then."""
+        """Submit until `count` actions are acknowledged, leaving other submissions in flight."""
         left = [action for action in self._actions if action.action_id not in self.promised]
         batches = iter([left[start : start + BATCH] for start in range(0, len(left), BATCH)])
         tasks = [asyncio.create_task(self._submit(node_id, batches)) for node_id in self._local.validators()]
@@ -50,7 +50,7 @@ class Submitters:
 
             await until(enough, f"{count} actions are committed")
         finally:
-            # Killed in the middle of whatever they wait for, as the nodes are.
+            # Cancel the clients in mid-request, just as the nodes are killed in mid-operation.
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
@@ -67,7 +67,7 @@ class Submitters:
 
 
 async def ledger(client: GatewayClient) -> tuple[list[str], dict[str, tuple[int, int]], Counter[str]]:
-    """Returns the state roots, the place of each action, and how often each action is in the whole ledger of a node."""
+    """Return a node's state roots, the position of each action, and how often each action occurs."""
     roots: list[str] = []
     places: dict[str, tuple[int, int]] = {}
     count: Counter[str] = Counter()
@@ -91,7 +91,7 @@ async def test_everything_is_killed_again_and_again_amid_many_actions(tmp_path: 
             await client.submit(registrations(actors), wait=True)
         submitters = Submitters(local, moves(actors, count))
         for round_number in range(rounds):
-            # Never at the end of a round, so that actions are on their way when the lights go out.
+            # Stop short of the end of the round, so that actions are in flight when everything is killed.
             goal = round_number * count // rounds + chance.randint(1, count // rounds - SUBMITTERS * BATCH)
             await submitters.run_until(goal)
             await local.kill()
@@ -108,7 +108,7 @@ async def test_everything_is_killed_again_and_again_amid_many_actions(tmp_path: 
 
 
 async def check(local: LocalWorld, promised: dict[str, tuple[int, int]]) -> None:
-    """Every promise holds on every node: the action is where it was said to be, and nowhere else."""
+    """Assert that all nodes agree, and have each acknowledged action only at its acknowledged position."""
     highest = max((height for height, _ in promised.values()), default=0)
     ledgers = []
     for node_id in local.validators():

@@ -1,4 +1,4 @@
-"""The operator as a process against an API server in trouble: it stays, watches again, and ends when it is told to."""
+"""The operator process against fake API servers: recovery from errors, shutdown, and leader failover."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.unit.operator.fake_kube import FakeKube
 from tests.unit.operator.fake_nodes import FakeNodes
 
 PATIENCE = 90
-"""Seconds that only a hang takes, also where a process needs a minute to start."""
+"""Timeout in seconds. Only a hang reaches it, even where a process needs a minute to start."""
 eventually = functools.partial(running.eventually, seconds=PATIENCE)
 
 KINDS = {
@@ -38,13 +38,16 @@ WATCHED = ("pods", "leases", "worlds", "validators", "membershipkeys")
 
 
 class ApiServer:
-    """Has no objects; ``trouble`` is the status of every answer, and in a watch that of an event that ends it."""
+    """A fake API server without objects.
+
+    A nonzero ``trouble`` is the HTTP status of every response, and ends open watches with an error event of that code.
+    """
 
     def __init__(self) -> None:
         self._trouble = 0
         self._ended = asyncio.Event()
         self.watches = 0
-        """How many are open."""
+        """The number of open watches."""
         self.refused = 0
 
     @property

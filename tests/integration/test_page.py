@@ -1,4 +1,4 @@
-"""The page of a gateway in a real browser: who joins, walks, looks at the past, compares and checks."""
+"""The gateway's web page in a real browser: joining, moving, browsing history, comparing and verifying."""
 
 from __future__ import annotations
 
@@ -181,7 +181,7 @@ FORGETFUL = "Object.defineProperty(window, 'indexedDB', { get: () => undefined }
 
 
 async def opened(seen: Page, address: str) -> None:
-    """Opens a page and returns when it can be used."""
+    """Open a page and wait until it has loaded the world's status."""
     await seen.open(address)
     await seen.shows("#more", "aurora-0 writes")
 

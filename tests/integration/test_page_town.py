@@ -1,4 +1,4 @@
-"""A town on the page, in a real browser: looks, speech, the table of its people, lines, and another world."""
+"""A town on the web page in a real browser: the map, speech, the agent table, charts, and comparing worlds."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def town(folder: Path, tax: int = 0) -> LocalWorld:
 
 
 async def settle(gateway: str, count: int) -> None:
-    """Lets people come and earn ten times their number; the last one lives far from the others."""
+    """Register `count` agents, each of which earns ten times its index. The last one is far from the others."""
     key = keys.generate()
     async with connect(gateway, key=key, agent="p000") as first:
         people = [Agent(first.agent.signer, world_id="aurora", actor_id=f"p{number:03}") for number in range(count)]
@@ -83,7 +83,7 @@ async def settle(gateway: str, count: int) -> None:
 
 
 async def map_has(seen: Page, *texts: str, lacks: str = "", colour: str = "") -> None:
-    """Returns when the map has some texts on it and not another one, and a pixel of a colour."""
+    """Wait until the map shows all `texts`, does not show `lacks`, and has a pixel of the given color."""
     script = f"{json.dumps(texts)}.every((text) => written.has(text)) && !written.has({json.dumps(lacks)})"
     script += f" && {HAS_COLOUR.replace('COLOUR', colour)}" if colour else ""
     await until(lambda: seen.run(script), f"the map has {texts} {colour}, and not {lacks!r}")

@@ -1,4 +1,4 @@
-"""A world of several parties, each on a host of its own."""
+"""A shared world of several parties, each on its own host. The scenario is in ``parties.py``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Playing in a real browser: several people, those of programs and of other addresses, messages, and leaving."""
+"""Playing on the web page in a real browser: several agents, messages, leaving, and importing keys."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.integration.worlds import LocalWorld, run_cli, until, world
 
 
 async def join(seen: Page, name: str, **look: str) -> None:
-    """Fills in the form to join with, once it is there."""
+    """Wait for the join form, fill it in, and submit it."""
     await seen.shows("#details button", "Join")
     await seen.put("#details input", name)
     for field, value in look.items():
@@ -38,7 +38,7 @@ async def test_several_people_of_one_browser_write_to_each_other_and_one_leaves(
         await seen.click("#act", "Join")
         await seen.shows("#details", "Safari deletes it after seven days without a visit")
         await seen.run("navigator.storage.persist = async () => (window.isPersisted = true), true")
-        await join(seen, "Ivy ", icon="🦊", color="teal")  # as the keyboard of a phone types it
+        await join(seen, "Ivy ", icon="🦊", color="teal")  # capitalized and with a trailing space, as on a phone
         await seen.shows("#details-title", "ivy")
         assert await seen.run("`${who.value} ${window.isPersisted}`") == "ivy true"
         await seen.click("#details button", "Add a person")
@@ -85,7 +85,7 @@ async def test_a_late_answer_about_who_is_here_undoes_nothing_that_was_done_sinc
         await seen.hold("agent/timo", most=1)
         await seen.click("#details button", "Leave")
         await seen.click("dialog button", "Leave")
-        await seen.shows("#notice", "timo has left this world")  # as the page finds when it looks a second time
+        await seen.shows("#notice", "timo has left this world")  # the page learns this from its second request
         await seen.click("#details button", "Add a person")
         await join(seen, "rosa")
         await seen.shows("#details-title", "rosa")
@@ -136,7 +136,7 @@ async def test_key_files_find_their_agents(tmp_path: Path, monkeypatch: pytest.M
 
 @contextlib.asynccontextmanager
 async def opened_by(profile: Path, address: str) -> AsyncIterator[Page]:
-    """The window that a page has opened at an address."""
+    """Attach to the window that a page has opened at `address`. On exit, wait until it has closed."""
     port = (profile / "DevToolsActivePort").read_text().splitlines()[0]
     async with aiohttp.ClientSession() as session:
 
@@ -165,7 +165,7 @@ async def test_one_is_oneself_at_another_address_and_in_a_fork(tmp_path: Path, m
         await seen.open(gateway)
         await seen.click("#act", "Join")
         await join(seen, "rosa")
-        await seen.shows("#details button", "Add a person")  # so her key is stored
+        await seen.shows("#details button", "Add a person")  # her key has been stored by now
 
         await seen.open(by_name)
         await seen.click("#act", "Join")

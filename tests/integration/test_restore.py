@@ -1,4 +1,4 @@
-"""A world on one machine whose folder is gone comes back from its bucket alone."""
+"""A local world whose data directory is lost is restored from its bucket alone."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ async def test_a_lost_world_goes_on_from_its_bucket(tmp_path: Path, monkeypatch:
             assert brought.kept.keys.keys() == {"aurora-0", "aurora-1", "aurora-governance"}
             assert (brought.height, brought.renewal) == (head["height"], None)
 
-            # To try it while the world runs: a World without a bucket of its own only reads that of the other.
+            # Rehearse a restore while the world runs: a World without its own bucket only reads the source bucket.
             (tmp_path / "rehearsal.yaml").write_text(yaml.safe_dump(world(2, storage={"snapshotInterval": 4})))
             opened = ["--identity", str(tmp_path / "key.txt")]
             rehearsal = await for_a_cluster(*words, *opened, "-f", str(tmp_path / "rehearsal.yaml"))
@@ -99,7 +99,7 @@ async def test_a_lost_world_goes_on_from_its_bucket(tmp_path: Path, monkeypatch:
 
 
 async def check_program(bucket: str, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A program goes on from the bucket as from the data folder."""
+    """Check that an in-process fork from the bucket has the same state as one from the data directory."""
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", KEY_ID)
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", KEY)
     monkeypatch.delenv("AWS_SESSION_TOKEN", raising=False)
@@ -109,7 +109,7 @@ async def check_program(bucket: str, folder: Path, monkeypatch: pytest.MonkeyPat
 
 
 async def for_a_cluster(*words: str) -> RestoreHandoff:
-    """Returns what the operator is given, with which a cluster goes on."""
+    """Run the restore command with ``--manifests``, and return the handoff that it prints for the operator."""
     printed = await run_cli(*words, "--manifests")
     assert printed.returncode == 0, printed.stderr
     (secret,) = [item for item in json.loads(printed.stdout) if item["metadata"]["name"] == "aurora-restored"]
@@ -117,7 +117,7 @@ async def for_a_cluster(*words: str) -> RestoreHandoff:
 
 
 async def check_cluster(words: list[str], key: str, manifest: dict[str, Any], report: dict[str, Any]) -> None:
-    """An operator finds the same world in the bucket, and a person can bring an older block of it to a cluster."""
+    """Check that the operator finds the same world in the bucket, and that the CLI can hand it an earlier height."""
     kube, store = FakeKube(), manifest["spec"]["storage"]["objectStore"]
     mine = {**SECRET, "metadata": {"name": "mine"}, "stringData": {"key.txt": key}}
     for secret in (SECRET, mine):
@@ -192,7 +192,7 @@ async def test_governance_brings_in_new_validators_where_all_keys_are_lost(tmp_p
                 assert receipt["height"] > head["height"]
                 report = await verify(client.url)
             assert report["height"] >= receipt["height"]
-            # A restart finds the same, though the validators that governance brought in are no news any more.
+            # The world must also restart once the replacement validators are established members.
             await local.down()
             await local.up()
             assert (await local.same_head(local.validators()))["height"] >= receipt["height"]

@@ -1,4 +1,4 @@
-"""A world that is shared: who comes in by which link, from another host, and through a proxy."""
+"""Share links: their permissions and lifetime, and access from another host and through a reverse proxy."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ async def share(local: LocalWorld, *words: str) -> dict[str, str]:
 
 
 async def answer(address: str, method: str = "GET", **more: Any) -> tuple[int, str]:
-    """Asks as a browser that was told to go on."""
+    """Send a request without verifying the certificate, like a browser after its warning. Return status and body."""
     async with (
         aiohttp.ClientSession() as session,
         session.request(method, URL(address, encoded=True), ssl=False, allow_redirects=False, **more) as response,
@@ -93,7 +93,7 @@ async def test_links_outlast_a_restart_and_end_when_they_are_renewed(
         links = (await local.up("--share")).shared
         await local.down()
         assert not (await local.up()).shared
-        monkeypatch.delenv("AGENTWORLD_SHARE_AT")  # the world remembers it
+        monkeypatch.delenv("AGENTWORLD_SHARE_AT")  # the address is stored with the world
         assert json.loads((local.data / "share.json").read_text())["at"] == "127.0.0.1"
         assert await share(local) == links
         for words, says in (
@@ -184,7 +184,7 @@ async def test_behind_the_proxy_of_the_manual_visitors_need_a_link_too(tmp_path:
                     return None
 
             assert (await until(stranger, "the proxy answers"))[0] == 403
-            await seen.call("Security.setIgnoreCertificateErrors", ignore=True)  # the proxy's own, here
+            await seen.call("Security.setIgnoreCertificateErrors", ignore=True)  # the test's proxy uses its own CA
             await seen.open(links["play"])
             await seen.shows("#world", "aurora")
             await seen.click("#act", "Join")

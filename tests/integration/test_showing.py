@@ -1,4 +1,4 @@
-"""A world in a program, its archive, and a world that is observed, on the page in a real browser."""
+"""Viewing an in-process world, an archive and an observed world on the web page."""
 
 from __future__ import annotations
 
@@ -90,7 +90,8 @@ def test_a_port_that_is_taken_is_said(capfd: pytest.CaptureFixture[str]) -> None
 
 async def test_the_page_of_a_script_in_a_terminal_stays_until_ctrl_c(tmp_path: Path) -> None:
     ours, its = pty.openpty()
-    script = "import signal\nsignal.signal(2, signal.default_int_handler)\n"  # which a job in the background lacks
+    # a background job starts with SIGINT ignored
+    script = "import signal\nsignal.signal(2, signal.default_int_handler)\n"
     script += "from agentworld.world import World\nworld = World()\nworld.show()\nworld.agent('ada')"
     env = {**os.environ, "TMPDIR": str(tmp_path)}
     process = await asyncio.create_subprocess_exec(

@@ -1,4 +1,4 @@
-"""The package for TypeScript and JavaScript, installed as users do, with a world of real processes."""
+"""The npm package for TypeScript and JavaScript, installed from its tarball and run against a real world."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ QUIET = ("--no-audit", "--no-fund")
 
 @pytest.fixture
 def package(tmp_path: Path) -> Path:
-    """A copy of the package's folder with what it is made of, as in a checkout."""
+    """A copy of the package's directory, and of the page sources that it is built from, laid out as in a checkout."""
     if shutil.which("npm") is None:
         pytest.skip("npm is not installed; Node.js 20 or newer has it")
     shutil.copytree(PAGE, tmp_path / "checkout" / PAGE.relative_to(ROOT))
@@ -31,7 +31,7 @@ def package(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def project(package: Path, tmp_path: Path) -> Path:
-    """A project that has installed the packed package, without scripts, as careful people and new tools do."""
+    """A project that has installed the packed package with lifecycle scripts disabled, as many users and tools do."""
     folder = tmp_path / "project"
     folder.mkdir()
     run("npm", "pack", "--ignore-scripts", "--pack-destination", str(folder), cwd=package)
@@ -72,7 +72,7 @@ async def test_a_page_of_another_server_acts_and_proves_it(project: Path, tmp_pa
 
 @contextlib.asynccontextmanager
 async def served(project: Path, gateway: str) -> AsyncIterator[str]:
-    """The address of the example for browsers, while its server runs."""
+    """Run the server of the browser example, and yield its URL."""
     server = project / "node_modules" / "agent-world" / "examples" / "browser" / "serve.js"
     process = await asyncio.create_subprocess_exec("node", server, gateway, "0", stdout=asyncio.subprocess.PIPE)
     try:

@@ -1,4 +1,7 @@
-"""A whole world of real processes for a test: ``agentworld up`` on free ports, ended by the ids of what was started."""
+"""Run a local world of real processes in a test, with ``agentworld up`` on free ports.
+
+Cleanup kills only processes that the world started, identified by their pid and start time.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,7 @@ from agentworld_node.supervisor.status import WorldState
 
 T = TypeVar("T")
 SECONDS = 200.0
-"""Only a hang takes so long, also where a process needs a minute to start."""
+"""Timeout for waits. Only a hang reaches it, even where a process needs a minute to start."""
 POLL_SECONDS = 0.1
 CLI = (sys.executable, "-m", "agentworld_node")
 
@@ -36,7 +39,7 @@ FAST = {
     "consensus": {"blockInterval": "100ms"},
     "sequencer": {"leaseDuration": "3s", "renewDeadline": "2s", "retryPeriod": "500ms"},
 }
-"""Blocks and takeovers that do not make a test wait; no test depends on how fast they are."""
+"""Short block and lease timings that keep tests fast. No test depends on the exact values."""
 
 
 def world(replicas: int, **spec: Any) -> dict[str, Any]:
@@ -52,7 +55,7 @@ def resource(kind: str, name: str, **spec: Any) -> dict[str, Any]:
 
 
 async def until(look: Callable[[], Awaitable[T | None]], what: str, *, seconds: float = SECONDS) -> T:
-    """Returns the first result that is neither None nor False; fails with what was waited for after the deadline."""
+    """Poll until the result is neither None nor False, and return it. On timeout, fail with the description `what`."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + seconds
     while True:
@@ -64,7 +67,7 @@ async def until(look: Callable[[], Awaitable[T | None]], what: str, *, seconds: 
 
 
 class LocalWorld:
-    """One world under a folder; an async context manager that leaves no process behind."""
+    """A world under a supervisor, with its files in one directory. Leaving the context stops all of its processes."""
 
     def __init__(self, folder: Path, *manifests: dict[str, Any]):
         self.data = folder / "world"
@@ -89,23 +92,23 @@ class LocalWorld:
                 sys.stderr.write(self.logs())
 
     def write(self, *manifests: dict[str, Any]) -> None:
-        """Makes the folder of manifests hold exactly these."""
+        """Replace the manifests on disk with these."""
         (self._manifests / "all.yaml").write_text(yaml.safe_dump_all(manifests))
 
     def logs(self) -> str:
-        """Returns the end of every log, for the report of a test that failed."""
+        """Return the tail of every log, for the report of a failed test."""
         paths = [self._out, self.data / "supervisor.log", *sorted(self.data.glob("nodes/*/log"))]
         return "".join(f"\n=== {path}\n{path.read_text()[-3000:]}" for path in paths if path.exists())
 
     # The supervisor
 
     async def up(self, *words: str, settled: bool = True) -> WorldState:
-        """Starts the world and returns its state when it runs and all nodes are where they should be."""
+        """Start the world, wait until it is running and (by default) has converged, and return its state."""
         self.start(*words)
         return await (self.settled() if settled else self.when(lambda state: state.phase == "Running", "it runs"))
 
     def start(self, *words: str, stdout: int | None = None) -> subprocess.Popen[bytes]:
-        """Starts the supervisor and does not wait."""
+        """Start the supervisor without waiting for the world."""
         assert self._supervisor is None or self._supervisor.poll() is not None
         command = [*CLI, "up", "-f", str(self._manifests), "--data", str(self.data), "--port", "0", *words]
         with self._out.open("ab") as out:
@@ -119,7 +122,7 @@ class LocalWorld:
         return self._supervisor
 
     async def down(self) -> None:
-        """Stops the world cleanly; does nothing when it does not run."""
+        """Stop the world cleanly, if it is running."""
         if self._supervisor is None or self._supervisor.poll() is not None:
             return
         self.note_processes()
@@ -127,23 +130,23 @@ class LocalWorld:
         await asyncio.to_thread(self._supervisor.wait, 60)
 
     async def ended(self) -> str:
-        """Returns what the supervisor has printed, once it has ended by itself."""
+        """Wait until the supervisor exits by itself, and return its output."""
         assert self._supervisor is not None
         await asyncio.to_thread(self._supervisor.wait, SECONDS)
         return self._out.read_text()
 
     def kill_supervisor(self) -> None:
-        """Kills the supervisor alone, with SIGKILL."""
+        """Kill only the supervisor, with SIGKILL."""
         assert self._supervisor is not None
         self.note_processes()
         self._supervisor.kill()
         self._supervisor.wait()
 
     async def kill(self) -> None:
-        """Kills every process of the world with SIGKILL, as a power failure would; what was started before included."""
+        """Simulate a power failure: SIGKILL all processes of the world, including those of earlier supervisors."""
         self.note_processes()
         if self._supervisor is not None:
-            # First, so that it does not start anything again.
+            # Kill the supervisor first, or it would restart the nodes.
             self._supervisor.kill()
             self._supervisor.wait()
             self.note_processes()
@@ -157,7 +160,7 @@ class LocalWorld:
         await until(gone, "the killed processes are gone")
 
     def note_processes(self) -> dict[str, int]:
-        """Remembers which processes are ours, and returns the ids of the nodes that run."""
+        """Record the nodes' processes for cleanup, and return the pids of the running ones by node id."""
         running = {}
         for path in self.data.glob("nodes/*/pid"):
             try:
@@ -170,13 +173,13 @@ class LocalWorld:
         return running
 
     def control(self) -> ControlClient:
-        """Returns the client of the running supervisor."""
+        """Return a client of the running supervisor."""
         record = find_supervisor(self.data)
         assert record is not None, "no supervisor runs"
         return ControlClient(record)
 
     async def when(self, check: Callable[[WorldState], bool], what: str) -> WorldState:
-        """Returns the state of the world as soon as the check holds."""
+        """Wait until the world's state satisfies `check`, and return that state."""
 
         async def look() -> WorldState | None:
             assert self._supervisor is not None
@@ -185,18 +188,18 @@ class LocalWorld:
                 return None
             try:
                 state = await self.control().world()
-            except NotAvailable:  # it is busy, or has just ended, which is seen above
+            except NotAvailable:  # the supervisor is busy, or has just exited, which the next poll detects
                 return None
             return state if check(state) else None
 
         return await until(look, what)
 
     async def settled(self) -> WorldState:
-        """Returns the state when there is nothing left to do or to wait for."""
+        """Wait until the world is running and has converged, and return its state."""
         return await self.when(lambda state: state.settled and state.phase == "Running", "the world is settled")
 
     async def apply(self, *manifests: dict[str, Any], wait: bool = True) -> list[str]:
-        """Applies manifests with the command line and returns what it printed, line by line."""
+        """Apply manifests with the CLI, and return the lines of its output."""
         self.write(*manifests)
         words = ["apply", "-f", str(self._manifests), "--data", str(self.data), *(["--wait"] if wait else [])]
         result = await run_cli(*words)
@@ -206,17 +209,17 @@ class LocalWorld:
     # The nodes
 
     def client(self, node_id: str = "aurora-0", *, patience: float = SECONDS) -> GatewayClient:
-        """Returns a client of one node's HTTP API."""
+        """Return a client of one node's HTTP API."""
         config = json.loads((self.data / "nodes" / node_id / "config.json").read_text())
         return GatewayClient(f"http://{LOOPBACK}:{config['http_port']}", patience=patience)
 
     def validators(self) -> list[str]:
-        """Returns the ids of all validators that have a folder."""
+        """Return the ids of all validators that have a node directory."""
         configs = [json.loads(path.read_text()) for path in sorted(self.data.glob("nodes/*/config.json"))]
         return [config["node_id"] for config in configs if "validator" in config["roles"]]
 
     async def same_head(self, node_ids: Sequence[str]) -> dict[str, Any]:
-        """Returns the head once all these nodes have the same one."""
+        """Wait until these nodes have the same head, and return it."""
 
         async def look() -> dict[str, Any] | None:
             heads = []
@@ -242,14 +245,14 @@ def moves(actors: Sequence[Agent], count: int) -> list[ActionEnvelope]:
 
 
 async def run_cli(*words: str, typed: str = "") -> subprocess.CompletedProcess[str]:
-    """Runs ``agentworld`` as a process of its own, with this text as its standard input."""
+    """Run ``agentworld`` in a subprocess, with `typed` as its standard input."""
     return await asyncio.to_thread(
         subprocess.run, [*CLI, *words], capture_output=True, text=True, input=typed, timeout=240
     )
 
 
 async def verify(url: str, *words: str) -> dict[str, Any]:
-    """Replays the world from its genesis in a process of its own and returns the report."""
+    """Replay the world from its genesis with ``agentworld verify``, and return the report."""
     result = await run_cli("verify", "--replay", "--gateway", url, "--output", "json", *words)
     assert result.returncode == 0, result.stderr
     return dict(json.loads(result.stdout))
