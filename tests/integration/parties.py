@@ -194,7 +194,7 @@ async def name_an_administrator(ada: Host, *others: Host) -> list[str]:
     return [author, *(item["approver"] for item in (await ada.does("proposal", "show", number))["approvals"])]
 
 
-async def live(world: World, away_seconds: float) -> None:
+async def run_five_parties(world: World, away_seconds: float) -> None:
     """Run the main scenario: founding, an outage, a key rotation, an admission, an expulsion and restarts."""
     ada, bo, cy, di, eve = world.hosts
     await world.found(ada, bo, cy, di)
@@ -257,7 +257,7 @@ async def live(world: World, away_seconds: float) -> None:
     say(f"all five replay it, with all {len(world.agents)} actions that were acknowledged")
 
 
-async def two_friends(folder: Path) -> None:
+async def run_two_parties(folder: Path) -> None:
     """Run a world of two parties, one of which is behind NAT and has no public address."""
     world = World(folder, ("fay", "gus"), first=20)
     fay, gus = world.hosts
@@ -274,8 +274,8 @@ async def two_friends(folder: Path) -> None:
 def main(folder: Path, away_seconds: float) -> None:
     open_network()
     try:
-        asyncio.run(two_friends(folder))
-        asyncio.run(live(World(folder, ("ada", "bo", "cy", "di", "eve")), away_seconds))
+        asyncio.run(run_two_parties(folder))
+        asyncio.run(run_five_parties(World(folder, ("ada", "bo", "cy", "di", "eve")), away_seconds))
     except BaseException:
         for log in sorted(
             (*folder.glob("*/agentworld/*/supervisor.log"), *folder.glob("*/agentworld/*/nodes/*-0/log"))

@@ -94,7 +94,7 @@ class History:
         self.seen.add(f"error {error.code}")
         self.lines.append(f"{self.seed} {self.chain.height} {what} refused: {error.code}: {error}")
 
-    def _anyhow(self, items: Iterable[_T]) -> list[_T]:
+    def _shuffled(self, items: Iterable[_T]) -> list[_T]:
         """Return the items in a random order, which must not affect the result."""
         shuffled = list(items)
         self.order.shuffle(shuffled)
@@ -123,9 +123,9 @@ class History:
         )
         actions = self.mempool.take_batch(SMALL_GAP_WAIT_MS)
         block, batch, execution = make_block(self.chain, actions, header, key, directory=directory)
-        self._take(execution, BlockBundle(block, batch, self._certificate(block)))
+        self._commit(execution, BlockBundle(block, batch, self._certificate(block)))
 
-    def _take(self, execution: Execution, bundle: BlockBundle) -> None:
+    def _commit(self, execution: Execution, bundle: BlockBundle) -> None:
         checked = check_bundle(self.chain, bundle)
         self.chain = execution.chain_after(bundle.block)
         assert checked.block_hash == self.chain.block_hash
@@ -149,7 +149,7 @@ class History:
 
     def _certificate(self, block: WorldBlock) -> Any:
         votes = []
-        for member in self._anyhow(self._governing().members):
+        for member in self._shuffled(self._governing().members):
             vote = Vote(
                 world_id=WORLD,
                 height=block.height,
@@ -184,7 +184,7 @@ class History:
         if nonce is None:
             self.nonces[actor] += self.rng.choice((1, 1, 1, 3))
             nonce = self.nonces[actor]
-        entries = dict(self._anyhow(payload.items()))
+        entries = dict(self._shuffled(payload.items()))
         draft = make_action(
             world_id=WORLD, actor_id=actor, kind=kind, payload=entries, nonce=nonce, timestamp_ms=self.chain.time_ms
         )
@@ -221,7 +221,7 @@ class History:
         names = ["b", "a", "aa", "ключ", "", "é", "e\u0301", "Z", "ı", "I", "10", "9"]
         chosen = self.rng.sample(names, self.rng.randrange(len(names)))
         values = [self.rng.choice((None, True, -1, 2**40, "ß", b"\x00", [1, [2]], {"z": 1})) for _ in chosen]
-        return dict(self._anyhow(zip(chosen, values, strict=True)))
+        return dict(self._shuffled(zip(chosen, values, strict=True)))
 
     def _flood(self) -> None:
         """Send this block's share of the messages that overflow joe's mailbox."""
@@ -301,7 +301,7 @@ class History:
         )
         governance = sorted({key.key_id for key in (*current.governance, *proposed.governance)})
         unsigned = self.rng.random() < 0.1
-        for key_id in [] if unsigned else self._anyhow(governance):
+        for key_id in [] if unsigned else self._shuffled(governance):
             proposed = add_signature(proposed, self.keys[key_id])
         try:
             plan_directory_change(self.chain, proposed, time_ms=self.chain.time_ms)
@@ -328,7 +328,7 @@ class History:
             case 2:
                 generation = member.keys[-1].generation + 1
                 added = key_entry(self._new_key(member.member_id, generation).public_key, generation)
-                members = list(with_keys(current, member.member_id, self._anyhow((*member.keys[-2:], added))))
+                members = list(with_keys(current, member.member_id, self._shuffled((*member.keys[-2:], added))))
             case 3:
                 victims = self.rng.sample(members, min(2, len(members)))
                 revoked = [revoked_key(self._revocation(victim.keys[0].key_id)) for victim in victims]
@@ -338,10 +338,10 @@ class History:
             case _:
                 fault_model = self.rng.choice(("Byzantine", "Crash", "Hope"))
         return DirectoryChanges(
-            members=self._anyhow(members),
-            governance=self._anyhow(governance),
+            members=self._shuffled(members),
+            governance=self._shuffled(governance),
             governance_threshold=len(governance),
-            revoked=self._anyhow(revoked),
+            revoked=self._shuffled(revoked),
             fault_model=fault_model,
         )
 

@@ -33,7 +33,7 @@ async def beats(client: GatewayClient) -> int:
     return int(state[0])
 
 
-async def test_beats_go_on_when_the_writer_stands_still_and_when_it_is_killed(tmp_path: Path) -> None:
+async def test_beats_continue_when_the_sequencer_is_frozen_or_killed(tmp_path: Path) -> None:
     manifest = world(4, genesis={"modules": [CLOCK], "beat": "500ms"}, gateway={"replicas": 1})
     async with LocalWorld(tmp_path, manifest) as local:
         (tmp_path / "manifests" / "clock").symlink_to(EXAMPLE)

@@ -8,7 +8,7 @@ from pathlib import Path
 from tests.bench.__main__ import main
 
 
-def test_a_quick_run_succeeds(tmp_path: Path) -> None:
+def test_quick_benchmark_run_succeeds(tmp_path: Path) -> None:
     assert main(["--quick", "--only", "memory,join"], root=tmp_path) == 0
     rows = json.loads((tmp_path / "build/bench.json").read_text())
     assert [row["id"] for row in rows] == ["memory", "memory", "join"]

@@ -48,7 +48,9 @@ async def record(supervisor: FakeSupervisor) -> AsyncIterator[SupervisorRecord]:
     await server.stop()
 
 
-async def test_apply_world_and_stop(record: SupervisorRecord, supervisor: FakeSupervisor) -> None:
+async def test_client_reads_the_state_applies_manifests_and_stops_the_supervisor(
+    record: SupervisorRecord, supervisor: FakeSupervisor
+) -> None:
     client = ControlClient(record)
     assert await client.world() == STATE
 
@@ -62,7 +64,7 @@ async def test_apply_world_and_stop(record: SupervisorRecord, supervisor: FakeSu
 
 
 @pytest.mark.parametrize("token", ["", "wrong", "tökén"])
-async def test_without_the_token_nothing_is_done(
+async def test_request_without_a_valid_token_is_rejected(
     record: SupervisorRecord, supervisor: FakeSupervisor, token: str
 ) -> None:
     stranger = SupervisorRecord(**{**record.__dict__, "token": token})
@@ -71,7 +73,7 @@ async def test_without_the_token_nothing_is_done(
     assert not supervisor.stopped
 
 
-async def test_refusals_arrive_as_they_were_made(record: SupervisorRecord, supervisor: FakeSupervisor) -> None:
+async def test_manifest_errors_reach_the_client_unchanged(record: SupervisorRecord, supervisor: FakeSupervisor) -> None:
     broken = LoadedManifest(
         {**world(4), "spec": {"speed": 9}}, parse_documents([("a.yaml", world(4))]).manifests[0].resource, "a.yaml"
     )
@@ -91,7 +93,9 @@ async def test_refusals_arrive_as_they_were_made(record: SupervisorRecord, super
         b'{"documents": [], "dry_run": "yes"}', b'{"documents": [], "dryrun": true}',
     ],
 )  # fmt: skip
-async def test_nonsense_is_a_typed_error(record: SupervisorRecord, supervisor: FakeSupervisor, body: bytes) -> None:
+async def test_malformed_body_is_a_typed_error(
+    record: SupervisorRecord, supervisor: FakeSupervisor, body: bytes
+) -> None:
     for kind in ("application/json", "application/json; charset=wat"):
         status, error = await refused(record, "POST", "/v1/apply", data=body, headers={"Content-Type": kind})
         assert (status, error["code"]) == (400, "invalid_field")
@@ -121,7 +125,7 @@ async def test_wrong_paths_methods_and_bodies_are_typed_errors(record: Superviso
     assert (status, error["code"]) == (403, "unauthorized")
 
 
-async def test_a_supervisor_that_is_gone_is_said_to_be(record: SupervisorRecord) -> None:
+async def test_unreachable_supervisor_raises_not_available(record: SupervisorRecord) -> None:
     gone = SupervisorRecord(**{**record.__dict__, "url": "http://127.0.0.1:1"})
     with pytest.raises(NotAvailable, match=r"the supervisor at http://127\.0\.0\.1:1 does not answer"):
         await ControlClient(gone).world()

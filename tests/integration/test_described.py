@@ -44,7 +44,7 @@ async def harbour(folder: Path) -> AsyncIterator[str]:
 
 
 @pytest.mark.parametrize("browser", [Chromium, Firefox])
-async def test_a_person_acts_by_a_form_with_fields(tmp_path: Path, browser: type[Page]) -> None:
+async def test_page_builds_action_forms_from_the_description(tmp_path: Path, browser: type[Page]) -> None:
     async with page(tmp_path, browser) as seen, harbour(tmp_path) as gateway:
 
         async def sent(kind: str, says: str, **fields: str) -> None:
@@ -98,7 +98,7 @@ async def test_a_person_acts_by_a_form_with_fields(tmp_path: Path, browser: type
 
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
-async def test_a_shell_completes_kinds_fields_and_choices(tmp_path: Path, shell: str) -> None:
+async def test_shell_completes_action_kinds_fields_and_choices(tmp_path: Path, shell: str) -> None:
     if missing := provide({shell: shell}):
         pytest.skip(missing)
     (tmp_path / "agentworld").write_text(f'#!/bin/sh\nexec {sys.executable} -c "{PATIENT}; {MAIN}" "$@"\n')
@@ -138,7 +138,7 @@ async def test_a_shell_completes_kinds_fields_and_choices(tmp_path: Path, shell:
 
 
 @pytest.mark.parametrize("is_listening", [False, True])
-def test_where_no_world_answers_completion_quietly_has_the_actions_of_every_world(is_listening: bool) -> None:
+def test_completion_silently_falls_back_to_builtin_actions_without_a_gateway(is_listening: bool) -> None:
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
         if is_listening:
@@ -149,7 +149,7 @@ def test_where_no_world_answers_completion_quietly_has_the_actions_of_every_worl
     assert said.split() == ["agent.register", "agent.move"]
 
 
-async def test_mypy_and_a_world_take_the_types_for_python(tmp_path: Path) -> None:
+async def test_generated_python_types_pass_mypy_and_work_against_a_world(tmp_path: Path) -> None:
     (tmp_path / "ada.py").write_text(
         """import asyncio, sys
 from agentworld_client.agent import connect
@@ -181,7 +181,7 @@ asyncio.run(main())
     run("env", f"MYPYPATH={ROOT / 'node'}", "sh", "-c", 'exec "$@" >&2', "-", *mypy, cwd=tmp_path)
 
 
-async def test_tsc_and_a_world_take_the_types_for_typescript(project: Path, tmp_path: Path) -> None:
+async def test_generated_typescript_types_pass_tsc_and_work_against_a_world(project: Path, tmp_path: Path) -> None:
     run("npm", "install", *QUIET, "typescript@5.4.5", "@types/node@20", cwd=project)
     run("npm", "pkg", "set", "type=module", cwd=project)
     (project / "ivy.ts").write_text(

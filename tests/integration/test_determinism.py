@@ -59,7 +59,7 @@ def started(count: int, variant: str) -> subprocess.Popen[str]:
 
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("count", [20, pytest.param(100, marks=pytest.mark.long)])
-def test_histories_are_the_same_byte_for_byte(request: pytest.FixtureRequest, count: int) -> None:
+def test_histories_are_byte_identical_across_processes(request: pytest.FixtureRequest, count: int) -> None:
     count = request.config.getoption("--histories") or count
     began = time.monotonic()
     processes = {variant: started(count, variant) for variant in VARIANTS}

@@ -71,7 +71,7 @@ async def session(file: Path, out: Path, *more: str) -> AsyncIterator[Session]:
         await asyncio.to_thread(process.wait, 60)
 
 
-async def test_a_parameter_counts_for_each_save(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_parameter_override_applies_to_every_save(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
     for name in ("AGENTWORLD_DATA", "AGENTWORLD_GATEWAY"):
         monkeypatch.delenv(name, raising=False)
@@ -87,7 +87,9 @@ async def test_a_parameter_counts_for_each_save(tmp_path: Path, monkeypatch: pyt
     assert "--set=FEE=20" in dev.text(), "the command that goes on has it"
 
 
-async def test_rules_follow_each_save(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_rules_are_reloaded_on_save_and_state_survives_a_restart(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
     for name in ("AGENTWORLD_DATA", "AGENTWORLD_GATEWAY"):
         monkeypatch.delenv(name, raising=False)
@@ -128,7 +130,7 @@ async def test_rules_follow_each_save(tmp_path: Path, monkeypatch: pytest.Monkey
         assert "lake 1.0.2 is in force" in dev.text()
 
 
-async def test_quiet_shows_where_rules_fail_and_nothing_else(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_quiet_shows_rule_failures_but_no_events(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
     for name in ("AGENTWORLD_DATA", "AGENTWORLD_GATEWAY"):
         monkeypatch.delenv(name, raising=False)

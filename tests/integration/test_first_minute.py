@@ -20,7 +20,7 @@ async def json_of(*words: str) -> Any:
     return json.loads(result.stdout)
 
 
-async def test_a_world_from_nothing_and_what_it_says_to_type_next(
+async def test_default_world_starts_and_its_suggested_commands_and_reset_work(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))

@@ -13,7 +13,7 @@ from tests.integration.worlds import CLI, LocalWorld, agents, moves, registratio
 BLOCKS = 12
 
 
-async def test_all_blocks_are_printed_once_while_the_gateways_go_and_come(tmp_path: Path) -> None:
+async def test_follow_prints_every_block_once_across_gateway_failovers(tmp_path: Path) -> None:
     async with LocalWorld(tmp_path, world(2, gateway={"replicas": 2})) as local:
         await local.up()
         gateways = ["aurora-gateway-0", "aurora-gateway-1"]

@@ -12,7 +12,7 @@ from typing import Any
 from agentworld.world import World
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent
-from tests.integration.test_genesis_modules import MODULES, place, said
+from tests.integration.test_genesis_modules import MODULES, copy_modules, run_json
 from tests.integration.worlds import CLI, LocalWorld, agents, registrations, run_cli, until, verify, world
 
 
@@ -20,7 +20,7 @@ from tests.integration.worlds import CLI, LocalWorld, agents, registrations, run
 async def running(folder: Path) -> AsyncIterator[GatewayClient]:
     """Start the world in a data directory, yield a client of its gateway, and stop it afterwards."""
     try:
-        state = await said("up", "--data", str(folder), "--port", "0", "--detach")
+        state = await run_json("up", "--data", str(folder), "--port", "0", "--detach")
         async with GatewayClient(state["gateway"], patience=200) as client:
             yield client
     finally:
@@ -34,11 +34,11 @@ async def answer(client: GatewayClient, actor: Agent, by: int) -> Any:
     return receipt["results"]["counter"]
 
 
-async def test_agents_act_on_in_other_futures_of_a_world(tmp_path: Path) -> None:
+async def test_agents_keep_acting_in_forks_of_a_running_world_and_of_its_archive(tmp_path: Path) -> None:
     (ada,) = agents(1)
     first, second, archive = tmp_path / "first", tmp_path / "second", tmp_path / "aurora.tar"
     async with LocalWorld(tmp_path, world(2, genesis={"modules": MODULES})) as local:
-        place(tmp_path / "manifests")
+        copy_modules(tmp_path / "manifests")
         await local.up()
         async with local.client() as client:
             await client.submit(registrations([ada]), wait=True)
@@ -63,9 +63,9 @@ async def test_agents_act_on_in_other_futures_of_a_world(tmp_path: Path) -> None
             await killed.wait()
             assert not first.exists()
 
-            made = await said(*words)
+            made = await run_json(*words)
             assert (made["origin"]["world_id"], made["origin"]["height"]) == ("aurora", height)
-            await said("export", str(archive), "--gateway", client.url)
+            await run_json("export", str(archive), "--gateway", client.url)
             future = Agent(ada.signer, world_id="first", actor_id=ada.actor_id)
             async with running(first) as other:
                 assert await answer(other, future, 10) == 15
@@ -73,6 +73,6 @@ async def test_agents_act_on_in_other_futures_of_a_world(tmp_path: Path) -> None
                 compared = await run_cli("compare", client.url, "--gateway", other.url, "-o", "json")
                 parted = json.loads(compared.stdout)["parted"]
                 assert [deed["results"]["counter"] for deed in parted] == [15, 6]
-    await said("fork", "--as", "second", "--source", str(archive), "--data", str(second))
+    await run_json("fork", "--as", "second", "--source", str(archive), "--data", str(second))
     async with running(second) as other:
         assert await answer(other, Agent(ada.signer, world_id="second", actor_id=ada.actor_id), 10) == 16

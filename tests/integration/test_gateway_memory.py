@@ -183,6 +183,6 @@ async def measure(folder: Path, data: Any) -> int:
 
 @pytest.mark.long
 @pytest.mark.parametrize("content", OBJECT_DATA)
-async def test_a_gateway_stays_below_the_memory_limit_of_the_example(tmp_path: Path, content: str) -> None:
+async def test_gateway_stays_below_the_memory_limit_of_the_example(tmp_path: Path, content: str) -> None:
     raise_open_file_limit()
     assert await measure(tmp_path, OBJECT_DATA[content]) < LIMIT_MIB

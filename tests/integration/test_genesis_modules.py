@@ -18,7 +18,7 @@ MODULES = [
 ]
 
 
-def place(folder: Path) -> None:
+def copy_modules(folder: Path) -> None:
     """Copy the example modules next to the manifests, into the directories that stand in for their ConfigMaps."""
     for name in ("counter", "market"):
         (folder / name).mkdir()
@@ -30,23 +30,23 @@ def adds(actor: Agent, count: int) -> list[ActionEnvelope]:
     return [actor.act("counter.add", {"by": 2}) for _ in range(count)]
 
 
-async def said(*words: str) -> dict[str, Any]:
+async def run_json(*words: str) -> dict[str, Any]:
     result = await run_cli(*words, "--output", "json")
     assert result.returncode == 0, result.stderr
     return dict(json.loads(result.stdout))
 
 
-async def test_a_world_that_begins_with_modules(tmp_path: Path) -> None:
+async def test_genesis_modules_run_and_reach_joining_nodes_and_archives(tmp_path: Path) -> None:
     manifest = world(2, genesis={"modules": MODULES}, gateway={"replicas": 1})
     async with LocalWorld(tmp_path, manifest) as local:
-        place(tmp_path / "manifests")
+        copy_modules(tmp_path / "manifests")
         before = await local.up()
         (ada,) = agents(1)
         async with local.client("aurora-gateway-0") as client:
             receipts = await client.submit([*registrations([ada]), *adds(ada, 10)], wait=True)
             assert all(receipt["status"] == "committed" and receipt["ok"] for receipt in receipts), receipts
             assert await total(client.url) == [20, 10]
-            listed = await said("module", "list", "--gateway", client.url)
+            listed = await run_json("module", "list", "--gateway", client.url)
             assert [(item["module_id"], item["from"]) for item in listed["modules"]] == [
                 ("counter", "genesis"),
                 ("market", "genesis"),
@@ -67,12 +67,12 @@ async def test_a_world_that_begins_with_modules(tmp_path: Path) -> None:
             assert (report["height"], report["state_root"]) == (head["height"], head["state_root"])
 
             archive, copy = tmp_path / "world.tar", tmp_path / "copy"
-            await said("export", str(archive), "--gateway", client.url, "--genesis", before.genesis_hash)
-        imported = await said("import", str(archive), "--data", str(copy), "--genesis", before.genesis_hash)
+            await run_json("export", str(archive), "--gateway", client.url, "--genesis", before.genesis_hash)
+        imported = await run_json("import", str(archive), "--data", str(copy), "--genesis", before.genesis_hash)
         assert imported["state_root"] == head["state_root"]
 
 
-async def test_a_world_with_a_module_that_is_missing_does_not_begin(tmp_path: Path) -> None:
+async def test_world_with_a_missing_module_does_not_start(tmp_path: Path) -> None:
     manifests = tmp_path / "manifests"
     manifests.mkdir()
     (manifests / "all.json").write_text(json.dumps(world(1, genesis={"modules": MODULES})))

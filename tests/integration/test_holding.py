@@ -53,7 +53,7 @@ async def head(client: GatewayClient) -> dict[str, Any]:
     return (await client.status())["head"]
 
 
-async def test_a_pause_holds_beats_and_actions_and_a_step_lets_them_in(
+async def test_pause_blocks_beats_and_actions_until_a_step_or_restart(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with inn(tmp_path, 4) as local:
@@ -96,7 +96,7 @@ async def test_a_pause_holds_beats_and_actions_and_a_step_lets_them_in(
         await verify(gateway, "--replay")
 
 
-async def test_a_fast_world_gets_ahead_of_the_clock_and_goes_on_from_there(tmp_path: Path) -> None:
+async def test_fast_world_runs_ahead_of_the_wall_clock_and_continues_after_a_restart(tmp_path: Path) -> None:
     async with inn(tmp_path, 4, beat="10s") as local:
         gateway = (await local.up()).gateway
         async with connect(gateway, key=keys.generate(), agent="ada") as ada:
@@ -123,7 +123,7 @@ async def test_a_fast_world_gets_ahead_of_the_clock_and_goes_on_from_there(tmp_p
         await verify(gateway, "--replay")
 
 
-async def test_only_the_own_page_and_the_token_hold_time(tmp_path: Path) -> None:
+async def test_time_control_rejects_foreign_origins_and_invalid_requests(tmp_path: Path) -> None:
     async with LocalWorld(tmp_path, world(1)) as local, aiohttp.ClientSession() as session:
         gateway = (await local.up()).gateway
         async with GatewayClient(gateway) as client:
@@ -151,7 +151,7 @@ async def test_only_the_own_page_and_the_token_hold_time(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("browser", [Chromium, Firefox])
-async def test_the_page_holds_time(tmp_path: Path, browser: type[Page]) -> None:
+async def test_page_pauses_steps_and_speeds_up_the_world(tmp_path: Path, browser: type[Page]) -> None:
     async with page(tmp_path, browser) as seen, inn(tmp_path) as local:
         gateway = (await local.up()).gateway
         await seen.open(f"{gateway}/")
@@ -167,7 +167,7 @@ async def test_the_page_holds_time(tmp_path: Path, browser: type[Page]) -> None:
         assert not seen.problems
 
 
-async def test_the_keys_of_dev_hold_time_and_a_save_counts_in_a_pause(tmp_path: Path) -> None:
+async def test_dev_hotkeys_control_time_and_rules_reload_during_a_pause(tmp_path: Path) -> None:
     rules = tmp_path / "inn.py"
     rules.write_text(INN)
     ours, its = pty.openpty()

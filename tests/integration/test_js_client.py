@@ -43,7 +43,7 @@ async def traffic(gateway: GatewayClient) -> AsyncIterator[None]:
             await acting
 
 
-async def test_a_client_on_js_libp2p_reads_a_world(client: Path, tmp_path: Path) -> None:
+async def test_js_libp2p_client_reads_and_verifies_a_world(client: Path, tmp_path: Path) -> None:
     quick = world(3, gateway={"replicas": 0}, network={"republishInterval": "5s", "libp2p": True})
     # The last epoch starts soon after the previous one was published, so at first the DHT lacks the heads' epoch.
     signing = {"rotation": {"overlap": "4s"}}

@@ -74,7 +74,7 @@ async def call(client, tool, /, **arguments):
     return answer.content[0].text
 
 
-async def test_models_live_in_a_town_whose_rules_change(tmp_path, monkeypatch):
+async def test_mcp_agents_act_see_rule_changes_and_leave_verifiable_transcripts(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
     rules, folder, told = tmp_path / "town.py", tmp_path / "records", {"ada": asyncio.Event(), "cleo": asyncio.Event()}
     rules.write_text(TOWN.read_text())
@@ -141,7 +141,7 @@ async def test_models_live_in_a_town_whose_rules_change(tmp_path, monkeypatch):
         assert (changed.returncode, "are not those that cleo has sealed" in changed.stderr) == (4, True)
 
 
-async def test_tokens_limits_restarts_and_ends(tmp_path, monkeypatch):
+async def test_server_enforces_tokens_and_rate_limits_survives_restarts_and_exits_cleanly(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
     async with LocalWorld(tmp_path, world(1)) as local:
         await local.up()
@@ -209,12 +209,12 @@ async def test_tokens_limits_restarts_and_ends(tmp_path, monkeypatch):
         (["records", str(TOWN.parent)], "or a folder that has some"),
     ],
 )
-async def test_what_cannot_be_served_is_said(words, says, silent_gateway):
+async def test_invalid_arguments_are_explained(words, says, silent_gateway):
     result = await run_cli(*words, "--gateway", silent_gateway)
     assert (result.returncode, says in result.stderr) == (1, True), result.stderr
 
 
-def test_without_the_extra_the_command_says_how_to_get_it(silent_gateway):
+def test_missing_mcp_extra_is_reported_with_an_install_hint(silent_gateway):
     hidden = "import sys; sys.modules['mcp'] = None; from agentworld_node.cli import main; main()"
     command = [sys.executable, "-c", hidden, "mcp", "-a", "ada", "--gateway", silent_gateway]
     result = subprocess.run(command, capture_output=True, text=True, check=False)

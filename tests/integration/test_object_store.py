@@ -25,7 +25,7 @@ def port() -> int:
     return free_port()  # outgoing connections cannot take this port while the server is down
 
 
-async def test_a_bucket_is_one_more_holder_and_may_go_away(tmp_path: Path, port: int) -> None:
+async def test_blocks_are_uploaded_to_the_bucket_and_an_outage_is_tolerated(tmp_path: Path, port: int) -> None:
     storage = {"objectStore": object_store(port), "snapshotInterval": 4}
     manifest = world(1, gateway={"replicas": 0}, storage=storage, backup={"recipients": [RECIPIENT]})
     async with LocalWorld(tmp_path, manifest, SECRET) as local:

@@ -13,7 +13,7 @@ from agentworld_node.supervisor.ports import free_port
 from tests.integration.worlds import CLI, LocalWorld, agents, moves, registrations, run_cli, until, world
 
 
-async def test_an_observer_reaches_the_same_state_and_follows(tmp_path: Path) -> None:
+async def test_observer_replays_to_the_same_state_and_follows_new_blocks(tmp_path: Path) -> None:
     async with LocalWorld(tmp_path, world(1, gateway={"replicas": 0})) as local:
         state = await local.up()
         actors = agents(2)

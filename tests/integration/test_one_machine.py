@@ -45,7 +45,7 @@ def pids(state: WorldState) -> dict[str, int | None]:
 
 @pytest.mark.quick
 @pytest.mark.rerun_with_native
-async def test_a_key_is_rotated_while_actions_flow_and_everything_verifies(tmp_path: Path) -> None:
+async def test_key_rotates_under_load_and_the_ledger_verifies(tmp_path: Path) -> None:
     signing = key("aurora-0-signing", rotation={"overlap": "1s"})
     async with LocalWorld(tmp_path, world(4), signing) as local:
         before = await local.up()
@@ -81,7 +81,7 @@ async def flow(client: Any, actors: list[Any]) -> list[dict[str, Any]]:
     return receipts
 
 
-async def test_members_and_revocations_follow_the_manifests(tmp_path: Path) -> None:
+async def test_manifests_add_and_remove_validators_and_revoke_keys(tmp_path: Path) -> None:
     async with LocalWorld(tmp_path, world(4, gateway={"replicas": 0})) as local:
         before = await local.up()
         actors = agents(2)
@@ -125,7 +125,9 @@ async def test_members_and_revocations_follow_the_manifests(tmp_path: Path) -> N
             assert report["height"] == (await local.same_head(local.validators()))["height"]
 
 
-async def test_one_of_four_may_stand_still_two_may_not(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_suspending_one_of_four_validators_keeps_the_quorum_and_two_lose_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def suspended(number: int, suspend: bool) -> dict[str, Any]:
         return resource("Validator", f"aurora-{number}", world="aurora", suspend=suspend)
 
@@ -175,7 +177,7 @@ async def test_one_of_four_may_stand_still_two_may_not(tmp_path: Path, monkeypat
             await until(committed, "what waited is committed")
 
 
-async def test_a_supervisor_that_is_killed_goes_on_and_a_second_one_is_refused(tmp_path: Path) -> None:
+async def test_second_supervisor_is_refused_and_a_killed_one_resumes_the_world(tmp_path: Path) -> None:
     async with LocalWorld(tmp_path, world(1)) as local:
         before = await local.up()
         second = await run_cli("up", "--data", str(local.data), "--port", "0")
@@ -203,7 +205,7 @@ async def test_a_supervisor_that_is_killed_goes_on_and_a_second_one_is_refused(t
         assert not (local.data / "supervisor.json").exists()
 
 
-async def test_a_world_whose_folder_is_gone_stops_by_itself_and_another_begins_in_its_place(tmp_path: Path) -> None:
+async def test_world_stops_when_its_directory_is_moved_and_a_new_one_can_start_there(tmp_path: Path) -> None:
     async with LocalWorld(tmp_path, world(2, gateway={"replicas": 0})) as local:
         first = await local.up()
         nodes = local.note_processes()
@@ -216,7 +218,9 @@ async def test_a_world_whose_folder_is_gone_stops_by_itself_and_another_begins_i
         assert (second.genesis_hash != first.genesis_hash, second.voting) == (True, 2)
 
 
-async def test_in_the_background_it_is_found_and_stopped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_detached_world_is_found_by_status_and_stopped_by_down(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
     local = LocalWorld(tmp_path, world(1))
     local.data = tmp_path / "agentworld" / "aurora"
@@ -252,7 +256,7 @@ async def test_in_the_background_it_is_found_and_stopped(tmp_path: Path, monkeyp
         await local.kill()
 
 
-async def test_a_rate_limit_holds_at_every_node_and_is_taken_away_while_the_world_runs(tmp_path: Path) -> None:
+async def test_rate_limit_applies_at_every_node_and_can_be_removed_at_runtime(tmp_path: Path) -> None:
     nodes = ("aurora-0", "aurora-gateway-0")
     async with LocalWorld(tmp_path, world(1, gateway={"rateLimit": {"requestsPerSecond": 1, "burst": 2}})) as local:
         before = await local.up()
@@ -277,7 +281,7 @@ async def test_a_rate_limit_holds_at_every_node_and_is_taken_away_while_the_worl
             assert [result["status"] for result in results] == ["committed"] * 9
 
 
-async def test_what_may_not_be_is_refused_and_the_world_runs_on(tmp_path: Path) -> None:
+async def test_invalid_manifests_are_refused_and_the_world_keeps_running(tmp_path: Path) -> None:
     async with LocalWorld(tmp_path, world(1), key(generation=1)) as local:
         before = await local.up()
         bad = [
@@ -305,7 +309,7 @@ async def test_what_may_not_be_is_refused_and_the_world_runs_on(tmp_path: Path) 
         assert (await local.settled()).members == 1
 
 
-async def test_a_taken_port_is_said_before_anything_is_made(tmp_path: Path) -> None:
+async def test_port_in_use_is_reported_before_the_genesis_is_created(tmp_path: Path) -> None:
     with socket.socket() as taken:
         taken.bind((LOOPBACK, 0))
         taken.listen()
@@ -319,7 +323,7 @@ async def test_a_taken_port_is_said_before_anything_is_made(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("words", [("up", "--port", "0"), ("apply",)])
-async def test_broken_files_are_all_named(tmp_path: Path, words: tuple[str, ...]) -> None:
+async def test_errors_of_all_invalid_manifest_files_are_reported(tmp_path: Path, words: tuple[str, ...]) -> None:
     (tmp_path / "a.yaml").write_text("kind: [World")
     (tmp_path / "b.yaml").write_text(
         "apiVersion: agentworld.dev/v1alpha1\nkind: World\nmetadata: {name: W}\nspec: {x: 1}"
@@ -338,7 +342,7 @@ async def test_broken_files_are_all_named(tmp_path: Path, words: tuple[str, ...]
     assert not (tmp_path / "world").exists()
 
 
-async def test_a_world_goes_on_when_the_reader_of_its_output_has_gone(tmp_path: Path) -> None:
+async def test_supervisor_survives_a_closed_stdout(tmp_path: Path) -> None:
     noted = world(1, network={"port": 4002})  # this field has no effect locally, so a notice goes to stderr
     async with LocalWorld(tmp_path, noted) as local:
         output = local.start(stdout=subprocess.PIPE).stdout
@@ -347,7 +351,7 @@ async def test_a_world_goes_on_when_the_reader_of_its_output_has_gone(tmp_path: 
         await local.settled()
 
 
-async def test_two_of_three_people_govern_a_world_that_has_none_of_their_keys(tmp_path: Path) -> None:
+async def test_two_of_three_offline_governance_keys_sign_the_genesis_and_a_new_member(tmp_path: Path) -> None:
     people = {name: generate() for name in ("ada", "bob", "eve")}
     for name, signer in people.items():
         save(signer, tmp_path / f"{name}.pem")

@@ -82,7 +82,9 @@ async def ledger(client: GatewayClient) -> tuple[list[str], dict[str, tuple[int,
 
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize(("rounds", "count"), [(2, 200), pytest.param(10, 1000, marks=pytest.mark.long)])
-async def test_everything_is_killed_again_and_again_amid_many_actions(tmp_path: Path, rounds: int, count: int) -> None:
+async def test_repeatedly_killing_all_processes_loses_and_duplicates_no_action(
+    tmp_path: Path, rounds: int, count: int
+) -> None:
     chance = random.Random(SEED)
     async with LocalWorld(tmp_path, world(4, **NO_GATEWAY)) as local:
         state = await local.up()
@@ -127,7 +129,7 @@ async def check(local: LocalWorld, promised: dict[str, tuple[int, int]]) -> None
 
 
 @pytest.mark.parametrize("moment", few_of(["an epoch is on its way", "the key is made", "the new key signs"], some=1))
-async def test_a_rotation_goes_on_after_the_supervisor_was_killed_amid_it(tmp_path: Path, moment: str) -> None:
+async def test_key_rotation_resumes_after_the_supervisor_is_killed(tmp_path: Path, moment: str) -> None:
     signing: dict[str, Any] = {"rotation": {"overlap": "1s"}}
     async with LocalWorld(tmp_path, world(1, **NO_GATEWAY), key(**signing)) as local:
         before = await local.up()
@@ -166,7 +168,7 @@ async def test_a_rotation_goes_on_after_the_supervisor_was_killed_amid_it(tmp_pa
             await verify(client.url, "--genesis", before.genesis_hash)
 
 
-async def test_a_node_that_dies_is_started_again_and_catches_up(tmp_path: Path) -> None:
+async def test_killed_node_is_restarted_and_catches_up(tmp_path: Path) -> None:
 
     async with LocalWorld(tmp_path, world(4, **NO_GATEWAY)) as local:
         await local.up()
@@ -188,7 +190,7 @@ async def test_a_node_that_dies_is_started_again_and_catches_up(tmp_path: Path) 
 
 
 @pytest.mark.timeout(3600)
-async def test_a_world_that_has_lost_all_its_blocks_waits_for_a_copy_of_them(tmp_path: Path) -> None:
+async def test_world_that_lost_all_blocks_waits_until_a_copy_is_restored(tmp_path: Path) -> None:
     async with LocalWorld(tmp_path, world(2, **NO_GATEWAY)) as local:
         before = await local.up()
         actors = agents(2)

@@ -101,7 +101,7 @@ class ApiServer:
 
 
 @pytest.mark.parametrize("trouble", [401, 500])
-async def test_it_watches_again_after_the_api_server_was_in_trouble(trouble: int, tmp_path: Path) -> None:
+async def test_operator_resumes_its_watches_after_api_server_errors(trouble: int, tmp_path: Path) -> None:
     api = ApiServer()
     async with TestServer(api.app()) as server, operator(str(server.make_url("")), tmp_path) as process:
         await eventually(lambda: api.watches == len(WATCHED), what="all watches")
@@ -114,7 +114,7 @@ async def test_it_watches_again_after_the_api_server_was_in_trouble(trouble: int
         assert await asyncio.wait_for(process.wait(), PATIENCE) == 0
 
 
-async def test_it_ends_when_told_to_also_before_it_has_found_its_resources(tmp_path: Path) -> None:
+async def test_operator_exits_on_sigterm_before_resource_discovery_succeeds(tmp_path: Path) -> None:
     api = ApiServer()
     api.trouble = 404
     async with TestServer(api.app()) as server, operator(str(server.make_url("")), tmp_path) as process:
@@ -124,7 +124,7 @@ async def test_it_ends_when_told_to_also_before_it_has_found_its_resources(tmp_p
 
 
 @pytest.mark.slow
-async def test_a_frozen_leader_that_returns_changes_nothing_and_the_one_that_stood_by_goes_on(tmp_path: Path) -> None:
+async def test_standby_takes_over_from_a_frozen_leader_which_writes_nothing_on_waking(tmp_path: Path) -> None:
     kube = FakeKube()
     api, nodes = KubeServer(kube), NodeServer([FakeNodes(kube, network=network())])
     written: list[tuple[str, str]] = []

@@ -16,7 +16,7 @@ from tests.integration.worlds import LocalWorld, until, world
 
 
 @pytest.mark.parametrize("browser", [Chromium, Firefox])
-async def test_a_person_joins_walks_and_looks_at_the_past(tmp_path: Path, browser: type[Page]) -> None:
+async def test_user_joins_moves_browses_history_and_verifies_blocks(tmp_path: Path, browser: type[Page]) -> None:
     async with page(tmp_path, browser) as seen, LocalWorld(tmp_path, world(1)) as local:
         state = await local.up()
         await seen.open(f"{state.gateway}/")
@@ -84,7 +84,7 @@ def add(state, action):
 """
 
 
-async def test_what_a_module_keeps_is_exact_and_in_lines(tmp_path: Path) -> None:
+async def test_module_state_shows_large_integers_exactly_and_one_line_per_entry(tmp_path: Path) -> None:
     artifact = {"configMapKeyRef": {"name": "bank", "key": "bank.wasm"}}
     modules = [{"moduleId": "bank", "version": "1.0.0", "artifact": artifact}]
     async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1, genesis={"modules": modules})) as local:
@@ -129,7 +129,7 @@ def pay(state, action):
 """
 
 
-async def test_rows_are_seen_at_their_module_and_agent_and_where_they_change(tmp_path: Path) -> None:
+async def test_rows_appear_under_their_module_and_agent_and_in_diffs(tmp_path: Path) -> None:
     artifact = {"configMapKeyRef": {"name": "town", "key": "town.wasm"}}
     modules = [{"moduleId": "town", "version": "1.0.0", "artifact": artifact}]
     async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1, genesis={"modules": modules})) as local:
@@ -186,7 +186,7 @@ async def opened(seen: Page, address: str) -> None:
     await seen.shows("#more", "aurora-0 writes")
 
 
-async def test_a_browser_that_lacks_something_is_told_what_has_it(tmp_path: Path) -> None:
+async def test_missing_browser_features_are_explained_and_keys_fall_back_to_files(tmp_path: Path) -> None:
     async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
         state = await local.up()
         async with connect(state.gateway, key=keys.generate(), agent="ada") as ada:
@@ -224,7 +224,7 @@ async def test_a_browser_that_lacks_something_is_told_what_has_it(tmp_path: Path
         assert not seen.problems
 
 
-async def test_who_is_steered_by_hand_is_somebody_of_before_and_does_not_go_deaf(tmp_path: Path) -> None:
+async def test_user_joins_with_an_existing_key_and_the_page_keeps_the_mailbox_from_filling(tmp_path: Path) -> None:
     async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1, genesis={"rules": 1})) as local:
         state = await local.up()
         rosa, bob = keys.generate(), keys.generate()

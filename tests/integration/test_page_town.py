@@ -70,7 +70,7 @@ def town(folder: Path, tax: int = 0) -> LocalWorld:
     return local
 
 
-async def settle(gateway: str, count: int) -> None:
+async def populate(gateway: str, count: int) -> None:
     """Register `count` agents, each of which earns ten times its index. The last one is far from the others."""
     key = keys.generate()
     async with connect(gateway, key=key, agent="p000") as first:
@@ -90,9 +90,7 @@ async def map_has(seen: Page, *texts: str, lacks: str = "", colour: str = "") ->
 
 
 @pytest.mark.parametrize("browser", [Chromium, Firefox])
-async def test_people_have_looks_and_speak_among_places_now_and_in_the_past(
-    tmp_path: Path, browser: type[Page]
-) -> None:
+async def test_map_shows_appearance_speech_and_places_live_and_in_history(tmp_path: Path, browser: type[Page]) -> None:
     async with page(tmp_path, browser) as seen, town(tmp_path / "town") as local:
         state = await local.up()
         (governor,) = WorldDir(local.data).signers("aurora-governance").values()
@@ -125,10 +123,10 @@ async def test_people_have_looks_and_speak_among_places_now_and_in_the_past(
         assert not seen.problems
 
 
-async def test_the_table_sorts_all_people_and_its_numbers_are_lines(tmp_path: Path) -> None:
+async def test_table_sorts_all_agents_and_its_numbers_open_charts(tmp_path: Path) -> None:
     async with page(tmp_path, Chromium) as seen, town(tmp_path / "town") as local:
         state = await local.up()
-        await settle(state.gateway, 150)
+        await populate(state.gateway, 150)
         await seen.open(f"{state.gateway}/")
         await seen.shows("#agents-title", "People 100 of 150")
         await seen.shows("#figures", "median 750")
@@ -158,7 +156,7 @@ async def test_the_table_sorts_all_people_and_its_numbers_are_lines(tmp_path: Pa
         assert not seen.problems
 
 
-async def test_among_thousands_the_table_has_its_hundred_rows_for_who_scrolls(tmp_path: Path) -> None:
+async def test_large_table_renders_its_hundred_rows_only_after_scrolling(tmp_path: Path) -> None:
     async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
         gateway = (await local.up()).gateway
         async with connect(gateway, key=keys.generate(), agent="ada") as ada:
@@ -174,7 +172,7 @@ async def test_among_thousands_the_table_has_its_hundred_rows_for_who_scrolls(tm
         assert not seen.problems
 
 
-async def test_on_a_phone_people_have_names_wherever_one_goes_and_a_newcomer_is_offered_what_most_do(
+async def test_phone_layout_labels_agents_and_preselects_the_most_common_action(
     tmp_path: Path,
 ) -> None:
     async with page(tmp_path, Chromium) as seen, town(tmp_path / "town") as local:
@@ -206,7 +204,7 @@ async def test_on_a_phone_people_have_names_wherever_one_goes_and_a_newcomer_is_
         assert not seen.problems
 
 
-async def test_the_map_is_drawn_at_the_end_of_the_world(tmp_path: Path) -> None:
+async def test_map_is_drawn_at_the_maximum_coordinates(tmp_path: Path) -> None:
     async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
         gateway = (await local.up()).gateway
         async with connect(gateway, key=keys.generate(), agent="ada") as ada:
@@ -221,7 +219,7 @@ async def test_the_map_is_drawn_at_the_end_of_the_world(tmp_path: Path) -> None:
         assert not seen.problems
 
 
-async def test_a_world_is_compared_with_the_file_that_the_page_of_another_has_saved(tmp_path: Path) -> None:
+async def test_page_compares_a_world_with_a_file_saved_from_another(tmp_path: Path) -> None:
     async def saved() -> Path | None:
         return await asyncio.to_thread(next, Path.glob(tmp_path, "aurora-*.json"), None)
 
@@ -229,7 +227,7 @@ async def test_a_world_is_compared_with_the_file_that_the_page_of_another_has_sa
         await seen.call("Page.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))
         for local, count in ((taxed, 3), (free, 4)):
             state = await local.up()
-            await settle(state.gateway, count)
+            await populate(state.gateway, count)
             await seen.open(f"{state.gateway}/")
             await seen.shows("#agents li", "p002")
             await seen.click("#compare")
@@ -252,10 +250,10 @@ async def test_a_world_is_compared_with_the_file_that_the_page_of_another_has_sa
         assert not seen.problems
 
 
-async def test_a_notice_stays_while_a_block_is_read_and_that_of_the_reading_goes_with_it(tmp_path: Path) -> None:
+async def test_loading_notice_disappears_without_dismissing_other_notices(tmp_path: Path) -> None:
     async with page(tmp_path, Chromium) as seen, town(tmp_path / "town") as local:
         gateway = (await local.up()).gateway
-        await settle(gateway, 3)
+        await populate(gateway, 3)
         await seen.open(f"{gateway}/")
         await seen.shows("#agents li", "p002")
         await seen.hold()

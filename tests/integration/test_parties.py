@@ -11,7 +11,9 @@ from tests.integration.blackbox import isolation
 ROOT = Path(__file__).parents[2]
 
 
-def test_parties_found_a_world_admit_one_and_throw_one_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_parties_found_a_world_admit_a_new_party_and_expel_an_equivocator(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     if missing := isolation.prepare():
         pytest.skip(missing)
     monkeypatch.chdir(ROOT)

@@ -31,7 +31,7 @@ async def switch(seen: Page, name: str) -> None:
     await seen.shows("#act", f"Act as {name}")
 
 
-async def test_several_people_of_one_browser_write_to_each_other_and_one_leaves(tmp_path: Path) -> None:
+async def test_agents_in_one_browser_exchange_messages_and_one_leaves(tmp_path: Path) -> None:
     async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
         gateway = (await local.up()).gateway
         await seen.open(gateway)
@@ -74,7 +74,7 @@ async def test_several_people_of_one_browser_write_to_each_other_and_one_leaves(
         assert not seen.problems
 
 
-async def test_a_late_answer_about_who_is_here_undoes_nothing_that_was_done_since(tmp_path: Path) -> None:
+async def test_stale_agent_lookup_does_not_undo_later_changes(tmp_path: Path) -> None:
     async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
         await seen.open((await local.up()).gateway)
         await seen.click("#act", "Join")
@@ -98,7 +98,9 @@ async def test_a_late_answer_about_who_is_here_undoes_nothing_that_was_done_sinc
         assert not seen.problems
 
 
-async def test_key_files_find_their_agents(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_importing_a_key_file_finds_the_agents_that_use_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "home"))
     async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
         gateway = (await local.up()).gateway
@@ -157,7 +159,9 @@ async def opened_by(profile: Path, address: str) -> AsyncIterator[Page]:
         await until(is_closed, "the other page is closed")
 
 
-async def test_one_is_oneself_at_another_address_and_in_a_fork(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_agent_keys_carry_over_to_another_origin_and_to_a_fork(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "home"))
     async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
         gateway = (await local.up()).gateway

@@ -69,7 +69,7 @@ def matches(shown: str, output: str) -> bool:
     return re.fullmatch(".*".join(parts), " ".join(output.split())) is not None
 
 
-async def test_the_rules_of_the_readme_accept_and_refuse_actions_and_replay(
+async def test_readme_rules_example_produces_the_documented_output(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))

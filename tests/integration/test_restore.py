@@ -30,7 +30,7 @@ from tests.integration.worlds import LocalWorld, agents, moves, registrations, r
 from tests.unit.operator.fake_kube import FakeKube
 
 
-async def test_a_lost_world_goes_on_from_its_bucket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_lost_world_is_restored_from_its_bucket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     port, identity = free_port(), pyrage.x25519.Identity.generate()
     (tmp_path / "key.txt").write_text(f"# created: today\n{identity}\n", encoding="utf-16")  # as PowerShell does
     (tmp_path / "s3.yaml").write_text(yaml.safe_dump(SECRET))
@@ -136,7 +136,7 @@ async def check_cluster(words: list[str], key: str, manifest: dict[str, Any], re
     assert spec["storage"]["objectStore"]["prefix"].startswith("games/since-4-")
 
 
-async def test_governance_brings_in_new_validators_where_all_keys_are_lost(tmp_path: Path) -> None:
+async def test_governance_rekeys_the_validators_when_all_their_keys_are_lost(tmp_path: Path) -> None:
     port, governor = free_port(), generate()
     save(governor, tmp_path / "ada.pem")
     (tmp_path / "s3.yaml").write_text(yaml.safe_dump(SECRET))

@@ -51,7 +51,7 @@ async def answer(address: str, method: str = "GET", **more: Any) -> tuple[int, s
         return response.status, await response.text()
 
 
-async def test_each_link_allows_what_it_says_and_nothing_else_does(tmp_path: Path) -> None:
+async def test_each_link_grants_only_its_permissions_and_other_requests_are_denied(tmp_path: Path) -> None:
     async with LocalWorld(tmp_path, world(1)) as local:
         state = await local.up()
         assert not state.shared
@@ -86,7 +86,7 @@ async def test_each_link_allows_what_it_says_and_nothing_else_does(tmp_path: Pat
                 await client.status()
 
 
-async def test_links_outlast_a_restart_and_end_when_they_are_renewed(
+async def test_links_survive_a_restart_and_are_revoked_by_renewal(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with LocalWorld(tmp_path, world(1)) as local:
@@ -125,7 +125,7 @@ async def test_links_outlast_a_restart_and_end_when_they_are_renewed(
         assert not list(local.data.glob("share.*"))
 
 
-async def test_no_log_of_a_world_in_the_background_has_a_link(tmp_path: Path) -> None:
+async def test_logs_of_a_detached_world_contain_no_share_link(tmp_path: Path) -> None:
     data = ("--data", str(tmp_path / "world"))
     try:
         done = await run_cli("up", "--detach", "--share", "--port", "0", *data, "-o", "json")
@@ -136,7 +136,7 @@ async def test_no_log_of_a_world_in_the_background_has_a_link(tmp_path: Path) ->
     assert ("Try next" in said, "/invite/" in said, "█" in said) == (True, False, False)
 
 
-async def test_dev_shares_the_world_of_its_rules(tmp_path: Path) -> None:
+async def test_dev_share_prints_a_working_link(tmp_path: Path) -> None:
     rules = tmp_path / "rules.py"
     rules.write_text('from agentworld import on\n\n\n@on("town.wave")\ndef wave(state, action):\n    return 1\n')
     async with LocalWorld(tmp_path, world(1)) as local:
@@ -150,7 +150,9 @@ async def test_dev_shares_the_world_of_its_rules(tmp_path: Path) -> None:
             await process.communicate()
 
 
-def test_a_browser_on_another_host_comes_in_walks_and_speaks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_browser_on_another_host_joins_moves_and_sends_a_message(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     if missing := isolation.prepare() or provide({"chromium": "chromium"}):
         pytest.skip(missing)
     monkeypatch.chdir(ROOT)
@@ -160,7 +162,7 @@ def test_a_browser_on_another_host_comes_in_walks_and_speaks(tmp_path: Path, mon
 ON_THIS_MACHINE = "{\nadmin off\nlocal_certs\nskip_install_trust\nauto_https disable_redirects\n}\n"
 
 
-async def test_behind_the_proxy_of_the_manual_visitors_need_a_link_too(tmp_path: Path) -> None:
+async def test_documented_reverse_proxy_also_requires_a_link(tmp_path: Path) -> None:
     if missing := provide({"caddy": "caddy"}):
         pytest.skip(missing)
     async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
@@ -196,7 +198,7 @@ async def test_behind_the_proxy_of_the_manual_visitors_need_a_link_too(tmp_path:
             await caddy.wait()
 
 
-async def test_the_printed_certificate_is_valid_for_the_current_address(tmp_path: Path) -> None:
+async def test_printed_certificate_is_valid_for_the_current_address(tmp_path: Path) -> None:
     async with LocalWorld(tmp_path, world(1)) as local:
         await local.up()
         print_certificate = ("share", "--data", str(local.data), "--certificate")

@@ -60,7 +60,9 @@ async def has_all(url: str, run: World) -> None:
 
 
 @pytest.mark.parametrize("native", [False, True])
-async def test_a_run_is_seen_while_it_runs(tmp_path: Path, capfd: pytest.CaptureFixture[str], native: bool) -> None:
+async def test_page_follows_an_in_process_world_while_it_runs(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str], native: bool
+) -> None:
     run = pond(tmp_path, native=native)
     ada = run.agent("ada")
     with contextlib.closing(run.show()) as shown:
@@ -82,13 +84,13 @@ async def test_a_run_is_seen_while_it_runs(tmp_path: Path, capfd: pytest.Capture
         socket.create_connection(("127.0.0.1", int(shown.url.rpartition(":")[2])))
 
 
-def test_a_port_that_is_taken_is_said(capfd: pytest.CaptureFixture[str]) -> None:
+def test_show_reports_a_port_in_use(capfd: pytest.CaptureFixture[str]) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken, pytest.raises(NotAvailable, match="cannot be shown"):
         World().show(port=taken.getsockname()[1])
     assert "cannot listen" in capfd.readouterr().err
 
 
-async def test_the_page_of_a_script_in_a_terminal_stays_until_ctrl_c(tmp_path: Path) -> None:
+async def test_script_in_a_terminal_serves_the_page_until_ctrl_c(tmp_path: Path) -> None:
     ours, its = pty.openpty()
     # a background job starts with SIGINT ignored
     script = "import signal\nsignal.signal(2, signal.default_int_handler)\n"
@@ -111,7 +113,7 @@ async def test_the_page_of_a_script_in_a_terminal_stays_until_ctrl_c(tmp_path: P
     assert (process.returncode, rest, os.listdir(tmp_path)) == (0, b"", [])
 
 
-async def test_an_archive_is_shown_and_one_that_is_wrong_is_not(tmp_path: Path) -> None:
+async def test_show_serves_an_archive_and_rejects_invalid_files(tmp_path: Path) -> None:
     run, archive = pond(tmp_path), tmp_path / "run.tar"
     run.agent("ada")
     run.step(ms=70_000)
@@ -138,7 +140,7 @@ def key_file(folder: Path) -> str:
 
 
 @pytest.mark.parametrize("more", [[], ["--replay"]])
-async def test_the_address_of_an_observer_shows_the_world(tmp_path: Path, more: list[str]) -> None:
+async def test_observer_serves_a_read_only_page(tmp_path: Path, more: list[str]) -> None:
     async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
         state = await local.up()
         async with connect(state.gateway, key=keys.generate(), agent="ada") as ada:

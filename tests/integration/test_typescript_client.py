@@ -40,7 +40,7 @@ def project(package: Path, tmp_path: Path) -> Path:
     return folder
 
 
-async def test_an_agent_in_javascript_acts_in_a_world_of_python_and_proves_it(project: Path, tmp_path: Path) -> None:
+async def test_example_agent_acts_in_a_world_and_verifies_its_head(project: Path, tmp_path: Path) -> None:
     async with LocalWorld(tmp_path, world(1)) as local:
         state = await local.up()
         assert state.gateway is not None
@@ -58,7 +58,7 @@ async def test_an_agent_in_javascript_acts_in_a_world_of_python_and_proves_it(pr
     assert report["height"] == height
 
 
-async def test_a_page_of_another_server_acts_and_proves_it(project: Path, tmp_path: Path) -> None:
+async def test_browser_example_acts_and_verifies_from_another_server(project: Path, tmp_path: Path) -> None:
     async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
         state = await local.up()
         async with served(project, str(state.gateway)) as address:
@@ -83,7 +83,7 @@ async def served(project: Path, gateway: str) -> AsyncIterator[str]:
         await process.wait()
 
 
-def test_the_types_are_those_of_the_modules_and_fit_the_examples(package: Path) -> None:
+def test_type_declarations_are_up_to_date_and_the_examples_type_check(package: Path) -> None:
     run("npm", "install", *QUIET, cwd=package)
     run("npm", "run", "types", cwd=package)
     assert (package / "agentworld.d.ts").read_text() == (PACKAGE / "agentworld.d.ts").read_text(), (
@@ -97,7 +97,9 @@ def test_the_types_are_those_of_the_modules_and_fit_the_examples(package: Path) 
     ("version", "resolutions"),
     [("5.4.5", ("nodenext", "bundler", "node10")), ("7.1.2", ("nodenext", "bundler"))],
 )
-def test_old_and_new_typescript_understand_the_types(project: Path, version: str, resolutions: tuple[str, ...]) -> None:
+def test_old_and_new_typescript_versions_accept_the_types(
+    project: Path, version: str, resolutions: tuple[str, ...]
+) -> None:
     run("npm", "install", *QUIET, f"typescript@{version}", "@types/node@20", cwd=project)
     run("npm", "pkg", "set", "type=module", cwd=project)
     (project / "ivy.ts").write_text(
