@@ -18,7 +18,7 @@ import pytest
 from tests.browser import Chromium, page
 from tests.integration.blackbox.isolation import is_inside
 from tests.integration.blackbox.machines import NAMESPACES, open_network, run
-from tests.integration.test_playing import join
+from tests.integration.test_page_agents import join
 from tests.integration.worlds import CLI, until
 
 HOST = "198.18.0.10"

@@ -21,7 +21,7 @@ from mcp.types import ToolListChangedNotification
 
 from agentworld_client.agent import connect
 from agentworld_client.util.files import user_data_dir
-from tests.integration.test_developing import session
+from tests.integration.test_dev_command import session
 from tests.integration.worlds import CLI, SECONDS, LocalWorld, run_cli, until, world
 
 TOWN = Path(__file__).parents[2] / "examples" / "town" / "town.py"
