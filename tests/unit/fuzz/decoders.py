@@ -1,4 +1,4 @@
-"""Everything that turns bytes of others into values, each with bytes to begin from and what must hold of its answer."""
+"""The fuzz targets: every decoder of untrusted bytes, with its seed inputs and the properties of its result."""
 
 from __future__ import annotations
 
@@ -44,9 +44,11 @@ Mutate = Callable[[random.Random, Sequence[bytes]], bytes]
 
 @dataclasses.dataclass(frozen=True)
 class Decoder:
-    """``take`` returns the one encoding of what it understood, or None where there is none to compare.
+    """A fuzz target. ``mutate`` derives inputs from the ``seeds``, and ``take`` decodes one input.
 
-    It may raise an AgentWorldError or one of ``typed``, and fails by any other exception.
+    ``take`` returns the canonical encoding of the decoded value, which must equal the input, or None to skip that
+    comparison. It may raise a subclass of AgentWorldError or one of the ``typed`` exceptions. Any other exception is a
+    bug.
     """
 
     name: str
@@ -57,7 +59,10 @@ class Decoder:
 
 
 def only_typed_errors(call: Callable[[], Any]) -> Any:
-    """Returns what the call returns, None when it raises an error of ours with a code of its own."""
+    """Return the result of the call, or None if it raises a subclass of AgentWorldError.
+
+    The base class itself has no specific error code, so it fails the test.
+    """
     try:
         return call()
     except AgentWorldError as error:
@@ -67,7 +72,7 @@ def only_typed_errors(call: Callable[[], Any]) -> Any:
 
 
 def same_without_native(call: Callable[[], Any]) -> Any:
-    """Returns what the call returns, or raises its error; without the package of `native/` both must be the same."""
+    """Return the result of the call or raise its error. Assert that this is the same without the Rust extension."""
     if native.library is None:
         return call()
     with pytest.MonkeyPatch.context() as patch:
@@ -81,6 +86,7 @@ def same_without_native(call: Callable[[], Any]) -> Any:
 
 
 def _outcome(call: Callable[[], Any]) -> tuple[object, Any]:
+    """Return a comparable description of the call's result or error, and that result or error itself."""
     try:
         found = call()
     except AgentWorldError as error:
@@ -90,7 +96,7 @@ def _outcome(call: Callable[[], Any]) -> tuple[object, Any]:
 
 @functools.cache
 def decoders() -> dict[str, Decoder]:
-    """Returns all of them by name."""
+    """Return all fuzz targets by name."""
     world = SmallWorld()
     found = [*_messages(world), *_values(world), *_http(world), *_ledger(world), *_files(world), *_streams(world)]
     found += module_decoders(Decoder)
@@ -237,7 +243,7 @@ def _sample(world: SmallWorld, kind: str) -> bytes:
 
 
 def with_crc(data: bytes) -> bytes:
-    """Puts the CRC of all else into the first four bytes."""
+    """Replace the first four bytes with the CRC of the rest."""
     return zlib.crc32(data[4:]).to_bytes(4, "little") + data[4:]
 
 
@@ -262,7 +268,7 @@ def _files(world: SmallWorld) -> list[Decoder]:
         assert len(list(format_v1.log_records(folder, format_v1.LOG))) <= len(originals) + 1
 
     def with_right_crcs(rng: random.Random, seeds: Sequence[bytes]) -> bytes:
-        """Damages the inside of one record, or the header, and makes its CRC right again."""
+        """Corrupt one record or the header, and recompute its CRC so that the parser reads the corrupt content."""
         ends = [head.size]
         for _, payload in originals:
             ends.append(ends[-1] + record.size + len(payload))

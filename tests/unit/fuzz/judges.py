@@ -1,4 +1,4 @@
-"""What a node does next with a message that has been decoded: the checks that must be as typed as the decoder is."""
+"""The checks that a node runs on a decoded message. Like the decoders, they must raise only typed errors."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from wirespec.samples import WORLD, SmallWorld
 
 
 def judges(world: SmallWorld) -> dict[type[Any], Callable[[Any], object]]:
-    """Returns the check of each kind of message, before the first block of the small world."""
+    """Return the check for each message class, in the context of the sample world's first block."""
     directory, chain, tree = world.genesis.directory, world.chain, world.execution.tree
 
     def judge_directory(proposed: Directory) -> object:

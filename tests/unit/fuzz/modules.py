@@ -1,4 +1,4 @@
-"""The border between a node and its modules: what modules return, and what the world and its agents hand to them."""
+"""Fuzz targets at the boundary between a node and its modules: module inputs, module outputs and rule scripts."""
 
 from __future__ import annotations
 
@@ -38,19 +38,19 @@ def fish(state, action):
 
 
 class NoAnswers(Exception):
-    """What a module has answered to a batch is no list of outputs."""
+    """The output of a batch call is not a list of outputs."""
 
 
 class Make(Protocol):
-    """Makes a decoder (``tests.unit.fuzz.decoders.Decoder``)."""
+    """The constructor of ``tests.unit.fuzz.decoders.Decoder``, which cannot be imported here without a cycle."""
 
     def __call__(self, name: str, seeds: tuple[bytes, ...], take: Any, *, typed: tuple[type[Exception], ...]) -> Any:
-        """Returns the decoder."""
+        """Return a fuzz target."""
         ...
 
 
 def module_decoders(make: Make) -> list[Any]:
-    """Returns the decoders of this border."""
+    """Return the fuzz targets for modules and rule scripts."""
     sandbox = WasmSandbox()
     found = [
         make("answers of a module to a batch", _lists_of_outputs(), _take_answers, typed=(NoAnswers,)),
@@ -93,7 +93,7 @@ def _take_answers(data: bytes) -> bytes:
 
 
 class _Border:
-    """One example module, and how it is called."""
+    """A loaded example module, with valid inputs and a valid output as seeds."""
 
     def __init__(self, sandbox: WasmSandbox, name: str):
         text = (EXAMPLES / name / "manifest.json").read_text(encoding="utf-8")
@@ -109,7 +109,7 @@ class _Border:
         self.output = self._call(self._manifest.entry, self.input())
 
     def input(self, count: int = 1) -> bytes:
-        """What one call is given, or one for a batch."""
+        """Return a valid input for a single call, or for a batch if ``count`` is more than 1."""
         triggers = self._triggers[:count]
         about = {"stage": self._stage, "clock": (7, 700), "manifest_hash": "0" * 64, "state": b"", "seed": bytes(32)}
         return encode_input(self._manifest, triggers, **about)
@@ -121,13 +121,13 @@ class _Border:
         return self._sandbox.call(call).output
 
     def take_output(self, data: bytes) -> None:
-        """Reads bytes as what a call has returned."""
+        """Parse the bytes as the output of a call."""
         parse_output(self._manifest, data, stage=self._stage, trigger=self._triggers[0], rules=MAX_PROTOCOL_VERSION)
 
     def take_input(self, data: bytes) -> None:
-        """Calls the module with bytes that the kernel would never give it: it answers or fails, and no node does."""
+        """Call the module with arbitrary input. The call may fail, but it must not crash the node."""
         self._call(self._manifest.entry, data)
 
     def take_batch(self, data: bytes) -> None:
-        """The same with its entry for batches."""
+        """Call the module's batch entry with arbitrary input."""
         self._call(self._manifest.batch_entry, data)

@@ -1,4 +1,4 @@
-"""Seeded mutations of encodings: of their bytes, of the values inside, and of the form in which these are encoded."""
+"""Seeded mutations of CBOR at three levels: the raw bytes, the decoded values, and non-canonical encodings."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def _deep(levels: int) -> Any:
 
 
 def mutated(rng: random.Random, seeds: Sequence[bytes]) -> bytes:
-    """Returns something that resembles one of the seeds."""
+    """Return a random mutation of one of the seeds."""
     seed = rng.choice(seeds)
     kind = rng.randrange(10)
     if kind < 4:
@@ -52,7 +52,7 @@ def mutated(rng: random.Random, seeds: Sequence[bytes]) -> bytes:
 
 
 def mutated_bytes(rng: random.Random, data: bytes, others: Sequence[bytes] = ()) -> bytes:
-    """Returns the bytes with a few of them changed, taken out, put in, repeated or taken from another seed."""
+    """Return the bytes with a few of them changed, deleted, inserted or repeated, or spliced with another seed."""
     out = bytearray(data)
     for _ in range(rng.choice((1, 1, 1, 2, 3, 8))):
         at = rng.randrange(len(out) + 1)
@@ -76,7 +76,7 @@ def mutated_bytes(rng: random.Random, data: bytes, others: Sequence[bytes] = ())
 
 
 def mutated_tree(rng: random.Random, tree: Any) -> Any:
-    """Returns the value with one place in it changed."""
+    """Return a copy of a decoded value with one element changed, deleted, repeated or swapped."""
     if isinstance(tree, list) and tree and rng.random() < 0.9:
         at = rng.randrange(len(tree))
         match rng.randrange(12):
@@ -104,12 +104,15 @@ def mutated_tree(rng: random.Random, tree: Any) -> Any:
 
 
 def dumped(tree: Any) -> bytes:
-    """Returns the value as CBOR, with the keys of maps in order where they can be ordered."""
+    """Return the value as canonical CBOR, with sorted map keys."""
     return cbor2.dumps(tree, canonical=True)
 
 
 def careless(rng: random.Random, tree: Any) -> bytes:
-    """Returns the value as CBOR that is well formed and, somewhere, not the deterministic encoding."""
+    """Return the value as well-formed CBOR that randomly deviates from the deterministic encoding.
+
+    The deviations are overlong integers, tags, indefinite lengths, and duplicate or unsorted map keys.
+    """
     rate = rng.choice((0.01, 0.1, 0.5))
 
     def head(major: int, argument: int) -> bytes:

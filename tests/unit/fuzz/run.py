@@ -1,6 +1,6 @@
-"""Gives mutated inputs to decoders: ``make fuzz COUNT=100000``, or ``python -m tests.unit.fuzz.run --help``.
+"""Feed mutated inputs to decoders: ``make fuzz COUNT=100000``, or ``python -m tests.unit.fuzz.run --help``.
 
-An input follows from (decoder, seed, index), so a failure is found again by ``--decoder NAME --seed S --from INDEX``.
+An input is determined by decoder, seed and index. Reproduce a failure with ``--decoder NAME --seed S --from INDEX``.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from tests.unit.fuzz.decoders import Decoder, decoders
 
 HANG_SECONDS = 10.0
 GROWTH_KIB = 16 * 1024
-"""How much the process may grow after its first tenth; allocators and caches of libraries settle in that."""
+"""The allowed memory growth after the first tenth of the inputs, which warms up allocators and caches."""
 
 
 class Found(AssertionError):
-    """An input for which a decoder did something else than to accept it rightly or to refuse it with a typed error."""
+    """A decoder raised an unexpected error, accepted an input wrongly, hung, or leaked memory."""
 
 
 class _Hangs(Exception):
@@ -32,7 +32,7 @@ class _Hangs(Exception):
 
 @dataclasses.dataclass
 class Outcome:
-    """What became of the inputs of one decoder."""
+    """The number of inputs that one decoder has accepted, and refused with each error code."""
 
     inputs: int = 0
     accepted: int = 0
@@ -40,12 +40,15 @@ class Outcome:
 
 
 def input_of(decoder: Decoder, *, seed: int, index: int) -> bytes:
-    """Returns the input of a number."""
+    """Return the mutated input with this seed and index."""
     return decoder.mutate(random.Random(f"{decoder.name}/{seed}/{index}"), decoder.seeds)
 
 
 def judge(decoder: Decoder, data: bytes, outcome: Outcome) -> None:
-    """Gives an input to a decoder and notes the outcome; raises AssertionError, or what a decoder should not raise."""
+    """Decode one input and count it in ``outcome``.
+
+    Raises AssertionError if a property is violated, and propagates any unexpected exception of the decoder.
+    """
     outcome.inputs += 1
     try:
         again = decoder.take(data)
@@ -61,7 +64,7 @@ def judge(decoder: Decoder, data: bytes, outcome: Outcome) -> None:
 
 
 def fuzz(decoder: Decoder, *, seed: int, first: int = 0, count: int, until: float = float("inf")) -> Outcome:
-    """Returns the outcome of so many inputs, or of those that could be tried before a monotonic time; raises Found."""
+    """Try ``count`` inputs, stopping early at the monotonic time ``until``. Raises FuzzFailure for a bug."""
     outcome = Outcome()
     previous = signal.signal(signal.SIGALRM, _hang)
     try:
@@ -91,7 +94,7 @@ def _resident_kib() -> int:
 
 
 def main() -> int:
-    """Fuzzes the chosen decoders and prints one line for each; the exit status says whether anything was found."""
+    """Fuzz the selected decoders and print one line for each. Return the exit status, which is 1 after any failure."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--count", type=int, default=100_000, help="inputs for each decoder (default: 100000)")
     parser.add_argument("--seconds", type=float, default=0, help="stop after so long, shared between the decoders")

@@ -1,4 +1,4 @@
-"""The bytes between nodes: handshakes, frames, lookups, and gossip with its signatures."""
+"""Fuzz targets for the network protocol: handshakes, frames, lookups, and signed gossip."""
 
 from __future__ import annotations
 
@@ -23,12 +23,13 @@ from agentworld_node.network.libp2p import gossip
 from agentworld_node.network.lookup import parse_items, parse_provider
 from agentworld_node.network.tls import parse_name_list
 
-rpc_pb2 = gossip.rpc_pb2  # as the adapter has imported it: libp2p cannot be imported whole with our packages
+# Reuse the import of the adapter, because libp2p cannot be imported as a whole with our dependencies.
+rpc_pb2 = gossip.rpc_pb2
 Taken = tuple[str, tuple[bytes, ...], Callable[[bytes], bytes | None], tuple[type[Exception], ...]]
 
 
 def frame_decoders(payload: bytes) -> Iterator[Taken]:
-    """Yields (name, seeds, what to do with bytes, errors that are meant) for each."""
+    """Yield the name, the seeds, the decoding function and the expected exceptions of each target."""
     body = encode_request("/aw/rr/1.0.0/get_blocks", payload)
     yield "frames of a request stream", _frames(body), _take_frames, (FrameError,)
     yield "body of a request", (body, encode_request("/ключ", b"")), _take_request, (FrameError,)
@@ -37,11 +38,11 @@ def frame_decoders(payload: bytes) -> Iterator[Taken]:
     original = Envelope(peer_id_of(author.public_key), "aw.aurora.head", payload)
 
     def take_envelope(data: bytes) -> None:
-        """Believes only signatures that were made."""
+        """Assert that any envelope that passes verification is the one that was signed."""
         assert EnvelopeCodec(reader, payload_bytes=10**6).open(data) == original
 
     def take_rpc(data: bytes) -> None:
-        """Cuts a stream of gossipsub into RPCs, and these into envelopes."""
+        """Split a gossipsub stream into RPCs, and verify the envelopes in them."""
         position = 0
         while (frame := find_prefixed_span(data, position, max_length=gossip.MAX_RPC_BYTES)) is not None:
             start, position = frame
@@ -59,7 +60,7 @@ def frame_decoders(payload: bytes) -> Iterator[Taken]:
 
 
 def _handshakes(dials: Ed25519Signer, answers: Ed25519Signer) -> Iterator[Taken]:
-    """Each end believes the other's proof as it was made, and no other bytes."""
+    """Yield a target for each end of a handshake. It must authenticate the peer only by its unmodified proof."""
 
     def end(key: Ed25519Signer, expects: str | None) -> Handshake:
         made = Handshake(key, certificate=b"certificate", expected_peer_id=expects)
@@ -95,7 +96,7 @@ def _frames(body: bytes) -> tuple[bytes, ...]:
 
 
 def _take_frames(data: bytes) -> None:
-    """The messages are the same however the bytes are cut, also up to an error."""
+    """Assert that the messages, and any error, do not depend on how the bytes are split into reads."""
     outcomes = []
     for cut in (len(data) or 1, max(1, len(data) // 3)):
         reader = FrameReader(message_bytes=80_000, open_messages=4)

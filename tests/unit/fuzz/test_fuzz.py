@@ -1,4 +1,4 @@
-"""A few seconds of fuzzing in every run; ``make fuzz`` does more."""
+"""A few seconds of fuzzing as part of the test suite. ``make fuzz`` runs longer."""
 
 from __future__ import annotations
 
