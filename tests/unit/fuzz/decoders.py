@@ -32,7 +32,7 @@ from agentworld_node.api.server import _decode_actions
 from agentworld_node.network.handlers import Reply, error_reply
 from agentworld_node.storage import format_v1
 from agentworld_node.util.yaml_documents import read_documents
-from tests.unit.fuzz.judges import judges
+from tests.unit.fuzz.judges import message_checks
 from tests.unit.fuzz.modules import module_decoders
 from tests.unit.fuzz.mutate import mutated, mutated_bytes, mutated_tree
 from tests.unit.fuzz.streams import frame_decoders
@@ -78,51 +78,51 @@ def same_without_native(call: Callable[[], Any]) -> Any:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(native, "library", None)
         expected, _ = _outcome(call)
-    described, found = _outcome(call)
+    described, result = _outcome(call)
     assert described == expected, "not the same without the native package"
-    if isinstance(found, AgentWorldError):
-        raise found
-    return found
+    if isinstance(result, AgentWorldError):
+        raise result
+    return result
 
 
 def _outcome(call: Callable[[], Any]) -> tuple[object, Any]:
     """Return a comparable description of the call's result or error, and that result or error itself."""
     try:
-        found = call()
+        result = call()
     except AgentWorldError as error:
         return (type(error), error.as_dict()), error
-    return repr(found), found
+    return repr(result), result
 
 
 @functools.cache
 def decoders() -> dict[str, Decoder]:
     """Return all fuzz targets by name."""
     world = SmallWorld()
-    found = [*_messages(world), *_values(world), *_http(world), *_ledger(world), *_files(world), *_streams(world)]
-    found += module_decoders(Decoder)
-    return {decoder.name: decoder for decoder in found}
+    targets = [*_messages(world), *_values(world), *_http(world), *_ledger(world), *_files(world), *_streams(world)]
+    targets += module_decoders(Decoder)
+    return {decoder.name: decoder for decoder in targets}
 
 
 def _messages(world: SmallWorld) -> list[Decoder]:
     samples = [value for _, value in world_samples(world)]
-    judge = judges(world)
+    checks = message_checks(world)
 
     def decoder_of(cls: type[Any], name: str, seeds: tuple[bytes, ...]) -> Decoder:
         def take(data: bytes) -> bytes:
             value = same_without_native(lambda: decode(cls, data))
             assert schema_number(data) == cls.SCHEMA_NUMBER
-            if cls in judge:
-                only_typed_errors(lambda: judge[cls](value))
+            if cls in checks:
+                only_typed_errors(lambda: checks[cls](value))
             return encode(value)
 
         return Decoder(f"message {name}", seeds, take)
 
-    found = []
+    targets = []
     for message in all_messages().values():
-        own = [value for value in samples if type(value) is message.cls]
-        seeds = tuple(encode(value) for value in [*own, smallest(message)])
-        found.append(decoder_of(message.cls, message.name, seeds))
-    return found
+        matching = [value for value in samples if type(value) is message.cls]
+        seeds = tuple(encode(value) for value in [*matching, smallest(message)])
+        targets.append(decoder_of(message.cls, message.name, seeds))
+    return targets
 
 
 def _values(world: SmallWorld) -> list[Decoder]:
@@ -207,9 +207,9 @@ def _ledger(world: SmallWorld) -> list[Decoder]:
         return chunk
 
     def take_manifest(data: bytes) -> bytes:
-        found = load_manifest(content_id(data), lambda _: data)
-        only_typed_errors(lambda: restore_snapshot(found, lambda name: execution.blobs.get(name, b"")))
-        return encode(found)
+        loaded = load_manifest(content_id(data), lambda _: data)
+        only_typed_errors(lambda: restore_snapshot(loaded, lambda name: execution.blobs.get(name, b"")))
+        return encode(loaded)
 
     def take_segment(data: bytes) -> bytes:
         ref = JournalSegmentRef(segments[0].from_event_id, segments[0].to_event_id, content_id(data), len(data))
@@ -218,12 +218,12 @@ def _ledger(world: SmallWorld) -> list[Decoder]:
         return encode(EventSegment(events))
 
     def take_proof(data: bytes) -> bytes:
-        given = decode(StateProof, data)
-        root = content_id(given.nodes[0]) if given.nodes else execution.tree.root
+        decoded = decode(StateProof, data)
+        root = content_id(decoded.nodes[0]) if decoded.nodes else execution.tree.root
         for key in (b"object/lamp", b"", b"agent/ada", b"zz"):
-            value = only_typed_errors(functools.partial(verify_proof, root, key, given))
+            value = only_typed_errors(functools.partial(verify_proof, root, key, decoded))
             assert root != execution.tree.root or value in (None, execution.tree.get(key))
-        return encode(given)
+        return encode(decoded)
 
     return [
         Decoder("chunk of a snapshot", (chunk,), take_chunk),
@@ -260,8 +260,8 @@ def _files(world: SmallWorld) -> list[Decoder]:
 
     def take_log(changed: bytes) -> None:
         segment.write_bytes(changed)
-        found = [(item.kind, item.data) for item in format_v1.log_records(folder, format_v1.LOG)]
-        assert set(found) <= set(originals), "the CRC let a changed record pass"
+        records = [(item.kind, item.data) for item in format_v1.log_records(folder, format_v1.LOG)]
+        assert set(records) <= set(originals), "the CRC let a changed record pass"
 
     def take_checked_log(changed: bytes) -> None:
         segment.write_bytes(changed)

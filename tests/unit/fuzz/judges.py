@@ -33,12 +33,12 @@ from tests.unit.core.world.agents import check_admission
 from wirespec.samples import WORLD, SmallWorld
 
 
-def judges(world: SmallWorld) -> dict[type[Any], Callable[[Any], object]]:
+def message_checks(world: SmallWorld) -> dict[type[Any], Callable[[Any], object]]:
     """Return the check for each message class, in the context of the sample world's first block."""
     directory, chain, tree = world.genesis.directory, world.chain, world.execution.tree
 
     def judge_directory(proposed: Directory) -> object:
-        return (check_next_directory if proposed.epoch > 1 else _first)(directory, proposed)
+        return (check_next_directory if proposed.epoch > 1 else _check_first)(directory, proposed)
 
     return {
         ActionEnvelope: lambda action: check_admission(tree, action, world_id=WORLD, now_ms=10**13),
@@ -57,5 +57,5 @@ def judges(world: SmallWorld) -> dict[type[Any], Callable[[Any], object]]:
     }
 
 
-def _first(_current: Directory, proposed: Directory) -> None:
+def _check_first(_current: Directory, proposed: Directory) -> None:
     check_first_directory(proposed)

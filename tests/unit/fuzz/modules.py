@@ -37,11 +37,11 @@ def fish(state, action):
 """
 
 
-class NoAnswers(Exception):
+class InvalidBatchOutput(Exception):
     """The output of a batch call is not a list of outputs."""
 
 
-class Make(Protocol):
+class DecoderFactory(Protocol):
     """The constructor of ``tests.unit.fuzz.decoders.Decoder``, which cannot be imported here without a cycle."""
 
     def __call__(self, name: str, seeds: tuple[bytes, ...], take: Any, *, typed: tuple[type[Exception], ...]) -> Any:
@@ -49,21 +49,21 @@ class Make(Protocol):
         ...
 
 
-def module_decoders(make: Make) -> list[Any]:
+def module_decoders(make: DecoderFactory) -> list[Any]:
     """Return the fuzz targets for modules and rule scripts."""
     sandbox = WasmSandbox()
-    found = [
-        make("answers of a module to a batch", _lists_of_outputs(), _take_answers, typed=(NoAnswers,)),
+    targets = [
+        make("answers of a module to a batch", _lists_of_outputs(), _take_batch_output, typed=(InvalidBatchOutput,)),
         make("script of rules", (SCRIPT,), _take_script, typed=()),
     ]
     for name in ACTIONS:
-        border = _Border(sandbox, name)
-        found += [
-            make(f"output of {name}", (border.output,), border.take_output, typed=()),
-            make(f"input of {name}", (border.input(),), border.take_input, typed=(CallFailed,)),
-            make(f"batch for {name}", (border.input(BATCH),), border.take_batch, typed=(CallFailed,)),
+        example = _ExampleModule(sandbox, name)
+        targets += [
+            make(f"output of {name}", (example.output,), example.take_output, typed=()),
+            make(f"input of {name}", (example.input(),), example.take_input, typed=(CallFailed,)),
+            make(f"batch for {name}", (example.input(BATCH),), example.take_batch, typed=(CallFailed,)),
         ]
-    return found
+    return targets
 
 
 def _take_script(data: bytes) -> None:
@@ -79,20 +79,20 @@ def _lists_of_outputs() -> tuple[bytes, ...]:
     return encode_value([one]), encode_value([one, b"", one, b"\xff"]), encode_value([bytes(300)])
 
 
-def _take_answers(data: bytes) -> bytes:
-    answers = split_batch_output(data, max_count=4)
+def _take_batch_output(data: bytes) -> bytes:
+    outputs = split_batch_output(data, max_count=4)
     try:
         value = decode_value(data)
     except AgentWorldError:
         value = None
-    right = isinstance(value, list) and 1 <= len(value) <= 4 and all(isinstance(item, bytes) for item in value)
-    assert answers == (value if right else None), "not what the codec makes of it"
-    if answers is None:
-        raise NoAnswers
-    return encode_value(list[Value](answers))
+    is_valid = isinstance(value, list) and 1 <= len(value) <= 4 and all(isinstance(item, bytes) for item in value)
+    assert outputs == (value if is_valid else None), "not what the codec makes of it"
+    if outputs is None:
+        raise InvalidBatchOutput
+    return encode_value(list[Value](outputs))
 
 
-class _Border:
+class _ExampleModule:
     """A loaded example module, with valid inputs and a valid output as seeds."""
 
     def __init__(self, sandbox: WasmSandbox, name: str):

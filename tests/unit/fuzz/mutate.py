@@ -10,7 +10,7 @@ from typing import Any
 import cbor2
 
 INTEGERS = (0, 1, 23, 24, 255, 256, 2**16, 2**31, 2**32 - 1, 2**53, 2**63 - 1, 2**63, 2**64 - 1, -1, -(2**63))
-STRANGE: tuple[Callable[[random.Random], Any], ...] = (
+EDGE_CASES: tuple[Callable[[random.Random], Any], ...] = (
     lambda rng: rng.choice(INTEGERS),
     lambda rng: rng.choice((2**64, -(2**63) - 1, 2**200)),
     lambda rng: rng.choice((None, True, False)),
@@ -48,7 +48,7 @@ def mutated(rng: random.Random, seeds: Sequence[bytes]) -> bytes:
         for _ in range(rng.choice((1, 1, 1, 2, 5))):
             tree = mutated_tree(rng, tree)
         return dumped(tree)
-    return careless(rng, tree)
+    return non_canonical(rng, tree)
 
 
 def mutated_bytes(rng: random.Random, data: bytes, others: Sequence[bytes] = ()) -> bytes:
@@ -100,7 +100,7 @@ def mutated_tree(rng: random.Random, tree: Any) -> Any:
         at = rng.randrange(len(tree))
         extra: Any = rng.randbytes(1) if isinstance(tree, bytes) else rng.choice("0afzA-./ \x00é")
         return tree[:at] + (extra if rng.random() < 0.7 else extra[:0]) + tree[at + 1 :]
-    return rng.choice(STRANGE)(rng)
+    return rng.choice(EDGE_CASES)(rng)
 
 
 def dumped(tree: Any) -> bytes:
@@ -108,7 +108,7 @@ def dumped(tree: Any) -> bytes:
     return cbor2.dumps(tree, canonical=True)
 
 
-def careless(rng: random.Random, tree: Any) -> bytes:
+def non_canonical(rng: random.Random, tree: Any) -> bytes:
     """Return the value as well-formed CBOR that randomly deviates from the deterministic encoding.
 
     The deviations are overlong integers, tags, indefinite lengths, and duplicate or unsorted map keys.

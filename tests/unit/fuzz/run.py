@@ -22,11 +22,11 @@ GROWTH_KIB = 16 * 1024
 """The allowed memory growth after the first tenth of the inputs, which warms up allocators and caches."""
 
 
-class Found(AssertionError):
+class FuzzFailure(AssertionError):
     """A decoder raised an unexpected error, accepted an input wrongly, hung, or leaked memory."""
 
 
-class _Hangs(Exception):
+class _Timeout(Exception):
     pass
 
 
@@ -44,14 +44,14 @@ def input_of(decoder: Decoder, *, seed: int, index: int) -> bytes:
     return decoder.mutate(random.Random(f"{decoder.name}/{seed}/{index}"), decoder.seeds)
 
 
-def judge(decoder: Decoder, data: bytes, outcome: Outcome) -> None:
+def check_input(decoder: Decoder, data: bytes, outcome: Outcome) -> None:
     """Decode one input and count it in ``outcome``.
 
     Raises AssertionError if a property is violated, and propagates any unexpected exception of the decoder.
     """
     outcome.inputs += 1
     try:
-        again = decoder.take(data)
+        reencoded = decoder.take(data)
     except AgentWorldError as error:
         if type(error) is AgentWorldError:
             raise AssertionError("an error without a code of its own") from error
@@ -60,7 +60,7 @@ def judge(decoder: Decoder, data: bytes, outcome: Outcome) -> None:
         outcome.refused[type(error).__name__] += 1
     else:
         outcome.accepted += 1
-        assert again is None or again == data, "accepted, and encodes to other bytes"
+        assert reencoded is None or reencoded == data, "accepted, and encodes to other bytes"
 
 
 def fuzz(decoder: Decoder, *, seed: int, first: int = 0, count: int, until: float = float("inf")) -> Outcome:
@@ -74,10 +74,10 @@ def fuzz(decoder: Decoder, *, seed: int, first: int = 0, count: int, until: floa
             data = input_of(decoder, seed=seed, index=index)
             signal.setitimer(signal.ITIMER_REAL, HANG_SECONDS)
             try:
-                judge(decoder, data, outcome)
+                check_input(decoder, data, outcome)
             except Exception as error:
                 where = f"--decoder '{decoder.name}' --seed {seed} --from {index} --count 1"
-                raise Found(f"{type(error).__name__}: {error}\n{where}\ninput {data.hex()[:4000]}") from error
+                raise FuzzFailure(f"{type(error).__name__}: {error}\n{where}\ninput {data.hex()[:4000]}") from error
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0)
         signal.signal(signal.SIGALRM, previous)
@@ -85,7 +85,7 @@ def fuzz(decoder: Decoder, *, seed: int, first: int = 0, count: int, until: floa
 
 
 def _hang(_number: int, _frame: object) -> None:
-    raise _Hangs(f"more than {HANG_SECONDS:g} seconds for one input")
+    raise _Timeout(f"more than {HANG_SECONDS:g} seconds for one input")
 
 
 def _resident_kib() -> int:
@@ -102,11 +102,11 @@ def main() -> int:
     parser.add_argument("--from", dest="first", type=int, default=0, metavar="INDEX", help="first input (default: 0)")
     parser.add_argument("--decoder", default="", help="only those whose name contains this")
     options = parser.parse_args()
-    chosen = [decoder for name, decoder in decoders().items() if options.decoder in name]
+    selected = [decoder for name, decoder in decoders().items() if options.decoder in name]
     failures = 0
-    for decoder in chosen:
-        until = time.monotonic() + options.seconds / len(chosen) if options.seconds else float("inf")
-        began = time.monotonic()
+    for decoder in selected:
+        until = time.monotonic() + options.seconds / len(selected) if options.seconds else float("inf")
+        started = time.monotonic()
         tenth = max(1, options.count // 10)
         try:
             fuzz(decoder, seed=options.seed, first=options.first, count=tenth, until=until)
@@ -115,19 +115,19 @@ def main() -> int:
             outcome = fuzz(decoder, seed=options.seed, first=options.first + tenth, count=rest, until=until)
             growth = _resident_kib() - before
             if growth > GROWTH_KIB:
-                raise Found(f"the process grew by {growth} KiB")
-        except Found as found:
+                raise FuzzFailure(f"the process grew by {growth} KiB")
+        except FuzzFailure as failure:
             failures += 1
-            print(f"FOUND {decoder.name}: {found}", flush=True)
+            print(f"FOUND {decoder.name}: {failure}", flush=True)
             continue
         codes = ", ".join(f"{code} {number}" for code, number in sorted(outcome.refused.items()))
-        seconds = time.monotonic() - began
+        seconds = time.monotonic() - started
         print(
             f"{decoder.name}: {outcome.inputs + tenth} inputs in {seconds:.0f} s, then {outcome.accepted} accepted,"
             f" {codes}; grew {growth} KiB",
             flush=True,
         )
-    print(f"seed {options.seed}: {len(chosen)} decoders, {failures} with a failure")
+    print(f"seed {options.seed}: {len(selected)} decoders, {failures} with a failure")
     return 1 if failures else 0
 
 

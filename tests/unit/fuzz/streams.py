@@ -25,10 +25,10 @@ from agentworld_node.network.tls import parse_name_list
 
 # Reuse the import of the adapter, because libp2p cannot be imported as a whole with our dependencies.
 rpc_pb2 = gossip.rpc_pb2
-Taken = tuple[str, tuple[bytes, ...], Callable[[bytes], bytes | None], tuple[type[Exception], ...]]
+Target = tuple[str, tuple[bytes, ...], Callable[[bytes], bytes | None], tuple[type[Exception], ...]]
 
 
-def frame_decoders(payload: bytes) -> Iterator[Taken]:
+def frame_decoders(payload: bytes) -> Iterator[Target]:
     """Yield the name, the seeds, the decoding function and the expected exceptions of each target."""
     body = encode_request("/aw/rr/1.0.0/get_blocks", payload)
     yield "frames of a request stream", _frames(body), _take_frames, (FrameError,)
@@ -46,8 +46,8 @@ def frame_decoders(payload: bytes) -> Iterator[Taken]:
         position = 0
         while (frame := find_prefixed_span(data, position, max_length=gossip.MAX_RPC_BYTES)) is not None:
             start, position = frame
-            for found in rpc_pb2.RPC.FromString(data[start:position]).publish:
-                take_envelope(found.SerializeToString())
+            for published in rpc_pb2.RPC.FromString(data[start:position]).publish:
+                take_envelope(published.SerializeToString())
 
     yield "envelope", (message,), take_envelope, (FrameError,)
     subscriptions = [rpc_pb2.RPC.SubOpts(subscribe=True)]
@@ -59,17 +59,17 @@ def frame_decoders(payload: bytes) -> Iterator[Taken]:
     yield "answer of a lookup", (providers,), _take_providers, ()
 
 
-def _handshakes(dials: Ed25519Signer, answers: Ed25519Signer) -> Iterator[Taken]:
+def _handshakes(dialer: Ed25519Signer, listener: Ed25519Signer) -> Iterator[Target]:
     """Yield a target for each end of a handshake. It must authenticate the peer only by its unmodified proof."""
 
     def end(key: Ed25519Signer, expects: str | None) -> Handshake:
-        made = Handshake(key, certificate=b"certificate", expected_peer_id=expects)
-        made._nonce = key.public_key
-        return made
+        handshake = Handshake(key, certificate=b"certificate", expected_peer_id=expects)
+        handshake._nonce = key.public_key
+        return handshake
 
-    answer = end(answers, None).feed(dials.public_key)
-    proof = dials.public_key + end(dials, "").feed(answer)
-    for name, key, expects, heard in (("dials", dials, "", answer), ("answers", answers, None, proof)):
+    answer = end(listener, None).feed(dialer.public_key)
+    proof = dialer.public_key + end(dialer, "").feed(answer)
+    for name, key, expects, heard in (("dials", dialer, "", answer), ("answers", listener, None, proof)):
 
         def take(data: bytes, key: Ed25519Signer = key, expects: str | None = expects, heard: bytes = heard) -> None:
             fed = end(key, expects)
@@ -105,8 +105,8 @@ def _take_frames(data: bytes) -> None:
         try:
             for start in range(0, len(data), cut):
                 messages.extend(reader.feed(data[start : start + cut]))
-        except FrameError as found:
-            error = found
+        except FrameError as caught:
+            error = caught
         outcomes.append((messages, str(error)))
     assert outcomes[0] == outcomes[1]
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.unit.fuzz.decoders import Decoder, decoders
-from tests.unit.fuzz.run import Outcome, fuzz, judge
+from tests.unit.fuzz.run import Outcome, check_input, fuzz
 
 INPUTS = 100
 
@@ -16,19 +16,19 @@ def decoder(request: pytest.FixtureRequest) -> Decoder:
 
 
 @pytest.mark.usefixtures("with_and_without_native")
-def test_what_the_inputs_are_made_from_is_accepted(decoder: Decoder) -> None:
+def test_the_unmodified_seeds_are_accepted(decoder: Decoder) -> None:
     outcome = Outcome()
     for seed in decoder.seeds:
-        judge(decoder, seed, outcome)
+        check_input(decoder, seed, outcome)
     assert outcome.accepted == len(decoder.seeds) or decoder.name == "error in a reply", outcome
 
 
 @pytest.mark.slow
-def test_mutated_inputs_are_refused_with_a_typed_error_or_accepted_as_they_are(decoder: Decoder) -> None:
+def test_a_mutated_input_raises_a_typed_error_or_round_trips_unchanged(decoder: Decoder) -> None:
     assert fuzz(decoder, seed=0, count=INPUTS).inputs == INPUTS
 
 
-def test_a_decoder_that_fails_is_found() -> None:
+def test_the_fuzzer_detects_a_buggy_decoder_and_prints_how_to_reproduce_it() -> None:
     def careless(data: bytes) -> bytes:
         return bytes([data[3]])
 

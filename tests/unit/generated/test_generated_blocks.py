@@ -74,7 +74,7 @@ class CountingSandbox:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
-def test_every_block_has_the_properties(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_generated_block_satisfies_the_kernel_invariants(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     reached: Counter[str] = Counter()
     hashes = []
     for block in generate_blocks(seed, CountingSandbox(reached)):
@@ -101,7 +101,7 @@ def test_every_block_has_the_properties(seed: int, monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.parametrize("seed", few_of(PINNED_SEEDS))
-def test_released_protocol_versions_give_the_released_blocks(seed: int) -> None:
+def test_released_protocol_versions_produce_the_same_block_hashes_as_the_release(seed: int) -> None:
     """The hashes come from the source of a release. Never record them with the code under test: see `world.py`."""
     assert block_hashes(seed)[-1] == RELEASED_HASHES[str(seed)]
 
