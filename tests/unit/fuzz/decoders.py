@@ -32,7 +32,7 @@ from agentworld_node.api.server import _decode_actions
 from agentworld_node.network.handlers import Reply, error_reply
 from agentworld_node.storage import format_v1
 from agentworld_node.util.yaml_documents import read_documents
-from tests.unit.fuzz.judges import message_checks
+from tests.unit.fuzz.message_checks import message_checks
 from tests.unit.fuzz.modules import module_decoders
 from tests.unit.fuzz.mutate import mutated, mutated_bytes, mutated_tree
 from tests.unit.fuzz.streams import frame_decoders
