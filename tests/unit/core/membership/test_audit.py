@@ -1,4 +1,4 @@
-"""The chain of an audit log: what was changed, removed or put in is found at the first entry that does not fit."""
+"""Tests for the hash chain of the audit log, which exposes the first changed, removed or inserted entry."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def chain_of(count: int, genesis: str = GENESIS) -> list[bytes]:
 
 
 def fitting(lines: list[bytes], genesis: str = "") -> int:
-    """How many lines form a chain."""
+    """Return the number of lines before the first one that fails verification."""
     chain = AuditChain(genesis)
     for number, line in enumerate(lines):
         try:

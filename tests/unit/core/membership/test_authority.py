@@ -1,4 +1,4 @@
-"""Who may change the members: governance alone, whoever writes the blocks and whatever a node says of itself."""
+"""Tests that only governance can change the membership, and neither the validators nor a block's proposer."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ FOUR = first_directory({"a": 1, "b": 1, "c": 1, "d": 1})
 
 
 def with_e(current: Directory) -> Directory:
-    """The next epoch with another member, not signed."""
+    """Return the unsigned membership directory of the next epoch, with the additional member ``e``."""
     return next_directory(current, DirectoryChanges(members=with_member(current, member("e"))), now_ms=2000)
 
 
@@ -57,7 +57,7 @@ def test_a_stolen_governance_key_below_the_threshold_changes_and_revokes_nothing
             check_next_directory(current, successor(current, changes, "g1"))
     with pytest.raises(Unauthorized, match="needs 2 signatures"):
         check_revocation(statement(signer("g2").key_id, "g1"), current, forced=True)
-    # The others take it out of office, and it cannot object.
+    # The other two keys can revoke the stolen key without its signature.
     check_revocation(statement(signer("g1").key_id, "g2", "g3"), current)
 
 
@@ -115,7 +115,7 @@ def test_a_change_on_its_way_holds_up_the_next_one_until_it_is_in_force() -> Non
 
 @pytest.mark.parametrize("name", ["", " ", "Not an id", "a" * 300])
 def test_a_member_has_a_proper_id(name: str) -> None:
-    """No such directory can even be written or read."""
+    """Such a directory cannot even be encoded or decoded."""
     wrong = dataclasses.replace(member("e"), member_id=name)
     with pytest.raises(AgentWorldError) as caught:
         check_next_directory(FOUR, signed(next_directory(FOUR, DirectoryChanges(members=[wrong]), now_ms=2000), "gov"))

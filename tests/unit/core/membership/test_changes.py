@@ -1,3 +1,5 @@
+"""Tests for planning which validators join, leave or change in the next membership directory."""
+
 from __future__ import annotations
 
 import dataclasses
@@ -71,7 +73,7 @@ def test_who_is_to_leave_later_decides_until_then() -> None:
 
 
 def test_nobody_leaves_while_those_who_stay_could_not_decide_without_it() -> None:
-    """Of four one is away: three decide. Of the three that would be left all must, and one of them is away."""
+    """With one of four members unreachable, three form a quorum. A directory of three would need all of them."""
     three = wanted(*FOUR.members[:3], syncing=("b",))
     step = plan_members(three, FOUR, None)
     assert isinstance(step, RefusedChange)

@@ -1,4 +1,4 @@
-"""Checkpoints: whose word counts, and which of two is the newer one, whatever clocks say."""
+"""Tests for revocation checkpoints: signature checks, and the choice of the newer one despite clock skew."""
 
 from __future__ import annotations
 

@@ -1,3 +1,5 @@
+"""Tests for the membership directory: quorum sizes, and validation of the first and later epochs."""
+
 from __future__ import annotations
 
 import dataclasses

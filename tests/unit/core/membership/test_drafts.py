@@ -1,4 +1,4 @@
-"""Drafts: m of n people sign one document, apart and in any order, and nothing but their signatures gets in."""
+"""Tests for drafts, which collect m-of-n governance signatures for one document, separately and in any order."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ NAMES = {ADA.key_id: "ada", BOB.key_id: "bob"}
 
 
 def genesis(threshold: int = 2) -> Genesis:
-    """Returns an unsigned genesis that two of ada, bob and eve have to sign."""
+    """Return an unsigned genesis that ``threshold`` of the governance keys ada, bob and eve must sign."""
     made = make_genesis()
     keys = sorted((key_entry(signer.public_key, 1) for signer in (ADA, BOB, EVE)), key=lambda entry: entry.key_id)
     directory = dataclasses.replace(made.directory, governance=tuple(keys), governance_threshold=threshold)
@@ -120,7 +120,7 @@ def test_a_revoked_key_counts_no_more() -> None:
     ids=["of another world", "another document", "a genesis"],
 )
 def test_signatures_of_other_documents_do_not_get_in(copy: Draft) -> None:
-    """Mix and match of valid parts: each signature verifies, but onto something else."""
+    """Each signature is valid, but for a different document."""
     for draft in (revocation().signed(ADA), change().signed(ADA)):
         assert draft.merged(copy) == draft
 
@@ -138,7 +138,7 @@ def test_signatures_that_do_not_verify_are_left_out_of_a_file() -> None:
 
 
 def test_a_file_that_shows_another_past_than_it_signs_is_refused() -> None:
-    """Else people would be shown a harmless difference."""
+    """Otherwise an attacker could show the signers a harmless diff for a harmful change."""
     other = dataclasses.replace(CURRENT, reason="another")
     with pytest.raises(InvalidField, match="previous_hash"):
         read_draft(dataclasses.replace(change(), current=other).encode(), file="directory-2.cbor")

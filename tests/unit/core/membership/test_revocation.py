@@ -1,3 +1,5 @@
+"""Tests for verifying key revocations, and for the set that stores them."""
+
 from __future__ import annotations
 
 import dataclasses

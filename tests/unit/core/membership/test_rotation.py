@@ -1,3 +1,5 @@
+"""Tests for the state machine that rotates validator and governance keys."""
+
 from __future__ import annotations
 
 from dataclasses import dataclass, field
@@ -35,7 +37,10 @@ OVERLAP = 10 * CONFIRM_TIMEOUT_MS
 
 @dataclass
 class Home:
-    """Carries out steps like a home would, and lets tests hold nodes back, lose notes and pass time."""
+    """A fake control plane that carries out the rotation steps for the key of validator ``a``, or of governance.
+
+    Tests change its fields to delay nodes, discard the stored progress or advance the clock.
+    """
 
     governs: bool = False
     votes: bool = True
@@ -80,7 +85,7 @@ class Home:
         return decided
 
     def run(self) -> Step:
-        """Carries out steps until there is something to wait for, or nothing to do."""
+        """Carry out steps until the rotation waits or is done, and return that last step."""
         for _ in range(20):
             decided = self.decide()
             self.progress = decided.progress
@@ -103,6 +108,7 @@ class Home:
         raise AssertionError(f"does not come to rest: {self.steps[-4:]}")
 
     def put_in_force(self, *nodes: str) -> None:
+        """Activate the pending directory, and let ``nodes`` (by default all) report its epoch."""
         assert self.pending is not None
         self.current, self.pending = self.pending, None
         for node in nodes or NODES:
@@ -348,7 +354,7 @@ def test_a_lost_private_key_is_made_again_and_the_old_one_retired() -> None:
 
 @pytest.mark.parametrize("governs", [False, True])
 def test_it_continues_from_every_point_where_it_may_be_stopped(governs: bool) -> None:
-    """Notes are lost before every decision, and directories take force one decision late."""
+    """All progress except the signing time is lost before each run, and directories become active one run late."""
     home = Home(governs, generation=3)
     for _ in range(60):
         home.progress = RotationProgress(

@@ -1,4 +1,4 @@
-"""A small signed world for tests: signers by name, directories, and their successors."""
+"""Builders of deterministic test keys, signed membership directories and revocations for the world ``aurora``."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ WORLD = "aurora"
 
 @functools.cache
 def signer(name: str) -> Ed25519Signer:
-    """The key that a name always has."""
+    """Return the test key that is derived from ``name``."""
     return Ed25519Signer(digest(name.encode()))
 
 
 def member(name: str, *, weight: int = 1, keys: Sequence[Ed25519Signer] | None = None) -> Member:
-    """A member with one key of its name, or with these."""
+    """Return a member with the given keys, or by default with the test key of its name."""
     own = [signer(name)] if keys is None else keys
     return Member(
         member_id=name,
@@ -38,7 +38,7 @@ def first_directory(
     governance: Sequence[str] = ("gov",),
     threshold: int = 1,
 ) -> Directory:
-    """A signed epoch 1 of members with these weights."""
+    """Return the membership directory of epoch 1 with the given member weights, signed by all governance keys."""
     unsigned = Directory(
         world_id=WORLD,
         epoch=FIRST_EPOCH,
@@ -58,19 +58,19 @@ def first_directory(
 
 
 def signed(directory: Directory, *names: str) -> Directory:
-    """The directory with the signatures of these names added."""
+    """Return the directory with signatures added by the test keys of ``names``."""
     for name in names:
         directory = add_signature(directory, signer(name))
     return directory
 
 
 def successor(current: Directory, changes: DirectoryChanges, *signers: str) -> Directory:
-    """The next epoch, signed."""
+    """Return the directory of the next epoch with ``changes`` applied, signed by ``signers`` (by default ``gov``)."""
     return signed(next_directory(current, changes, now_ms=2000), *(signers or ("gov",)))
 
 
 def statement(key_id: str, *signers: str, reason: str = "leaked") -> Revocation:
-    """A signed revocation of a key."""
+    """Return a revocation of the key, signed by the test keys of ``signers``."""
     revocation = Revocation(
         world_id=WORLD,
         key_id=key_id,
@@ -85,11 +85,11 @@ def statement(key_id: str, *signers: str, reason: str = "leaked") -> Revocation:
 
 
 def with_member(directory: Directory, added: Member) -> tuple[Member, ...]:
-    """The members with this one added, or put in the place of the one of the same id."""
+    """Return the directory's members with ``added`` included. It replaces a member with the same id."""
     others = without_member(directory, added.member_id)
     return tuple(sorted((*others, added), key=lambda item: item.member_id))
 
 
 def without_member(directory: Directory, member_id: str) -> tuple[Member, ...]:
-    """The members without this one."""
+    """Return the directory's members except ``member_id``."""
     return tuple(item for item in directory.members if item.member_id != member_id)
