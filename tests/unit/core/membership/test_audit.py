@@ -13,7 +13,7 @@ from agentworld_core.membership.audit import APPLIED, DIRECTORY, AuditChain, is_
 GENESIS = "a" * 64
 
 
-def facts(**changes: Any) -> dict[str, Any]:
+def entry_fields(**changes: Any) -> dict[str, Any]:
     return {
         "time_ms": 5,
         "node_id": "v0",
@@ -29,10 +29,10 @@ def facts(**changes: Any) -> dict[str, Any]:
 
 def chain_of(count: int, genesis: str = GENESIS) -> list[bytes]:
     chain = AuditChain(genesis)
-    return [to_line(chain.add(facts(time_ms=number))) for number in range(count)]
+    return [to_line(chain.add(entry_fields(time_ms=number))) for number in range(count)]
 
 
-def fitting(lines: list[bytes], genesis: str = "") -> int:
+def count_valid(lines: list[bytes], genesis: str = "") -> int:
     """Return the number of lines before the first one that fails verification."""
     chain = AuditChain(genesis)
     for number, line in enumerate(lines):
@@ -43,11 +43,11 @@ def fitting(lines: list[bytes], genesis: str = "") -> int:
     return len(lines)
 
 
-def test_a_chain_is_whole_from_the_genesis_and_from_any_later_entry() -> None:
+def test_chain_verifies_from_the_genesis_or_from_any_later_entry() -> None:
     lines = chain_of(5)
-    assert fitting(lines, GENESIS) == fitting(lines) == 5
-    assert fitting(lines[2:], GENESIS) == 3, "a node removes old entries"
-    assert fitting(lines, "b" * 64) == 0, "it is the log of another world"
+    assert count_valid(lines, GENESIS) == count_valid(lines) == 5
+    assert count_valid(lines[2:], GENESIS) == 3, "a node removes old entries"
+    assert count_valid(lines, "b" * 64) == 0, "it is the log of another world"
 
 
 @pytest.mark.parametrize(
@@ -64,18 +64,18 @@ def test_a_chain_is_whole_from_the_genesis_and_from_any_later_entry() -> None:
         lambda lines: lines.__setitem__(3, b"1"),
     ],
 )
-def test_the_first_entry_that_does_not_fit_is_found(spoil: Any) -> None:
+def test_verification_stops_at_the_first_tampered_entry(spoil: Any) -> None:
     lines = chain_of(5)
     spoil(lines)
-    assert fitting(lines) == 3
+    assert count_valid(lines) == 3
 
 
-def test_fields_of_later_releases_are_kept_and_covered() -> None:
-    line = to_line(AuditChain(GENESIS).add(facts(colour="red")))
-    assert fitting([line]) == 1
-    assert fitting([line.replace(b"red", b"tan")]) == 0
+def test_unknown_fields_are_accepted_and_covered_by_the_hash() -> None:
+    line = to_line(AuditChain(GENESIS).add(entry_fields(colour="red")))
+    assert count_valid([line]) == 1
+    assert count_valid([line.replace(b"red", b"tan")]) == 0
 
 
-def test_a_fraction_is_no_part_of_an_entry() -> None:
+def test_entry_with_a_float_is_invalid() -> None:
     entry = json.loads(chain_of(1)[0])
     assert not is_entry(to_line({**entry, "about": {"epoch": 1.5}}))

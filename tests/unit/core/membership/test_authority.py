@@ -39,13 +39,13 @@ def with_e(current: Directory) -> Directory:
 
 
 @pytest.mark.parametrize("signers", [(), ("a",), ("a", "b", "c", "d"), ("e",)])
-def test_validators_add_nobody_not_even_all_of_them(signers: tuple[str, ...]) -> None:
+def test_validator_signatures_cannot_add_a_member(signers: tuple[str, ...]) -> None:
     with pytest.raises(Unauthorized):
         check_next_directory(FOUR, signed(with_e(FOUR), *signers))
     check_next_directory(FOUR, signed(with_e(FOUR), "gov"))
 
 
-def test_a_stolen_governance_key_below_the_threshold_changes_and_revokes_nothing() -> None:
+def test_one_governance_key_below_the_threshold_cannot_change_or_revoke_anything() -> None:
     current = first_directory({"a": 1}, governance=("g1", "g2", "g3"), threshold=2)
     taken_over = [key_entry(signer("g1").public_key, 1)]
     for changes in (
@@ -61,7 +61,7 @@ def test_a_stolen_governance_key_below_the_threshold_changes_and_revokes_nothing
     check_revocation(statement(signer("g1").key_id, "g2", "g3"), current)
 
 
-def test_valid_parts_of_several_documents_make_no_valid_one() -> None:
+def test_signatures_copied_from_other_documents_are_rejected() -> None:
     current = first_directory({"a": 1}, governance=("g1", "g2", "g3"), threshold=2)
     one, other = (successor(current, DirectoryChanges(reason=why), "g1", "g2") for why in ("one", "other"))
     said, meant = (statement(signer(name).key_id, "g1", "g2") for name in ("x", "y"))
@@ -78,7 +78,7 @@ def test_valid_parts_of_several_documents_make_no_valid_one() -> None:
             check_revocation(dataclasses.replace(said, signatures=signatures), current)
 
 
-def test_who_writes_the_block_cannot_put_a_member_into_it() -> None:
+def test_proposer_cannot_add_a_member_through_its_block() -> None:
     chain = Chain()
     first = chain.state.directory_at(1)
     chain.commit(term=3)
@@ -89,7 +89,7 @@ def test_who_writes_the_block_cannot_put_a_member_into_it() -> None:
     assert chain.state.directory_at(4) == first, "writing in a term makes nobody a member and changes no weight"
 
 
-def test_who_is_wanted_is_added_once_and_nobody_who_is_not() -> None:
+def test_only_desired_members_are_added_and_only_once() -> None:
     wanted = [WantedMember(item, synced=True) for item in (*FOUR.members, member("e"))]
     step = plan_members(wanted, FOUR, None)
     assert isinstance(step, DirectoryChanges)
@@ -98,13 +98,13 @@ def test_who_is_wanted_is_added_once_and_nobody_who_is_not() -> None:
     assert plan_members(wanted[:4], FOUR, None) == Done()
 
 
-def test_to_want_somebody_gone_who_is_not_there_changes_nothing() -> None:
+def test_removing_an_absent_member_changes_nothing() -> None:
     three = next_directory(FOUR, DirectoryChanges(members=without_member(FOUR, "d")), now_ms=2000)
     wanted = [WantedMember(item, synced=True) for item in three.members]
     assert plan_members(wanted, three, None) == Done()
 
 
-def test_a_change_on_its_way_holds_up_the_next_one_until_it_is_in_force() -> None:
+def test_pending_change_delays_the_next_one_until_it_is_active() -> None:
     wanted = [WantedMember(item, synced=True) for item in (*FOUR.members, member("e"), member("f"))]
     five = with_e(FOUR)
     assert plan_members(wanted, FOUR, five) == Wait("DirectoryPending")
@@ -114,7 +114,7 @@ def test_a_change_on_its_way_holds_up_the_next_one_until_it_is_in_force() -> Non
 
 
 @pytest.mark.parametrize("name", ["", " ", "Not an id", "a" * 300])
-def test_a_member_has_a_proper_id(name: str) -> None:
+def test_invalid_member_id_is_rejected(name: str) -> None:
     """Such a directory cannot even be encoded or decoded."""
     wrong = dataclasses.replace(member("e"), member_id=name)
     with pytest.raises(AgentWorldError) as caught:

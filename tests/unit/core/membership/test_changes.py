@@ -24,7 +24,7 @@ def apply(current: Directory, step: Step) -> list[str]:
     return [item.member_id for item in proposed.members]
 
 
-def test_all_are_members_already() -> None:
+def test_no_change_is_planned_if_the_members_are_as_desired() -> None:
     assert plan_members(wanted(*FOUR.members), FOUR, None) == Done()
 
 
@@ -38,21 +38,21 @@ def test_a_validator_joins_when_it_has_caught_up() -> None:
     assert step.reason == "add e"
 
 
-def test_one_that_is_ready_does_not_wait_for_one_that_is_not() -> None:
+def test_synced_validator_joins_without_waiting_for_one_that_is_syncing() -> None:
     new = wanted(*FOUR.members, member("e"), member("f"), syncing=("f",))
     assert apply(FOUR, plan_members(new, FOUR, None)) == ["a", "b", "c", "d", "e"]
 
 
-def test_one_change_at_a_time() -> None:
+def test_no_change_is_planned_while_another_is_pending() -> None:
     pending = dataclasses.replace(FOUR, epoch=2, members=with_member(FOUR, member("e")))
     assert plan_members(wanted(*FOUR.members, member("e")), FOUR, pending) == Wait("DirectoryPending")
 
 
-def test_leaving_is_removal() -> None:
+def test_member_that_is_no_longer_desired_is_removed() -> None:
     assert apply(FOUR, plan_members(wanted(*FOUR.members[:3]), FOUR, None)) == ["a", "b", "c"]
 
 
-def test_more_than_a_quorum_can_lack_leave_one_after_the_other_as_far_as_it_goes() -> None:
+def test_large_removal_proceeds_in_steps_until_it_needs_force() -> None:
     two, three = wanted(*FOUR.members[:2]), dataclasses.replace(FOUR, members=FOUR.members[:3])
     assert apply(FOUR, plan_members(two, FOUR, None, present="abcd")) == ["a", "b", "c"]
     assert apply(FOUR, plan_members(two, FOUR, None, present="abd")) == ["a", "b", "d"], "first who is away"
@@ -63,7 +63,7 @@ def test_more_than_a_quorum_can_lack_leave_one_after_the_other_as_far_as_it_goes
     assert apply(FOUR, plan_members(two, FOUR, None, force=True)) == ["a", "b"]
 
 
-def test_who_is_to_leave_later_decides_until_then() -> None:
+def test_stepwise_removal_removes_unreachable_members_first() -> None:
     seven = first_directory(dict.fromkeys("abcdefg", 1))
     three = wanted(*seven.members[:3])
     assert apply(seven, plan_members(three, seven, None, present="abcdefg")) == ["a", "b", "c", "d", "e"]
@@ -72,7 +72,7 @@ def test_who_is_to_leave_later_decides_until_then() -> None:
     assert step.reason == "remove d, remove e"
 
 
-def test_nobody_leaves_while_those_who_stay_could_not_decide_without_it() -> None:
+def test_member_cannot_leave_if_the_remaining_ones_would_have_no_quorum() -> None:
     """With one of four members unreachable, three form a quorum. A directory of three would need all of them."""
     three = wanted(*FOUR.members[:3], syncing=("b",))
     step = plan_members(three, FOUR, None)
@@ -90,7 +90,7 @@ def test_nobody_leaves_while_those_who_stay_could_not_decide_without_it() -> Non
     assert apply(light, plan_members(stays, light, None)) == ["a", "b", "c", "d"], "it is weight that counts"
 
 
-def test_nobody_gets_a_weight_without_which_those_who_are_there_could_not_decide() -> None:
+def test_weight_change_is_refused_if_the_reachable_members_would_have_no_quorum() -> None:
     heavy = [dataclasses.replace(FOUR.members[1], weight=10), *(item for item in FOUR.members if item.member_id != "b")]
     step = plan_members(wanted(*heavy, syncing=("b",)), FOUR, None)
     assert isinstance(step, RefusedChange)
@@ -102,7 +102,7 @@ def test_nobody_gets_a_weight_without_which_those_who_are_there_could_not_decide
     assert apply(FOUR, plan_members(wanted(*other, syncing=("b",)), FOUR, None)) == ["a", "b", "c", "d"]
 
 
-def test_the_last_member_stays() -> None:
+def test_last_member_is_never_removed() -> None:
     one = first_directory({"a": 1})
     step = plan_members([], one, None, force=True)
     assert isinstance(step, RefusedChange)
@@ -111,7 +111,7 @@ def test_the_last_member_stays() -> None:
     assert replaced == Wait("JoiningToSync", ("b",))
 
 
-def test_weight_and_address_follow_and_keys_are_left_to_rotation() -> None:
+def test_weight_and_peer_id_are_updated_but_keys_are_not() -> None:
     heavier = dataclasses.replace(FOUR.members[0], weight=3, peer_id="elsewhere", keys=member("x").keys)
     step = plan_members(wanted(heavier, *FOUR.members[1:]), FOUR, None)
     assert isinstance(step, DirectoryChanges)

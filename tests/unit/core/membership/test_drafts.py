@@ -33,21 +33,21 @@ def genesis(threshold: int = 2) -> Genesis:
     return unsigned(dataclasses.replace(made, directory=unsigned(directory)))
 
 
-def begun() -> Genesis:
+def signed_genesis() -> Genesis:
     found = Draft(document=genesis()).signed(ADA).signed(BOB).signed(ADA).document
     assert isinstance(found, Genesis)
     return found
 
 
-CURRENT = begun().directory
+CURRENT = signed_genesis().directory
 
 
-def change(**changes: object) -> Draft:
+def directory_draft(**changes: object) -> Draft:
     proposed = next_directory(CURRENT, DirectoryChanges(reason="test", **changes), now_ms=5)  # type: ignore[arg-type]
     return Draft(document=proposed, current=CURRENT, names=NAMES)
 
 
-def revocation(world_id: str = CURRENT.world_id) -> Draft:
+def revocation_draft(world_id: str = CURRENT.world_id) -> Draft:
     key_id = CURRENT.members[0].keys[0].key_id
     statement = Revocation(
         world_id=world_id, key_id=key_id, reason="stolen", revoked_at_ms=1, requester_id="root", signatures=()
@@ -55,8 +55,8 @@ def revocation(world_id: str = CURRENT.world_id) -> Draft:
     return Draft(document=statement, current=CURRENT, names=NAMES)
 
 
-def test_two_of_three_sign_a_directory_apart_and_the_copies_are_merged() -> None:
-    draft = change()
+def test_separately_signed_copies_merge_into_a_valid_directory() -> None:
+    draft = directory_draft()
     one, other = draft.signed(ADA), draft.signed(BOB)
     assert [lack.count for lack in one.lacks()] == [1]
     assert one.missing().startswith("1 more of ")
@@ -68,16 +68,16 @@ def test_two_of_three_sign_a_directory_apart_and_the_copies_are_merged() -> None
     check_next_directory(CURRENT, whole.document)
 
 
-def test_new_governance_keys_sign_too() -> None:
+def test_new_governance_keys_must_also_sign() -> None:
     keys = [key_entry(signer.public_key, 1) for signer in (ADA, ZOE)]
-    draft = change(governance=keys).signed(ADA).signed(BOB)
+    draft = directory_draft(governance=keys).signed(ADA).signed(BOB)
     assert [(lack.count, [key.key_id for key in lack.keys]) for lack in draft.lacks()] == [(1, [ZOE.key_id])]
     whole = draft.signed(ZOE).document
     assert isinstance(whole, Directory)
     check_next_directory(CURRENT, whole)
 
 
-def test_a_genesis_is_complete_when_its_directory_was_signed_first() -> None:
+def test_genesis_is_signed_after_its_directory_is_complete() -> None:
     draft = Draft(document=genesis())
     one, other = draft.signed(ADA), draft.signed(BOB)
     both = one.merged(other)
@@ -92,41 +92,41 @@ def test_a_genesis_is_complete_when_its_directory_was_signed_first() -> None:
 
 
 def test_a_revocation_needs_the_threshold() -> None:
-    draft = revocation().signed(ADA)
+    draft = revocation_draft().signed(ADA)
     assert draft.lacks()
     whole = draft.signed(EVE).document
     assert isinstance(whole, Revocation)
     check_revocation(whole, CURRENT)
 
 
-def test_a_key_that_does_not_govern_may_not_sign() -> None:
+def test_key_outside_governance_cannot_sign() -> None:
     with pytest.raises(Unauthorized, match="may not sign the revocation"):
-        revocation().signed(ZOE)
+        revocation_draft().signed(ZOE)
 
 
-def test_a_revoked_key_counts_no_more() -> None:
-    signed = revocation().signed(ADA).signed(BOB)
-    later = dataclasses.replace(revocation(), revoked=(BOB.key_id,))
+def test_signature_of_a_revoked_key_is_not_counted() -> None:
+    signed = revocation_draft().signed(ADA).signed(BOB)
+    later = dataclasses.replace(revocation_draft(), revoked=(BOB.key_id,))
     assert [lack.count for lack in later.merged(signed).lacks()] == [1]
 
 
 @pytest.mark.parametrize(
     "copy",
     [
-        dataclasses.replace(revocation("other"), current=CURRENT).signed(BOB).signed(EVE),
-        change(governance_threshold=1).signed(BOB).signed(EVE),
-        Draft(document=begun()),
+        dataclasses.replace(revocation_draft("other"), current=CURRENT).signed(BOB).signed(EVE),
+        directory_draft(governance_threshold=1).signed(BOB).signed(EVE),
+        Draft(document=signed_genesis()),
     ],
     ids=["of another world", "another document", "a genesis"],
 )
-def test_signatures_of_other_documents_do_not_get_in(copy: Draft) -> None:
+def test_merge_ignores_signatures_of_other_documents(copy: Draft) -> None:
     """Each signature is valid, but for a different document."""
-    for draft in (revocation().signed(ADA), change().signed(ADA)):
+    for draft in (revocation_draft().signed(ADA), directory_draft().signed(ADA)):
         assert draft.merged(copy) == draft
 
 
-def test_signatures_that_do_not_verify_are_left_out_of_a_file() -> None:
-    draft = change().signed(ADA).signed(BOB)
+def test_invalid_signatures_are_dropped_when_a_draft_is_read() -> None:
+    draft = directory_draft().signed(ADA).signed(BOB)
     assert isinstance(draft.document, Directory)
     first, second = draft.document.signatures
     swapped = (
@@ -137,15 +137,15 @@ def test_signatures_that_do_not_verify_are_left_out_of_a_file() -> None:
     assert [lack.count for lack in read_draft(forged.encode(), file="forged").lacks()] == [1]
 
 
-def test_a_file_that_shows_another_past_than_it_signs_is_refused() -> None:
+def test_draft_with_a_wrong_current_directory_is_rejected() -> None:
     """Otherwise an attacker could show the signers a harmless diff for a harmful change."""
     other = dataclasses.replace(CURRENT, reason="another")
     with pytest.raises(InvalidField, match="previous_hash"):
-        read_draft(dataclasses.replace(change(), current=other).encode(), file="directory-2.cbor")
+        read_draft(dataclasses.replace(directory_draft(), current=other).encode(), file="directory-2.cbor")
 
 
-@pytest.mark.parametrize("data", [b"", b"\xa0", b"\x81\x01", b"-----BEGIN", change().encode()[:-1]])
-def test_other_files_are_refused_with_a_way_out(data: bytes) -> None:
+@pytest.mark.parametrize("data", [b"", b"\xa0", b"\x81\x01", b"-----BEGIN", directory_draft().encode()[:-1]])
+def test_file_that_is_not_a_draft_is_rejected_with_a_remedy(data: bytes) -> None:
     with pytest.raises(InvalidField, match="is no document to sign") as caught:
         read_draft(data, file="FILE")
     assert "agentworld governance prepare" in (caught.value.remedy or "")

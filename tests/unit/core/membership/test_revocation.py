@@ -16,7 +16,7 @@ FOUR = {"a": 1, "b": 1, "c": 1, "d": 1}
 LEAKED = signer("a").key_id
 
 
-def test_a_statement_of_the_governance_threshold_is_accepted() -> None:
+def test_revocation_needs_the_governance_threshold() -> None:
     directory = first_directory(FOUR, governance=("g1", "g2", "g3"), threshold=2)
     check_revocation(statement(LEAKED, "g1", "g3"), directory)
     with pytest.raises(Unauthorized):
@@ -27,7 +27,7 @@ def test_a_statement_of_the_governance_threshold_is_accepted() -> None:
         check_revocation(statement(LEAKED), directory)
 
 
-def test_nothing_in_a_statement_can_be_changed_afterwards() -> None:
+def test_revocation_with_any_changed_field_is_rejected() -> None:
     directory = first_directory(FOUR)
     honest = statement(LEAKED, "gov")
     check_revocation(honest, directory)
@@ -38,7 +38,7 @@ def test_nothing_in_a_statement_can_be_changed_afterwards() -> None:
         check_revocation(dataclasses.replace(honest, world_id="borealis"), directory)
 
 
-def test_a_revoked_governance_key_signs_nothing_but_its_own_revocation() -> None:
+def test_revoked_governance_key_can_sign_only_its_own_revocation() -> None:
     directory = first_directory(FOUR, governance=("g1", "g2"), threshold=1)
     own = signer("g1").key_id
     check_revocation(statement(own, "g1"), directory)
@@ -47,7 +47,7 @@ def test_a_revoked_governance_key_signs_nothing_but_its_own_revocation() -> None
     check_revocation(statement(own, "g1"), directory, revoked_key_ids=[own])
 
 
-def test_the_last_usable_governance_key_is_kept_unless_forced() -> None:
+def test_last_usable_governance_key_is_revoked_only_by_force() -> None:
     directory = first_directory(FOUR, governance=("g1", "g2"), threshold=1)
     first, last = signer("g1").key_id, signer("g2").key_id
     check_revocation(statement(first, "g2"), directory)
@@ -57,20 +57,20 @@ def test_the_last_usable_governance_key_is_kept_unless_forced() -> None:
     check_revocation(statement(last, "g2"), directory, revoked_key_ids=[first], forced=True)
 
 
-def test_no_more_keys_are_revoked_than_a_directory_holds_unless_forced() -> None:
+def test_revocation_beyond_the_directory_limit_requires_force() -> None:
     directory, full = first_directory(FOUR), {f"{number:032x}" for number in range(MAX_REVOKED)}
     with pytest.raises(StateMismatch, match="4096"):
         check_revocation(statement(LEAKED, "gov"), directory, revoked_key_ids=full)
     check_revocation(statement(LEAKED, "gov"), directory, revoked_key_ids=full, forced=True)
 
 
-def test_a_threshold_that_could_not_be_reached_any_more_counts_as_the_last() -> None:
+def test_revocation_that_makes_the_threshold_unreachable_is_rejected() -> None:
     directory = first_directory(FOUR, governance=("g1", "g2"), threshold=2)
     with pytest.raises(StateMismatch):
         check_revocation(statement(signer("g1").key_id, "g1", "g2"), directory)
 
 
-def test_a_listed_statement_outlives_the_governance_key_that_signed_it() -> None:
+def test_listed_revocation_stays_valid_after_its_signer_is_replaced() -> None:
     one = first_directory(FOUR)
     proof = statement(LEAKED, "gov")
     members = with_keys(one, "a", [key_entry(signer("a2").public_key, 2)])
@@ -84,7 +84,7 @@ def test_a_listed_statement_outlives_the_governance_key_that_signed_it() -> None
         check_revocation(statement(LEAKED, "gov", reason="another"), two)
 
 
-def test_the_set_only_grows_and_hashes_the_same_everywhere() -> None:
+def test_revocation_set_keeps_the_first_entry_per_key_and_hashes_in_any_order() -> None:
     one, two = statement(LEAKED, "gov"), statement(signer("b").key_id, "gov")
     left, right = RevocationSet([one]), RevocationSet()
     assert left.hash != right.hash
@@ -101,7 +101,7 @@ def test_the_set_only_grows_and_hashes_the_same_everywhere() -> None:
     assert len(left) == 2
 
 
-def test_listing_it_in_a_directory_needs_the_key_to_leave() -> None:
+def test_listing_a_revocation_removes_the_key_from_its_member() -> None:
     one = first_directory(FOUR)
     two = successor(one, DirectoryChanges(revoked=[revoked_key(statement(LEAKED, "gov"))]))
     assert two.members[0].keys == ()

@@ -36,7 +36,7 @@ OVERLAP = 10 * CONFIRM_TIMEOUT_MS
 
 
 @dataclass
-class Home:
+class FakeControlPlane:
     """A fake control plane that carries out the rotation steps for the key of validator ``a``, or of governance.
 
     Tests change its fields to delay nodes, discard the stored progress or advance the clock.
@@ -107,7 +107,7 @@ class Home:
                     return decided.step
         raise AssertionError(f"does not come to rest: {self.steps[-4:]}")
 
-    def put_in_force(self, *nodes: str) -> None:
+    def activate_pending(self, *nodes: str) -> None:
         """Activate the pending directory, and let ``nodes`` (by default all) report its epoch."""
         assert self.pending is not None
         self.current, self.pending = self.pending, None
@@ -127,18 +127,18 @@ def key(name: str) -> str:
 
 
 @pytest.mark.parametrize("governs", [False, True])
-def test_nothing_to_do_at_first(governs: bool) -> None:
-    home = Home(governs)
+def test_first_generation_needs_no_rotation(governs: bool) -> None:
+    home = FakeControlPlane(governs)
     assert home.run() == Done()
     assert home.states() == [KeyState.ACTIVE]
 
 
-def test_a_rotation_makes_trusts_switches_retires_and_drops() -> None:
-    home = Home(generation=2)
+def test_rotation_creates_trusts_and_activates_the_new_key_then_retires_the_old() -> None:
+    home = FakeControlPlane(generation=2)
     old, new = key(home.name(1)), key(home.name(2))
     assert home.run() == Wait("DirectoryPending")
     assert home.states() == [KeyState.ACTIVE, KeyState.PENDING]
-    home.put_in_force("a", "b")
+    home.activate_pending("a", "b")
     assert home.run() == Wait("NodesToConfirm", ("c", "d"), until_ms=CONFIRM_TIMEOUT_MS)
     assert home.active == old
     assert home.states() == [KeyState.ACTIVE, KeyState.TRUSTED]
@@ -151,7 +151,7 @@ def test_a_rotation_makes_trusts_switches_retires_and_drops() -> None:
     assert sorted(home.key_ids()) == sorted([old, new])
     home.now_ms = OVERLAP
     assert home.run() == Wait("DirectoryPending")
-    home.put_in_force()
+    home.activate_pending()
     assert home.run() == Done()
     assert home.key_ids() == [new]
     assert home.states() == [KeyState.RETIRED, KeyState.ACTIVE]
@@ -164,11 +164,11 @@ def test_a_rotation_makes_trusts_switches_retires_and_drops() -> None:
     ]
 
 
-def test_an_old_governance_key_ends_with_the_directory_that_brings_the_new_one() -> None:
-    home = Home(governs=True, generation=2)
+def test_old_governance_key_is_retired_by_the_directory_that_adds_the_new_one() -> None:
+    home = FakeControlPlane(governs=True, generation=2)
     assert home.run() == Wait("DirectoryPending")
     assert home.states() == [KeyState.ACTIVE, KeyState.PENDING]
-    home.put_in_force("a")
+    home.activate_pending("a")
     assert home.states() == [KeyState.RETIRED, KeyState.TRUSTED]
     assert home.run() == Done()
     assert (home.active, home.key_ids()) == (key("gov2"), [key("gov2")])
@@ -176,11 +176,11 @@ def test_an_old_governance_key_ends_with_the_directory_that_brings_the_new_one()
 
 
 def test_many_rotations_in_one_overlap_retire_the_oldest_keys_early() -> None:
-    home = Home()
+    home = FakeControlPlane()
     for generation in range(2, 22):
         home.generation = generation
         assert home.run() == Wait("DirectoryPending")
-        home.put_in_force()
+        home.activate_pending()
         home.run()
         home.signs_with = home.active
         assert home.run() == Wait("Overlap", until_ms=OVERLAP)
@@ -188,10 +188,10 @@ def test_many_rotations_in_one_overlap_retire_the_oldest_keys_early() -> None:
     assert sorted(home.key_ids()) == sorted(key(home.name(generation)) for generation in range(6, 22))
 
 
-def test_after_the_timeout_a_quorum_is_enough_and_less_is_not() -> None:
-    home = Home(generation=2)
+def test_quorum_of_confirmations_is_sufficient_after_the_timeout() -> None:
+    home = FakeControlPlane(generation=2)
     home.run()
-    home.put_in_force("a", "b")
+    home.activate_pending("a", "b")
     home.run()
     home.now_ms = CONFIRM_TIMEOUT_MS
     assert home.run() == Wait("NodesToConfirm", ("c", "d"))
@@ -199,19 +199,19 @@ def test_after_the_timeout_a_quorum_is_enough_and_less_is_not() -> None:
     assert home.run() == Wait("SignerToSwitch", ("a",))
 
 
-def test_the_old_key_stays_while_its_node_is_away() -> None:
-    home = Home(generation=2)
+def test_old_key_is_kept_until_its_node_signs_with_the_new_one() -> None:
+    home = FakeControlPlane(generation=2)
     home.run()
-    home.put_in_force()
+    home.activate_pending()
     home.run()
     home.now_ms = 10**9
     assert home.run() == Wait("SignerToSwitch", ("a",))
 
 
-def test_lost_notes_only_make_it_wait_again() -> None:
-    home = Home(generation=2)
+def test_lost_progress_only_restarts_the_overlap() -> None:
+    home = FakeControlPlane(generation=2)
     home.run()
-    home.put_in_force()
+    home.activate_pending()
     home.run()
     home.signs_with = key("a2")
     home.run()
@@ -221,10 +221,10 @@ def test_lost_notes_only_make_it_wait_again() -> None:
     assert home.run() == Wait("DirectoryPending")
 
 
-def test_a_clock_that_is_put_right_keeps_no_old_key_for_longer() -> None:
-    home = Home(generation=2, now_ms=10**9)
+def test_clock_moving_backward_does_not_keep_the_old_key_beyond_one_overlap() -> None:
+    home = FakeControlPlane(generation=2, now_ms=10**9)
     home.run()
-    home.put_in_force()
+    home.activate_pending()
     home.run()
     home.signs_with = key("a2")
     home.run()
@@ -234,21 +234,21 @@ def test_a_clock_that_is_put_right_keeps_no_old_key_for_longer() -> None:
     assert home.run() == Wait("DirectoryPending")
 
 
-def test_another_change_under_way_is_waited_for() -> None:
-    home = Home(generation=2)
-    other = Home()
+def test_rotation_waits_for_another_pending_change() -> None:
+    home = FakeControlPlane(generation=2)
+    other = FakeControlPlane()
     home.run()
     home.pending = next_directory(other.current, DirectoryChanges(), now_ms=0)
     assert home.run() == Wait("AnotherChangePending")
 
 
-def test_a_revoked_active_key_is_replaced_at_once() -> None:
-    home = Home()
+def test_revoked_active_key_is_replaced_immediately() -> None:
+    home = FakeControlPlane()
     home.run()
     home.revocations.append(statement(key("a"), "gov"))
     assert home.run() == Wait("DirectoryPending")
     assert home.states() == [KeyState.REVOKED, KeyState.PENDING]
-    home.put_in_force("a")
+    home.activate_pending("a")
     assert home.run() == Done()
     assert home.active == key("a2")
     assert home.key_ids() == [key("a2")]
@@ -256,106 +256,106 @@ def test_a_revoked_active_key_is_replaced_at_once() -> None:
     assert home.states() == [KeyState.REVOKED, KeyState.ACTIVE]
 
 
-def test_a_revoked_new_key_is_followed_by_another() -> None:
-    home = Home(generation=2)
+def test_revoked_new_key_is_replaced_by_the_next_generation() -> None:
+    home = FakeControlPlane(generation=2)
     home.run()
-    home.put_in_force("a")
+    home.activate_pending("a")
     home.revocations.append(statement(key("a2"), "gov"))
     assert home.run() == Wait("DirectoryPending")
-    home.put_in_force()
+    home.activate_pending()
     home.run()
     assert home.active == key("a3")
     assert key("a2") not in home.key_ids()
 
 
-def test_a_retiring_key_that_is_revoked_is_dropped_at_once() -> None:
-    home = Home(generation=2)
+def test_revoked_retiring_key_is_removed_immediately() -> None:
+    home = FakeControlPlane(generation=2)
     home.run()
-    home.put_in_force()
+    home.activate_pending()
     home.run()
     home.signs_with = key("a2")
     assert isinstance(home.run(), Wait)
     home.revocations.append(statement(key("a"), "gov"))
     assert home.run() == Wait("DirectoryPending")
-    home.put_in_force()
+    home.activate_pending()
     assert home.key_ids() == [key("a2")]
 
 
 def test_a_revoked_governance_key_is_replaced_in_one_epoch() -> None:
-    home = Home(governs=True)
+    home = FakeControlPlane(governs=True)
     home.run()
     home.revocations.append(statement(key("gov"), "gov"))
     assert home.run() == Wait("DirectoryPending")
-    home.put_in_force()
+    home.activate_pending()
     assert home.run() == Done()
     assert home.key_ids() == [key("gov2")]
 
 
-def test_a_key_of_nobody_waits_to_become_a_member() -> None:
-    home = Home()
+def test_key_of_a_non_member_stays_pending() -> None:
+    home = FakeControlPlane()
     home.current = first_directory({"b": 1})
     assert home.run() == Wait("NotAMember", ("a",))
     assert home.states() == [KeyState.PENDING]
 
 
-def test_nothing_waits_for_the_key_of_a_node_that_only_stores() -> None:
-    home = Home(votes=False)
+def test_key_of_a_non_voting_node_rotates_without_waiting() -> None:
+    home = FakeControlPlane(votes=False)
     home.current = first_directory({"b": 1})
     assert (home.run(), home.states()) == (Done(), [KeyState.ACTIVE])
     home.generation = 2
     assert (home.run(), home.states()) == (Done(), [KeyState.RETIRED, KeyState.ACTIVE])
 
 
-def test_a_key_that_is_revoked_before_its_validator_joins_is_replaced_at_once() -> None:
-    home = Home()
+def test_key_revoked_before_its_validator_joins_is_replaced_immediately() -> None:
+    home = FakeControlPlane()
     home.current = first_directory({"b": 1})
     home.revocations.append(statement(key("a"), "gov"))
     assert home.run() == Wait("NotAMember", ("a",))
     assert (home.active, home.pending) == (key("a2"), None)
 
 
-def test_a_validator_on_its_way_into_the_directory_keeps_the_key_it_joins_with() -> None:
-    home = Home(generation=2)
+def test_joining_validator_keeps_its_key_until_it_is_a_member() -> None:
+    home = FakeControlPlane(generation=2)
     home.pending, home.current = home.current, first_directory({"b": 1})
     assert home.run() == Wait("NotAMember", ("a",))
     assert home.active == key("a")
 
 
-def test_a_home_that_was_set_back_uses_neither_an_old_key_nor_the_number_of_a_lost_one() -> None:
-    home = Home()
+def test_rolled_back_key_ring_reuses_neither_an_old_key_nor_a_lost_generation() -> None:
+    home = FakeControlPlane()
     home.run()
     before = (dict(home.keys), home.active, home.progress)
     home.generation = 2
     home.run()
-    home.put_in_force()
+    home.activate_pending()
     home.run()
     home.signs_with = home.active
     home.run()
     home.now_ms += OVERLAP
     home.run()
-    home.put_in_force()
+    home.activate_pending()
     assert home.key_ids() == [key("a2")]
     home.keys, home.active, home.progress = before
     home.generation = 1
     home.run()
-    home.put_in_force()
+    home.activate_pending()
     assert home.key_ids() == [key("a2"), key("a3")]
 
 
-def test_a_lost_private_key_is_made_again_and_the_old_one_retired() -> None:
-    home = Home()
+def test_lost_private_key_is_replaced_by_a_new_one() -> None:
+    home = FakeControlPlane()
     home.run()
     home.keys[1] = key_entry(signer("a-again").public_key, 1)
     assert home.run() == Wait("DirectoryPending")
-    home.put_in_force()
+    home.activate_pending()
     home.run()
     assert home.active == key("a-again")
 
 
 @pytest.mark.parametrize("governs", [False, True])
-def test_it_continues_from_every_point_where_it_may_be_stopped(governs: bool) -> None:
+def test_rotation_resumes_after_an_interruption_at_any_step(governs: bool) -> None:
     """All progress except the signing time is lost before each run, and directories become active one run late."""
-    home = Home(governs, generation=3)
+    home = FakeControlPlane(governs, generation=3)
     for _ in range(60):
         home.progress = RotationProgress(
             signing_key_id=home.progress.signing_key_id, signing_since_ms=home.progress.signing_since_ms
@@ -366,7 +366,7 @@ def test_it_continues_from_every_point_where_it_may_be_stopped(governs: bool) ->
         home.now_ms += OVERLAP // 2
         home.signs_with = home.active
         if home.pending is not None:
-            home.put_in_force()
+            home.activate_pending()
     assert home.run() == Done()
     assert home.key_ids() == [key(home.name(3))]
     assert home.active == key(home.name(3))
