@@ -2,9 +2,9 @@
 //
 //   node client.js SCHEMA WORLD GENESIS_HASH MULTIADDRESS
 //
-// trusts nothing but the hash. It prints, a line of JSON each: the head that it heard by gossip and proved with the
-// directories that the DHT leads to, the block of this head as a blob, the providers of this block, and the newest head
-// on the DHT.
+// It trusts only the genesis hash, and prints one line of JSON for each of these: the head that it received by gossip
+// and verified with the membership directories from the DHT, the block of that head fetched as a blob, the providers of
+// that block, and the newest head in the DHT.
 
 import { createHash, createPublicKey, verify } from 'node:crypto'
 import { readFileSync } from 'node:fs'
@@ -23,7 +23,7 @@ import { createLibp2p } from 'libp2p'
 import { CID } from 'multiformats/cid'
 import * as Digest from 'multiformats/hashes/digest'
 
-// js-libp2p calls it, and Node.js has it from version 22 on.
+// Polyfill: js-libp2p calls this function, which Node.js has only since version 22.
 Promise.withResolvers ??= () => {
   const made = {}
   made.promise = new Promise((resolve, reject) => Object.assign(made, { resolve, reject }))
@@ -37,7 +37,7 @@ function check(holds, says) {
   if (!holds) throw new Error(says)
 }
 
-// Messages: a list of the schema number and the fields in their order. The last ones may be absent.
+// Messages: a list of the schema number and the fields in order. Trailing fields may be absent.
 
 const { schema } = JSON.parse(readFileSync(process.argv[2]))
 const messages = Object.fromEntries(schema.map((message) => [message.name, message]))
@@ -65,7 +65,7 @@ function fromItem(type, item) {
   return type.type === 'list' ? item.map((one) => fromItem(type.of, one)) : item
 }
 
-// Signatures: Ed25519 over the kind of message, the world, and the message with its signature empty.
+// Signatures: Ed25519 over the message kind, the world id, and the message with an empty signature.
 
 function checkSignature(kind, world, unsigned, publicKey, signature) {
   const jwk = { kty: 'OKP', crv: 'Ed25519', x: Buffer.from(publicKey).toString('base64url') }
@@ -73,7 +73,7 @@ function checkSignature(kind, world, unsigned, publicKey, signature) {
   check(verify(null, signed, createPublicKey({ key: jwk, format: 'jwk' }), signature), `a ${kind} does not verify`)
 }
 
-// Directories: the governance of each signs the next one without its signatures.
+// Membership directories: the governance keys of each one sign the next, encoded without its signatures.
 
 const place = 1 + messages.directory.fields.findIndex((field) => field.name === 'signatures')
 const withoutSignatures = (bytes) => encode(decode(bytes).map((item, at) => at === place ? [] : item))
@@ -95,7 +95,7 @@ function nextDirectory(before, bytes) {
   return { ...next, hash: contentId(unsigned) }
 }
 
-// Certificates: precommits of different members of the directory, whose weights reach the quorum.
+// Certificates: precommits of distinct members whose weights add up to a quorum.
 
 function checkHead(head, directory) {
   const { votes, ...decided } = head.certificate
@@ -117,7 +117,7 @@ function checkHead(head, directory) {
   check(directory.fault_model === 'Crash' ? 2n * weight > all : 3n * weight > 2n * all, 'the votes are no quorum')
 }
 
-// Requests: frames on one stream that stays open as long as the connection.
+// Requests: frames on a single stream that stays open for the lifetime of the connection.
 
 class Requests {
   #stream
@@ -168,8 +168,8 @@ async function fetchBlob(requests, world, id) {
   return data[0]
 }
 
-// The DHT has nothing yet where a world is young, it has a new epoch later than gossip does, and js-libp2p gives up when
-// a node that it wants to correct has learned a newer value by then.
+// DHT lookups need retries: the DHT of a new world is empty, a new epoch reaches it later than gossip, and js-libp2p
+// fails if a node whose stale value it tries to correct has learned a newer one in the meantime.
 async function untilItWorks(look) {
   const deadline = Date.now() + 120_000
   for (;;) {
@@ -192,7 +192,7 @@ async function findProviders(node, key) {
   return [...found].sort()
 }
 
-// ``number`` tells how new a value of the DHT is, and throws for a wrong one.
+// `number` returns the version of a DHT value (higher is newer), and throws if the value is invalid.
 function makeNode(number) {
   const numbers = (key, values) => values.map((value) => number(Buffer.from(key).toString(), value))
   return createLibp2p({
@@ -261,7 +261,7 @@ async function main(world, genesisHash, address) {
     prove(newest)
     say({ found: newest.height, announcer: newest.announcer_id })
   } finally {
-    // At times js-libp2p closes everything and never says that it has stopped, for which Node.js would end with 13.
+    // The promise of stop() sometimes never settles although everything is closed. Node.js would then exit with 13.
     await Promise.race([node.stop(), setTimeout(2000)])
   }
 }

@@ -1,4 +1,4 @@
-"""A real API server for the tests of this folder, with no nodes and no controllers behind it."""
+"""Fixtures for a real Kubernetes API server, without nodes or controllers."""
 
 from __future__ import annotations
 
@@ -16,23 +16,23 @@ from tests.chart.toolsets import pytest_runtest_makereport, require, toolset_par
 
 NAMESPACE = "default"
 VERBS = ("get", "watch", "update")
-"""What a node uses of its rights on Leases."""
+"""The verbs that a node needs on its Leases."""
 LEASES = f"/apis/coordination.k8s.io/v1/namespaces/{NAMESPACE}/leases"
 
 
 @dataclasses.dataclass(frozen=True)
 class Kubernetes:
-    """The API server as its administrator sees it, and configurations for those who use it."""
+    """Administrator access to the API server, with helpers that create Leases and client credentials."""
 
     api: ApiServer
     certificate: Path
 
     def config(self, token: str = "") -> pykube.KubeConfig:
-        """What a pod with this token, or the administrator, would read."""
+        """Return a kubeconfig for this token, or for the administrator if the token is empty."""
         return pykube.KubeConfig(self.api.kubeconfig(self.certificate, token=token, namespace=NAMESPACE))
 
     def make_lease(self, name: str, **spec: Any) -> None:
-        """Makes a Lease as the operator does, for somebody to take."""
+        """Create a Lease as the operator does, for a node to acquire."""
         body = {
             "apiVersion": "coordination.k8s.io/v1",
             "kind": "Lease",
@@ -48,7 +48,7 @@ class Kubernetes:
         return answer.body
 
     def token_for(self, account: str, *, leases: list[str], verbs: Sequence[str] = VERBS) -> str:
-        """The token of a service account with the rights of a node on these Leases, and no others."""
+        """Create a service account that may use only `verbs` on only these Leases, and return its token."""
         base = f"/api/v1/namespaces/{NAMESPACE}/serviceaccounts"
         rbac = f"/apis/rbac.authorization.k8s.io/v1/namespaces/{NAMESPACE}"
         rules = [

@@ -1,4 +1,4 @@
-"""The node's Leases on a real API server: compare-and-swap, terms that only grow, and no more rights than needed."""
+"""The node's Lease store on a real API server: compare-and-swap, increasing terms, watches and minimal RBAC."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _names = itertools.count()
 
 @pytest.fixture
 def name(kubernetes: Kubernetes) -> str:
-    """A Lease that was never held."""
+    """The name of a new Lease that has never been held."""
     made = f"aurora-sequencer-{next(_names)}"
     kubernetes.make_lease(made)
     return made
@@ -152,7 +152,7 @@ async def test_a_node_needs_get_watch_and_update_on_its_own_leases_and_can_do_no
 async def test_a_node_is_told_what_others_write_at_once(kubernetes: Kubernetes, name: str) -> None:
     ours, watching = store(kubernetes, name), store(kubernetes, name)
     record = await ours.read()
-    await watching.changed()  # the Lease as it is
+    await watching.changed()  # the watch first reports the current state
     for term in range(1, 4):
         assert record is not None
         told = asyncio.create_task(watching.changed())
@@ -181,7 +181,7 @@ async def test_without_the_right_to_watch_the_lease_is_still_kept(
     running = asyncio.create_task(loop.run())
     try:
         await eventually(lambda: f"{name} cannot be watched" in caplog.text, what="the message")
-        # The API server has a write before the loop has its answer, so both are waited for.
+        # The API server stores a write before the loop receives the response, so we wait for both.
         await eventually(lambda: loop.is_held, what="the lease")
         version = kubernetes.lease(name)["metadata"]["resourceVersion"]
         await eventually(lambda: kubernetes.lease(name)["metadata"]["resourceVersion"] != version, what="a renewal")

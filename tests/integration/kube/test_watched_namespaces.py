@@ -23,7 +23,7 @@ UNAVAILABLE = 'agentworld_operator_namespace_unavailable{watched_namespace="alph
 
 @pytest.fixture(scope="module")
 def toolset() -> Toolset:
-    """One Kubernetes version is enough, because the behaviour under test is the operator's."""
+    """One Kubernetes version is enough, because the behavior under test is the operator's."""
     return find_toolsets()[0]
 
 

@@ -1,6 +1,7 @@
-"""A node's alerts in one process after the other, each killed within a write of the queue: ``alerting.py FILE URL``.
+"""Deliver alerts in a series of processes, each killed during a queue write: ``alerting.py FILE URL``.
 
-It ends when all alerts were delivered, and prints a line for each kill: the write, and whether it was committed.
+The program exits when all alerts are delivered. For each kill it prints the kind of write, and whether the kill came
+before or after the commit.
 """
 
 import asyncio
@@ -38,9 +39,10 @@ CODES = [f"{REFUSED if number % 100 == 0 else 'code'}_{number}" for number in ra
 
 
 class DyingQueue(AlertQueue):
-    """A queue whose process is killed at a write, right before or right after the commit.
+    """A queue that kills its process at a write, immediately before or after the commit.
 
-    That is the first of a kind after so many others, or any when none of that kind comes.
+    The fatal write is the first one of ``kind`` once ``writes_left`` has run out, or any write if that kind does not
+    occur within MAX_WRITES more.
     """
 
     writes_left = 0
@@ -70,7 +72,7 @@ class DyingQueue(AlertQueue):
 
 
 async def deliver(path: Path, url: str) -> None:
-    """Finds, delivers and replays until the process ends."""
+    """Raise, deliver and redeliver alerts until the process is killed or exits."""
     spec = RevocationSpec(
         alerts=AlertsSpec(suppress_window_ms=86_400_000),
         delivery=DeliverySpec(
@@ -78,7 +80,7 @@ async def deliver(path: Path, url: str) -> None:
             max_attempts=2,
             backoff_ms=100,
             max_backoff_ms=100,
-            timeout_ms=120_000,  # a busy machine is no dead receiver
+            timeout_ms=120_000,  # a slow receiver on a busy machine must not count as failed
             sinks=(SinkSpec(webhook=WebSink(url=url)),),
         ),
     )
@@ -86,7 +88,7 @@ async def deliver(path: Path, url: str) -> None:
     settings = SettingsFile("", read_settings, initial=content)
 
     def find(_spec: RevocationSpec, _told: object) -> list[Finding]:
-        """Returns the next few; what was told stays open for a day."""
+        """Return the next batch of findings. Earlier alerts stay open for a day, so their number is the offset."""
         codes = CODES[len(found.open) : len(found.open) + AT_ONCE]
         return [Finding(node_id="v0", code=code, severity=WARN, message="wrong", found_ms=0) for code in codes]
 
@@ -109,7 +111,7 @@ async def deliver(path: Path, url: str) -> None:
 
 
 def all_delivered(path: Path) -> bool:
-    """Returns whether nothing is left to do; fails when the counters and the letters say different things."""
+    """Return whether all alerts are delivered, and assert that the counters match the queue's contents."""
     with AlertQueue.open(path) as queue:
         now, dead = queue.counters(), len(queue.dead_letters(limit=FOUND))
         waiting = len(queue.due("webhook", now_ms=2**50, limit=FOUND))
@@ -119,15 +121,15 @@ def all_delivered(path: Path) -> bool:
 
 
 def main(path: Path, url: str) -> None:
-    """Begins one life after the other."""
+    """Fork one delivery process after another until all alerts are delivered."""
     delivery.POLL_INTERVAL_SECONDS = service.POLL_INTERVAL_SECONDS = 0.01
-    queue.MAX_REPEAT_INTERVAL_MS = 1000  # what was refused for minutes is not to wait for minutes more
+    queue.MAX_REPEAT_INTERVAL_MS = 1000  # an alert that was refused for minutes must not back off for minutes more
     logging.disable()
     rng = random.Random(14)
     while not all_delivered(path):
         DyingQueue.writes_left, DyingQueue.kind = rng.randint(1, MOST_WRITES), rng.choice(WRITES)
         DyingQueue.committed = rng.random() < 0.5
-        # A fork has everything imported already, which makes hundreds of lives affordable.
+        # A forked child needs no imports, which makes hundreds of restarts affordable.
         child = os.fork()
         if child == 0:
             asyncio.run(deliver(path, url))

@@ -1,4 +1,4 @@
-"""Nodes of one world as processes on loopback, without a supervisor: tests kill, stop and freeze them one by one."""
+"""Run the nodes of a world as processes on loopback, without a supervisor, so that tests can signal each one."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ from agentworld_node.supervisor.ports import free_port
 from tests.unit.node.material import Material
 
 PATIENCE = 200.0
-"""Seconds that only a hang takes, also where a process needs a minute to start."""
+"""Timeout in seconds. Only a hang reaches it, even where a process needs a minute to start."""
 POLL_SECONDS = 0.1
 CLI = (sys.executable, "-m", "agentworld_node")
 
 
 async def until(look: Callable[[], Any], what: str, *, seconds: float = PATIENCE) -> Any:
-    """Returns the first true result of a function or coroutine function; fails after the deadline."""
+    """Poll a function or coroutine function until its result is true, and return that. Fail after `seconds`."""
     deadline = time.monotonic() + seconds
     while True:
         found = look()
@@ -42,14 +42,14 @@ async def until(look: Callable[[], Any], what: str, *, seconds: float = PATIENCE
 
 
 class NodeProcess:
-    """One node of the world as a process of its own."""
+    """A node that runs in a subprocess."""
 
     def __init__(self, name: str, config: Path, ports: tuple[int, int], log: Path):
         self.name = name
         self.p2p_port, self.http_port = ports
         self.log = log
         self.code = ""
-        """A folder whose modules come before those installed, such as the code of a release."""
+        """A directory to put first on PYTHONPATH, such as the code of a release."""
         self._config = config
         self._process: subprocess.Popen[bytes] | None = None
 
@@ -85,7 +85,7 @@ class NodeProcess:
         self._process.send_signal(number)
 
     async def ended(self, *, seconds: float = PATIENCE) -> int:
-        """The exit code, once the process has ended."""
+        """Wait until the process exits, and return its exit code."""
         assert self._process is not None
         return int(await asyncio.to_thread(self._process.wait, seconds))
 
@@ -98,7 +98,7 @@ class NodeProcess:
         return await self.ended()
 
     def end(self) -> None:
-        """Ends the process, whatever state it is in."""
+        """Kill the process if it is still running."""
         if self._process is not None and self._process.poll() is None:
             self._process.kill()
             self._process.wait()
@@ -107,7 +107,7 @@ class NodeProcess:
         return GatewayClient(self.url, patience=patience, **options)
 
     async def status(self) -> dict[str, Any] | None:
-        """The status document, None when there is no answer."""
+        """Return the node's status, or None if the request fails."""
         try:
             async with self.client(patience=0, request_timeout=5) as client:
                 return await client.status()
@@ -115,12 +115,12 @@ class NodeProcess:
             return None
 
     async def height(self) -> int:
-        """The height of its head, once it answers."""
+        """Wait until the node responds, and return the height of its head."""
         found: dict[str, Any] = await until(self.status, f"{self.name} answers")
         return int(found["head"]["height"])
 
     async def get(self, path: str, *, seconds: float = 5) -> tuple[int, str]:
-        """Status and text of a plain request; (0, reason) when there is no answer in time."""
+        """Send a GET request and return status and body, or (0, reason) if there is no response in time."""
         try:
             timeout = aiohttp.ClientTimeout(total=seconds)
             async with aiohttp.ClientSession(timeout=timeout) as session, session.get(self.url + path) as response:
@@ -132,7 +132,7 @@ class NodeProcess:
         return (await self.get("/readyz"))[0] == 200
 
     async def metric(self, name: str) -> float:
-        """The value of a series as it stands on the metrics page, 0 when it is not there."""
+        """Return the value of the series with exactly this name and labels, or 0 if it is absent."""
         status, page = await self.get("/metrics", seconds=PATIENCE)
         assert status == 200, page
         lines = [line for line in page.splitlines() if line.startswith(f"{name} ")]
@@ -140,7 +140,7 @@ class NodeProcess:
 
 
 async def committed(client: GatewayClient, actions: Sequence[ActionEnvelope]) -> list[dict[str, Any]]:
-    """Submits actions, again where a busy node has not answered for them, and returns the receipts of all."""
+    """Submit actions, resubmitting until a busy node reports all as committed, and return the receipts."""
 
     async def look() -> list[dict[str, Any]] | None:
         receipts = await client.submit(actions, wait=True)
@@ -153,7 +153,7 @@ async def committed(client: GatewayClient, actions: Sequence[ActionEnvelope]) ->
 
 
 class Cluster:
-    """All nodes of a world; ends every process that it started."""
+    """The node processes of a world. ``end`` kills all that are still running."""
 
     def __init__(self, material: Material):
         self.material = material
@@ -177,7 +177,7 @@ class Cluster:
         return "".join(f"\n=== {log}\n{log.read_text()[-4000:]}" for log in logs)
 
     async def start(self, *names: str) -> None:
-        """Starts nodes and waits until they are ready."""
+        """Start the named nodes, or all nodes, and wait until they are ready."""
         chosen = names or tuple(self.nodes)
         for name in chosen:
             self.nodes[name].start()
@@ -188,7 +188,10 @@ class Cluster:
             await until(self.nodes[name].is_ready, f"{name} is ready")
 
     async def writer(self, *, other_than: str = "", over: int = 0) -> tuple[str, int]:
-        """The writer and its term, as soon as a majority of the running nodes says so."""
+        """Wait until a majority of the running nodes reports the same sequencer, and return its id and term.
+
+        The sequencer must differ from `other_than`, and its term must be greater than `over`.
+        """
 
         async def look() -> tuple[str, int] | None:
             seen: dict[tuple[str, int], int] = {}
@@ -207,12 +210,12 @@ class Cluster:
         return found
 
     async def commit(self, name: str, actions: Sequence[ActionEnvelope]) -> list[dict[str, Any]]:
-        """Submits actions at a node and returns the receipts once all are committed."""
+        """Submit actions to a node, and return the receipts once all are committed."""
         async with self.nodes[name].client() as client:
             return await committed(client, actions)
 
     async def same_head(self, *names: str) -> dict[str, Any]:
-        """The head, once these nodes all have the same."""
+        """Wait until the named nodes, or all nodes, have the same head, and return it."""
 
         async def look() -> dict[str, Any] | None:
             statuses = [await self.nodes[name].status() for name in names or tuple(self.nodes)]
@@ -226,7 +229,7 @@ class Cluster:
 
 @contextlib.asynccontextmanager
 async def cluster(material: Material) -> AsyncIterator[Cluster]:
-    """A cluster that is not started; shows the ends of the logs when the test fails."""
+    """Yield a cluster that is not started yet. Print the tail of each log if the test fails."""
     made = Cluster(material)
     try:
         yield made
@@ -238,7 +241,7 @@ async def cluster(material: Material) -> AsyncIterator[Cluster]:
 
 
 async def run_cli(*words: str, seconds: float = PATIENCE) -> tuple[int, str, str]:
-    """Runs a command to its end: exit code, standard output, standard error."""
+    """Run ``agentworld`` in a subprocess, and return its exit code, stdout and stderr."""
     process = await asyncio.create_subprocess_exec(
         *CLI,
         *words,

@@ -1,4 +1,4 @@
-"""The command line of a node that speaks libp2p alone, as those of the releases do with a node of today."""
+"""Run the CLI with a network that speaks only libp2p, as a released node does when it talks to a current one."""
 
 from __future__ import annotations
 

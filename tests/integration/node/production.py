@@ -1,9 +1,9 @@
-"""A process that makes the blocks of one world and dies while it does, over and over on the same folder.
+"""Produce the blocks of a world in a data directory, and crash at a chosen transaction.
 
-It reads lines ``FOLDER SEED MODE NUMBER`` and forks a life for each, which goes on from where the folder is: it
-executes, proposes, votes and commits, makes and drops snapshots, and frees space in between. What happens in the
-transaction of that number is SIGKILL with mode ``kill``, and with mode ``fault`` an error of the disk; with mode
-``whole`` the life makes all blocks. ``height N`` is printed once N is acknowledged.
+For each input line ``FOLDER SEED MODE NUMBER`` the program forks a child (a "life") that resumes from the state of the
+directory. The child executes, proposes, votes and commits, creates and drops snapshots, and collects garbage in
+between. At transaction NUMBER, mode ``kill`` sends SIGKILL and mode ``fault`` injects a disk error. With mode ``whole``
+the child produces all remaining blocks. ``height N`` is printed once block N is acknowledged.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ FAILED = 3
 
 
 def a_sandbox() -> FakeSandbox:
-    """A sandbox that runs both versions of the module."""
+    """Return a sandbox that runs both versions of the module."""
     sandbox = FakeSandbox()
     sandbox.add(CODE, count)
     sandbox.add(CODE * 2, count)
@@ -48,7 +48,7 @@ def a_sandbox() -> FakeSandbox:
 
 
 class History:
-    """The blocks that a run without any crash makes: proposals bring a module in, upgrade it and roll it back."""
+    """The reference blocks of a run without crashes. Proposals install a module, upgrade it and roll it back."""
 
     def __init__(self) -> None:
         directory = first_directory(dict.fromkeys(VOTERS, 1), governance=("gov",))
@@ -64,7 +64,7 @@ class History:
         return len(self.chain.bundles)
 
     def root(self, height: int) -> str:
-        """The state root after a height."""
+        """Return the state root after a height."""
         return (
             self.chain.bundles[height - 1].block.state_root if height else self.chain.bundles[0].block.prev_state_root
         )
@@ -105,7 +105,7 @@ def _proposals() -> list[tuple[bytes, dict[str, Any]]]:
 
 
 class DyingFiles(FileSystem):
-    """The file system of the operating system, until the transaction with a number."""
+    """The real file system, except that the commit with number `last` fails or kills the process."""
 
     def __init__(self, mode: str, last: int, rng: random.Random):
         self._mode = mode
@@ -127,7 +127,7 @@ class DyingFiles(FileSystem):
 
 
 class Life:
-    """One process that goes on with a folder."""
+    """One run of block production that resumes from a data directory."""
 
     def __init__(self, history: History, folder: Path, rng: random.Random, files: DyingFiles):
         self._history = history
@@ -136,7 +136,7 @@ class Life:
         self._files = files
 
     async def live(self) -> None:
-        """Makes all blocks that are missing, and looks after the folder now and then."""
+        """Produce all missing blocks, reopening the ledger and collecting garbage at random intervals."""
         done = False
         while not done:
             ledger = Ledger.open(self._folder, self._history.chain.genesis, sandbox=a_sandbox(), files=self._files)
@@ -157,7 +157,7 @@ class Life:
                 collect(self._folder, files=self._files, max_bytes=self._rng.choice((None, 0)))
 
     async def _produce(self, ledger: Ledger) -> None:
-        """Makes the next block as a validator does: proposal and votes are durable before anybody could see them."""
+        """Produce the next block as a validator does, storing the proposal and the votes durably before the commit."""
         chain, height = ledger.chain, ledger.height + 1
         right = self._history.chain.bundles[height - 1]
         execution = execute(chain, right.batch, header(chain))
@@ -181,9 +181,9 @@ class Life:
 
 
 def _live(history: History, words: list[str]) -> int:
-    """Lives once and returns the exit code; does not return at all where the life is cut short."""
+    """Run one life and return its exit code. In mode ``kill`` the process may die instead."""
     folder, seed, mode, number = Path(words[0]), words[1], words[2], int(words[3])
-    # The scheduler and the disk may hang; the test must not.
+    # Bound the run, so that a hang in the child cannot hang the test.
     signal.alarm(SECONDS)
     rng = random.Random(f"{seed} {number}")
     try:
@@ -197,7 +197,7 @@ def _live(history: History, words: list[str]) -> int:
 
 
 def main() -> None:
-    """Forks a life for each line of the standard input."""
+    """Fork a life for each line of standard input."""
     history = History()
     os.write(1, b"ready\n")
     for line in sys.stdin:

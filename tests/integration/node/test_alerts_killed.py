@@ -1,4 +1,4 @@
-"""Alerts of processes that are killed at their writes: none is lost, and few are sent twice."""
+"""Alert delivery under SIGKILL at queue writes: no alert is lost, and few are sent twice."""
 
 from __future__ import annotations
 
@@ -48,5 +48,5 @@ async def test_a_thousand_alerts_arrive_though_every_write_kills(receiver: Recei
     codes = receiver.taken()
     taken = Counter(code for n, code in enumerate(codes) if n >= refused or not code.startswith(REFUSED))
     assert set(taken) == set(CODES)
-    # One alert is in flight at a time, so a kill has at most one sent again.
+    # Only one alert is in flight at a time, so each kill causes at most one duplicate.
     assert taken.total() <= FOUND + len(kills)

@@ -1,4 +1,4 @@
-"""What is thrown at the sockets of a running node, and nodes that cannot start: nothing ends without a sentence."""
+"""A node survives malformed and dishonest input on its sockets, and explains why it cannot start."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ TOPICS = (
 
 
 async def throw(port: int, data: bytes, *, half: bool = False) -> bytes:
-    """Sends bytes to a port and returns what comes back before the other side, or this one, ends it."""
+    """Send bytes to a loopback port and return the response. With `half`, disconnect without reading it."""
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     try:
         writer.write(data)
@@ -51,14 +51,14 @@ async def throw(port: int, data: bytes, *, half: bool = False) -> bytes:
         writer.write_eof()
         async with asyncio.timeout(5):
             return await reader.read()
-    except (OSError, TimeoutError):  # OSError: half-closing a socket that the node has reset is "not connected"
+    except (OSError, TimeoutError):  # OSError: half-closing a socket that the node has reset fails with "not connected"
         return b""
     finally:
         writer.close()
 
 
 class Outsider:
-    """A network in the test's process under the identity of some name."""
+    """A peer that runs in the test process, with the identity of the node `name`."""
 
     def __init__(self, world: Cluster, name: str):
         self.network = TlsNetwork(NetworkConfig(seed=identity(name).seed, listen_port=free_port()))
@@ -112,7 +112,7 @@ async def test_garbage_on_every_socket_ends_nothing_and_is_counted(tmp_path: Pat
                         await network.request(peer_id("v0"), f"/aw/rr/1.0.0/{protocol}", data, timeout=10)
 
             async def counted() -> bool:
-                # Gossip may be lost, as it is before the outsider has heard who subscribes.
+                # Publish again, because gossip is lost until the outsider has learned the subscriptions.
                 for suffix in TOPICS:
                     await network.publish(topic("aurora", suffix), b"garbage")
                 _, page = await node.get("/metrics")
@@ -162,7 +162,7 @@ async def test_a_member_that_votes_twice_leaves_evidence_on_every_node(tmp_path:
         code, out, err = await run_cli("evidence", "show", key[:8], "--save", saved, "--gateway", world["v1"].url)
         assert (code, key in out) == (0, True), err
 
-        # A node that was not there asks for it, and one that was killed has kept it.
+        # A restarted node still has the evidence, and a node that was offline fetches it.
         await world["v1"].kill()
         await world.start("v1")
 
@@ -222,7 +222,7 @@ async def test_nodes_of_two_worlds_that_list_each_other_part_and_say_why(
                 return bans == [(False, "it is of another world")] * 2
 
             async def is_said() -> bool:
-                # The first ban may end before the command begins; the next ones are longer.
+                # The first ban may expire before the command starts. Later bans last longer.
                 code, out, _ = await run_cli("network", "peers", "--gateway", nodes[0].url)
                 return (code, "any connection for" in out) == (0, True)
 
@@ -231,7 +231,7 @@ async def test_nodes_of_two_worlds_that_list_each_other_part_and_say_why(
 
 
 class TestCannotStart:
-    """Exit code 1, one line that says what to do, no traceback."""
+    """A node that cannot start exits with status 1 and one line that gives the remedy, without a traceback."""
 
     async def refused(self, config: Path, *words: str) -> str:
         code, out, err = await run_cli("node", "--config", str(config), *words)

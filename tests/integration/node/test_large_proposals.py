@@ -1,4 +1,4 @@
-"""Blocks near the limit among real validators on loopback: offered, fetched, decided, whoever fails."""
+"""Real validators on loopback commit blocks near the size limit through compact proposals, despite a crash."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ FETCHED = 'agentworld_parts_total{outcome="fetched"}'
 
 
 class Load:
-    """Actions of one agent, some 900 KiB at a time."""
+    """Generates the actions of one agent in batches of about 900 KiB."""
 
     def __init__(self) -> None:
         self._agent: Agent = agent("builder")
@@ -40,7 +40,7 @@ class Load:
 
 
 async def sizes(client: GatewayClient, height: int) -> list[int]:
-    """How large the proposal of every block up to a height was, but for some bytes."""
+    """Return the approximate proposal size of every block up to a height, in bytes."""
     found: list[int] = []
     while len(found) < height:
         found += [len(encode(one.block)) + len(encode(one.batch)) for one in await client.blocks(len(found) + 1)]
@@ -56,7 +56,7 @@ async def test_blocks_near_the_limit_are_decided_also_while_one_is_killed_and_st
         await world.commit(writer, load.next())
         others = [world[name] for name in VALIDATORS if name != writer]
         await world.same_head()
-        # Three of four decide; the last one may be late and fetch the block whole.
+        # Three of four validators are a quorum. The fourth may lag and fetch the whole block instead of its parts.
         assert sum([await node.metric(FETCHED) >= 14 for node in world.nodes.values()]) >= 2
 
         under_way = asyncio.create_task(world.commit(writer, load.next()))

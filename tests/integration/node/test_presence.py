@@ -1,4 +1,4 @@
-"""Between processes: a member that is frozen or killed is soon no longer in step, and drafts reach the others."""
+"""Node processes notice that a frozen or killed member is out of sync, and relay governance drafts."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ async def test_a_node_sees_who_can_vote_and_hears_what_others_are_offered(tmp_pa
             draft = revocation("a" * 32)
 
             async def arrived() -> list[object] | None:
-                await one.offer_draft(draft)  # again and again, as homes do
+                await one.offer_draft(draft)  # resend it on every poll, as the control plane does
                 return await other.drafts() or None
 
             assert await until(arrived, "the draft arrives") == [draft]

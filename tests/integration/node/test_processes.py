@@ -1,4 +1,4 @@
-"""Validators as processes: killed, stopped, frozen and started again, and what their world makes of it."""
+"""Validator processes that are killed, stopped, frozen and restarted."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.integration.node.cluster_of_nodes import PATIENCE, Cluster, as_json, 
 from tests.unit.node.material import QUICK_LEASE, Material, agent, member, next_epoch, registrations, revocation, signer
 
 PATIENT_LEASE = LeaseConfig(duration_ms=120_000, renew_deadline_ms=90_000, retry_period_ms=500)
-"""A lease that no test waits out: whoever writes next must have been handed it."""
+"""A lease that never expires during a test, so that the sequencer can change only by a handover."""
 
 
 async def all_blocks(client: GatewayClient) -> list[BlockBundle]:
@@ -28,7 +28,7 @@ async def all_blocks(client: GatewayClient) -> list[BlockBundle]:
 
 
 async def check_history(world: Cluster, *names: str) -> None:
-    """One hash for each height at every node, terms that only grow, every action exactly once."""
+    """Assert that the nodes agree on every block, that terms never decrease, and that no action occurs twice."""
     hashes: dict[int, set[str]] = {}
     for name in names:
         async with world[name].client() as client:
@@ -115,7 +115,7 @@ async def test_a_writer_that_is_frozen_past_its_lease_decides_nothing_when_it_wa
         await world.same_head()
         writer, term = await world.writer()
         others = [name for name in world.nodes if name != writer]
-        # It has work at hand, so that it wakes in the middle of writing.
+        # Give the sequencer a pending action, so that it has work to do when it wakes up.
         async with world[writer].client() as client:
             world[writer].signal(signal.SIGSTOP)
             frozen_at = time.monotonic()
@@ -123,7 +123,7 @@ async def test_a_writer_that_is_frozen_past_its_lease_decides_nothing_when_it_wa
             for number in range(5):
                 await world.commit(others[0], [agents[1].act("agent.move", {"to": [number, 1]})])
             _, new_term = await world.writer(other_than=writer, over=term)
-            # Twice as long as the lease, whoever was how quick.
+            # Keep it frozen for twice the lease duration, however fast the takeover was.
             await asyncio.sleep(max(0.0, frozen_at + 2 * QUICK_LEASE.duration_ms / 1000 - time.monotonic()))
             world[writer].signal(signal.SIGCONT)
             await late
@@ -194,14 +194,14 @@ async def test_a_revoked_key_is_refused_at_once_and_a_new_one_votes_after_the_ro
             return all(status is not None and status["directory"]["epoch"] == 2 for status in statuses)
 
         await until(rotated, "epoch 2 is in force")
-        # Without v3 there is no quorum now, so its new key must have counted.
+        # With v2 down, a quorum needs v3, so a commit proves that its new key is accepted.
         await world["v2"].kill()
         await world.commit("v0", [agents[1].act("agent.move", {"to": [2, 2]})])
         await until(lambda: world["v3"].metric("agentworld_votes_signed_total"), "v3 votes")
 
 
 async def test_a_node_without_room_waits_says_so_and_goes_on(tmp_path: Path) -> None:
-    """A limit on the size of files takes the part of a full disk."""
+    """A file size limit simulates the full disk."""
     async with cluster(Material(tmp_path)) as world:
         full = world["v3"]
         await world.start()

@@ -1,8 +1,8 @@
-"""SIGKILL and disk errors in any transaction of making blocks, snapshots, room and proposals: every restart comes back.
+"""The ledger recovers from SIGKILL or a disk error in any transaction of block production and maintenance.
 
-Each seed is a folder on which lives follow each other. After each of them the folder must be whole, have all that was
-acknowledged, and come to the state root that a run without any crash has at that height. ``CRASH_RUNS=200`` runs more
-seeds, ``CRASH_SEED=7`` that one.
+Each seed runs several crashing processes ("lives") in turn on one data directory. After each, the directory must be
+intact, contain every acknowledged block, and have the state root that a run without crashes has at that height.
+``CRASH_RUNS=200`` runs more seeds, and ``CRASH_SEED=7`` only that one.
 """
 
 from __future__ import annotations
@@ -31,14 +31,14 @@ SEEDS = [int(ONE)] if ONE else seeds("CRASH_RUNS", 20, some=1)
 
 
 class Producer:
-    """The process that forks lives."""
+    """A client of the ``production.py`` process, which forks the lives."""
 
     def __init__(self, process: subprocess.Popen[str]):
         self._process = process
         assert self._line() == "ready"
 
     def life(self, folder: Path, seed: int, mode: str, number: int) -> tuple[int, int]:
-        """Lives once; returns the exit code, negative for a signal, and the last height that was acknowledged."""
+        """Run one life. Return its exit code (negative for a signal) and the last acknowledged height."""
         assert self._process.stdin is not None
         self._process.stdin.write(f"{folder} {seed} {mode} {number}\n")
         self._process.stdin.flush()
@@ -79,7 +79,7 @@ def producer() -> Iterator[Producer]:
 
 
 def restarted(folder: Path, history: History) -> int:
-    """Starts a ledger on the folder as it was left and returns its height; its state is that of a run without crash."""
+    """Open the ledger as a crash left it, assert that it matches the reference history, and return its height."""
     ledger = Ledger.open(folder, history.chain.genesis, sandbox=a_sandbox())
     try:
         assert ledger.chain.state_root == history.root(ledger.height)

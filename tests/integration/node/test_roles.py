@@ -1,4 +1,4 @@
-"""A world of one process for each role, with a store each: peers lie, nodes are killed, a disk is emptied."""
+"""A world with one process per role survives dishonest peers, killed nodes and a wiped disk."""
 
 from __future__ import annotations
 
@@ -39,13 +39,13 @@ ROLES = {
     "o0": ("observer",),
 }
 LISTED = [name for name in ROLES if name != "o0"]
-"""Nobody is told of the observer, so that it meets only whom it looks for."""
+"""The peers file omits the observer, so that it connects only to the peers that it dials."""
 STEADY = dataclasses.replace(ALONE, block_interval_ms=200)
-"""Five blocks a second at most: one validator alone would make more than a busy machine can carry to the others."""
+"""At most five blocks per second. A lone validator would produce more than a busy machine can replicate."""
 
 
 class Provider:
-    """A peer that gives a snapshot of the source, but for the chunks: in their place the manifest, or no answer."""
+    """A dishonest peer that offers a real snapshot, but answers chunk requests with the manifest or not at all."""
 
     def __init__(self, source: GatewayClient, bundle: BlockBundle, manifest: bytes, *, stalls: bool):
         self.network = TlsNetwork(NetworkConfig(seed=os.urandom(32)))
@@ -68,7 +68,7 @@ class Provider:
         self.network.serve(GET_CONTENT, give)
 
     def row(self) -> dict[str, Any]:
-        """What a list of peers says of it."""
+        """Return this peer's entry for a peers file."""
         return {"peer_id": self.network.peer_id, "addresses": [f"127.0.0.1:{self.network.port}"]}
 
 
@@ -78,7 +78,10 @@ def configure(material: Material, node: NodeProcess, **changes: Any) -> None:
 
 
 async def begin_among_liars(world: Cluster, observer: NodeProcess) -> None:
-    """The only peers stall and swap chunks; when one goes away in the middle and honest ones come, it begins."""
+    """Start the observer with only dishonest peers, and check that it syncs once honest ones are added.
+
+    The stalling peer disconnects in the middle of a request.
+    """
     peers = world.material.folder / "peers-of-observer.json"
     async with contextlib.AsyncExitStack() as stack:
         source = await stack.enter_async_context(world["s0"].client())
@@ -113,7 +116,7 @@ async def has_more(node: NodeProcess, height: int) -> bool:
 
 @pytest.mark.long
 async def test_peers_lie_and_nodes_and_disks_go_while_actions_flow(tmp_path: Path) -> None:
-    """No committed action is lost or moved. A node that never had the code of a module gets it from others."""
+    """No committed action is lost or moved, and a node fetches missing module code from its peers."""
     told: list[dict[str, Any]] = []
     ended = asyncio.Event()
 
@@ -145,7 +148,7 @@ async def test_peers_lie_and_nodes_and_disks_go_while_actions_flow(tmp_path: Pat
                 if name == "s0":
                     shutil.rmtree(material.config(name).data_folder)
                 node.start()
-                # Under load a node may be a little behind all the time, and say that it is not ready.
+                # Do not wait for readiness: under load a node may always lag slightly and report that it is not ready.
                 await until(functools.partial(has_more, node, height), f"{name} goes on")
             ended.set()
 

@@ -1,7 +1,7 @@
-"""Validators of a release are replaced by those of today, and these by the former, while agents act.
+"""Rolling upgrade of validators from a release to the current code, and rollback, under load.
 
-The release refuses the folder of today. So who goes back begins with an empty one, and with a new key, as nobody may
-sign with the old one who does not know what it has signed.
+The release refuses the current data format, so a rolled-back validator starts with an empty data directory. It also
+needs a new key, because a node that has lost the record of its votes could equivocate with the old one.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ from tests.integration.node.test_processes import all_blocks
 from tests.unit.node.material import PARAMETERS, Agent, Material, member, next_epoch, registrations
 
 RELEASE = "6c3cbafe"
-"""Nodes of older ones need packages that are not installed any more."""
+"""Nodes of older releases need packages that are not among the current dependencies."""
 ROOT = Path(__file__).parents[3]
 
 
 @pytest.fixture
 def release(tmp_path: Path) -> str:
-    """The code of a node of the release."""
+    """The path of the release's ``node`` directory, extracted from git."""
     if subprocess.run(["git", "cat-file", "-e", RELEASE], cwd=ROOT, capture_output=True, check=False).returncode:
         pytest.skip(f"this copy of the repository lacks commit {RELEASE}; run `git fetch --unshallow`")
     packed = subprocess.run(["git", "archive", RELEASE, "node"], cwd=ROOT, capture_output=True, check=True).stdout
@@ -36,7 +36,7 @@ def release(tmp_path: Path) -> str:
 
 
 async def act(world: Cluster, agent: Agent, done: asyncio.Event) -> list[str]:
-    """Has one action after the other committed, and returns their ids."""
+    """Commit actions one at a time until `done` is set, and return their ids."""
     committed = []
     while not done.is_set():
         action = agent.act("agent.move", {"to": [len(committed), 0]})
@@ -46,7 +46,7 @@ async def act(world: Cluster, agent: Agent, done: asyncio.Event) -> list[str]:
 
 
 async def go_back(world: Cluster, name: str, release: str) -> None:
-    """Lets a validator that was stopped begin anew with the release."""
+    """Restart a stopped validator on the release, with an empty data directory and a new key."""
     node = world[name]
     node.code = release
     node.start()

@@ -1,4 +1,4 @@
-"""A writer that keeps its lease and writes nothing: the others write in turn, and it is no longer the writer after."""
+"""If the sequencer keeps its lease but proposes nothing, the other validators propose in turn until a new term."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.unit.node.material import Material, registrations
 
 
 async def keep(store: FileLeaseStore) -> None:
-    """Renews the lease in the name of whoever holds it, until it is cancelled."""
+    """Renew the lease on behalf of its holder until canceled."""
     while True:
         record = await store.read()
         assert record is not None

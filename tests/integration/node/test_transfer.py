@@ -1,4 +1,4 @@
-"""The writer lease handed over on purpose, again and again, between processes, while actions flow."""
+"""Repeated transfers of the sequencer lease between node processes under load."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ CLIENTS = 4
 
 
 class Flow:
-    """Agents that act one after the other through a gateway until they are told to end."""
+    """Agents that submit actions one at a time through the gateway until `ended` is set."""
 
     def __init__(self, world: Cluster, agents: list[Agent]):
         self.world = world
@@ -42,7 +42,7 @@ class Flow:
             self.committed.append(action.action_id)
 
     async def watch(self) -> None:
-        """Notes when each block arrives at the gateway, and its term."""
+        """Record the arrival time and the term of each block at the gateway."""
         async with self.world["g0"].client() as client:
             async for block in client.events():
                 self.arrivals.append((time.monotonic(), int(block["term"])))
@@ -52,7 +52,7 @@ class Flow:
         await until(lambda: len(self.committed) > seen + CLIENTS, "actions flow")
 
     def gaps(self) -> list[float]:
-        """The milliseconds between the last block of each term and the first one of the next."""
+        """Return the sorted gaps between the last block of each term and the first of the next, in milliseconds."""
         pairs = itertools.pairwise(self.arrivals)
         return sorted(1000 * (after[0] - before[0]) for before, after in pairs if after[1] != before[1])
 
@@ -73,7 +73,7 @@ async def test_transfers_while_actions_flow_lose_and_double_nothing(tmp_path: Pa
         took: list[float] = []
         writer, term = await world.writer()
         await until(lambda: flow.arrivals, "blocks are watched")
-        # A target that a busy machine holds up is refused, and asked again as long as the wish is valid.
+        # On a busy machine a transfer to a slow target is refused. The client retries while the request is valid.
         async with world["g0"].client(patience=30) as client:
             for number in range(transfers):
                 await flow.goes_on()
@@ -105,7 +105,7 @@ async def test_transfers_while_actions_flow_lose_and_double_nothing(tmp_path: Pa
 
 @pytest.mark.long
 async def test_a_target_that_freezes_after_it_was_asked_costs_one_lease_and_no_more(tmp_path: Path) -> None:
-    """A frozen target is in touch still, for a while; the wish is refused, or the lease expires and others go on."""
+    """A frozen target still looks connected for a while. The transfer is refused, or the lease expires unused."""
     lease = LeaseConfig(duration_ms=20_000, renew_deadline_ms=15_000, retry_period_ms=500)
     async with cluster(Material(tmp_path, others=("g0",), lease=lease)) as world:
         await world.start()
@@ -123,7 +123,7 @@ async def test_a_target_that_freezes_after_it_was_asked_costs_one_lease_and_no_m
         world[target].signal(signal.SIGCONT)
         await world.ready(target)
         _, later = await world.writer()
-        # It wrote on, if it could not reach the target, or somebody took the lease that had expired; a full machine may
-        # cost one more.
+        # Either the sequencer kept the lease because it could not reach the target, or another validator took it after
+        # it expired. An overloaded machine may cost one more term.
         assert later - term <= 3
         await check_history(world, *world.nodes)

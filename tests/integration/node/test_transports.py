@@ -1,4 +1,4 @@
-"""Validators decide together, also where some speak libp2p alone or not all are connected."""
+"""Validators reach consensus over mixed transports (TLS and libp2p) and in a partially connected network."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ DIRECTLY = 'agentworld_network_total{name="published_directly"}'
 
 
 async def speak_directly(world: Cluster, *names: str) -> None:
-    """Waits until nodes publish over TLS streams alone; they all announce their heads, also when nothing happens."""
+    """Wait until the nodes publish over TLS streams only.
+
+    Even idle nodes publish, because they announce their heads.
+    """
     before = {name: await world[name].metric(DIRECTLY) for name in names or world.nodes}
 
     async def look() -> bool:
@@ -43,7 +46,8 @@ async def test_a_world_with_an_older_node_decides_and_a_killed_node_gets_its_str
             await world.commit(name, actions[5 * number : 5 * number + 5])
         await world.same_head()
         await until(lambda: all_have(world, "agentworld_peers_connected", 3), "all are connected")
-        before = [await node.metric(DIRECTLY) for node in world.nodes.values()]  # while one was not there yet
+        # nonzero from before the older node connected
+        before = [await node.metric(DIRECTLY) for node in world.nodes.values()]
         await world.commit("v0", [agents[3].act("agent.move", {"to": [4, 4]})])
         assert [await node.metric(DIRECTLY) for node in world.nodes.values()] == before
 
@@ -67,7 +71,7 @@ async def test_validators_that_are_each_connected_with_two_others_decide(tmp_pat
     material = Material(tmp_path)
     async with cluster(material) as world:
         rows = {row["node_id"]: row for row in json.loads(material.peers_file.read_text())}
-        for before, after in itertools.pairwise([*world.nodes, "v0"]):  # a ring, in which each dials the next
+        for before, after in itertools.pairwise([*world.nodes, "v0"]):  # a ring in which each node dials the next
             peers = material.node_folder(before) / "peers.json"
             peers.write_text(json.dumps([rows[after]]))
             port, http = world[before].p2p_port, world[before].http_port
@@ -90,7 +94,7 @@ async def test_actions_count_in_the_order_in_which_their_agent_signed_them(tmp_p
         await world.commit("v0", [*actions, agent.act("object.create", {"object_id": "board", "data": 0})])
         await world.same_head()
         await speak_directly(world)
-        text = "x" * 1_200  # together more than a message holds
+        text = "x" * 1_200  # the updates together exceed the size of one message
 
         def updates(count: int) -> list[ActionEnvelope]:
             return [agent.act("object.update", {"object_id": "board", "data": [n, text]}) for n in range(1, count + 1)]

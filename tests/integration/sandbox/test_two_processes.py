@@ -1,4 +1,4 @@
-"""Two nodes are two processes with nothing in common: what a call gives and costs must still be the same."""
+"""Module calls have the same results and fuel costs in independent processes, as they must on different nodes."""
 
 from __future__ import annotations
 
@@ -100,9 +100,9 @@ def test_outcomes_and_fuel_are_the_same_in_every_process(tmp_path: Path) -> None
 
 @pytest.mark.parametrize("count", [30, pytest.param(500, marks=pytest.mark.long)])
 def test_random_rules_in_python_are_the_same_in_every_process(count: int, tmp_path: Path) -> None:
-    """Their modules, what they answer, and the fuel: also of those that fail, recurse or never end.
+    """Compare the built modules, their results and their fuel, including rules that fail, recurse or loop forever.
 
-    The third process is one that begins again with the modules that the first one has stored.
+    The third process simulates a restart: it reuses the modules that the first one has stored.
     """
     script = f"""
 import json, sys

@@ -1,6 +1,6 @@
-"""Real processes, real files, SIGKILL at a random operation of the disk: nothing that is needed is ever lost.
+"""SIGKILL at a random disk operation loses no needed data, with real processes and files.
 
-``STORE_KILLS=50`` kills each more often.
+``STORE_KILLS=50`` runs more seeds.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def chain() -> Chain:
 
 @pytest.fixture(scope="module")
 def made(tmp_path_factory: pytest.TempPathFactory, chain: Chain) -> Path:
-    """A folder in which what is needed lies among what is not."""
+    """A data directory in which live blobs are interleaved with garbage."""
     folder = tmp_path_factory.mktemp("made") / "data"
     rng = random.Random(5)
     for height in range(2, len(chain.bundles) + 1, 3):
@@ -50,7 +50,7 @@ def made(tmp_path_factory: pytest.TempPathFactory, chain: Chain) -> Path:
 
 
 def run(folder: Path, *words: str, operation: int = 0) -> tuple[int, dict[str, int]]:
-    """Runs a victim; returns how it ended, and the last promise of each kind."""
+    """Run ``victim.py``. Return its exit code and the last number that it printed for each label."""
     done = subprocess.run(
         [sys.executable, "-m", "tests.integration.storage.victim", str(operation), *words, str(folder)],
         check=False,

@@ -36,7 +36,7 @@ async def test_a_node_that_is_killed_while_pruning_loses_no_block(
     ledger = Ledger.open(data, chain.genesis)
     await create_pruner(tmp_path, ledger, monkeypatch).bucket.finish(seconds=60)
     ledger.close()
-    for height in (2, 6):  # the index lists these blocks, so pruning on its word alone would lose their events
+    for height in (2, 6):  # the index lists these blocks, so pruning that trusted it would lose their events
         (tmp_path / "bucket" / blob_name(chain.bundles[height - 1].block.segments[0].content_hash)).unlink()
 
     command = [sys.executable, "-m", "tests.integration.storage.pruning_victim", str(operation), str(tmp_path)]

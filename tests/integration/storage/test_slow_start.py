@@ -16,7 +16,7 @@ from tests.unit.node.storage.damage import flip_page
 
 pytestmark = pytest.mark.integration
 
-# Stands for a long history: the batches are small, and the node stops for good after it has copied 300 rows.
+# Simulates a long history: the batches are small, and the node hangs after it has copied 300 rows.
 SLOW_NODE = """
 import itertools, threading
 from agentworld_node.cli import main

@@ -1,7 +1,8 @@
-"""A process that kills itself at an operation of its disk: ``victim.py OPERATION (node | store …) FOLDER``.
+"""A process that kills itself at a disk operation: ``victim.py OPERATION (node | store …) FOLDER``.
 
-At the operation with this number, counted from 1, it gets SIGKILL before or after it, as the number is odd or even;
-with 0 it runs to its end and prints how many there were. Every other line is a promise: something is on the disk.
+Operations are counted from 1. SIGKILL comes before the operation if OPERATION is odd, and after it if it is even. With
+0 the process runs to completion and prints the number of operations. The lines ``voted N`` and ``committed N``
+acknowledge that a vote or block is durable.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from tests.unit.node.maintenance.folders import long_chain
 
 
 class Countdown:
-    """Counts operations and ends the process at one of them."""
+    """Counts calls of the wrapped functions, and kills the process at call number `last`."""
 
     def __init__(self, last: int):
         self.count = 0
@@ -44,7 +45,7 @@ class Countdown:
 
 
 async def run_node(folder: Path) -> None:
-    """Votes on each block and commits it."""
+    """Store a vote for each remaining block, and commit the block."""
     chain = long_chain()
     ledger = Ledger.open(folder, chain.genesis)
     for bundle in chain.bundles[ledger.height :]:
