@@ -50,7 +50,7 @@ def wanted(holder: str | None, term: int, version: str | None) -> LeaseWrite:
     return LeaseWrite(holder=holder, term=term, duration_ms=15_000, expected_version=version)
 
 
-async def test_a_record_is_written_for_people_and_read_back(kubernetes: Kubernetes, name: str) -> None:
+async def test_record_round_trips_and_fills_the_standard_lease_fields(kubernetes: Kubernetes, name: str) -> None:
     ours = store(kubernetes, name)
     empty = await ours.read()
     assert empty is not None
@@ -80,7 +80,7 @@ async def test_a_record_is_written_for_people_and_read_back(kubernetes: Kubernet
 @pytest.mark.parametrize(
     "check", contract.EVERYWHERE + contract.WHERE_THE_PLACE_CAN_BE_GONE, ids=lambda check: check.__name__
 )
-async def test_it_keeps_what_every_store_promises(
+async def test_kubernetes_store_satisfies_the_lease_store_contract(
     kubernetes: Kubernetes, name: str, monkeypatch: pytest.MonkeyPatch, check: Check
 ) -> None:
     # Make every call read the configuration.
@@ -98,7 +98,7 @@ async def test_it_keeps_what_every_store_promises(
     )
 
 
-async def test_nodes_hand_the_lease_from_one_to_the_other(kubernetes: Kubernetes, name: str) -> None:
+async def test_lease_is_handed_over_and_released_between_nodes(kubernetes: Kubernetes, name: str) -> None:
     loops = [
         LeaseLoop(
             node_id=node,
@@ -131,9 +131,7 @@ async def test_nodes_hand_the_lease_from_one_to_the_other(kubernetes: Kubernetes
                 await task
 
 
-async def test_a_node_needs_get_watch_and_update_on_its_own_leases_and_can_do_no_more(
-    kubernetes: Kubernetes, name: str
-) -> None:
+async def test_node_role_allows_get_watch_and_update_on_its_own_lease_only(kubernetes: Kubernetes, name: str) -> None:
     kubernetes.make_lease("somebody-elses")
     mine = leases(kubernetes, kubernetes.token_for("aurora-0", leases=[name]))
     record = await KubernetesLeaseStore(mine, name).read()
@@ -149,7 +147,7 @@ async def test_a_node_needs_get_watch_and_update_on_its_own_leases_and_can_do_no
             await asyncio.to_thread(next, mine.watch(other))
 
 
-async def test_a_node_is_told_what_others_write_at_once(kubernetes: Kubernetes, name: str) -> None:
+async def test_watch_reports_writes_by_other_nodes(kubernetes: Kubernetes, name: str) -> None:
     ours, watching = store(kubernetes, name), store(kubernetes, name)
     record = await ours.read()
     await watching.changed()  # the watch first reports the current state
@@ -166,7 +164,7 @@ async def test_a_node_is_told_what_others_write_at_once(kubernetes: Kubernetes, 
         await told
 
 
-async def test_without_the_right_to_watch_the_lease_is_still_kept(
+async def test_lease_is_renewed_without_permission_to_watch(
     kubernetes: Kubernetes, name: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("INFO")
@@ -192,13 +190,13 @@ async def test_without_the_right_to_watch_the_lease_is_still_kept(
             await running
 
 
-async def test_what_is_not_there_is_told(kubernetes: Kubernetes) -> None:
+async def test_missing_lease_raises_not_available(kubernetes: Kubernetes) -> None:
     with pytest.raises(NotAvailable, match="no such Lease"):
         await store(kubernetes, "none").read()
 
 
 @pytest.mark.parametrize("trouble", ["nobody listens", "wrong token", "no configuration"])
-async def test_an_api_server_that_does_not_answer_is_not_available(
+async def test_connection_and_credential_failures_raise_not_available(
     kubernetes: Kubernetes, name: str, trouble: str
 ) -> None:
     def configure() -> pykube.KubeConfig:
@@ -212,7 +210,7 @@ async def test_an_api_server_that_does_not_answer_is_not_available(
         await KubernetesLeaseStore(KubernetesLeases(NAMESPACE, configure=configure), name).read()
 
 
-async def test_a_token_that_was_exchanged_is_read_again(kubernetes: Kubernetes, name: str) -> None:
+async def test_token_is_reloaded_after_an_authentication_failure(kubernetes: Kubernetes, name: str) -> None:
     tokens: list[str] = ["expired", ""]
 
     def configure() -> pykube.KubeConfig:
@@ -224,7 +222,7 @@ async def test_a_token_that_was_exchanged_is_read_again(kubernetes: Kubernetes, 
     assert await ours.read() is not None
 
 
-async def test_an_alert_becomes_one_event_of_the_world(kubernetes: Kubernetes) -> None:
+async def test_repeated_alert_creates_one_event_on_the_world(kubernetes: Kubernetes) -> None:
     owner = {"apiVersion": "agentworld.dev/v1alpha1", "kind": "World", "name": "aurora", "uid": "u-1"}
     body = {
         "apiVersion": "coordination.k8s.io/v1",

@@ -31,11 +31,11 @@ from agentworld_node.alerts.queue import AlertQueue, Letter
 from agentworld_node.alerts.service import AlertService
 from agentworld_node.config_files import SettingsFile, read_settings
 
-FOUND, AT_ONCE, PLACES = 1000, 20, 60
+ALERT_COUNT, BATCH_SIZE, MAX_PENDING = 1000, 20, 60
 WRITES = ("accept", "mark_delivered", "mark_failed", "redeliver")
-MOST_WRITES = 20
+MAX_WRITES = 20
 REFUSED = "refused"
-CODES = [f"{REFUSED if number % 100 == 0 else 'code'}_{number}" for number in range(FOUND)]
+CODES = [f"{REFUSED if number % 100 == 0 else 'code'}_{number}" for number in range(ALERT_COUNT)]
 
 
 class DyingQueue(AlertQueue):
@@ -53,7 +53,7 @@ class DyingQueue(AlertQueue):
     def _transaction(self) -> Iterator[Any]:
         write = sys._getframe(2).f_code.co_name
         self.writes_left -= 1
-        is_last = self.writes_left <= 0 and (write == self.kind or self.writes_left < -MOST_WRITES)
+        is_last = self.writes_left <= 0 and (write == self.kind or self.writes_left < -MAX_WRITES)
         with super()._transaction() as connection:
             yield connection
             if is_last and not self.committed:
@@ -63,7 +63,7 @@ class DyingQueue(AlertQueue):
 
     def mark_delivered(self, letter: Letter) -> None:
         super().mark_delivered(letter)
-        if self.counters().delivered == FOUND:
+        if self.counters().delivered == ALERT_COUNT:
             os._exit(0)
 
     def _die(self, write: str) -> None:
@@ -76,7 +76,7 @@ async def deliver(path: Path, url: str) -> None:
     spec = RevocationSpec(
         alerts=AlertsSpec(suppress_window_ms=86_400_000),
         delivery=DeliverySpec(
-            max_pending=PLACES,
+            max_pending=MAX_PENDING,
             max_attempts=2,
             backoff_ms=100,
             max_backoff_ms=100,
@@ -89,7 +89,7 @@ async def deliver(path: Path, url: str) -> None:
 
     def find(_spec: RevocationSpec, _told: object) -> list[Finding]:
         """Return the next batch of findings. Earlier alerts stay open for a day, so their number is the offset."""
-        codes = CODES[len(found.open) : len(found.open) + AT_ONCE]
+        codes = CODES[len(found.open) : len(found.open) + BATCH_SIZE]
         return [Finding(node_id="v0", code=code, severity=WARN, message="wrong", found_ms=0) for code in codes]
 
     found = AlertDelivery(
@@ -113,11 +113,11 @@ async def deliver(path: Path, url: str) -> None:
 def all_delivered(path: Path) -> bool:
     """Return whether all alerts are delivered, and assert that the counters match the queue's contents."""
     with AlertQueue.open(path) as queue:
-        now, dead = queue.counters(), len(queue.dead_letters(limit=FOUND))
-        waiting = len(queue.due("webhook", now_ms=2**50, limit=FOUND))
+        now, dead = queue.counters(), len(queue.dead_letters(limit=ALERT_COUNT))
+        waiting = len(queue.due("webhook", now_ms=2**50, limit=ALERT_COUNT))
     assert (now.waiting, now.dead) == (waiting, dead)
     assert now.accepted == now.delivered + waiting + dead
-    return now.delivered == FOUND
+    return now.delivered == ALERT_COUNT
 
 
 def main(path: Path, url: str) -> None:
@@ -127,7 +127,7 @@ def main(path: Path, url: str) -> None:
     logging.disable()
     rng = random.Random(14)
     while not all_delivered(path):
-        DyingQueue.writes_left, DyingQueue.kind = rng.randint(1, MOST_WRITES), rng.choice(WRITES)
+        DyingQueue.writes_left, DyingQueue.kind = rng.randint(1, MAX_WRITES), rng.choice(WRITES)
         DyingQueue.committed = rng.random() < 0.5
         # A forked child needs no imports, which makes hundreds of restarts affordable.
         child = os.fork()

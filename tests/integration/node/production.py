@@ -39,7 +39,7 @@ SECONDS = 120
 FAILED = 3
 
 
-def a_sandbox() -> FakeSandbox:
+def create_sandbox() -> FakeSandbox:
     """Return a sandbox that runs both versions of the module."""
     sandbox = FakeSandbox()
     sandbox.add(CODE, count)
@@ -52,7 +52,7 @@ class History:
 
     def __init__(self) -> None:
         directory = first_directory(dict.fromkeys(VOTERS, 1), governance=("gov",))
-        self.chain = Chain(make_genesis(directory), sandbox=a_sandbox())
+        self.chain = Chain(make_genesis(directory), sandbox=create_sandbox())
         self._nonces = dict.fromkeys(("one", "two", "ada"), 0)
         self._make()
         receipts = [receipt for execution in self.chain.executions for receipt in execution.receipts]
@@ -90,7 +90,7 @@ class History:
 
 
 def _proposals() -> list[tuple[bytes, dict[str, Any]]]:
-    sandbox, fields = a_sandbox(), {"kind": "reducer", "subscriptions": [{"event_kinds": ["agent.moved"]}]}
+    sandbox, fields = create_sandbox(), {"kind": "reducer", "subscriptions": [{"event_kinds": ["agent.moved"]}]}
     first, second = sandbox.add(CODE, count), sandbox.add(CODE * 2, count)
     one = manifest("counter", first, **fields)
     two = manifest("counter", second, version="2", **fields)
@@ -139,7 +139,7 @@ class Life:
         """Produce all missing blocks, reopening the ledger and collecting garbage at random intervals."""
         done = False
         while not done:
-            ledger = Ledger.open(self._folder, self._history.chain.genesis, sandbox=a_sandbox(), files=self._files)
+            ledger = Ledger.open(self._folder, self._history.chain.genesis, sandbox=create_sandbox(), files=self._files)
             ledger.persistence.retry_seconds = 0.01
             try:
                 ledger.retention.retain(self._rng.randrange(1, 4))

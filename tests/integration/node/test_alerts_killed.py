@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from agentworld_node.alerts.queue import AlertQueue
-from tests.integration.node.alerting import CODES, FOUND, REFUSED, WRITES
+from tests.integration.node.alerting import ALERT_COUNT, CODES, REFUSED, WRITES
 from tests.unit.node.alerts.conftest import Receiver, receiver
 from tests.unit.node.running import eventually
 
@@ -23,7 +23,9 @@ __all__ = ["receiver"]
 
 
 @pytest.mark.long
-async def test_a_thousand_alerts_arrive_though_every_write_kills(receiver: Receiver, tmp_path: Path) -> None:
+async def test_all_alerts_are_delivered_despite_kills_at_every_kind_of_write(
+    receiver: Receiver, tmp_path: Path
+) -> None:
     queue, receiver.refused = tmp_path / "alerts.sqlite", (REFUSED,)
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, "-m", "tests.integration.node.alerting", str(queue), receiver.url),
@@ -32,7 +34,7 @@ async def test_a_thousand_alerts_arrive_though_every_write_kills(receiver: Recei
         stdout=asyncio.subprocess.PIPE,
     )
     try:
-        await eventually(lambda: len(receiver.requests) >= FOUND, seconds=500)
+        await eventually(lambda: len(receiver.requests) >= ALERT_COUNT, seconds=500)
         refused, receiver.refused = len(receiver.requests), ()
         said, _ = await process.communicate()
         assert process.returncode == 0
@@ -44,9 +46,9 @@ async def test_a_thousand_alerts_arrive_though_every_write_kills(receiver: Recei
     assert {f"{write} {moment}" for write in WRITES for moment in ("before", "after")} <= set(kills)
     with AlertQueue.open(queue) as found:
         now = found.counters()
-    assert (now.accepted, now.delivered, now.waiting, now.dead, now.dropped) == (FOUND, FOUND, 0, 0, 0)
+    assert (now.accepted, now.delivered, now.waiting, now.dead, now.dropped) == (ALERT_COUNT, ALERT_COUNT, 0, 0, 0)
     codes = receiver.taken()
     taken = Counter(code for n, code in enumerate(codes) if n >= refused or not code.startswith(REFUSED))
     assert set(taken) == set(CODES)
     # Only one alert is in flight at a time, so each kill causes at most one duplicate.
-    assert taken.total() <= FOUND + len(kills)
+    assert taken.total() <= ALERT_COUNT + len(kills)

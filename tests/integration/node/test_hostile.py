@@ -40,7 +40,7 @@ TOPICS = (
 )
 
 
-async def throw(port: int, data: bytes, *, half: bool = False) -> bytes:
+async def send_raw(port: int, data: bytes, *, half: bool = False) -> bytes:
     """Send bytes to a loopback port and return the response. With `half`, disconnect without reading it."""
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     try:
@@ -77,7 +77,7 @@ class Outsider:
         await self.network.stop()
 
 
-async def test_garbage_on_every_socket_ends_nothing_and_is_counted(tmp_path: Path) -> None:
+async def test_malformed_input_on_every_socket_is_counted_and_does_not_crash_the_node(tmp_path: Path) -> None:
     async with cluster(Material(tmp_path)) as world:
         await world.start("v0", "v1", "v2")
         node = world["v0"]
@@ -86,8 +86,8 @@ async def test_garbage_on_every_socket_ends_nothing_and_is_counted(tmp_path: Pat
 
         garbage = [b"", b"\x00", b"\x13/multistream/1.0.0\n" + os.urandom(500), os.urandom(10_000), b"\xff" * 2_000_000]
         for data in garbage:
-            await throw(node.p2p_port, data)
-            await throw(node.p2p_port, data, half=True)
+            await send_raw(node.p2p_port, data)
+            await send_raw(node.p2p_port, data, half=True)
         requests = [
             b"GARBAGE\r\n\r\n",
             b"POST /v1/actions HTTP/1.1\r\nHost: x\r\nContent-Length: 100\r\n\r\nshort",
@@ -99,8 +99,8 @@ async def test_garbage_on_every_socket_ends_nothing_and_is_counted(tmp_path: Pat
             os.urandom(100_000),
         ]
         for data in requests:
-            await throw(node.http_port, data)
-            await throw(node.http_port, data, half=True)
+            await send_raw(node.http_port, data)
+            await send_raw(node.http_port, data, half=True)
 
         async with Outsider(world, "v3") as network:
             for suffix in TOPICS:
@@ -126,7 +126,7 @@ async def test_garbage_on_every_socket_ends_nothing_and_is_counted(tmp_path: Pat
         assert "Traceback" not in node.log.read_text()
 
 
-async def test_a_member_that_votes_twice_leaves_evidence_on_every_node(tmp_path: Path) -> None:
+async def test_equivocation_evidence_reaches_every_node_and_survives_restarts(tmp_path: Path) -> None:
     async with cluster(Material(tmp_path)) as world:
         await world.start("v0", "v1", "v2")
         await world.writer()
@@ -177,7 +177,7 @@ async def test_a_member_that_votes_twice_leaves_evidence_on_every_node(tmp_path:
     assert (code, "v3" in out) == (0, True), err
 
 
-async def test_heads_that_nobody_certified_make_no_node_unready(tmp_path: Path) -> None:
+async def test_uncertified_heads_do_not_make_nodes_unready(tmp_path: Path) -> None:
     async with cluster(Material(tmp_path)) as world:
         await world.start("v0", "v1", "v2")
         agents, actions = registrations(2)
@@ -203,7 +203,7 @@ async def test_heads_that_nobody_certified_make_no_node_unready(tmp_path: Path) 
             await world.commit("v1", [agents[0].act("agent.move", {"to": [1, 1]})])
 
 
-async def test_nodes_of_two_worlds_that_list_each_other_part_and_say_why(
+async def test_nodes_of_different_worlds_ban_each_other_and_report_why(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("aurora", "borealis"):
@@ -230,7 +230,7 @@ async def test_nodes_of_two_worlds_that_list_each_other_part_and_say_why(
             await until(is_said, "the command says so")
 
 
-class TestCannotStart:
+class TestStartupErrors:
     """A node that cannot start exits with status 1 and one line that gives the remedy, without a traceback."""
 
     async def refused(self, config: Path, *words: str) -> str:
@@ -241,7 +241,7 @@ class TestCannotStart:
         assert len(lines) == 1, err
         return lines[0]
 
-    async def test_ports_folders_and_votes_that_cannot_be_used(self, tmp_path: Path) -> None:
+    async def test_locked_directory_used_port_and_missing_votes_file_are_reported(self, tmp_path: Path) -> None:
         async with cluster(Material(tmp_path, validators=("v0",))) as world:
             material = world.material
             await world.start()

@@ -47,7 +47,7 @@ async def sizes(client: GatewayClient, height: int) -> list[int]:
     return found
 
 
-async def test_blocks_near_the_limit_are_decided_also_while_one_is_killed_and_started(tmp_path: Path) -> None:
+async def test_blocks_near_the_size_limit_commit_while_a_validator_is_killed_and_restarted(tmp_path: Path) -> None:
     load = Load()
     async with cluster(Material(tmp_path, parameters=LARGE, lease=PATIENT_LEASE)) as world:
         await world.start()

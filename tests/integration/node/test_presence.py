@@ -11,7 +11,7 @@ from tests.integration.node.cluster_of_nodes import cluster, until
 from tests.unit.node.material import PARAMETERS, Material, registrations, revocation
 
 
-async def test_a_node_sees_who_can_vote_and_hears_what_others_are_offered(tmp_path: Path) -> None:
+async def test_node_tracks_which_members_are_in_sync_and_receives_drafts(tmp_path: Path) -> None:
     async with cluster(Material(tmp_path, parameters=dataclasses.replace(PARAMETERS, leaseless=True))) as world:
 
         async def sees(*names: str) -> None:

@@ -42,7 +42,7 @@ async def check_history(world: Cluster, *names: str) -> None:
     assert all(len(seen) == 1 for seen in hashes.values())
 
 
-async def test_a_writer_that_is_killed_is_replaced_and_comes_back_as_a_follower(tmp_path: Path) -> None:
+async def test_killed_sequencer_is_replaced_and_rejoins_as_a_follower(tmp_path: Path) -> None:
     async with cluster(Material(tmp_path, others=("g0",))) as world:
         await world.start()
         agents, actions = registrations(200)
@@ -69,7 +69,7 @@ async def test_a_writer_that_is_killed_is_replaced_and_comes_back_as_a_follower(
         await check_history(world, *world.nodes)
 
 
-async def test_a_writer_that_is_stopped_cleanly_hands_over_at_once(tmp_path: Path) -> None:
+async def test_sequencer_hands_over_its_lease_on_sigterm(tmp_path: Path) -> None:
     async with cluster(Material(tmp_path, lease=PATIENT_LEASE)) as world:
         await world.start()
         agents, actions = registrations(3)
@@ -82,7 +82,7 @@ async def test_a_writer_that_is_stopped_cleanly_hands_over_at_once(tmp_path: Pat
         assert "Traceback" not in world[writer].log.read_text()
 
 
-async def test_what_a_lonely_validator_has_pooled_outlives_its_stop_and_is_committed_once(tmp_path: Path) -> None:
+async def test_mempool_survives_a_clean_stop_and_is_committed_once(tmp_path: Path) -> None:
     async with cluster(Material(tmp_path, validators=("v0", "v1"))) as world:
         lonely = world["v0"]
         lonely.start()
@@ -107,7 +107,7 @@ async def test_what_a_lonely_validator_has_pooled_outlives_its_stop_and_is_commi
 
 
 @pytest.mark.long
-async def test_a_writer_that_is_frozen_past_its_lease_decides_nothing_when_it_wakes(tmp_path: Path) -> None:
+async def test_sequencer_frozen_past_its_lease_causes_no_fork_when_it_wakes(tmp_path: Path) -> None:
     async with cluster(Material(tmp_path)) as world:
         await world.start()
         agents, actions = registrations(4)
@@ -143,7 +143,7 @@ async def test_a_writer_that_is_frozen_past_its_lease_decides_nothing_when_it_wa
 
 
 @pytest.mark.long
-async def test_all_killed_at_once_come_back_with_everything_that_was_committed(tmp_path: Path) -> None:
+async def test_all_nodes_killed_at_once_recover_every_committed_action(tmp_path: Path) -> None:
     async with cluster(Material(tmp_path)) as world:
         await world.start()
         agents, actions = registrations(20)
@@ -165,7 +165,7 @@ async def test_all_killed_at_once_come_back_with_everything_that_was_committed(t
         await check_history(world, *world.nodes)
 
 
-async def test_a_revoked_key_is_refused_at_once_and_a_new_one_votes_after_the_rotation(tmp_path: Path) -> None:
+async def test_revoked_key_stops_voting_and_its_replacement_votes_after_rotation(tmp_path: Path) -> None:
     async with cluster(Material(tmp_path)) as world:
         await world.start()
         agents, actions = registrations(2)
@@ -200,7 +200,7 @@ async def test_a_revoked_key_is_refused_at_once_and_a_new_one_votes_after_the_ro
         await until(lambda: world["v3"].metric("agentworld_votes_signed_total"), "v3 votes")
 
 
-async def test_a_node_without_room_waits_says_so_and_goes_on(tmp_path: Path) -> None:
+async def test_node_with_a_full_disk_reports_it_and_resumes_when_space_is_freed(tmp_path: Path) -> None:
     """A file size limit simulates the full disk."""
     async with cluster(Material(tmp_path)) as world:
         full = world["v3"]
@@ -227,7 +227,7 @@ async def test_a_node_without_room_waits_says_so_and_goes_on(tmp_path: Path) -> 
         assert full.runs
 
 
-async def test_one_validator_alone_needs_nobody(tmp_path: Path) -> None:
+async def test_single_validator_commits_and_recovers_from_a_kill(tmp_path: Path) -> None:
     material = Material(tmp_path, validators=("v0",))
     async with cluster(material) as world:
         await world.start()
@@ -238,7 +238,7 @@ async def test_one_validator_alone_needs_nobody(tmp_path: Path) -> None:
         assert await world["v0"].stop() == 0
 
 
-async def test_a_node_begins_with_an_archive_and_catches_up(tmp_path: Path) -> None:
+async def test_node_starts_from_an_imported_archive_and_catches_up(tmp_path: Path) -> None:
     async with cluster(Material(tmp_path, others=("g0",))) as world:
         names = [name for name in world.nodes if name != "g0"]
         await world.start(*names)

@@ -20,7 +20,7 @@ import pytest
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.maintenance.check import check
 from tests.effort import seeds
-from tests.integration.node.production import FAILED, FAULT, KILL, WHOLE, History, a_sandbox
+from tests.integration.node.production import FAILED, FAULT, KILL, WHOLE, History, create_sandbox
 
 pytestmark = pytest.mark.integration
 
@@ -80,7 +80,7 @@ def producer() -> Iterator[Producer]:
 
 def restarted(folder: Path, history: History) -> int:
     """Open the ledger as a crash left it, assert that it matches the reference history, and return its height."""
-    ledger = Ledger.open(folder, history.chain.genesis, sandbox=a_sandbox())
+    ledger = Ledger.open(folder, history.chain.genesis, sandbox=create_sandbox())
     try:
         assert ledger.chain.state_root == history.root(ledger.height)
         for height in range(1, ledger.height + 1):
@@ -91,7 +91,7 @@ def restarted(folder: Path, history: History) -> int:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_every_restart_reaches_the_root_of_a_run_without_crash(
+def test_every_restart_reaches_the_state_root_of_a_run_without_crashes(
     tmp_path: Path, history: History, producer: Producer, seed: int
 ) -> None:
     print(f"seed {seed}: CRASH_SEED={seed} runs it alone")

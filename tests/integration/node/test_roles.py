@@ -44,7 +44,7 @@ STEADY = dataclasses.replace(ALONE, block_interval_ms=200)
 """At most five blocks per second. A lone validator would produce more than a busy machine can replicate."""
 
 
-class Provider:
+class DishonestProvider:
     """A dishonest peer that offers a real snapshot, but answers chunk requests with the manifest or not at all."""
 
     def __init__(self, source: GatewayClient, bundle: BlockBundle, manifest: bytes, *, stalls: bool):
@@ -77,7 +77,7 @@ def configure(material: Material, node: NodeProcess, **changes: Any) -> None:
     material.write_config(material.config(node.name, roles=ROLES[node.name], **ports, **changes))
 
 
-async def begin_among_liars(world: Cluster, observer: NodeProcess) -> None:
+async def start_with_dishonest_peers(world: Cluster, observer: NodeProcess) -> None:
     """Start the observer with only dishonest peers, and check that it syncs once honest ones are added.
 
     The stalling peer disconnects in the middle of a request.
@@ -88,7 +88,7 @@ async def begin_among_liars(world: Cluster, observer: NodeProcess) -> None:
         height = await world["s0"].height()
         (bundle,) = await source.blocks(height - height % STEADY.snapshot_interval, limit=1)
         manifest = await source.blob(bundle.block.snapshot_ref or "")
-        stalling, swapping = (Provider(source, bundle, manifest, stalls=stalls) for stalls in (True, False))
+        stalling, swapping = (DishonestProvider(source, bundle, manifest, stalls=stalls) for stalls in (True, False))
         for provider in (stalling, swapping):
             await provider.network.start()
             stack.push_async_callback(provider.network.stop)
@@ -115,7 +115,7 @@ async def has_more(node: NodeProcess, height: int) -> bool:
 
 
 @pytest.mark.long
-async def test_peers_lie_and_nodes_and_disks_go_while_actions_flow(tmp_path: Path) -> None:
+async def test_no_action_is_lost_with_dishonest_peers_killed_nodes_and_a_wiped_disk(tmp_path: Path) -> None:
     """No committed action is lost or moved, and a node fetches missing module code from its peers."""
     told: list[dict[str, Any]] = []
     ended = asyncio.Event()
@@ -133,7 +133,7 @@ async def test_peers_lie_and_nodes_and_disks_go_while_actions_flow(tmp_path: Pat
         await world.start(*LISTED)
         await put_in_force(world["g0"].url, signer("gov"), "1.0.0")
         await world.same_head(*LISTED)
-        await begin_among_liars(world, world["o0"])
+        await start_with_dishonest_peers(world, world["o0"])
 
         agents, entered = registrations(2)
         await world.commit("g0", entered)

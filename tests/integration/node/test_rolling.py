@@ -45,7 +45,7 @@ async def act(world: Cluster, agent: Agent, done: asyncio.Event) -> list[str]:
     return committed
 
 
-async def go_back(world: Cluster, name: str, release: str) -> None:
+async def roll_back(world: Cluster, name: str, release: str) -> None:
     """Restart a stopped validator on the release, with an empty data directory and a new key."""
     node = world[name]
     node.code = release
@@ -66,7 +66,7 @@ async def go_back(world: Cluster, name: str, release: str) -> None:
     await world.start(name)
 
 
-async def test_no_action_is_lost_when_a_world_is_rolled_from_the_release_and_back(tmp_path: Path, release: str) -> None:
+async def test_rolling_upgrade_from_the_release_and_rollback_lose_no_action(tmp_path: Path, release: str) -> None:
     material = Material(tmp_path, others=["g0"], parameters=dataclasses.replace(PARAMETERS, rules=1))
     async with cluster(material) as world:
         for node in world.nodes.values():
@@ -83,7 +83,7 @@ async def test_no_action_is_lost_when_a_world_is_rolled_from_the_release_and_bac
                 await world.start(name)
             for name in material.validators:
                 await world[name].stop()
-                await go_back(world, name, release)
+                await roll_back(world, name, release)
             done.set()
         committed = [action.action_id for action in actions] + [one for task in acting for one in task.result()]
         await world.same_head()

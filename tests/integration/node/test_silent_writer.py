@@ -16,7 +16,7 @@ from tests.integration.node.test_processes import PATIENT_LEASE, all_blocks, che
 from tests.unit.node.material import Material, registrations
 
 
-async def keep(store: FileLeaseStore) -> None:
+async def keep_renewing(store: FileLeaseStore) -> None:
     """Renew the lease on behalf of its holder until canceled."""
     while True:
         record = await store.read()
@@ -30,7 +30,7 @@ async def keep(store: FileLeaseStore) -> None:
 
 
 @pytest.mark.long
-async def test_a_writer_that_keeps_the_lease_and_proposes_nothing_does_not_stop_the_world(tmp_path: Path) -> None:
+async def test_world_keeps_committing_when_the_sequencer_holds_its_lease_but_is_unresponsive(tmp_path: Path) -> None:
     material = Material(tmp_path, lease=PATIENT_LEASE)
     async with cluster(material) as world:
         await world.start()
@@ -40,7 +40,7 @@ async def test_a_writer_that_keeps_the_lease_and_proposes_nothing_does_not_stop_
         writer, term = await world.writer()
         other = next(name for name in world.nodes if name != writer)
         world[writer].signal(signal.SIGSTOP)
-        keeping = asyncio.create_task(keep(FileLeaseStore(Path(material.config("v0").lease.path))))
+        keeping = asyncio.create_task(keep_renewing(FileLeaseStore(Path(material.config("v0").lease.path))))
         try:
             for number in range(3):
                 await world.commit(other, [agents[number].act("agent.move", {"to": [number, 1]})])

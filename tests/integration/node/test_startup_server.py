@@ -29,9 +29,7 @@ def create_sparse_file(path: Path, size: int) -> None:
         file.truncate(size)
 
 
-async def test_a_start_without_progress_fails_the_liveness_probe(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_stalled_startup_fails_the_liveness_probe(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     config, progress = Material(tmp_path).config("v0", http_port=free_port()), StartupProgress()
     progress.report("migrating", 1, 4)
 
@@ -54,7 +52,7 @@ async def test_a_start_without_progress_fails_the_liveness_probe(
     assert await livez() is None
 
 
-async def test_a_port_that_is_taken_does_not_stop_the_start(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+async def test_port_in_use_does_not_abort_startup(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         config = Material(tmp_path).config("v0", http_port=other.getsockname()[1])
         with StartupServer(config, StartupProgress()):

@@ -62,7 +62,7 @@ def figures(what: str, values: list[float]) -> str:
 
 
 @pytest.mark.parametrize("transfers", [3, pytest.param(10, marks=pytest.mark.long)])
-async def test_transfers_while_actions_flow_lose_and_double_nothing(tmp_path: Path, transfers: int) -> None:
+async def test_transfers_under_load_lose_and_duplicate_no_action(tmp_path: Path, transfers: int) -> None:
     async with cluster(Material(tmp_path, others=("g0",), lease=PATIENT_LEASE)) as world:
         await world.start()
         agents, actions = registrations(CLIENTS)
@@ -104,7 +104,7 @@ async def test_transfers_while_actions_flow_lose_and_double_nothing(tmp_path: Pa
 
 
 @pytest.mark.long
-async def test_a_target_that_freezes_after_it_was_asked_costs_one_lease_and_no_more(tmp_path: Path) -> None:
+async def test_transfer_to_a_frozen_target_fails_and_the_world_recovers(tmp_path: Path) -> None:
     """A frozen target still looks connected for a while. The transfer is refused, or the lease expires unused."""
     lease = LeaseConfig(duration_ms=20_000, renew_deadline_ms=15_000, retry_period_ms=500)
     async with cluster(Material(tmp_path, others=("g0",), lease=lease)) as world:

@@ -34,7 +34,7 @@ async def all_have(world: Cluster, metric: str, value: float) -> bool:
     return all([await node.metric(metric) == value for node in world.nodes.values()])
 
 
-async def test_a_world_with_an_older_node_decides_and_a_killed_node_gets_its_streams_again(tmp_path: Path) -> None:
+async def test_consensus_works_with_a_libp2p_only_node_and_tls_resumes_after_restarts(tmp_path: Path) -> None:
     material = Material(tmp_path)
     async with cluster(material) as world:
         material.write_settings({"network": {"libp2p": True}})
@@ -67,7 +67,7 @@ async def test_a_world_with_an_older_node_decides_and_a_killed_node_gets_its_str
         await world.same_head()
 
 
-async def test_validators_that_are_each_connected_with_two_others_decide(tmp_path: Path) -> None:
+async def test_validators_connected_in_a_ring_reach_consensus(tmp_path: Path) -> None:
     material = Material(tmp_path)
     async with cluster(material) as world:
         rows = {row["node_id"]: row for row in json.loads(material.peers_file.read_text())}
@@ -85,7 +85,7 @@ async def test_validators_that_are_each_connected_with_two_others_decide(tmp_pat
         assert [await node.metric("agentworld_peers_connected") for node in world.nodes.values()] == [2] * 4
 
 
-async def test_actions_count_in_the_order_in_which_their_agent_signed_them(tmp_path: Path) -> None:
+async def test_actions_of_an_agent_execute_in_signing_order(tmp_path: Path) -> None:
     async with cluster(
         Material(tmp_path, parameters=dataclasses.replace(PARAMETERS, rules=MAX_PROTOCOL_VERSION))
     ) as world:

@@ -99,7 +99,7 @@ def test_outcomes_and_fuel_are_the_same_in_every_process(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("count", [30, pytest.param(500, marks=pytest.mark.long)])
-def test_random_rules_in_python_are_the_same_in_every_process(count: int, tmp_path: Path) -> None:
+def test_random_rules_give_the_same_results_in_every_process(count: int, tmp_path: Path) -> None:
     """Compare the built modules, their results and their fuel, including rules that fail, recurse or loop forever.
 
     The third process simulates a restart: it reuses the modules that the first one has stored.
@@ -120,7 +120,7 @@ print(json.dumps([outcomes(seed, Path(sys.argv[1])) for seed in range({count})])
     assert "out_of_fuel" in found[0]
 
 
-def test_too_little_address_space_is_a_fault_and_not_the_end_of_the_process() -> None:
+def test_insufficient_address_space_raises_a_fault_instead_of_aborting() -> None:
     script = """
 import resource
 from agentworld_core.world.modules.sandbox import SandboxFault

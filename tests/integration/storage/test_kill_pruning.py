@@ -27,7 +27,7 @@ OPERATIONS = [3, 4, 5, 1, 2, *range(6, 15)]
 
 
 @pytest.mark.parametrize("operation", few_of(OPERATIONS, 1, 3))
-async def test_a_node_that_is_killed_while_pruning_loses_no_block(
+async def test_node_killed_while_pruning_loses_no_block(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, operation: int
 ) -> None:
     chain, data = long_chain(), tmp_path / "data"

@@ -64,7 +64,7 @@ async def percent_when_killed(node: NodeProcess) -> int:
     return int(progress[1])
 
 
-async def test_a_rebuild_answers_the_probes_and_resumes_after_a_kill(tmp_path: Path) -> None:
+async def test_rebuild_answers_probes_and_resumes_after_a_kill(tmp_path: Path) -> None:
     material = Material(tmp_path, validators=("v0",))
     async with cluster(material) as world:
         node = world["v0"]
