@@ -1,4 +1,4 @@
-"""One sandbox for the tests that change nothing about it."""
+"""A shared sandbox for the tests that need no special configuration."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Random expressions of Python: each placeholder in braces becomes another one of that kind."""
+"""Random Python expressions from a small grammar. A placeholder such as ``{int}`` expands to an expression of that
+type.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +56,7 @@ _HOLE = re.compile(r"\{(int|float|str|bool|list|strs|dict|tuple)\}")
 
 
 def random_expression(choose: random.Random, kind: str, depth: int = 3) -> str:
-    """Returns an expression of a kind, with so many others within each other."""
+    """Return a random expression of a kind, with subexpressions nested at most ``depth`` levels deep."""
     forms = _KINDS[kind]
     form = choose.choice(forms if depth else [form for form in forms if not _HOLE.search(form)])
     return _HOLE.sub(lambda hole: random_expression(choose, hole[1], max(depth - 1, 0)), form)

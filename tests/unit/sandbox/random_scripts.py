@@ -1,4 +1,4 @@
-"""Random scripts of rules, and random calls of them."""
+"""Random rule scripts, and random calls of them."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ _FAILING = (
 
 
 def random_script(seed: int, *, failing: bool = False) -> bytes:
-    """Returns a script with two actions and a beat. With ``failing`` some calls fail, and some never end."""
+    """Return a script with two action rules and a beat rule. With ``failing``, some calls raise or loop forever."""
     choose = random.Random(seed)
 
     def number(depth: int = 2) -> str:
@@ -87,7 +87,7 @@ def random_script(seed: int, *, failing: bool = False) -> bytes:
 
 
 def random_calls(seed: int, count: int = 6) -> list[dict[str, Any]]:
-    """Returns the decoded inputs of calls one after the other, without the state."""
+    """Return the decoded inputs of a sequence of calls, without the module state."""
     choose = random.Random(-seed - 1)
     calls: list[dict[str, Any]] = []
     for number in range(count):
@@ -108,7 +108,7 @@ def random_calls(seed: int, count: int = 6) -> list[dict[str, Any]]:
 
 
 class Players:
-    """The world of random calls: a table of rows, and nine agents."""
+    """The world state that random scripts read: the table ``players`` and nine agents."""
 
     def __init__(self) -> None:
         self._rows: dict[str, Any] = {f"k{number}": {"gold": number} for number in range(0, 40, 3)}
@@ -117,15 +117,17 @@ class Players:
         return StateReader(_build_state({"players": self._rows}, {f"a{n}": [n % 3, n // 3] for n in range(9)}, {}, {}))
 
     def keep(self, answer: dict[str, Any]) -> None:
+        """Apply the row changes of a module output."""
         for place, row in answer.get("rows", {}).items():
             self._rows[place.removeprefix("players/")] = row
         self._rows = {key: row for key, row in self._rows.items() if row is not None}
 
 
 def outcomes(seed: int, folder: Path) -> list[Any]:
-    """Returns the hash of a random script's memory, and of each of its calls the hash of the output, and the fuel.
+    """Return the hash of a random script's memory image, followed by the outcome and the fuel of each call.
 
-    The memory, which is the module but for the interpreter, is taken from the folder if it is there.
+    The outcome is the hash of the output, or the code and text of a failure. The memory image is the module without the
+    interpreter, and is cached in ``folder``.
     """
     stored = folder / str(seed)
     if not stored.exists():

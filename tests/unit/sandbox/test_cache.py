@@ -1,4 +1,4 @@
-"""The native forms on disk save time, and nothing that happens to them can do more than cost it again."""
+"""The disk cache of compiled modules. A missing, corrupt or untrusted entry only causes a recompilation."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.unit.sandbox.wat import module, run
 
 @pytest.fixture
 def compiled(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """The content ids of what is compiled, as it happens."""
+    """Return a list that records the content id of each compiled module."""
     seen: list[str] = []
     compile_module = Engine.compile
 

@@ -1,4 +1,4 @@
-"""A description beside the code of a module in C or TypeScript: it is checked, and becomes a part of the code."""
+"""The description file next to a module in C or TypeScript is validated and embedded in the module's code."""
 
 from __future__ import annotations
 

@@ -71,7 +71,7 @@ def fail(text):
 
 @pytest.fixture(scope="module")
 def failure_of(tmp_path_factory):
-    """Return a function that gives the text of a failure, after checking that a native run has the same."""
+    """Return a function that gives the text of a failure, after checking that the host interpreter gives the same."""
     folder = tmp_path_factory.mktemp("bank")
     (folder / "bank.py").write_text(BANK)
     (folder / "shares.py").write_text(SHARES)

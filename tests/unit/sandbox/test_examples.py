@@ -1,4 +1,4 @@
-"""The example modules as they are committed: each loads under its manifest and does what its source says."""
+"""The committed example modules load with their manifests and behave as their sources describe."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ MAX_STATE_BYTES = 60 * 1024
 
 
 class Example:
-    """One example module with the state that it returned last."""
+    """A loaded example module and its current state."""
 
     def __init__(self, sandbox: WasmSandbox, name: str):
         self.manifest: dict[str, Any] = json.loads((FOLDER / name / "manifest.json").read_text())
@@ -72,13 +72,13 @@ class Example:
         return decode_value(result.output)
 
     def together(self, inputs: list[bytes]) -> tuple[list[bytes], int]:
-        """Returns the outputs of one call for these inputs, the first of which holds the state, and its fuel."""
+        """Run single-call inputs as one batch, from the state in the first input. Return the outputs and the fuel."""
         given: Any = [decode_value(data) for data in inputs]
         shared = {key: given[0][key] for key in ("ctx", "state") if key in given[0]}
         return self.call_batch(encode_value({**shared, "actions": [item["action"] for item in given]})), self.fuel_used
 
     def call_batch(self, data: bytes) -> list[bytes]:
-        """Returns the outputs of a call for a batch."""
+        """Call the batch entry and return its outputs."""
         entry = f"{self.entry}_batch"
         self.sandbox.check(self.code, (entry,))
         limits = CallLimits(fuel=10_000_000, memory_bytes=self.manifest["limits"]["max_mem_bytes"], output_bytes=2**20)
@@ -89,7 +89,7 @@ class Example:
         return cast("list[bytes]", decode_value(result.output))
 
     def act(self, kind: str, payload: Any, actor: str = "alice") -> list[tuple[str, Any]]:
-        """Returns what an action makes the module emit, and keeps its new state."""
+        """Run an action, store the new state, and return the kind and payload of each emitted event."""
         output = self.call(self.input(kind, payload, actor))
         assert set(output) <= {"emits", "new_state", "result"}
         self.state = output.get("new_state", self.state)
@@ -99,11 +99,11 @@ class Example:
         return emits
 
     def try_to(self, kind: str, payload: Any, actor: str) -> None:
-        """Keeps the new state after an action, unless the module refuses it."""
+        """Run an action and store the new state, unless the module refuses the action."""
         self.state = self.call(self.input(kind, payload, actor)).get("new_state", self.state)
 
     def refusal(self, kind: str, payload: Any, actor: str = "alice") -> str:
-        """Returns why the module refuses an action."""
+        """Return the reason for which the module refuses an action."""
         output = self.call(self.input(kind, payload, actor))
         assert set(output) == {"refuse"}
         return str(output["refuse"])
@@ -151,7 +151,7 @@ def test_the_counter_does_not_overflow(sandbox: WasmSandbox) -> None:
 
 
 def some_actions(name: str, generator: random.Random) -> tuple[str, Any]:
-    """An action that the module answers in one of all its ways."""
+    """Return the kind and payload of a random action. The choices cover all code paths of the module."""
     number = generator.choice((0, 1, -1, 7, 999_999, 10**6 + 1, 2**62))
     if name == "counter":
         return generator.choice((("counter.add", {"by": number}), ("counter.add", {"by": "x" * 99}), ("counter.x", {})))
@@ -277,7 +277,7 @@ def test_the_gatekeeper_refuses_other_messages(sandbox: WasmSandbox, body: Any, 
 
 
 class Market:
-    """A world with the market, where these agents have joined."""
+    """A world with the market module, which the named agents have joined."""
 
     def __init__(self, *names: str):
         self.world = World([FOLDER / "market" / "market.wasm"])
@@ -288,7 +288,7 @@ class Market:
         return self.agents[name].action(kind, **payload)
 
     def do(self, name: str, kind: str, **payload: Any) -> str:
-        """Returns the name of the order, or why the action is refused."""
+        """Run an action and return its result, such as an order id, or the reason for its refusal."""
         (receipt,) = self.world.step([self.action(name, kind, **payload)])
         return (
             str((receipt.results or {}).get("market", ""))
@@ -297,7 +297,7 @@ class Market:
         )
 
     def books(self) -> tuple[dict[str, tuple[int, int]], list[tuple[str, str, int, int]]]:
-        """Returns coins and goods by agent, and side, agent, price and amount of each order."""
+        """Return (coins, goods) by agent, and (side, agent, price, amount) for each open order."""
         accounts: Any = self.world.rows("market", "accounts")
         orders: Any = [(side, row) for side in ("sells", "buys") for row in self.world.rows("market", side).values()]
         return (

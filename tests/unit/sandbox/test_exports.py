@@ -1,4 +1,4 @@
-"""What is read of a module without an engine agrees with what the engine says about the same bytes."""
+"""The static check of a module's exports, which needs no engine, agrees with the engine's check."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ MEMORY = '(memory (export "memory") 1)'
 
 
 def verdict(check: object, code: bytes, *entries: str) -> tuple[str, str] | None:
-    """Field and message of the refusal, None for a module that is taken."""
+    """Return the field and message of the error if the check rejects the module, and otherwise None."""
     assert callable(check)
     try:
         check(code, entries)
@@ -93,7 +93,7 @@ def test_whatever_is_wrong_is_refused_with_a_verdict_of_ours(sandbox: WasmSandbo
 
 @pytest.mark.slow
 def test_what_the_engine_takes_is_taken(sandbox: WasmSandbox) -> None:
-    """Of mutated modules, none that the engine takes is refused: no world would be kept from what its nodes can run."""
+    """Otherwise the static check could keep a world from using a module that its nodes can run."""
     code, drawn = module(), random.Random(11)
     taken = 0
     for _ in range(300):

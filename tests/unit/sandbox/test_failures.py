@@ -1,4 +1,4 @@
-"""What a module says about its failure is read after it has ended itself, and nothing else is taken for it."""
+"""The failure text of a module. It is read from the export ``failure``, and only after a deliberate abort."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def data(place: int, content: bytes) -> str:
 
 
 def saying(text: bytes, *, at: int = 1000, length: int | None = None, body: str = "(unreachable)") -> bytes:
-    """A module that has this text from the beginning."""
+    """Return a module that has this failure text in its initial memory."""
     where = data(AT, struct.pack("<II", at, len(text) if length is None else length))
     return module(body, extra=GLOBAL + where + (data(at, text) if text else ""))
 

@@ -1,4 +1,4 @@
-"""What docs/modules.md and docs/modules-in-c.md show is what happens."""
+"""The examples, limits and fuel costs in docs/modules.md and docs/modules-in-c.md match the implementation."""
 
 from __future__ import annotations
 
@@ -80,7 +80,10 @@ COSTS = {
 
 @pytest.mark.parametrize("instructions", COSTS)
 def test_what_instructions_cost_is_part_of_the_rules_of_worlds(sandbox: WasmSandbox, instructions: str) -> None:
-    """A change here splits worlds whose nodes are not all changed at once: it needs a decision, not a new number."""
+    """Fuel costs are part of consensus, so do not just update the numbers.
+
+    Nodes with different costs compute different blocks, which splits a world during a rolling upgrade.
+    """
     extra = "(func $nothing (param i32) (result i32) (local.get 0))"
     empty = run(sandbox, module("(i64.const 0)", extra=extra)).fuel_used
     assert run(sandbox, module(f"{instructions} (i64.const 0)", extra=extra)).fuel_used - empty == COSTS[instructions]

@@ -1,4 +1,4 @@
-"""Which bytes are a module: what is refused is refused before it runs, and whatever bytes come, the process lives."""
+"""Validation of WebAssembly code. Invalid modules are rejected before they run, and no input crashes the process."""
 
 from __future__ import annotations
 
@@ -209,7 +209,7 @@ def test_a_broken_frame_is_refused(sandbox: WasmSandbox, tail: bytes) -> None:
 
 @needs_linux("/proc")
 def test_machine_code_is_not_made_for_the_processor_at_hand() -> None:
-    """Its frames, and so the depth of a recursion, would else differ between machines of one architecture."""
+    """Otherwise stack frames, and thus the maximum recursion depth, would differ between CPUs of one architecture."""
     popcnt = bytes.fromhex("f3480fb8")
     code = module("(i64.popcnt (i64.extend_i32_u (local.get $len)))")
     _, plain = Engine(parallel_calls=1).compile(code)
@@ -219,7 +219,7 @@ def test_machine_code_is_not_made_for_the_processor_at_hand() -> None:
 
 
 def mutant(generator: random.Random, code: bytes) -> bytes:
-    """Returns the code with some of it changed, cut, doubled or moved."""
+    """Return the code with a few bytes changed, deleted, repeated or swapped."""
     data = bytearray(code)
     for _ in range(generator.choice((1, 1, 1, 2, 4, 8))):
         place, other = generator.randrange(len(data)), generator.randrange(len(data))
@@ -244,7 +244,7 @@ def mutant(generator: random.Random, code: bytes) -> bytes:
 @pytest.mark.parametrize("seed", seeds("MUTANT_SEEDS", 4, few=0, some=1))
 @needs_linux("/proc")
 def test_mutated_modules_never_do_worse_than_fail(seed: int) -> None:
-    """``MUTANT_SEEDS=200`` tries more."""
+    """Set ``MUTANT_SEEDS=200`` to try more seeds."""
     count = 500
     generator = random.Random(seed)
     sandbox = WasmSandbox()

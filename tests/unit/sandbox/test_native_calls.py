@@ -1,4 +1,4 @@
-"""A call that the package of `native/` makes has the outcome and the fuel of the same call made in Python."""
+"""A module call through the Rust extension has the same outcome and fuel use as the same call through Python."""
 
 from __future__ import annotations
 
@@ -48,12 +48,15 @@ ASKING = wasm(f"""(module
   (import "agentworld" "scan" (func $scan (param i32 i32 i32 i32 i32 i32) (result i32)))
   (memory (export "memory") 1 3) (data (i32.const 0) "row/a/3row/a/7")
   {BUMP} {_asking("read", 4)} {_asking("scan", 6)})""")
-"""Its input is eight numbers: what it asks of the world, by how much its memory grows before that, and how many bytes
-from the beginning of the memory are its output; what it was answered is at 1020."""
+"""A module whose entries ``read`` and ``scan`` call the host function of the same name.
+
+The input is eight 32-bit numbers: six for the arguments of the host function, the pages by which to grow the memory
+first, and the length of the output. The output starts at address 0, and the host's return value is stored at 1020.
+"""
 
 
 class Table:
-    """A world that notes what it is asked."""
+    """A fake world state that records each read and scan."""
 
     def __init__(self, error: BaseException | None = None) -> None:
         self.asked: list[Any] = []
@@ -78,7 +81,7 @@ def outcome(sandbox: WasmSandbox, call: ModuleCall) -> Any:
 
 
 def both_ways(sandbox: WasmSandbox, call: ModuleCall) -> Any:
-    """Returns the outcome of a call, which is the same without the package."""
+    """Return the outcome of a call, after asserting that it is the same without the Rust extension."""
     found = outcome(sandbox, call)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(native, "library", None)
@@ -203,7 +206,7 @@ def test_calls_in_several_threads_read_their_own_worlds(sandbox: WasmSandbox) ->
 
 @needs_linux("/proc")
 def test_calls_leave_nothing_behind(sandbox: WasmSandbox) -> None:
-    """A store that is left would also take one of the few places for instances."""
+    """A leaked store would also occupy one of the few instance slots."""
     world, failing = Table(), Table(RuntimeError())
     calls = [
         asking(sandbox, "read", 0, 7, 100, 9, world=world),

@@ -1,4 +1,4 @@
-"""What the signature of a rule says is what it takes: in a module, in a test, and in the description of the module."""
+"""The signature of a rule defines its payload schema: in the module, in ``call``, and in the module's description."""
 
 from __future__ import annotations
 

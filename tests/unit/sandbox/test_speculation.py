@@ -1,4 +1,4 @@
-"""Calls that are made in a row before their turn: a world comes to the same as when each is made at its turn."""
+"""Speculative module calls give the same results as calls that are made when the kernel reaches each action."""
 
 from __future__ import annotations
 
@@ -147,12 +147,12 @@ def test_two_modules_that_change_what_the_other_reads_come_to_the_same(tmp_path,
 
 
 def _play(scripts, seed):
-    """Returns what becomes of blocks of random actions: roots, receipts, and who has left."""
+    """Execute blocks of random actions. Return the state root, receipts and ``agent.left`` events of each."""
     dice, world = random.Random(seed), World(scripts, seed=seed)
     agents = world.agents([f"a{number}" for number in range(10)])
     found = []
     for _ in range(10):
-        # In some blocks nearly all do the same, so that many calls in a row count; in others hardly any does.
+        # In some blocks nearly all actions have one kind, so many speculative results are usable. In others few are.
         weights = [3, dice.choice([3, 30]), 1, 0.3, 0.5, 3, dice.choice([0.5, 5]), 0.4, 0.4, dice.choice([1, 5])]
         kinds = dice.choices(KINDS, weights, k=40)
         actions = [dice.choice(agents).action(kind, **_payload(kind, dice)) for kind in kinds]

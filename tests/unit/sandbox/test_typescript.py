@@ -1,4 +1,4 @@
-"""The example in TypeScript answers byte for byte what the same rules in C answer."""
+"""The dice example in TypeScript gives byte-identical outputs to the same rules in C."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ NOT_ON_A_DIE: tuple[Any, ...] = (0, 7, -1, 2**64 - 1, -(2**63), "3", None, True,
 
 
 class Dice:
-    """The dice in both languages, with the state that they have come to."""
+    """The dice module in C and in TypeScript, with their common state."""
 
     def __init__(self, sandbox: WasmSandbox):
         self.sandbox = sandbox
@@ -45,7 +45,7 @@ class Dice:
         return self.sandbox.call(call).output
 
     def call(self, noun: str, document: Value, **ctx: Value) -> Any:
-        """What both answer; keeps the new state."""
+        """Call both modules, assert that their outputs are equal, store the new state, and return the output."""
         given = {"ctx": {"chance": CHANCE, **ctx}, noun: encode_value(document), "state": self.state}
         one, other = self.output("dice", given), self.output("typescript", given)
         assert one == other, (decode_value(one), decode_value(other))
@@ -78,7 +78,7 @@ def test_both_take_bets_and_throw_the_same_number(sandbox: WasmSandbox) -> None:
 
 
 def test_the_number_is_that_of_the_guide(sandbox: WasmSandbox) -> None:
-    """SplitMix64 from the first 8 bytes of chance and the id of the event."""
+    """The algorithm is SplitMix64, seeded with the first 8 bytes of ``chance`` plus the event id."""
     dice = Dice(sandbox)
     for event_id in (1, 2**40):
         dice.bet("ada", 1)

@@ -1,4 +1,4 @@
-"""A world of the example modules, executed with the sandbox of a node: the same with batches and one by one."""
+"""A world with the example modules gives the same results in the real sandbox with and without batched calls."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ ACTORS = ("ada", "bob", "eve")
 
 
 class OneByOne(WasmSandbox):
-    """A sandbox in which every call for a batch traps."""
+    """A sandbox in which every batch call traps, so that the kernel falls back to single calls."""
 
     def call(self, call: ModuleCall) -> CallResult:
         if call.entry.endswith("_batch"):
@@ -35,7 +35,7 @@ class OneByOne(WasmSandbox):
 
 
 class Counting(WasmSandbox):
-    """A sandbox that says how many calls there were."""
+    """A sandbox that counts its calls."""
 
     calls = 0
 
@@ -45,7 +45,7 @@ class Counting(WasmSandbox):
 
 
 class ExampleWorld(GovernedWorld):
-    """A world with counter, gatekeeper and market in force."""
+    """A world in which the counter, gatekeeper and market modules are active."""
 
     def __init__(self, sandbox: WasmSandbox):
         self.wasm = sandbox
@@ -85,7 +85,7 @@ class ExampleWorld(GovernedWorld):
 
 
 def history(sandbox: WasmSandbox, seed: int) -> str:
-    """Returns the content id of everything that a history of a seed comes to."""
+    """Execute the random blocks of a seed, and return a hash of their events, receipts and state roots."""
     chance = random.Random(seed)
     world = ExampleWorld(sandbox)
     parts = []

@@ -1,4 +1,4 @@
-"""Modules for tests, written as text."""
+"""Test modules written in the WebAssembly text format (WAT)."""
 
 from __future__ import annotations
 
@@ -19,12 +19,14 @@ ECHO = "(call $pack (local.get $at) (local.get $len))"
 
 
 def wasm(text: str) -> bytes:
-    """Returns the binary form of a module's text."""
+    """Compile WAT to a binary module."""
     return bytes(wasmtime.wat2wasm(text))
 
 
 def module(reduce: str = ECHO, *, memory: str = "1", alloc: str = BUMP, extra: str = "") -> bytes:
-    """Returns a module whose entry ``reduce`` has this body; ``$at`` and ``$len`` say where its input is."""
+    """Return a module whose entry ``reduce`` has this body. ``$at`` and ``$len`` are the address and length of the
+    input.
+    """
     return wasm(f"""(module
   (memory (export "memory") {memory})
   {alloc}
@@ -37,7 +39,7 @@ def module(reduce: str = ECHO, *, memory: str = "1", alloc: str = BUMP, extra: s
 def run(
     sandbox: WasmSandbox, code: bytes, data: bytes = b"", *, limits: CallLimits = LIMITS, entry: str = "reduce"
 ) -> CallResult:
-    """Loads a module and calls it once."""
+    """Load a module and call it once."""
     artifact = content_id(code)
     sandbox.load(artifact, code)
     return sandbox.call(ModuleCall(artifact=artifact, entry=entry, input=data, limits=limits))
