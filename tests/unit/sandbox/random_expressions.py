@@ -55,8 +55,8 @@ _KINDS = {kind: [form.strip() for form in re.split(r" ~ |\n", forms)] for kind, 
 _HOLE = re.compile(r"\{(int|float|str|bool|list|strs|dict|tuple)\}")
 
 
-def random_expression(choose: random.Random, kind: str, depth: int = 3) -> str:
+def random_expression(rng: random.Random, kind: str, depth: int = 3) -> str:
     """Return a random expression of a kind, with subexpressions nested at most ``depth`` levels deep."""
     forms = _KINDS[kind]
-    form = choose.choice(forms if depth else [form for form in forms if not _HOLE.search(form)])
-    return _HOLE.sub(lambda hole: random_expression(choose, hole[1], max(depth - 1, 0)), form)
+    form = rng.choice(forms if depth else [form for form in forms if not _HOLE.search(form)])
+    return _HOLE.sub(lambda hole: random_expression(rng, hole[1], max(depth - 1, 0)), form)

@@ -60,20 +60,20 @@ _FAILING = (
 
 def random_script(seed: int, *, failing: bool = False) -> bytes:
     """Return a script with two action rules and a beat rule. With ``failing``, some calls raise or loop forever."""
-    choose = random.Random(seed)
+    rng = random.Random(seed)
 
     def number(depth: int = 2) -> str:
-        if not depth or choose.random() < 0.4:
-            return choose.choice((*_NUMBERS, str(choose.randint(0, 10 ** choose.choice((1, 3, 12, 25))))))
-        return f"({number(depth - 1)} {choose.choice('+-*^|')} {number(depth - 1)})"
+        if not depth or rng.random() < 0.4:
+            return rng.choice((*_NUMBERS, str(rng.randint(0, 10 ** rng.choice((1, 3, 12, 25))))))
+        return f"({number(depth - 1)} {rng.choice('+-*^|')} {number(depth - 1)})"
 
     def body() -> str:
         lines = ["a, b, n, x = 1, 2, state['n'], action.payload['x']", "items, names = state['items'], state['names']"]
-        for _ in range(choose.randint(2, 12)):
-            form = choose.choice(_FAILING if failing and choose.random() < 0.07 else _STATEMENTS)
+        for _ in range(rng.randint(2, 12)):
+            form = rng.choice(_FAILING if failing and rng.random() < 0.07 else _STATEMENTS)
             while "{n}" in form:
                 form = form.replace("{n}", number(), 1)
-            lines.append(form.format(k=choose.randint(1, 9), t=choose.random() < 0.5).replace("{{", "{"))
+            lines.append(form.format(k=rng.randint(1, 9), t=rng.random() < 0.5).replace("{{", "{"))
         return "".join(f"    {line}\n" for line in [*lines, "state['names'] = names", "return [a % 2**60, b % 2**60]"])
 
     return (
@@ -88,21 +88,21 @@ def random_script(seed: int, *, failing: bool = False) -> bytes:
 
 def random_calls(seed: int, count: int = 6) -> list[dict[str, Any]]:
     """Return the decoded inputs of a sequence of calls, without the module state."""
-    choose = random.Random(-seed - 1)
+    rng = random.Random(-seed - 1)
     calls: list[dict[str, Any]] = []
     for number in range(count):
         context = {
             "v": "wasm-1",
             "module_id": "rules",
             "time_ms": 1_700_000_000_000 + number,
-            "chance": choose.randbytes(32),
+            "chance": rng.randbytes(32),
         }
-        if choose.random() < 0.2:
+        if rng.random() < 0.2:
             event = {"event_id": number, "kind": "step.beat", "payload": {"beat": number}}
             calls.append({"ctx": context, "event": event})
         else:
-            kind, payload = choose.choice(("x.one", "x.two")), {"x": choose.randint(-100, 100)} if number else {}
-            action = {"action_id": choose.randbytes(32).hex(), "actor_id": "ada", "kind": kind, "payload": payload}
+            kind, payload = rng.choice(("x.one", "x.two")), {"x": rng.randint(-100, 100)} if number else {}
+            action = {"action_id": rng.randbytes(32).hex(), "actor_id": "ada", "kind": kind, "payload": payload}
             calls.append({"ctx": context, "action": action})
     return calls
 
@@ -116,9 +116,9 @@ class Players:
     def reader(self) -> StateReader:
         return StateReader(_build_state({"players": self._rows}, {f"a{n}": [n % 3, n // 3] for n in range(9)}, {}, {}))
 
-    def keep(self, answer: dict[str, Any]) -> None:
+    def apply_rows(self, output: dict[str, Any]) -> None:
         """Apply the row changes of a module output."""
-        for place, row in answer.get("rows", {}).items():
+        for place, row in output.get("rows", {}).items():
             self._rows[place.removeprefix("players/")] = row
         self._rows = {key: row for key, row in self._rows.items() if row is not None}
 
@@ -135,18 +135,18 @@ def outcomes(seed: int, folder: Path) -> list[Any]:
             scripts.run("x", scripts.collect_files("x", "x.py", random_script(seed, failing=True), None))[0]
         )
     memory = stored.read_bytes()
-    found: list[Any] = [hashlib.sha256(memory).hexdigest()]
+    results: list[Any] = [hashlib.sha256(memory).hexdigest()]
     state, players = b"", Players()
-    for given in random_calls(seed):
-        documents = {key: encode_value(given[key]) for key in ("action", "event") if key in given}
-        data = encode_value({"ctx": given["ctx"], "state": state, **documents})
+    for call_input in random_calls(seed):
+        documents = {key: encode_value(call_input[key]) for key in ("action", "event") if key in call_input}
+        data = encode_value({"ctx": call_input["ctx"], "state": state, **documents})
         try:
             result = scripts.call(memory, data, players.reader())
         except CallFailed as failed:
-            found.append([failed.reason_code, failed.text, failed.fuel_used])
+            results.append([failed.reason_code, failed.text, failed.fuel_used])
             continue
-        answer: Any = decode_value(result.output)
-        players.keep(answer)
-        state = answer.get("new_state", state)
-        found.append([hashlib.sha256(result.output).hexdigest(), result.fuel_used])
-    return found
+        output: Any = decode_value(result.output)
+        players.apply_rows(output)
+        state = output.get("new_state", state)
+        results.append([hashlib.sha256(result.output).hexdigest(), result.fuel_used])
+    return results

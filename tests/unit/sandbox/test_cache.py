@@ -41,19 +41,19 @@ def use(folder: Path, code: bytes | None = None) -> None:
     assert run(WasmSandbox(folder), code or module(), b"hello").output == b"hello"
 
 
-def test_a_second_start_compiles_nothing_and_gives_the_same(tmp_path: Path, compiled: list[str]) -> None:
+def test_a_second_sandbox_uses_the_cache_and_gives_the_same_result(tmp_path: Path, compiled: list[str]) -> None:
     first = run(WasmSandbox(tmp_path / "cache"), module(), b"hello")
     assert run(WasmSandbox(tmp_path / "cache"), module(), b"hello") == first
     assert compiled == [content_id(module())]
 
 
-def test_the_folder_is_ours_alone_and_so_are_its_files(tmp_path: Path) -> None:
+def test_the_cache_directory_and_its_files_are_accessible_only_to_the_owner(tmp_path: Path) -> None:
     use(tmp_path / "deep" / "cache")
     assert stat.S_IMODE((tmp_path / "deep" / "cache").stat().st_mode) == 0o700
     assert stat.S_IMODE(only_file(tmp_path / "deep" / "cache").stat().st_mode) == 0o600
 
 
-def test_a_deleted_folder_or_file_is_only_made_again(tmp_path: Path, compiled: list[str]) -> None:
+def test_a_deleted_cache_file_or_directory_causes_a_recompilation(tmp_path: Path, compiled: list[str]) -> None:
     folder = tmp_path / "cache"
     use(folder)
     only_file(folder).unlink()
@@ -65,7 +65,7 @@ def test_a_deleted_folder_or_file_is_only_made_again(tmp_path: Path, compiled: l
     assert len(compiled) == 3
 
 
-def test_any_damage_of_a_file_is_noticed_and_mended(tmp_path: Path, compiled: list[str]) -> None:
+def test_a_corrupt_cache_file_is_detected_and_replaced(tmp_path: Path, compiled: list[str]) -> None:
     folder = tmp_path / "cache"
     use(folder)
     good = only_file(folder).read_bytes()
@@ -87,7 +87,7 @@ def test_any_damage_of_a_file_is_noticed_and_mended(tmp_path: Path, compiled: li
     assert len(compiled) == 2
 
 
-def test_a_form_of_another_module_or_engine_is_not_taken(tmp_path: Path) -> None:
+def test_an_entry_of_another_module_or_engine_is_not_used(tmp_path: Path) -> None:
     cache = MachineCodeCache(tmp_path / "cache", engine_id="a" * 64, limit_bytes=2**20)
     cache.put("1" * 64, b"form")
     only_file(tmp_path / "cache").rename(tmp_path / "cache" / only_file(tmp_path / "cache").name.replace("1", "2"))
@@ -97,7 +97,7 @@ def test_a_form_of_another_module_or_engine_is_not_taken(tmp_path: Path) -> None
     assert cache.get("1" * 64) == b"form"
 
 
-def test_a_form_that_the_engine_refuses_is_made_again(tmp_path: Path, compiled: list[str]) -> None:
+def test_an_entry_that_the_engine_rejects_is_recompiled(tmp_path: Path, compiled: list[str]) -> None:
     folder = tmp_path / "cache"
     cache = MachineCodeCache(folder, engine_id=Engine(parallel_calls=1).engine_id, limit_bytes=2**30)
     cache.put(content_id(module()), b"sealed as it should be, but no machine code")
@@ -106,7 +106,7 @@ def test_a_form_that_the_engine_refuses_is_made_again(tmp_path: Path, compiled: 
     assert compiled == [content_id(module())]
 
 
-def test_what_others_could_have_written_is_not_run(tmp_path: Path, compiled: list[str]) -> None:
+def test_a_group_writable_file_a_symlink_or_a_fifo_is_not_loaded(tmp_path: Path, compiled: list[str]) -> None:
     folder = tmp_path / "cache"
     use(folder)
     only_file(folder).chmod(0o620)
@@ -123,7 +123,7 @@ def test_what_others_could_have_written_is_not_run(tmp_path: Path, compiled: lis
     assert len(compiled) == 4
 
 
-def test_a_folder_that_others_could_write_to_is_emptied_and_closed(tmp_path: Path, compiled: list[str]) -> None:
+def test_a_group_writable_directory_is_emptied_and_made_private(tmp_path: Path, compiled: list[str]) -> None:
     folder = tmp_path / "cache"
     use(folder)
     folder.chmod(0o770)
@@ -132,7 +132,7 @@ def test_a_folder_that_others_could_write_to_is_emptied_and_closed(tmp_path: Pat
     assert len(compiled) == 2
 
 
-def test_what_cannot_be_ours_is_set_aside_or_done_without(
+def test_an_unusable_cache_path_is_replaced_or_skipped_and_a_foreign_owner_is_rejected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, compiled: list[str]
 ) -> None:
     (tmp_path / "file").write_text("")
@@ -149,7 +149,7 @@ def test_what_cannot_be_ours_is_set_aside_or_done_without(
         MachineCodeCache(tmp_path / "real", engine_id="e" * 64, limit_bytes=3500)
 
 
-def test_the_folder_is_bounded_and_what_was_used_longest_ago_goes(tmp_path: Path) -> None:
+def test_the_cache_size_is_limited_and_the_least_recently_used_entry_is_evicted(tmp_path: Path) -> None:
     folder = tmp_path / "cache"
     cache = MachineCodeCache(folder, engine_id="e" * 64, limit_bytes=3500)
     for number in range(3):
@@ -162,7 +162,7 @@ def test_the_folder_is_bounded_and_what_was_used_longest_ago_goes(tmp_path: Path
     assert sorted(path.name[0] for path in folder.iterdir()) == ["0", "2", "3"]
 
 
-def test_what_a_killed_writer_left_is_removed(tmp_path: Path) -> None:
+def test_a_temporary_file_of_an_interrupted_write_is_removed(tmp_path: Path) -> None:
     folder = tmp_path / "cache"
     MachineCodeCache(folder, engine_id="e" * 64, limit_bytes=100)
     (folder / ".abc.native.12345678").write_bytes(b"half")
@@ -170,7 +170,7 @@ def test_what_a_killed_writer_left_is_removed(tmp_path: Path) -> None:
     assert list(folder.iterdir()) == []
 
 
-def test_a_full_disk_costs_time_and_no_answer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_call_succeeds_if_the_disk_is_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     sandbox = WasmSandbox(tmp_path / "cache")
 
     def full(*_: object) -> None:
@@ -182,7 +182,7 @@ def test_a_full_disk_costs_time_and_no_answer(tmp_path: Path, monkeypatch: pytes
 
 
 @pytest.mark.slow
-def test_two_sandboxes_may_share_a_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_two_sandboxes_can_share_a_cache_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sandbox_module, "CACHED_MODULES", 1)
     monkeypatch.setattr(sandbox_module, "DISK_CACHE_BYTES", 40_000)
     codes = [module(f"(drop (i32.const {n})) (call $pack (local.get $at) (local.get $len))") for n in range(4)]

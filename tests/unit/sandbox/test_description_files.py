@@ -29,7 +29,7 @@ def pay(field):
     return {"actions": {"purse.pay": {"properties": {"to": field}}}}
 
 
-async def test_a_program_and_the_commands_make_the_same_module_of_the_files():
+async def test_the_python_api_and_the_cli_build_the_same_described_module():
     module = read_module(FOLDER / "purse.wasm")
     assert module.manifest == MANIFEST | {"wasm_hash": content_id(module.code)} != MANIFEST
     assert FOLDER / "purse.description.json" in dependency_files(FOLDER / "purse.wasm")
@@ -42,7 +42,7 @@ async def test_a_program_and_the_commands_make_the_same_module_of_the_files():
             await ada.act("purse.pay", to="bob", amount=0)
 
 
-def test_a_build_writes_a_copy_that_needs_no_other_file(tmp_path):
+def test_module_build_writes_a_self_contained_copy(tmp_path):
     folder = Path(shutil.copytree(FOLDER, tmp_path / "source", ignore=shutil.ignore_patterns("node_modules")))
     assert "must be another folder" in invoke("module", "build", folder / "purse.wasm").stderr
     assert invoke("module", "build", folder / "purse.wasm", "--into", tmp_path).exit_code == 0
@@ -50,14 +50,14 @@ def test_a_build_writes_a_copy_that_needs_no_other_file(tmp_path):
     assert (folder / "purse.wasm").read_bytes() == CODE
 
 
-def test_a_new_description_takes_the_place_of_the_last_one():
+def test_embedding_replaces_an_earlier_description_file_but_not_that_of_a_script():
     first = embed_description(CODE, MANIFEST, b'{"about": "coins"}', file="p")
     assert embed_description(*first, b"{}", file="p") == embed_description(CODE, MANIFEST, b"{}", file="p")
     with pytest.raises(InvalidField, match="has a description from elsewhere"):
         embed_description(*build_script("harbour.py", HARBOUR.encode()), b"{}", file="p")
 
 
-def test_kinds_of_a_family_can_be_described_but_not_those_of_governance():
+def test_a_description_applies_to_kinds_matched_by_a_pattern_but_not_to_governance():
     manifest = MANIFEST | {"subscriptions": [{"action_kinds": ["*"], "stage": "post_action"}]}
     said = pay({"type": "integer", "maximum": 3})
     said["actions"]["proposal.apply"] = {"additionalProperties": False}
@@ -88,7 +88,7 @@ def test_kinds_of_a_family_can_be_described_but_not_those_of_governance():
         (pay({"type": "string", "default": 1}), "to.default: must be text"),
     ],
 )
-def test_a_mistake_is_named_with_its_place(said, says):
+def test_an_invalid_description_is_rejected_with_the_path_of_the_error(said, says):
     with pytest.raises(InvalidField) as caught:
         embed_description(CODE, MANIFEST, json.dumps(said).encode(), file="p")
     assert says in str(caught.value)

@@ -95,7 +95,7 @@ def failure_of(tmp_path_factory):
 
 
 @pytest.mark.slow
-def test_a_failure_has_the_call_stack_and_the_last_row(failure_of):
+def test_a_failure_text_contains_the_call_stack_and_the_last_row_read(failure_of):
     assert failure_of("bank.stack") == (
         'File "shares.py", line 2, in divide: LookupError: no row '
         "(called from bank.py:5 in check, bank.py:13 in stack; last row read: rows('accounts')['a/17'])"
@@ -104,7 +104,7 @@ def test_a_failure_has_the_call_stack_and_the_last_row(failure_of):
 
 
 @pytest.mark.slow
-def test_a_long_failure_keeps_its_line_its_rule_and_its_row(failure_of):
+def test_a_truncated_failure_text_keeps_the_line_the_rule_and_the_row(failure_of):
     deep = failure_of("bank.deep")
     assert deep.startswith('File "shares.py", line 2, in divide: LookupError: no row (called from bank.py:8 in descend')
     assert deep.endswith(", ..., bank.py:23 in deep)")
@@ -117,7 +117,7 @@ def test_a_long_failure_keeps_its_line_its_rule_and_its_row(failure_of):
 
 
 @pytest.mark.slow
-def test_a_failure_has_its_line_when_no_memory_is_left(failure_of):
+def test_a_rule_that_exhausts_its_memory_still_reports_a_memory_error(failure_of):
     assert "MemoryError" in failure_of("bank.full", compare=False)
 
 
@@ -125,7 +125,7 @@ STOPS = b"from agentworld import on\n@on('a.b')\ndef rule(state, action):\n    b
 
 
 @pytest.mark.slow
-def test_breakpoint_stops_in_a_native_run(tmp_path, monkeypatch):
+def test_breakpoint_works_in_the_host_interpreter_and_is_rejected_by_the_build(tmp_path, monkeypatch):
     (tmp_path / "stops.py").write_bytes(STOPS)
     stops = []
     monkeypatch.setattr(sys, "breakpointhook", lambda: stops.append(sys._getframe(1).f_code.co_name))

@@ -71,7 +71,7 @@ class Example:
         self.fuel_used = result.fuel_used
         return decode_value(result.output)
 
-    def together(self, inputs: list[bytes]) -> tuple[list[bytes], int]:
+    def call_as_batch(self, inputs: list[bytes]) -> tuple[list[bytes], int]:
         """Run single-call inputs as one batch, from the state in the first input. Return the outputs and the fuel."""
         given: Any = [decode_value(data) for data in inputs]
         shared = {key: given[0][key] for key in ("ctx", "state") if key in given[0]}
@@ -110,7 +110,7 @@ class Example:
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_the_manifest_names_the_artifact_that_is_there(sandbox: WasmSandbox, name: str) -> None:
+def test_the_manifest_matches_the_committed_artifact(sandbox: WasmSandbox, name: str) -> None:
     example = Example(sandbox, name)
     assert example.manifest["wasm_hash"] == content_id(example.code)
     assert example.manifest["interface_version"] == "wasm-1"
@@ -118,7 +118,7 @@ def test_the_manifest_names_the_artifact_that_is_there(sandbox: WasmSandbox, nam
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_an_input_that_is_not_as_promised_traps(sandbox: WasmSandbox, name: str) -> None:
+def test_a_malformed_input_traps(sandbox: WasmSandbox, name: str) -> None:
     example = Example(sandbox, name)
     good = example.input("some.kind", {})
     for data in (b"", b"\xff", b"\xa0", good[:-1], good[:40], encode_value({"ctx": {}}), b"\x9b" + b"\xff" * 8):
@@ -127,7 +127,7 @@ def test_an_input_that_is_not_as_promised_traps(sandbox: WasmSandbox, name: str)
         assert caught.value.reason_code == "trap"
 
 
-def test_the_counter_counts(sandbox: WasmSandbox) -> None:
+def test_the_counter_adds_to_its_total_and_emits_each_change(sandbox: WasmSandbox) -> None:
     counter = Example(sandbox, "counter")
     assert counter.act("counter.add", {"by": 5}) == [("counter.changed", {"by": 5, "actor": "alice", "total": 5})]
     assert counter.act("counter.add", {"by": -7}, "bob") == [
@@ -137,7 +137,7 @@ def test_the_counter_counts(sandbox: WasmSandbox) -> None:
 
 
 @pytest.mark.parametrize("by", [None, "5", 1_000_001, -1_000_001, 2**63, -(2**63), [5], {"by": 5}, b"\5", True])
-def test_the_counter_refuses_what_is_no_small_number(sandbox: WasmSandbox, by: Any) -> None:
+def test_the_counter_refuses_anything_but_a_small_integer(sandbox: WasmSandbox, by: Any) -> None:
     counter = Example(sandbox, "counter")
     refusal = counter.refusal("counter.add", {"by": by, "more": [1, {"x": [b"", None, False]}]})
     assert refusal == "by must be an integer within 1000000 of 0"
@@ -167,7 +167,9 @@ def some_actions(name: str, generator: random.Random) -> tuple[str, Any]:
 
 @pytest.mark.parametrize("name", ["counter", "gatekeeper"])
 @pytest.mark.parametrize("count", [1, 2, 23, 24, 300])
-def test_a_batch_answers_what_each_call_of_its_own_would(sandbox: WasmSandbox, name: str, count: int) -> None:
+def test_a_batch_gives_the_same_outputs_as_single_calls_with_less_fuel(
+    sandbox: WasmSandbox, name: str, count: int
+) -> None:
     example, generator = Example(sandbox, name), random.Random(count)
     first = example.state = encode_value([2**63 - 3, 1]) if name == "counter" and count == 23 else b""
     inputs, outputs, fuel = [], [], 0
@@ -178,13 +180,13 @@ def test_a_batch_answers_what_each_call_of_its_own_would(sandbox: WasmSandbox, n
         fuel += example.fuel_used
         example.state = output.get("new_state", example.state)
     assert decode_value(inputs[0]).get("state", b"") == first  # type: ignore[union-attr]
-    answers, used = example.together(inputs)
+    answers, used = example.call_as_batch(inputs)
     assert answers == outputs
     assert count < 3 or used < fuel * 0.7
 
 
 @pytest.mark.parametrize("name", ["counter", "gatekeeper"])
-def test_a_batch_that_is_not_as_promised_traps(sandbox: WasmSandbox, name: str) -> None:
+def test_a_malformed_batch_traps(sandbox: WasmSandbox, name: str) -> None:
     example = Example(sandbox, name)
     good: Any = decode_value(example.input(*some_actions(name, random.Random(1))))
     for items in ({}, {"actions": 1}, {"actions": [1]}, {"events": [b""]}, {"actions": [b"\xa0"]}):
@@ -215,9 +217,7 @@ AW_ENTRIES(reduce, reduce_batch, add)
 
 
 @pytest.mark.skipif(shutil.which("clang-19") is None, reason="needs `apt-get install clang-19 lld-19`")
-def test_nothing_stays_of_a_refused_item_of_a_batch_also_when_its_rules_had_changed_the_state(
-    sandbox: WasmSandbox, tmp_path: Path
-) -> None:
+def test_the_c_sdk_reverts_the_state_changes_of_a_refused_batch_item(sandbox: WasmSandbox, tmp_path: Path) -> None:
     (tmp_path / "untidy.c").write_text(UNTIDY)
     flags = ("--target=wasm32", "-Os", "-ffreestanding", "-fno-builtin", "-nostdlib", "-Wl,--no-entry,--stack-first")
     files = ("-o", tmp_path / "untidy.wasm", tmp_path / "untidy.c")
@@ -226,7 +226,7 @@ def test_nothing_stays_of_a_refused_item_of_a_batch_also_when_its_rules_had_chan
     example.code = (tmp_path / "untidy.wasm").read_bytes()
     example.manifest["wasm_hash"] = content_id(example.code)
     sandbox.load(example.manifest["wasm_hash"], example.code)
-    answers, _ = example.together([example.input("x.add", {"by": by}) for by in (1, 50, 0, 2)])
+    answers, _ = example.call_as_batch([example.input("x.add", {"by": by}) for by in (1, 50, 0, 2)])
     assert [decode_value(answer) for answer in answers] == [
         {"new_state": encode_value(1)},
         {"refuse": "too much"},
@@ -245,7 +245,7 @@ def decision(sandbox: WasmSandbox, kind: str, payload: Any) -> dict[str, Any]:
     return decided
 
 
-def test_the_gatekeeper_allows_at_a_cost(sandbox: WasmSandbox) -> None:
+def test_the_gatekeeper_allows_actions_and_sets_their_cost(sandbox: WasmSandbox) -> None:
     decided = decision(sandbox, "agent.move", {"to": [1000, -1000]})
     assert (decided["verdict"], decided["cost"]) == ("allow", {"electricity": 1})
     assert "override_action" not in decided
@@ -254,7 +254,7 @@ def test_the_gatekeeper_allows_at_a_cost(sandbox: WasmSandbox) -> None:
     assert decision(sandbox, "mailbox.clear", {"up_to": 3})["cost"] == {}
 
 
-def test_the_gatekeeper_turns_a_move_over_the_border_into_one_to_it(sandbox: WasmSandbox) -> None:
+def test_the_gatekeeper_clamps_a_move_to_the_border(sandbox: WasmSandbox) -> None:
     decided = decision(sandbox, "agent.move", {"to": [2**53 - 1, -1001]})
     assert decided["verdict"] == "modify"
     assert decided["override_action"] == {"kind": "agent.move", "payload": {"to": [1000, -1000]}}
@@ -264,7 +264,9 @@ def test_the_gatekeeper_turns_a_move_over_the_border_into_one_to_it(sandbox: Was
     ("body", "cost"),
     [("", {}), ("x", {"data": 1}), ("x" * 64, {"data": 1}), ("ü" * 33, {"data": 2}), ("x" * 280, {"data": 5})],
 )
-def test_the_gatekeeper_counts_the_bytes_of_messages(sandbox: WasmSandbox, body: str, cost: dict[str, int]) -> None:
+def test_the_gatekeeper_charges_a_message_by_its_size_in_bytes(
+    sandbox: WasmSandbox, body: str, cost: dict[str, int]
+) -> None:
     decided = decision(sandbox, "message.send", {"to": "bob", "body": body})
     assert (decided["verdict"], decided["cost"]) == ("allow", cost)
 
@@ -272,7 +274,9 @@ def test_the_gatekeeper_counts_the_bytes_of_messages(sandbox: WasmSandbox, body:
 @pytest.mark.parametrize(
     ("body", "reason"), [("x" * 281, "a message may have 280 bytes"), ({"x": 1}, "a message must be text")]
 )
-def test_the_gatekeeper_refuses_other_messages(sandbox: WasmSandbox, body: Any, reason: str) -> None:
+def test_the_gatekeeper_refuses_a_message_that_is_too_long_or_not_text(
+    sandbox: WasmSandbox, body: Any, reason: str
+) -> None:
     assert Example(sandbox, "gatekeeper").refusal("message.send", {"to": "bob", "body": body}) == reason
 
 
@@ -306,7 +310,7 @@ class Market:
         )
 
 
-def test_orders_are_matched_best_price_first_then_oldest() -> None:
+def test_the_market_matches_orders_by_price_and_then_by_age() -> None:
     market = Market("alice", "bob", "carol", "dave")
     for name, price in (("alice", 5), ("bob", 4), ("carol", 4)):
         market.do(name, "market.sell", amount=10, price=price)
@@ -323,7 +327,7 @@ def test_orders_are_matched_best_price_first_then_oldest() -> None:
     assert trades == [("bob", 3), ("carol", 3), ("alice", 2)]
 
 
-def test_what_an_order_needs_is_set_aside_and_given_back() -> None:
+def test_the_market_reserves_the_funds_of_an_order_and_refunds_them_on_cancel() -> None:
     market = Market("alice", "bob")
     order = market.do("alice", "market.buy", amount=100, price=10)
     assert market.do("alice", "market.buy", amount=1, price=1) == "has not so many coins"
@@ -349,7 +353,9 @@ def test_what_an_order_needs_is_set_aside_and_given_back() -> None:
         ("market.cancel", {"order": 0}, "alice", "name of an order"),
     ],
 )
-def test_the_market_refuses_and_changes_nothing(kind: str, payload: Any, actor: str, reason: str) -> None:
+def test_the_market_refuses_an_invalid_action_and_changes_nothing(
+    kind: str, payload: Any, actor: str, reason: str
+) -> None:
     market = Market("alice")
     market.agents["mallory"] = market.world.agent("mallory")
     before = market.books()
@@ -359,7 +365,7 @@ def test_the_market_refuses_and_changes_nothing(kind: str, payload: Any, actor: 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
-def test_no_coin_and_no_good_is_made_or_lost(seed: int) -> None:
+def test_the_market_conserves_coins_and_goods(seed: int) -> None:
     print(f"seed {seed}")
     generator = random.Random(seed)
     names = [f"agent-{number}" for number in range(12)]
@@ -382,7 +388,7 @@ def test_no_coin_and_no_good_is_made_or_lost(seed: int) -> None:
 
 
 @pytest.mark.parametrize(("first", "then", "left"), [("sell", "buy", (968, 131)), ("buy", "sell", (1031, 68))])
-def test_an_order_that_meets_many_trades_with_some_of_them(first: str, then: str, left: tuple[int, int]) -> None:
+def test_the_market_matches_one_order_with_at_most_32_others(first: str, then: str, left: tuple[int, int]) -> None:
     names = [f"{number:03}-{'x' * 59}" for number in range(40)]
     market = Market(*names)
     market.world.step([market.action(name, f"market.{first}", amount=1, price=1) for name in names])
@@ -394,7 +400,7 @@ def test_an_order_that_meets_many_trades_with_some_of_them(first: str, then: str
     assert (accounts[names[0]], len(orders)) == (left, 8)
 
 
-def test_a_purse_in_typescript_knows_who_is_near_and_who_has_most() -> None:
+def test_the_typescript_purse_pays_only_nearby_agents_and_ranks_the_richest() -> None:
     world = World([FOLDER / "typescript" / "purse.wasm"])
     ada, bob, eve = world.agent("ada"), world.agent("bob", 3, 4), world.agent("eve", 4, 4)
     for _ in range(2):
@@ -414,7 +420,7 @@ def test_a_purse_in_typescript_knows_who_is_near_and_who_has_most() -> None:
 
 
 @pytest.mark.slow
-def test_the_ten_richest_of_many_are_read_in_pages() -> None:
+def test_the_typescript_purse_finds_the_ten_richest_among_many_agents() -> None:
     world = World([FOLDER / "typescript" / "purse.wasm"])
     bank, *others = world.agents(["bank", *(f"agent-{number:03}" for number in range(100))], 7, 7)
     world.step([agent.action("purse.pay", to="bank", amount=1 + number % 50) for number, agent in enumerate(others)])

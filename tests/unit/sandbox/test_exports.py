@@ -38,13 +38,13 @@ def sandbox() -> WasmSandbox:
 
 
 @pytest.mark.parametrize("name", ["counter", "gatekeeper", "market"])
-def test_the_examples_are_taken(sandbox: WasmSandbox, name: str) -> None:
+def test_both_checks_accept_the_example_modules(sandbox: WasmSandbox, name: str) -> None:
     code = (EXAMPLES / name / f"{name}.wasm").read_bytes()
     entries = ("call",) if name == "gatekeeper" else ("reduce",)
     assert verdict(check_exports, code, *entries) is verdict(sandbox.check, code, *entries) is None
 
 
-def test_a_section_says_what_a_module_begins_with(sandbox: WasmSandbox) -> None:
+def test_the_initial_state_is_read_from_a_custom_section_within_the_size_limit(sandbox: WasmSandbox) -> None:
     code = (EXAMPLES / "counter" / "counter.wasm").read_bytes()
     assert initial_state(code) == initial_state(b"no module") == b""
     for state in (b"7", bytes(MAX_STATE_BYTES), bytes(MAX_STATE_BYTES + 1)):
@@ -70,16 +70,16 @@ def test_a_section_says_what_a_module_begins_with(sandbox: WasmSandbox) -> None:
         f'(module (type (func (param funcref))) {MEMORY} {BUMP} {REDUCE} (func (export "é")))',
     ],
 )
-def test_exports_are_judged_as_the_engine_judges_them(sandbox: WasmSandbox, text: str) -> None:
+def test_the_static_check_and_the_engine_give_the_same_verdict(sandbox: WasmSandbox, text: str) -> None:
     code = wasm(text)
     assert verdict(check_exports, code, "reduce") == verdict(sandbox.check, code, "reduce")
 
 
-def test_alloc_is_no_entry(sandbox: WasmSandbox) -> None:
+def test_alloc_is_rejected_as_an_entry(sandbox: WasmSandbox) -> None:
     assert verdict(check_exports, module(), "alloc") == verdict(sandbox.check, module(), "alloc") is not None
 
 
-def test_whatever_is_wrong_is_refused_with_a_verdict_of_ours(sandbox: WasmSandbox) -> None:
+def test_truncated_or_mutated_code_raises_only_invalid_module(sandbox: WasmSandbox) -> None:
     code, drawn = module(), random.Random(7)
     for size in range(len(code)):
         if verdict(check_exports, code[:size], "reduce") is None:
@@ -92,7 +92,7 @@ def test_whatever_is_wrong_is_refused_with_a_verdict_of_ours(sandbox: WasmSandbo
 
 
 @pytest.mark.slow
-def test_what_the_engine_takes_is_taken(sandbox: WasmSandbox) -> None:
+def test_the_static_check_accepts_every_mutated_module_that_the_engine_accepts(sandbox: WasmSandbox) -> None:
     """Otherwise the static check could keep a world from using a module that its nodes can run."""
     code, drawn = module(), random.Random(11)
     taken = 0

@@ -29,7 +29,9 @@ def data(place: int, content: bytes) -> str:
     return f'(data (i32.const {place}) "{escaped}")'
 
 
-def saying(text: bytes, *, at: int = 1000, length: int | None = None, body: str = "(unreachable)") -> bytes:
+def module_with_failure_text(
+    text: bytes, *, at: int = 1000, length: int | None = None, body: str = "(unreachable)"
+) -> bytes:
     """Return a module that has this failure text in its initial memory."""
     where = data(AT, struct.pack("<II", at, len(text) if length is None else length))
     return module(body, extra=GLOBAL + where + (data(at, text) if text else ""))
@@ -48,20 +50,20 @@ def saying(text: bytes, *, at: int = 1000, length: int | None = None, body: str 
         (b"\xed\xa0\x80", ""),
     ],
 )
-def test_the_text_is_valid_and_has_at_most_512_bytes_of_which_the_last_count(text: bytes, read: str) -> None:
-    assert failure(saying(text)).text == read
+def test_the_failure_text_must_be_utf_8_and_is_cut_to_its_last_512_bytes(text: bytes, read: str) -> None:
+    assert failure(module_with_failure_text(text)).text == read
 
 
-def test_a_text_outside_of_the_memory_is_none() -> None:
-    assert failure(saying(b"end", at=END - 3)).text == "end"
+def test_a_failure_text_outside_the_memory_is_ignored() -> None:
+    assert failure(module_with_failure_text(b"end", at=END - 3)).text == "end"
     for place, length in ((END - 3, 4), (2**32 - 1, 2**32 - 1), (0, 2**32 - 1)):
-        assert failure(saying(b"", at=place, length=length)).text == ""
+        assert failure(module_with_failure_text(b"", at=place, length=length)).text == ""
     for place in (END - 7, -1):
         assert failure(module("(unreachable)", extra=GLOBAL.replace(str(AT), str(place)))).text == ""
 
 
 @pytest.mark.parametrize("kind", ["(mut i32) (i32.const 64)", "i64 (i64.const 64)"])
-def test_another_export_of_that_name_is_not_looked_at(kind: str) -> None:
+def test_a_failure_export_of_the_wrong_type_is_ignored(kind: str) -> None:
     assert failure(module("(unreachable)", extra=f'(global (export "failure") {kind})')).text == ""
     assert failure(module("(unreachable)", extra='(func (export "failure"))')).text == ""
 
@@ -74,17 +76,17 @@ def test_another_export_of_that_name_is_not_looked_at(kind: str) -> None:
         "(call $reduce (i32.const 0) (i32.const 0))",
     ],
 )
-def test_what_a_module_did_not_end_itself_has_no_text(body: str) -> None:
-    assert failure(saying(b"left over", body=body)).text == ""
+def test_only_an_explicit_unreachable_trap_has_a_failure_text(body: str) -> None:
+    assert failure(module_with_failure_text(b"left over", body=body)).text == ""
 
 
-def test_who_tries_a_module_sees_the_functions_in_which_it_failed() -> None:
+def test_the_message_names_the_functions_on_the_stack_if_requested() -> None:
     code = module("(call $inner) (i64.const 0)", extra="(func $inner (unreachable))")
     assert failure(code).message == "unreachable"
     assert failure(code, names_functions=True).message == "unreachable in inner, called by reduce"
 
 
-def test_what_a_module_used_that_ends_itself_is_known() -> None:
+def test_the_fuel_used_is_reported_only_for_an_explicit_unreachable_trap() -> None:
     used = [failure(module(f"{'(drop (i32.const 1))' * count} (unreachable)")).fuel_used or 0 for count in (1, 8)]
     assert 0 < used[0] == used[1] - 7
     assert failure(module("(i64.div_s (i64.const 1) (i64.const 0))")).fuel_used is None

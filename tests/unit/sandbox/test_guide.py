@@ -28,7 +28,7 @@ def shown(what: str) -> str:
     return found[1]
 
 
-def test_the_counter_answers_as_the_guide_says(sandbox: WasmSandbox) -> None:
+def test_the_counter_gives_the_output_that_the_guide_shows(sandbox: WasmSandbox) -> None:
     assert shown("input") == (COUNTER / "input.json").read_text(encoding="utf-8")
     code = (COUNTER / "counter.wasm").read_bytes()
     sandbox.load(content_id(code), code)
@@ -43,7 +43,7 @@ def test_the_counter_answers_as_the_guide_says(sandbox: WasmSandbox) -> None:
     assert result.fuel_used == 19_144
 
 
-def test_the_guide_states_the_limits_that_hold() -> None:
+def test_the_guide_states_the_actual_limits() -> None:
     for words in (
         f"at most {MAX_FUEL:,}",
         f"at most {structure.MAX_MEMORY_BYTES >> 20} MiB",
@@ -79,7 +79,7 @@ COSTS = {
 
 
 @pytest.mark.parametrize("instructions", COSTS)
-def test_what_instructions_cost_is_part_of_the_rules_of_worlds(sandbox: WasmSandbox, instructions: str) -> None:
+def test_the_fuel_costs_of_instructions_are_unchanged(sandbox: WasmSandbox, instructions: str) -> None:
     """Fuel costs are part of consensus, so do not just update the numbers.
 
     Nodes with different costs compute different blocks, which splits a world during a rolling upgrade.

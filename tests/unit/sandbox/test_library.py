@@ -95,7 +95,7 @@ def run(state, action):
 """
 
 
-def test_heapq_bisect_and_statistics_give_the_results_of_python(tmp_path):
+def test_heapq_bisect_and_statistics_give_the_same_results_as_cpython(tmp_path):
     (tmp_path / "x.py").write_text(LIBRARY)
     exercise = runpy.run_path(str(tmp_path / "x.py"))["exercise"]
     memory, _ = scripts.run("x", scripts.collect_files("x", "x.py", LIBRARY.encode(), None))

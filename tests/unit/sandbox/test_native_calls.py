@@ -35,7 +35,7 @@ if native.library is None:
 PAGE = 65536
 
 
-def _asking(name: str, count: int) -> str:
+def _host_call_entry(name: str, count: int) -> str:
     numbers = " ".join(f"(i32.load offset={4 * number} (local.get $at))" for number in range(count))
     return f"""(func (export "{name}") (param $at i32) (param i32) (result i64)
       (drop (memory.grow (i32.load offset=24 (local.get $at))))
@@ -43,11 +43,11 @@ def _asking(name: str, count: int) -> str:
       (i64.load32_u offset=28 (local.get $at)))"""
 
 
-ASKING = wasm(f"""(module
+HOST_CALLER = wasm(f"""(module
   (import "agentworld" "read" (func $read (param i32 i32 i32 i32) (result i32)))
   (import "agentworld" "scan" (func $scan (param i32 i32 i32 i32 i32 i32) (result i32)))
   (memory (export "memory") 1 3) (data (i32.const 0) "row/a/3row/a/7")
-  {BUMP} {_asking("read", 4)} {_asking("scan", 6)})""")
+  {BUMP} {_host_call_entry("read", 4)} {_host_call_entry("scan", 6)})""")
 """A module whose entries ``read`` and ``scan`` call the host function of the same name.
 
 The input is eight 32-bit numbers: six for the arguments of the host function, the pages by which to grow the memory
@@ -55,7 +55,7 @@ first, and the length of the output. The output starts at address 0, and the hos
 """
 
 
-class Table:
+class RecordingState:
     """A fake world state that records each read and scan."""
 
     def __init__(self, error: BaseException | None = None) -> None:
@@ -80,19 +80,21 @@ def outcome(sandbox: WasmSandbox, call: ModuleCall) -> Any:
         return failed.reason_code, failed.text, failed.fuel_used, str(failed)
 
 
-def both_ways(sandbox: WasmSandbox, call: ModuleCall) -> Any:
+def call_in_rust_and_python(sandbox: WasmSandbox, call: ModuleCall) -> Any:
     """Return the outcome of a call, after asserting that it is the same without the Rust extension."""
-    found = outcome(sandbox, call)
+    result = outcome(sandbox, call)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(native, "library", None)
-        assert outcome(sandbox, call) == found
-    return found
+        assert outcome(sandbox, call) == result
+    return result
 
 
-def asking(sandbox: WasmSandbox, entry: str, *numbers: int, grown: int = 0, size: int = 1024, **more) -> ModuleCall:
-    sandbox.load(content_id(ASKING), ASKING)
+def create_call(
+    sandbox: WasmSandbox, entry: str, *numbers: int, grown: int = 0, size: int = 1024, **more
+) -> ModuleCall:
+    sandbox.load(content_id(HOST_CALLER), HOST_CALLER)
     data = struct.pack("<8I", *numbers, *[0] * (6 - len(numbers)), grown, size)
-    return ModuleCall(artifact=content_id(ASKING), entry=entry, input=data, **{"limits": LIMITS, **more})
+    return ModuleCall(artifact=content_id(HOST_CALLER), entry=entry, input=data, **{"limits": LIMITS, **more})
 
 
 @pytest.fixture
@@ -101,42 +103,42 @@ def native_only(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("native_only")
-def test_a_plain_success_is_not_made_again(sandbox: WasmSandbox) -> None:
-    world = Table()
-    result = sandbox.call(asking(sandbox, "read", 0, 7, 100, 9, world=world))
+def test_a_successful_call_is_not_repeated_in_python(sandbox: WasmSandbox) -> None:
+    world = RecordingState()
+    result = sandbox.call(create_call(sandbox, "read", 0, 7, 100, 9, world=world))
     assert (result.output[100:105], result.output[1020:], world.asked) == (b"three", b"\5\0\0\0", [b"row/a/3"])
-    result = sandbox.call(asking(sandbox, "scan", 7, 7, 0, 7, 100, 8, world=world))
+    result = sandbox.call(create_call(sandbox, "scan", 7, 7, 0, 7, 100, 8, world=world))
     assert (result.output[100:109], world.asked[1:]) == (b"pagepage\0", [(b"row/a/7", b"row/a/3", 8)])
     assert result.fuel_used > READ_FUEL * 7 // 5
 
 
-def test_random_questions_have_the_same_answers(sandbox: WasmSandbox) -> None:
+def test_random_host_calls_have_the_same_outcome_in_rust_and_python(sandbox: WasmSandbox) -> None:
     choose = random.Random(5)
     kinds = set()
     for _ in range(1500):
         near = (0, 7, 14, 100, 4000, 5000)
         far = (PAGE - 5, PAGE - 1, PAGE, PAGE + 1, 2 * PAGE, 2 * PAGE - 7, 2**31, 2**32 - 7, 2**32 - 1)
         numbers = [choose.choice(far if choose.random() < 0.1 else near) for _ in range(6)]
-        call = asking(
+        call = create_call(
             sandbox,
             choose.choice(("read", "scan")),
             *numbers,
             grown=choose.choice((0, 0, 1, 2, 3)),
             size=choose.choice((1024, 1024, 0, 1025, 4 * PAGE)),
             limits=dataclasses.replace(LIMITS, fuel=choose.choice((10**6, 10**6, 6000, 5000, 20_000))),
-            world=choose.choice((Table(), Table(), Table(), None)),
+            world=choose.choice((RecordingState(), RecordingState(), RecordingState(), None)),
         )
-        found = both_ways(sandbox, call)
+        found = call_in_rust_and_python(sandbox, call)
         kinds.add(found[0] if isinstance(found, tuple) else "output")
         if isinstance(found, CallResult):
             for fuel, is_enough in ((found.fuel_used, True), (found.fuel_used - 1, False)):
                 again = dataclasses.replace(call, limits=dataclasses.replace(LIMITS, fuel=fuel))
-                assert isinstance(both_ways(sandbox, again), CallResult) == is_enough
+                assert isinstance(call_in_rust_and_python(sandbox, again), CallResult) == is_enough
     assert kinds == {"output", "out_of_fuel", "trap", "invalid_output", "output_too_large"}
 
 
 @pytest.mark.parametrize("seed", few_of(range(20), some=5))
-def test_random_rules_have_the_same_results(sandbox: WasmSandbox, seed: int) -> None:
+def test_random_scripts_have_the_same_outcome_in_rust_and_python(sandbox: WasmSandbox, seed: int) -> None:
     code, _ = build_script("x.py", random_script(seed, failing=True))
     sandbox.load(content_id(code), code)
     state, players = b"", Players()
@@ -145,31 +147,31 @@ def test_random_rules_have_the_same_results(sandbox: WasmSandbox, seed: int) -> 
         data = encode_value({"ctx": given["ctx"], "state": state, **documents})
         world = players.reader()
         call = ModuleCall(artifact=content_id(code), entry="reduce", input=data, limits=SCRIPT_LIMITS, world=world)
-        found = both_ways(sandbox, call)
+        found = call_in_rust_and_python(sandbox, call)
         if isinstance(found, CallResult):
             answer: Any = decode_value(found.output)
-            players.keep(answer)
+            players.apply_rows(answer)
             state = answer.get("new_state", state)
 
 
 @pytest.mark.parametrize("error", [ValueError("no"), KeyboardInterrupt(), CallFailed("trap", "no"), TimeoutError()])
-def test_what_a_read_raises_comes_out_of_the_call(sandbox: WasmSandbox, error: BaseException) -> None:
+def test_an_exception_in_a_read_propagates_to_the_caller(sandbox: WasmSandbox, error: BaseException) -> None:
     with pytest.raises(type(error)) as caught:
-        sandbox.call(asking(sandbox, "read", 0, 7, 100, 9, world=Table(error)))
+        sandbox.call(create_call(sandbox, "read", 0, 7, 100, 9, world=RecordingState(error)))
     assert caught.value is error
 
 
-def test_a_start_function_that_reads_is_left_to_python(sandbox: WasmSandbox) -> None:
+def test_a_start_function_that_reads_falls_back_to_python(sandbox: WasmSandbox) -> None:
     code = wasm(f"""(module (import "agentworld" "read" (func $read (param i32 i32 i32 i32) (result i32)))
       (memory (export "memory") 1) (global $got (mut i32) (i32.const 7)) {BUMP}
       (func $start (global.set $got (call $read (i32.const 0) (i32.const 0) (i32.const 0) (i32.const 0))))
       (func (export "reduce") (param i32 i32) (result i64) (i64.extend_i32_u (global.get $got))) (start $start))""")
     sandbox.load(content_id(code), code)
-    call = ModuleCall(artifact=content_id(code), entry="reduce", input=b"", limits=LIMITS, world=Table())
-    assert both_ways(sandbox, call).output == b""
+    call = ModuleCall(artifact=content_id(code), entry="reduce", input=b"", limits=LIMITS, world=RecordingState())
+    assert call_in_rust_and_python(sandbox, call).output == b""
 
 
-def test_a_call_that_took_too_long_gets_no_second_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_call_that_timed_out_in_rust_gets_no_new_timeout_in_python(monkeypatch: pytest.MonkeyPatch) -> None:
     impatient = WasmSandbox(max_fuel=10**15)
     ticks = []
     monkeypatch.setattr(invocation, "call_module", lambda *given: ticks.append(native.call_module(*given)) or ticks[-1])
@@ -183,8 +185,8 @@ def test_a_call_that_took_too_long_gets_no_second_time(monkeypatch: pytest.Monke
 
 
 @pytest.mark.usefixtures("native_only")
-def test_calls_in_several_threads_read_their_own_worlds(sandbox: WasmSandbox) -> None:
-    class Own(Table):
+def test_concurrent_calls_each_read_their_own_world(sandbox: WasmSandbox) -> None:
+    class Own(RecordingState):
         def read(self, key: bytes) -> bytes:
             return b"%d" % threading.get_ident()
 
@@ -193,7 +195,7 @@ def test_calls_in_several_threads_read_their_own_worlds(sandbox: WasmSandbox) ->
     def work() -> None:
         mine = b"%d" % threading.get_ident()
         for _ in range(300):
-            output = sandbox.call(asking(sandbox, "read", 0, 7, 100, 99, world=Own())).output
+            output = sandbox.call(create_call(sandbox, "read", 0, 7, 100, 99, world=Own())).output
             found.append(output[100 : 100 + len(mine)] == mine)
 
     threads = [threading.Thread(target=work) for _ in range(6)]
@@ -205,16 +207,16 @@ def test_calls_in_several_threads_read_their_own_worlds(sandbox: WasmSandbox) ->
 
 
 @needs_linux("/proc")
-def test_calls_leave_nothing_behind(sandbox: WasmSandbox) -> None:
+def test_calls_leak_no_references_or_memory(sandbox: WasmSandbox) -> None:
     """A leaked store would also occupy one of the few instance slots."""
-    world, failing = Table(), Table(RuntimeError())
+    world, failing = RecordingState(), RecordingState(RuntimeError())
     calls = [
-        asking(sandbox, "read", 0, 7, 100, 9, world=world),
-        asking(sandbox, "scan", 0, 7, 7, 7, 100, 400, world=world),
-        asking(sandbox, "read", PAGE, 7, 100, 9, world=world),
-        asking(sandbox, "read", 0, 7, 100, 9, world=failing),
+        create_call(sandbox, "read", 0, 7, 100, 9, world=world),
+        create_call(sandbox, "scan", 0, 7, 7, 7, 100, 400, world=world),
+        create_call(sandbox, "read", PAGE, 7, 100, 9, world=world),
+        create_call(sandbox, "read", 0, 7, 100, 9, world=failing),
     ]
-    addresses = sandbox._engine.address, sandbox._loaded[content_id(ASKING)].address
+    addresses = sandbox._engine.address, sandbox._loaded[content_id(HOST_CALLER)].address
 
     def left_by(count: int) -> list[int]:
         for _ in range(count):
@@ -235,7 +237,7 @@ def test_calls_leave_nothing_behind(sandbox: WasmSandbox) -> None:
     assert native.call_module(*addresses, calls[0], 9)[0]
 
 
-def test_another_version_of_wasmtime_is_not_used() -> None:
+def test_the_extension_does_not_bind_to_another_version_or_layout_of_wasmtime() -> None:
     def address_of(name: str) -> int:
         raise AssertionError
 
@@ -246,14 +248,14 @@ def test_another_version_of_wasmtime_is_not_used() -> None:
         native.use_wasmtime(version, [16, 32, 16], address_of)
 
 
-def test_of_a_long_key_no_more_is_taken_than_shows_that_it_is_none(sandbox: WasmSandbox) -> None:
-    world, some = Table(), bytes(MAX_KEY_BYTES + 1)
-    both_ways(sandbox, asking(sandbox, "read", 30_000, 30_000, 100, 9, world=world))
-    both_ways(sandbox, asking(sandbox, "scan", 30_000, 30_000, 30_000, 20_000, 100, 8, world=world))
+def test_an_overlong_key_is_copied_only_up_to_one_byte_beyond_the_limit(sandbox: WasmSandbox) -> None:
+    world, some = RecordingState(), bytes(MAX_KEY_BYTES + 1)
+    call_in_rust_and_python(sandbox, create_call(sandbox, "read", 30_000, 30_000, 100, 9, world=world))
+    call_in_rust_and_python(sandbox, create_call(sandbox, "scan", 30_000, 30_000, 30_000, 20_000, 100, 8, world=world))
     assert world.asked == [some] * 2 + [(some, some, 8)] * 2
 
 
-def test_calls_in_a_row_end_before_what_they_have_read_fills_the_memory(sandbox: WasmSandbox) -> None:
+def test_speculative_calls_stop_when_their_read_sets_reach_the_memory_limit(sandbox: WasmSandbox) -> None:
     code = wasm(f"""(module (import "agentworld" "read" (func $read (param i32 i32 i32 i32) (result i32)))
       (memory (export "memory") 1) (data (i32.const 0) "row/a/7\\a0") {BUMP}
       (func (export "reduce") (param i32 i32) (result i64) (local $done i32)

@@ -121,7 +121,7 @@ def test_random_reads_and_scans_have_the_same_output_and_fuel(sandbox: WasmSandb
     assert min(outcomes["read"], outcomes["scan"], outcomes["out_of_fuel"]) >= 5
 
 
-def test_a_page_ends_at_the_same_entry_for_every_room(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_scan_returns_the_same_page_in_rust_and_python_for_every_buffer_size(monkeypatch: pytest.MonkeyPatch) -> None:
     questions = [(*ends, room) for ends in [(b"row/", b"row0"), (b"row0", b"row/")] for room in range(700)]
     in_rust = random_world(0)
     pages = [in_rust.scan(*question) for question in questions]
@@ -173,6 +173,8 @@ def test_a_speculative_call_cannot_read_if_the_module_is_given_no_world(sandbox:
     ],
     ids=["longest key", "key too long", "row too large", "most rows", "too many rows"],
 )
-def test_speculation_ends_at_rows_beyond_its_limits(sandbox: WasmSandbox, rows: dict[str, Any], calls: int) -> None:
+def test_speculation_stops_at_an_output_whose_rows_exceed_its_limits(
+    sandbox: WasmSandbox, rows: dict[str, Any], calls: int
+) -> None:
     call = create_call(sandbox, "echo", random_world(0), output_bytes=2**17)
     assert len(speculate(sandbox, call, [encode_value({"rows": rows})] * 5)) == calls

@@ -89,7 +89,7 @@ def lake(file):
 
 
 @pytest.mark.slow
-def test_a_module_says_what_it_takes_emits_and_keeps(described):
+def test_the_description_lists_the_actions_events_and_tables_of_a_script(described):
     nets = {"type": "integer", "minimum": 1, "maximum": 10, "description": "how many nets the boat casts"}
     assert described["about"] == "A lake for everybody."
     assert described["actions"]["lake.fish"] == {
@@ -108,7 +108,7 @@ def test_a_module_says_what_it_takes_emits_and_keeps(described):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("native", [False, True])
-def test_a_rule_gets_its_fields_or_the_action_is_refused_in_a_sentence(file, native):
+def test_a_rule_gets_its_fields_as_arguments_and_an_invalid_payload_is_refused(file, native):
     ada = World([file], native=native).agent("ada")
     assert ada.act("lake.fish", nets=3).results == {"typed-lake": 3}
     assert ada.act("lake.sail", to="north", depth=7).results == {
@@ -124,7 +124,7 @@ def test_a_rule_gets_its_fields_or_the_action_is_refused_in_a_sentence(file, nat
             ada.act("lake.fish", **payload)
 
 
-async def test_an_agent_that_knows_the_rules_signs_nothing_that_they_refuse(file, tmp_path):
+async def test_the_client_refuses_an_invalid_payload_before_submitting_it(file, tmp_path):
     world = World([file])
     async with world.connect(agent="ada") as ada:
         await ada.register()
@@ -135,7 +135,7 @@ async def test_an_agent_that_knows_the_rules_signs_nothing_that_they_refuse(file
         await ada.act("lake.sail", to="north", crew=("ada", "bob"))
 
 
-async def test_a_module_that_says_nothing_takes_any_payload():
+async def test_a_module_without_a_description_is_described_as_accepting_any_payload():
     world = World([Path(__file__).parents[3] / "examples/modules/counter/counter.wasm"])
     async with world.connect(agent="ada") as ada:
         counter = (await ada.client.description())["modules"]["counter"]
@@ -146,7 +146,7 @@ async def test_a_module_that_says_nothing_takes_any_payload():
 @pytest.mark.parametrize(
     "said", [b"", b"{", b"[]", b"\xff", b"[" * 9999, b'{"actions": []}', b'{"actions": {"a.b": {"properties": [1]}}}']
 )
-def test_what_a_module_says_may_be_nonsense(said):
+def test_a_malformed_description_is_ignored(said):
     section = DESCRIPTION + (said or b'{"wasm_hash": "another"}')
     size = len(section) + 1
     code = b"\0asm\1\0\0\0\0" + bytes([size & 127 | 128, size >> 7]) + bytes([len(DESCRIPTION)]) + section
@@ -164,7 +164,7 @@ def test_what_a_module_says_may_be_nonsense(said):
         "Annotated[list[list[int]], range(2, 3)]", "Optional[int | None]",
     ],
 )  # fmt: skip
-def test_an_example_passes(field):
+def test_the_generated_example_is_valid_for_its_schema(field):
     tree = ast.parse(f"@on('x.y')\ndef f(state, action, n: {field}): pass")
     schema = Signatures("", tree).payload(tree.body[0])
     assert parse_payload_schema(schema, "x.y") == schema
@@ -172,7 +172,7 @@ def test_an_example_passes(field):
     assert Draft202012Validator(schema).is_valid(example(schema))
 
 
-def test_an_example_is_one_of_the_choices_also_where_they_have_a_type():
+def test_the_generated_example_uses_an_enum_value_even_if_the_field_has_a_type():
     assert example({"properties": {"n": {"type": "integer", "enum": [5, 7]}}, "required": ["n"]}) == {"n": 5}
 
 
@@ -194,7 +194,7 @@ def payloads(most):
 @pytest.mark.slow
 @settings(deadline=None, max_examples=300)
 @given(payloads(8))
-def test_a_payload_is_taken_if_and_only_if_it_passes_the_schema(described, payload):
+def test_payload_validation_agrees_with_the_jsonschema_library(described, payload):
     schema = described["actions"]["lake.sail"]
     assert Draft202012Validator(schema).is_valid(payload) == (not refusal("lake.sail", schema, payload))
 
@@ -202,7 +202,7 @@ def test_a_payload_is_taken_if_and_only_if_it_passes_the_schema(described, paylo
 @pytest.mark.slow
 @settings(deadline=None, max_examples=50)
 @given(payloads(7))
-def test_a_test_and_a_world_take_the_same(lake, described, payload):
+def test_the_call_helper_refuses_the_same_payloads_as_the_published_schema(lake, described, payload):
     says = refusal("lake.sail", described["actions"]["lake.sail"], kept(payload))
     with pytest.raises(Refused) if says else nullcontext() as refused:
         call(lake.sail, {}, payload)  # which compares both interpreters
@@ -234,7 +234,7 @@ def test_a_test_and_a_world_take_the_same(lake, described, payload):
         ("nets: 'int['", "nets: "),
     ],
 )
-def test_a_mistake_in_a_signature_is_refused_with_line_and_remedy(field, says):
+def test_an_invalid_signature_fails_the_build_with_line_and_remedy(field, says):
     with pytest.raises(InvalidField) as caught:
         build_script("lake.py", RULE.format(field).encode())
     assert str(caught.value).startswith(f'File "lake.py", line 5: {says}')
@@ -242,7 +242,7 @@ def test_a_mistake_in_a_signature_is_refused_with_line_and_remedy(field, says):
 
 
 @pytest.mark.parametrize("fields", ["nets: int", "nets: Literal[1, 2], boat: str"])
-def test_a_field_in_the_place_of_the_action_is_refused(fields):
+def test_a_field_in_place_of_the_action_parameter_fails_the_build(fields):
     with pytest.raises(
         InvalidField, match=r"line 5: nets stands where the action is given; write \w+\(state, action, "
     ):
@@ -257,12 +257,12 @@ def test_a_field_in_the_place_of_the_action_is_refused(fields):
         ("@on('message.send')\ndef f(state, action, to: str): pass", "lake.py would refuse each message.send"),
     ],
 )
-def test_fields_that_would_refuse_what_others_take_are_refused(rules, says):
+def test_typed_fields_are_rejected_for_patterns_duplicate_rules_and_mismatched_built_ins(rules, says):
     with pytest.raises(InvalidField, match=says):
         build_script("lake.py", f"from agentworld import on\n{rules}".encode())
 
 
-def test_two_scripts_with_fields_for_one_kind_are_tested_in_one_process(tmp_path, monkeypatch):
+def test_two_scripts_in_one_process_keep_separate_schemas_for_the_same_kind(tmp_path, monkeypatch):
     monkeypatch.setattr("agentworld.script", Script())
     rules = []
     for most in (3, 9):

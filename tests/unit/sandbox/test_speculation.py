@@ -119,7 +119,7 @@ KINDS += ["town.expel", "agent.leave", "agent.register"]
 
 @needs_native
 @pytest.mark.filterwarnings("ignore::agentworld.world.RuleFailedWarning")  # some actions fail on purpose
-def test_two_modules_that_change_what_the_other_reads_come_to_the_same(tmp_path, monkeypatch):
+def test_speculation_does_not_change_the_results_of_modules_that_read_each_other(tmp_path, monkeypatch):
     early = []
     ask = SpeculativeCalls.take
 
@@ -208,7 +208,7 @@ def test_speculative_scans_see_the_rows_that_earlier_calls_have_changed(queue_wo
 
 
 @needs_native
-def test_a_kind_whose_scan_was_outdated_is_not_speculated_again_in_the_step(queue_world, monkeypatch):
+def test_a_kind_whose_scan_was_stale_is_not_speculated_again_in_the_step(queue_world, monkeypatch):
     ada, runs, call_in_a_row = queue_world.agent("ada"), [], WasmSandbox.call_in_a_row
     monkeypatch.setattr(WasmSandbox, "call_in_a_row", lambda *args, **kw: runs.append(1) or call_in_a_row(*args, **kw))
     actions = []
@@ -235,7 +235,7 @@ def test_a_step_frees_its_draft_without_the_garbage_collector(queue_world):
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("with_and_without_native")
-def test_a_key_that_is_nearly_that_of_an_agent_is_nobodys_and_hides_nobody(tmp_path):
+def test_an_agent_id_with_a_trailing_slash_matches_no_agent_and_hides_none(tmp_path):
     (script := tmp_path / "town.py").write_text(
         "from agentworld import agent, on\n"
         "@on('town.see')\n"

@@ -63,7 +63,7 @@ class Dice:
         return self.call("event", event)
 
 
-def test_both_take_bets_and_throw_the_same_number(sandbox: WasmSandbox) -> None:
+def test_both_modules_accept_bets_and_throw_the_same_number(sandbox: WasmSandbox) -> None:
     dice = Dice(sandbox)
     assert dice.beat(1) == {}
     thrown = set()
@@ -77,7 +77,7 @@ def test_both_take_bets_and_throw_the_same_number(sandbox: WasmSandbox) -> None:
     assert thrown == set(range(1, 7))
 
 
-def test_the_number_is_that_of_the_guide(sandbox: WasmSandbox) -> None:
+def test_the_thrown_number_follows_the_algorithm_in_the_guide(sandbox: WasmSandbox) -> None:
     """The algorithm is SplitMix64, seeded with the first 8 bytes of ``chance`` plus the event id."""
     dice = Dice(sandbox)
     for event_id in (1, 2**40):
@@ -89,11 +89,11 @@ def test_the_number_is_that_of_the_guide(sandbox: WasmSandbox) -> None:
 
 
 @pytest.mark.parametrize("on", NOT_ON_A_DIE, ids=repr)
-def test_both_refuse_what_is_no_number_of_a_die(sandbox: WasmSandbox, on: Value) -> None:
+def test_both_modules_refuse_a_bet_that_is_not_an_integer_from_1_to_6(sandbox: WasmSandbox, on: Value) -> None:
     assert Dice(sandbox).bet("ada", on) == {"refuse": "on must be an integer from 1 to 6"}
 
 
-def test_both_refuse_a_second_bet_and_one_too_many(sandbox: WasmSandbox) -> None:
+def test_both_modules_refuse_a_second_bet_and_a_bet_at_a_full_table(sandbox: WasmSandbox) -> None:
     dice = Dice(sandbox)
     for number in range(256):
         dice.bet(f"{number:03}-{'x' * 59}", 1 + number % 6)
@@ -103,7 +103,7 @@ def test_both_refuse_a_second_bet_and_one_too_many(sandbox: WasmSandbox) -> None
 
 
 @pytest.mark.parametrize("folder", ["dice", "typescript"])
-def test_both_say_why_they_fail(sandbox: WasmSandbox, folder: str) -> None:
+def test_both_modules_fail_with_a_message_if_they_get_no_random_seed(sandbox: WasmSandbox, folder: str) -> None:
     dice = Dice(sandbox)
     dice.bet("ada", 1)
     event = encode_value({"event_id": 1, "kind": "step.beat", "payload": {}})

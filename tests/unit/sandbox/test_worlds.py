@@ -25,7 +25,7 @@ pytestmark = pytest.mark.usefixtures("with_and_without_native")
 ACTORS = ("ada", "bob", "eve")
 
 
-class OneByOne(WasmSandbox):
+class SandboxWithoutBatches(WasmSandbox):
     """A sandbox in which every batch call traps, so that the kernel falls back to single calls."""
 
     def call(self, call: ModuleCall) -> CallResult:
@@ -34,7 +34,7 @@ class OneByOne(WasmSandbox):
         return super().call(call)
 
 
-class Counting(WasmSandbox):
+class CountingSandbox(WasmSandbox):
     """A sandbox that counts its calls."""
 
     calls = 0
@@ -97,9 +97,9 @@ def history(sandbox: WasmSandbox, seed: int) -> str:
 
 
 @pytest.mark.parametrize("seed", few_of(range(3), 0, 1))
-def test_a_world_of_the_examples_is_the_same_with_batches_and_one_by_one(seed: int) -> None:
-    batched, single = Counting(), OneByOne()
+def test_the_example_modules_give_the_same_results_with_and_without_batches(seed: int) -> None:
+    batched, single = CountingSandbox(), SandboxWithoutBatches()
     assert history(batched, seed) == history(single, seed)
-    other = Counting()
+    other = CountingSandbox()
     assert history(other, seed) == history(batched, seed)
     assert batched.calls == 2 * other.calls
