@@ -1,4 +1,4 @@
-"""Fixtures of tests of nodes: one that decides alone, and commands that cost little to run."""
+"""Fixtures for node tests: a world with a single validator, and a cached command-line parser."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ ALONE = dataclasses.replace(PARAMETERS, leaseless=True, snapshot_interval=3)
 
 @pytest.fixture
 async def alone(tmp_path: Path) -> AsyncIterator[MemoryWorld]:
-    """A world of one validator, which needs nobody and no lease, not started yet."""
+    """Provide a leaseless world with the validator ``v0`` and the gateway ``g0``. No node is started yet."""
     material = Material(tmp_path, validators=("v0",), others=("g0",), parameters=ALONE)
     async with memory_world(material, start=False) as world:
         yield world
@@ -30,13 +30,15 @@ async def alone(tmp_path: Path) -> AsyncIterator[MemoryWorld]:
 
 @pytest.fixture
 async def node(alone: MemoryWorld) -> RunningNode:
-    """The validator of a world of one, running."""
+    """Start the only validator of the ``alone`` world and return it."""
     return (await alone.start("v0"))[0]
 
 
 @pytest.fixture(scope="session", autouse=True)
 def commands_built_once() -> Iterator[None]:
-    """A process of a user builds the one command that it runs; here each of many runs would build them all again."""
+    """Build the command tree once per session, because ``CliRunner`` would otherwise rebuild it for every
+    invocation.
+    """
 
     @functools.cache
     def whole(app: typer.Typer) -> TyperGroup:
@@ -46,7 +48,7 @@ def commands_built_once() -> Iterator[None]:
 
     def get_group(app: typer.Typer) -> TyperGroup:
         group = copy.copy(whole(app))
-        group.params, group.commands = list(group.params), dict(group.commands)  # typer and our group add to them
+        group.params, group.commands = list(group.params), dict(group.commands)  # typer and our group class modify both
         return group
 
     build = typer.main.get_group

@@ -1,4 +1,4 @@
-"""What is left of a ledger whose disk has failed or lost its power."""
+"""Helpers to recover and close a ledger after a simulated disk failure or power cut."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.unit.node.storage.faults import CrashDisk, PowerCut
 
 
 def after_power_cut(folder: Path, disk: CrashDisk) -> Path:
-    """Returns a new folder with what the disk has kept of this one, and turns it on again."""
+    """Return a copy of the data directory as a power cut would leave it, and turn the simulated disk on again."""
     kept = folder.with_name(f"{folder.name}-")
     shutil.copytree(folder, kept, ignore=shutil.ignore_patterns("*-shm"))
     disk.cut_logs(folder, kept)
@@ -21,7 +21,7 @@ def after_power_cut(folder: Path, disk: CrashDisk) -> Path:
 
 
 async def let_go(ledger: Ledger) -> None:
-    """Ends the tasks and threads of a ledger and closes its files, whatever its disk says to that."""
+    """Wait for a ledger's background work and close its files, ignoring the errors of a crashed disk."""
     with contextlib.suppress(PowerCut, AgentWorldError):
         await ledger.wait_until_idle()
     for task in (ledger._snapshot_task, ledger._cleanup_task):

@@ -1,4 +1,7 @@
-"""What a world of nodes is made of, in a folder: genesis, keys, identities, configurations; all follows from names."""
+"""Genesis documents, keys, identities and configuration files for test nodes.
+
+Every key is derived from a name, so a test can sign as any node, agent or governance key without storing it.
+"""
 
 from __future__ import annotations
 
@@ -49,12 +52,12 @@ def now_ms() -> int:
 
 
 def signer(name: str, generation: int = 1) -> Ed25519Signer:
-    """The signing key that a name always has."""
+    """Return the deterministic signing key for a name and key generation."""
     return Ed25519Signer(digest(f"{name}/g{generation}".encode()))
 
 
 def identity(name: str) -> Ed25519Signer:
-    """The network identity that a name always has."""
+    """Return the deterministic network identity key for a name."""
     return Ed25519Signer(digest(f"{name}/identity".encode()))
 
 
@@ -73,7 +76,7 @@ def make_genesis(
     roles: tuple[str, ...] = STORING,
     modules: Sequence[GenesisModule] = (),
 ) -> Genesis:
-    """The signed genesis of a world with these validators in these roles; its governance key is ``signer("gov")``."""
+    """Return a signed genesis with the given validators and roles. Its governance key is ``signer("gov")``."""
     created = now_ms() - 1000
     directory = Directory(
         world_id=WORLD,
@@ -102,12 +105,12 @@ def make_genesis(
 
 
 def next_epoch(current: Directory, **changes: Any) -> Directory:
-    """The next directory epoch, signed by governance."""
+    """Return the next epoch of the membership directory with the given changes, signed by governance."""
     return add_signature(next_directory(current, DirectoryChanges(**changes), now_ms=now_ms()), signer("gov"))
 
 
 def revocation(key_id: str, *, by: str = "gov", reason: str = "leaked") -> Revocation:
-    """A signed statement that a key counts no more."""
+    """Return a revocation of ``key_id``, signed with the key of the name ``by``."""
     statement = Revocation(
         world_id=WORLD, key_id=key_id, reason=reason, revoked_at_ms=now_ms(), requester_id="tests", signatures=()
     )
@@ -119,18 +122,18 @@ def agent(name: str) -> Agent:
 
 
 def registrations(count: int, *, prefix: str = "a") -> tuple[list[Agent], list[ActionEnvelope]]:
-    """Agents and the actions that register them."""
+    """Return ``count`` new agents and the actions that register them."""
     agents = [agent(f"{prefix}{number}") for number in range(count)]
     return agents, [one.act("agent.register", {"position": [0, number]}) for number, one in enumerate(agents)]
 
 
 def settings_of(**settings: Any) -> SettingsFile:
-    """What a part of a node follows, without a file."""
+    """Return a ``SettingsFile`` that holds the given node settings and is not backed by a file."""
     return SettingsFile("", read_settings, initial=NodeSettings(**settings))
 
 
 class Material:
-    """A folder with everything that the nodes of one world need before they start."""
+    """A directory with the genesis, identities and keys that the nodes of one world need to start."""
 
     def __init__(
         self,
@@ -157,20 +160,20 @@ class Material:
         return self.folder / name
 
     def write_node(self, name: str) -> None:
-        """Writes identity and, for a validator, the key folder of a node."""
+        """Write a node's identity file and, for a validator, its key directory."""
         keys.save(identity(name), self.node_folder(name) / "identity.pem", overwrite=True)
         if name in self.validators:
             self.write_keys(name)
 
     def write_keys(self, name: str, *, generations: Sequence[int] = (1,), active: int = 1) -> None:
-        """Writes the key folder of a node as the home would."""
+        """Write a node's key directory in the layout that the operator and the supervisor use."""
         folder = self.node_folder(name) / "keys"
         for generation in generations:
             keys.save(signer(name, generation), folder / f"g{generation}.pem", overwrite=True)
         (folder / "active").write_text(signer(name, active).key_id)
 
     def write_peers(self, ports: dict[str, int]) -> None:
-        """Writes the list of peers that all nodes share."""
+        """Write the peer list that all nodes share."""
         rows = [
             {"node_id": name, "peer_id": peer_id(name), "addresses": [f"127.0.0.1:{port}"]}
             for name, port in ports.items()
@@ -178,13 +181,13 @@ class Material:
         self.peers_file.write_text(json.dumps(rows))
 
     def write_settings(self, settings: dict[str, Any]) -> None:
-        """Writes what all nodes follow; it is found beside the list of peers."""
+        """Write the settings file that all nodes share. Nodes look for it next to the peer list."""
         if not self.peers_file.exists():
             self.write_peers({})
         self.peers_file.with_name(SETTINGS_FILE).write_text(json.dumps(settings))
 
     def config(self, name: str, **changes: Any) -> NodeConfig:
-        """The configuration of a node; the lease is a file that all of them share."""
+        """Return a node's configuration. Unless the world is leaseless, all nodes share one lease file."""
         folder = self.node_folder(name)
         is_validator = name in self.validators
         kind = "none" if self.genesis.parameters.leaseless else "file"
@@ -202,7 +205,7 @@ class Material:
         return dataclasses.replace(config, **changes)
 
     def write_config(self, config: NodeConfig) -> Path:
-        """Writes a configuration for ``agentworld node`` and returns its file."""
+        """Write a configuration file for ``agentworld node`` and return its path."""
         path = self.node_folder(config.node_id) / "node.json"
         path.write_text(json.dumps(config.to_dict()))
         return path

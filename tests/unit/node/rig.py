@@ -1,4 +1,4 @@
-"""Parts of a node around a real ledger, with peers on a hub that do what the test says; no node decides anything."""
+"""A test rig that runs single node components on a real ledger, with scripted peers and without consensus."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ ME = "peer-me"
 
 
 class IdleValidator:
-    """Decides nothing; counts how often it was told that there may be work."""
+    """A stub validator that only counts the notifications about new work."""
 
     def __init__(self) -> None:
         self.told = 0
@@ -41,9 +41,10 @@ class IdleValidator:
 
 
 class Rig:
-    """A ledger of the world of ``tests.unit.core.ledger.chains`` with what a role needs around it.
+    """A ledger for the test world of ``tests.unit.core.ledger.chains``, with the dependencies that node roles need.
 
-    Members a to d are ``peer-a`` to ``peer-d`` on the hub; ``peer`` gives the test such a place, or a stranger's.
+    The members a to d have the peer ids ``peer-a`` to ``peer-d``. With ``peer``, a test joins the in-memory network as
+    one of them or as an unknown peer.
     """
 
     def __init__(self, folder: Path, chain: Chain, tasks: asyncio.TaskGroup):
@@ -72,7 +73,7 @@ class Rig:
         self._peers: list[MemoryNetwork] = []
 
     async def peer(self, name: str) -> MemoryNetwork:
-        """Starts a network of the test's own that is connected with the one under test."""
+        """Start and return an in-memory peer with the id ``name``, connected to the node under test."""
         network = self.hub.network(name)
         network.set_peers([Peer(ME)])
         await network.start()
@@ -127,7 +128,7 @@ class Rig:
             await self.ledger.apply(bundle)
 
     def refused(self, topic: str) -> dict[str, int]:
-        """How many messages of a topic were refused, by code."""
+        """Return the number of refused messages on a topic, by error code."""
         series = self.metrics._counters.get("agentworld_messages_refused_total", {})
         return {dict(labels)["code"]: count for labels, count in series.items() if dict(labels)["topic"] == topic}
 
@@ -141,7 +142,7 @@ class Rig:
 
 @asynccontextmanager
 async def rig(folder: Path, chain: Chain | None = None) -> AsyncIterator[Rig]:
-    """A rig whose network runs; ends the tasks of the roles and everything else."""
+    """Yield a rig with a running network. On exit, cancel the tasks of its roles and close it."""
     made: Rig | None = None
     body: Exception | None = None
     try:
@@ -163,4 +164,4 @@ async def rig(folder: Path, chain: Chain | None = None) -> AsyncIterator[Rig]:
 
 
 class _Over(Exception):
-    """Ends the tasks of a rig."""
+    """Raised inside a rig's task group to cancel its tasks."""

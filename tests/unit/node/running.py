@@ -1,4 +1,4 @@
-"""Whole nodes in one process, joined by a network in memory: started, stopped, and waited for by conditions."""
+"""Helpers that run complete nodes in one process, connected by an in-memory network."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ POLL_SECONDS = 0.01
 
 
 async def eventually(condition: Callable[[], Any], *, seconds: float = PATIENCE, what: str = "the condition") -> Any:
-    """Waits until the condition holds and returns its value; fails after a deadline no healthy run comes near."""
+    """Poll ``condition`` until it returns a true value, and return that value. Fail the test after ``seconds``."""
     deadline = time.monotonic() + seconds
     while True:
         value = condition()
@@ -35,7 +35,7 @@ async def eventually(condition: Callable[[], Any], *, seconds: float = PATIENCE,
 
 
 class RunningNode:
-    """One node and the task that runs it."""
+    """A node and the task that runs it."""
 
     def __init__(self, node: Node, network: MemoryNetwork):
         self.node = node
@@ -62,13 +62,13 @@ class RunningNode:
         await self.task
 
     async def kill(self) -> None:
-        """Ends the node without any of the courtesies of a clean stop, as far as one process allows."""
+        """Cancel the node's task without a clean shutdown, which is the closest to a crash within one process."""
         self.task.cancel()
         await asyncio.gather(self.task, return_exceptions=True)
 
 
 class MemoryWorld:
-    """Nodes of one world on a hub."""
+    """The nodes of one world, connected by an in-memory network."""
 
     def __init__(self, material: Material):
         self.material = material
@@ -77,17 +77,17 @@ class MemoryWorld:
         self.sandbox_of: Callable[[str], Sandbox | None] = lambda _name: None
 
     def network(self, name: str) -> MemoryNetwork:
-        """A place on the hub for a node or for a stranger under the test's control."""
+        """Return an in-memory network endpoint for a node, or for a peer that the test controls."""
         network = self.hub.network(peer_id(name))
         network.set_peers(self.peers_of(name))
         return network
 
     def peers_of(self, name: str) -> list[Peer]:
-        """All nodes of the world but this one."""
+        """Return all nodes of the world except ``name`` as peers."""
         return [Peer(peer_id(other)) for other in self.material.names if other != name]
 
     async def start(self, *names: str, **changes: Any) -> list[RunningNode]:
-        """Starts nodes and returns when their HTTP servers listen."""
+        """Start the named nodes (by default all), and return them once their HTTP servers listen."""
         started = []
         for name in names or self.material.names:
             network = self.network(name)
@@ -107,11 +107,14 @@ class MemoryWorld:
         await asyncio.gather(*(node.task for node in running), return_exceptions=True)
 
     def writer(self) -> str | None:
-        """The name of the node that holds the lease."""
+        """Return the name of the node that holds the sequencer lease, or None if no node does."""
         return next((name for name, one in self.nodes.items() if one.node.lease and one.node.lease.is_held), None)
 
     async def height(self, height: int, *names: str, seconds: float = PATIENCE) -> None:
-        """Waits until these nodes, or all, have committed a height."""
+        """Wait until the named nodes (by default all) have committed ``height``.
+
+        Re-raise the error of a failed node.
+        """
         chosen = [self.nodes[name] for name in names] if names else list(self.nodes.values())
         await eventually(
             lambda: all(one.height >= height or one.task.done() for one in chosen),
@@ -123,7 +126,7 @@ class MemoryWorld:
                 one.task.result()
 
     async def commit(self, name: str, actions: Sequence[ActionEnvelope]) -> list[dict[str, Any]]:
-        """Submits actions to a node and returns the receipts once they are committed."""
+        """Submit actions to a node, wait until they are committed, and return their receipts."""
         async with self.nodes[name].client() as client:
             receipts = await client.submit(actions, wait=True)
         assert [receipt.get("status") for receipt in receipts] == ["committed"] * len(actions), receipts
@@ -132,7 +135,7 @@ class MemoryWorld:
 
 @asynccontextmanager
 async def memory_world(material: Material, *, start: bool = True) -> AsyncIterator[MemoryWorld]:
-    """A world whose nodes run, and are stopped in the end."""
+    """Yield an in-memory world and stop its nodes on exit. With ``start=False``, the test starts the nodes."""
     world = MemoryWorld(material)
     try:
         if start:
@@ -143,6 +146,6 @@ async def memory_world(material: Material, *, start: bool = True) -> AsyncIterat
 
 
 async def get(url: str, path: str) -> tuple[int, str]:
-    """The status and text of a plain request."""
+    """Send a GET request and return the status and the response text."""
     async with aiohttp.ClientSession() as session, session.get(url + path) as response:
         return response.status, await response.text()

@@ -1,4 +1,4 @@
-"""Agents that are programs, in a world that runs: alone, several as one agent, and over a restart."""
+"""Agent programs against a running node: one client, concurrent clients of one agent, and a node restart."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the audit log of a node says of a world: who was let in, who was kept out, who asked, and who disagreed."""
+"""Audit log entries of running nodes: membership directories, revocations, refusals and revocation comparisons."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ GOV = signer("gov").key_id
 
 
 async def said(world: MemoryWorld, name: str, kind: str) -> list[dict[str, Any]]:
-    """The entries of a kind in a node's log, which must be a chain from the genesis on."""
+    """Verify the hash chain of a node's audit log from the genesis, and return its entries of one kind."""
     await eventually(lambda: not world.nodes[name].node.audit._waiting)
     async with world.nodes[name].client() as client:
         entries, last = await client.audit(limit=256)

@@ -1,4 +1,4 @@
-"""A world from submission to audit, every part with a store of its own."""
+"""End-to-end verification: actions are submitted, then replayed from each node's API and data directory."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ SNAPSHOT = 3
 
 @pytest.fixture
 async def world(alone: MemoryWorld) -> MemoryWorld:
-    """A validator and a gateway, which took an agent's registration and three moves; the head is above a snapshot."""
+    """Start a validator and a gateway, and commit a registration and three moves. The head is above a snapshot."""
     await alone.start("v0", "g0")
     agents, actions = registrations(1)
     await alone.commit("g0", actions)
@@ -43,7 +43,7 @@ def data_folder(node: RunningNode) -> Path:
 
 
 def wipe_chunk(node: RunningNode) -> None:
-    """Overwrites a chunk of the node's snapshot."""
+    """Corrupt the first chunk of the node's snapshot."""
     ledger = node.node.ledger
     bundle = ledger.bundle(SNAPSHOT)
     assert bundle is not None
@@ -92,7 +92,7 @@ async def test_an_overwritten_chunk_is_found_and_no_head_is_taken_from_it(world:
     async with GatewayClient(node.url, patience=0) as client:
         with pytest.raises(VerificationFailed, match="snapshot is wrong"):
             await audit(client, world, start=SNAPSHOT + 1)
-        # The blocks are whole, so that whoever begins at the genesis needs no snapshot.
+        # The blocks are intact, so a verification that starts at the genesis does not need the snapshot.
         assert (await audit(client, world)).block_hash == head
 
     await node.stop()

@@ -1,4 +1,4 @@
-"""What is bounded stays so whatever is sent: queues of consensus messages, waiting clients."""
+"""The consensus inbox and the set of clients that wait for a commit stay bounded under any load."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Key folders: taken up without a restart, damage reported and survived."""
+"""A node's key directory: reloading without a restart, choosing a valid key, and tolerating damaged files."""
 
 import dataclasses
 import errno
@@ -21,7 +21,7 @@ def entry(signer: Ed25519Signer, generation: int) -> KeyEntry:
 
 
 def keyring_of(folder: Path, trusted: list[KeyEntry]) -> NodeKeyring:
-    """The keys of member a, of whom the directory trusts what the list holds at that time."""
+    """Return the keyring of member a. Its membership directory always lists the current content of ``trusted``."""
 
     def directory_at(_: int) -> Directory:
         current = first_directory({"a": 1})

@@ -1,4 +1,4 @@
-"""Leaving through the gateway of a world that runs."""
+"""The ``agent.leave`` action, submitted to a running node from Python and from JavaScript."""
 
 from __future__ import annotations
 

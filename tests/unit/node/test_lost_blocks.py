@@ -1,4 +1,4 @@
-"""Validators that have lost their blocks: no number of them begins the world again, and one copy brings all back."""
+"""Validators that have lost their blocks never restart the chain, and one surviving copy restores all of them."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ NO_BLOCK = "it has no block of a world that had 1, and waits for a node that has
 
 
 async def lose(world: MemoryWorld, *names: str) -> None:
-    """Stops nodes and empties their data folders, as a new volume would be."""
+    """Stop the nodes and delete their data directories, as if they had new volumes."""
     for name in names:
         await world.nodes[name].stop()
         shutil.rmtree(world.material.node_folder(name) / "data")
@@ -72,7 +72,7 @@ async def test_nobody_votes_on_an_older_copy_until_the_height_that_is_known_says
             says = "it has blocks up to 1 of a world that had 2, and waits for a node that has them"
             await eventually(lambda node=running.node, says=says: node.not_ready() == says, what="the reason")
 
-        material.write_settings({"reached": 1})  # a person lets the world go on from there
+        material.write_settings({"reached": 1})  # an administrator accepts the loss of block 2
         await world.commit("v0", registrations(1, prefix="c")[1])
         await world.height(2)
 
@@ -101,7 +101,7 @@ async def test_a_new_world_begins_at_once_and_one_lost_disk_is_filled_by_the_oth
         world.material.write_settings({"reached": reached})
         (again,) = await world.start("v3")
         await eventually(lambda: again.node.not_ready() is None, what="it has asked all members for its votes")
-        await world.nodes["v0"].stop()  # from now on the one that lost its disk is needed
+        await world.nodes["v0"].stop()  # the quorum now needs v3, which lost its disk
         await world.commit("v3", registrations(1, prefix="b")[1])
 
 

@@ -1,4 +1,4 @@
-"""Metrics: what Prometheus reads, and names that cannot be misspelt."""
+"""The Prometheus metrics page: released names, types and labels, and rejection of unknown names."""
 
 import dataclasses
 from types import SimpleNamespace

@@ -1,4 +1,4 @@
-"""A node of a world with modules: it executes, restarts and verifies with a sandbox, and stops where that fails."""
+"""Nodes of a world with modules: execution, restart and verification in a sandbox, and sandbox faults."""
 
 from __future__ import annotations
 
@@ -101,7 +101,7 @@ async def test_a_node_that_had_nothing_has_the_state_the_code_and_the_journal_of
         assert read_manifest(own) == read_manifest(others)
         assert read_artifact(StateDraft(own), content_id(CODE)) == CODE
         assert own.root == others.root
-    # What it has got it needs from nobody again.
+    # After a restart, the node loads the module code from its own disk.
     alone = a_sandbox()
     ledger = Ledger.open(tmp_path, chain.genesis, sandbox=alone)
     assert ledger.chain.state_root == others.root
@@ -110,7 +110,7 @@ async def test_a_node_that_had_nothing_has_the_state_the_code_and_the_journal_of
 
 
 async def test_a_node_that_began_behind_the_code_of_a_proposal_shadows_and_applies_it(tmp_path: Path) -> None:
-    """The code is in the snapshot, and nothing else brings it: a sandbox without any is enough for what follows."""
+    """The proposal's code was uploaded before the snapshot, so the node's empty sandbox can get it only from there."""
     chain, newcomer = module_chain(pause=4), a_sandbox()
     async with rig(tmp_path, Chain(chain.genesis, sandbox=newcomer)) as it:
         await Provider(chain, 6).join(it, "peer-a")
@@ -122,7 +122,7 @@ async def test_a_node_that_began_behind_the_code_of_a_proposal_shadows_and_appli
 
 
 async def test_every_node_gives_the_code_of_a_module_by_its_hash(alone: MemoryWorld) -> None:
-    """One that executes has it in its state, one that only stores gets it from a peer."""
+    """An executing node reads the code from its state, and a storage-only node fetches it from a peer."""
     governor, code = Agent(signer("gov"), world_id=WORLD, actor_id="governor"), bytes(range(256)) * 300
     artifact = content_id(code)
     await alone.start("v0")
@@ -132,7 +132,7 @@ async def test_every_node_gives_the_code_of_a_module_by_its_hash(alone: MemoryWo
     assert all(receipt["ok"] for receipt in await alone.commit("v0", [entered, *first]))
     async with alone.nodes["v0"].client() as client:
         with pytest.raises(GatewayError, match="no such blob"):
-            await client.blob(artifact)  # not all of it has come
+            await client.blob(artifact)  # the last piece is not committed yet
     assert all(receipt["ok"] for receipt in await alone.commit("v0", [last]))
     await alone.height(alone.nodes["v0"].height)
     for running in alone.nodes.values():
@@ -219,12 +219,12 @@ async def test_a_verifier_replays_modules_and_blames_nobody_when_it_cannot(tmp_p
 
 
 def adding(step: int) -> Program:
-    """A reducer that adds to its state."""
+    """Return a reducer that adds ``step`` to its state on every call."""
     return lambda given: {"new_state": str(int(given["state"] or b"0") + step).encode()}
 
 
 class Governors:
-    """Two agents of the one governance key, and the actions by which they bring in modules."""
+    """Two agents that share the governance key, and take proposals from creation to application."""
 
     def __init__(self, world: MemoryWorld):
         self.world = world
@@ -256,7 +256,7 @@ def counted(running: RunningNode) -> bytes:
 
 @pytest.mark.slow
 async def test_a_running_world_gets_a_module_and_an_upgrade_of_it_while_actions_flow(tmp_path: Path) -> None:
-    """Nodes agree throughout, one that restarts comes back to the same state, and one that cannot run modules ends."""
+    """All nodes agree throughout. A restarted node reaches the same state, and a node with a faulty sandbox exits."""
     codes = {b"market one": 1, b"market two": 10}
     sandboxes: dict[str, FakeSandbox] = {}
 

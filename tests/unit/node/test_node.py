@@ -1,4 +1,4 @@
-"""A node as a whole: how it starts, when it is ready, how it stops, and that it never ends without saying why."""
+"""The life cycle of a node: startup, readiness, shutdown, fatal errors and reloading of configuration files."""
 
 from __future__ import annotations
 
@@ -393,7 +393,7 @@ class TestWatchedFiles:
     async def test_the_log_level_follows_the_world_and_else_stays_as_the_command_line_has_it(
         self, tmp_path: Path, caplog: pytest.LogCaptureFixture
     ) -> None:
-        caplog.set_level(logging.ERROR)  # as the command line may say
+        caplog.set_level(logging.ERROR)  # as if set on the command line
         material = Material(tmp_path, validators=("v0",))
         material.write_settings({"replay": {"suspend": True}})
         node = Node(material.config("v0"), network=MemoryWorld(material).network("v0"))

@@ -1,4 +1,4 @@
-"""Nodes of one world, joined by a network in memory."""
+"""A smoke test of several nodes that are connected by an in-memory network."""
 
 from __future__ import annotations
 

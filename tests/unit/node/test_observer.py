@@ -1,4 +1,4 @@
-"""Nodes that only observe a world: they follow it, answer who reads, and take no part."""
+"""Observer nodes follow a world and serve reads, but neither vote nor accept actions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Small work is done where it comes up, other work in a thread; either way its outcome is the same."""
+"""Small jobs run on the event loop and large jobs in a thread, with the same results."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ async def test_only_a_few_small_actions_are_checked_without_a_thread(count: int,
     key = agent("a0")
     actions = [key.act("agent.say", {"text": text}) for _ in range(count)]
     verifier = ActionVerifier(WORLD, workers=2)
-    verifier.close()  # what needs a thread can be done no more
+    verifier.close()  # any work that needs a thread now fails
     checking = verifier.check(actions, ActorCache(Tree.empty()), {"a0"})
     if not at_once:
         with pytest.raises(RuntimeError, match="shutdown"):

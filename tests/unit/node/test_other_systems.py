@@ -1,4 +1,4 @@
-"""What only Linux has is taken away, one thing at a time; tests/install runs a world without all of it."""
+"""Portability: each test removes one Linux-only feature. tests/install runs a world without any of them."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_a_file_is_synced_without_fdatasync(tmp_path: Path, monkeypatch: pytest.
 
 @pytest.fixture
 def macos_syncs(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """Give Python the calls of macOS, and return the list in which they are recorded."""
+    """Replace the sync calls with those of macOS, and return the list in which they are recorded."""
     calls: list[str] = []
     monkeypatch.delattr(os, "fdatasync", raising=False)
     monkeypatch.setattr(fcntl, "F_FULLFSYNC", 51, raising=False)

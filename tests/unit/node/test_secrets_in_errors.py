@@ -1,4 +1,4 @@
-"""Error messages get into logs and bug reports, so they never show the secret of a link or a password."""
+"""Error messages end up in logs and bug reports, so they never show a password or the secret of a share link."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What messages call for is started while the node works, and dropped without a word once it is ending."""
+"""``Spawner`` starts tasks while its task group is open, and silently drops them once the group shuts down."""
 
 from __future__ import annotations
 

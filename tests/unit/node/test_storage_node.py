@@ -1,4 +1,4 @@
-"""Nodes without a vote: one with the role storage alone has everything and executes nothing, executors do."""
+"""Non-voting nodes: a storage-only node keeps all blocks without executing them, and an executor computes the state."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ STORES = {"roles": ("storage",), "retain_snapshots": 2}
 
 
 async def whole(node: RunningNode, height: int) -> None:
-    """Waits until the node has all blocks up to a height."""
+    """Wait until the node has all blocks from 1 to ``height``."""
     await eventually(lambda: node.height >= height and node.node.ledger.first_height == 1, what="all blocks")
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("before", few_of([0, 4, 13]))
 async def test_it_has_all_blocks_and_all_that_belongs_to_them(alone: MemoryWorld, before: int) -> None:
-    """Whether it is there from the start, or begins at block 1 or at a snapshot of a world that runs."""
+    """The node may be present from the start, or join a running world at block 1 or at a snapshot."""
     (first,) = await alone.start("v0")
     if before:
         await grow(alone, "v0", before)
@@ -121,7 +121,7 @@ async def test_it_is_whole_again_after_it_has_lost_all_of_its_blobs(alone: Memor
 async def test_a_chunk_that_it_has_lost_is_fetched_again_for_the_next_snapshot(
     alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(snapshot_module, "CHUNK_BYTES", 256)  # so that two snapshots share some
+    monkeypatch.setattr(snapshot_module, "CHUNK_BYTES", 256)  # so that consecutive snapshots share chunks
     await alone.start("v0")
     (store,) = await alone.start("g0", **STORES)
     ledger = store.node.ledger
@@ -150,7 +150,7 @@ async def grow_more(world: MemoryWorld, height: int) -> None:
 
 @pytest.mark.slow
 async def test_a_world_of_one_of_each_kind_loses_nothing_when_any_restarts(tmp_path: Path) -> None:
-    """The validator and the gateway keep a window, so the storage node alone has the whole history."""
+    """The validator and the gateway keep only recent blocks, so only the storage node has the whole history."""
     kinds = {"v0": ("validator", "sequencer"), "s0": ("storage",), "g0": ("gateway",)}
     material = Material(tmp_path, validators=("v0",), others=("s0", "g0"), parameters=ALONE)
     material.genesis = make_genesis(("v0",), ALONE, roles=("validator",))
@@ -180,7 +180,7 @@ async def test_a_world_of_one_of_each_kind_loses_nothing_when_any_restarts(tmp_p
         store = world.nodes["s0"]
         await whole(store, told[-1]["height"])
         while any(world.nodes[name].node.ledger.first_height == 1 for name in ("v0", "g0")):
-            # They keep old blocks until a snapshot is made at a moment in which the storage node is not behind.
+            # They prune old blocks only if a snapshot is taken while the storage node is in sync.
             told += await world.commit("g0", [someone.act("agent.move", {"to": [len(told), 0]})])
             await whole(store, told[-1]["height"])
         async with store.client() as client:

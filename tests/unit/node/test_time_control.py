@@ -1,4 +1,4 @@
-"""How a node follows the hold on the time of its world."""
+"""A node applies the pause state from its time control file."""
 
 from __future__ import annotations
 

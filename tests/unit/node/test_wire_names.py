@@ -1,4 +1,4 @@
-"""Names on the wire are frozen: who changes one parts its nodes from all others."""
+"""Protocol names, topics and error codes are frozen, because a node that changed one could not talk to the others."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Helpers for asyncio."""
+"""Tests of ``sleep_aligned``, which makes periodic tasks wake up together."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Files, standard input and arguments are taken as they were given, whatever the locale is."""
+"""Arguments are decoded independently of the locale, and unreadable files are reported."""
 
 from __future__ import annotations
 

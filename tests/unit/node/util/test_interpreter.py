@@ -41,7 +41,7 @@ def test_no_world_is_created_with_an_old_sqlite(
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "home"))
     for name in ("AGENTWORLD_DATA", "AGENTWORLD_GATEWAY"):
         monkeypatch.delenv(name, raising=False)
-    # Without the check, these commands would create the directory and then run a world for ever.
+    # Without the check, these commands would create the directory and then run a world forever.
     monkeypatch.setattr(WorldDir, "prepare", lambda _self: pytest.fail("the data directory was created"))
     (tmp_path / "rules.py").touch()
     result = CliRunner().invoke(app, command)

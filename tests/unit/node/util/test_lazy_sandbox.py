@@ -1,4 +1,4 @@
-"""A node has wasmtime once its world has a module, and not before."""
+"""A node imports wasmtime only when its world has a module."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Manifests are read with the values that Kubernetes would hold, whoever saved them."""
+"""YAML and JSON manifests are parsed to the same values as in Kubernetes."""
 
 from __future__ import annotations
 
