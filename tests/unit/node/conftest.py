@@ -41,13 +41,13 @@ def commands_built_once() -> Iterator[None]:
     """
 
     @functools.cache
-    def whole(app: typer.Typer) -> TyperGroup:
+    def build_full_group(app: typer.Typer) -> TyperGroup:
         for name in MODULES.values():
             import_module(name)
         return build(app)
 
     def get_group(app: typer.Typer) -> TyperGroup:
-        group = copy.copy(whole(app))
+        group = copy.copy(build_full_group(app))
         group.params, group.commands = list(group.params), dict(group.commands)  # typer and our group class modify both
         return group
 

@@ -13,14 +13,14 @@ from tests.unit.node.storage.faults import CrashDisk, PowerCut
 
 def after_power_cut(folder: Path, disk: CrashDisk) -> Path:
     """Return a copy of the data directory as a power cut would leave it, and turn the simulated disk on again."""
-    kept = folder.with_name(f"{folder.name}-")
-    shutil.copytree(folder, kept, ignore=shutil.ignore_patterns("*-shm"))
-    disk.cut_logs(folder, kept)
+    surviving_dir = folder.with_name(f"{folder.name}-")
+    shutil.copytree(folder, surviving_dir, ignore=shutil.ignore_patterns("*-shm"))
+    disk.cut_logs(folder, surviving_dir)
     disk.crash()
-    return kept
+    return surviving_dir
 
 
-async def let_go(ledger: Ledger) -> None:
+async def close_crashed_ledger(ledger: Ledger) -> None:
     """Wait for a ledger's background work and close its files, ignoring the errors of a crashed disk."""
     with contextlib.suppress(PowerCut, AgentWorldError):
         await ledger.wait_until_idle()

@@ -124,7 +124,9 @@ def agent(name: str) -> Agent:
 def registrations(count: int, *, prefix: str = "a") -> tuple[list[Agent], list[ActionEnvelope]]:
     """Return ``count`` new agents and the actions that register them."""
     agents = [agent(f"{prefix}{number}") for number in range(count)]
-    return agents, [one.act("agent.register", {"position": [0, number]}) for number, one in enumerate(agents)]
+    return agents, [
+        new_agent.act("agent.register", {"position": [0, number]}) for number, new_agent in enumerate(agents)
+    ]
 
 
 def settings_of(**settings: Any) -> SettingsFile:

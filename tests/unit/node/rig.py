@@ -143,25 +143,25 @@ class Rig:
 @asynccontextmanager
 async def rig(folder: Path, chain: Chain | None = None) -> AsyncIterator[Rig]:
     """Yield a rig with a running network. On exit, cancel the tasks of its roles and close it."""
-    made: Rig | None = None
-    body: Exception | None = None
+    test_rig: Rig | None = None
+    body_error: Exception | None = None
     try:
         async with asyncio.TaskGroup() as tasks:
-            made = Rig(folder, chain or Chain(), tasks)
-            await made.network.start()
+            test_rig = Rig(folder, chain or Chain(), tasks)
+            await test_rig.network.start()
             try:
-                yield made
+                yield test_rig
             except Exception as error:  # noqa: BLE001 - raised again below, outside of the group
-                body = error
-            raise _Over
-    except* _Over:
+                body_error = error
+            raise _CancelTasks
+    except* _CancelTasks:
         pass
     finally:
-        if made is not None:
-            await made.close()
-    if body is not None:
-        raise body
+        if test_rig is not None:
+            await test_rig.close()
+    if body_error is not None:
+        raise body_error
 
 
-class _Over(Exception):
+class _CancelTasks(Exception):
     """Raised inside a rig's task group to cancel its tasks."""

@@ -108,7 +108,9 @@ class MemoryWorld:
 
     def writer(self) -> str | None:
         """Return the name of the node that holds the sequencer lease, or None if no node does."""
-        return next((name for name, one in self.nodes.items() if one.node.lease and one.node.lease.is_held), None)
+        return next(
+            (name for name, running in self.nodes.items() if running.node.lease and running.node.lease.is_held), None
+        )
 
     async def height(self, height: int, *names: str, seconds: float = PATIENCE) -> None:
         """Wait until the named nodes (by default all) have committed ``height``.
@@ -117,13 +119,13 @@ class MemoryWorld:
         """
         chosen = [self.nodes[name] for name in names] if names else list(self.nodes.values())
         await eventually(
-            lambda: all(one.height >= height or one.task.done() for one in chosen),
+            lambda: all(running.height >= height or running.task.done() for running in chosen),
             seconds=seconds,
             what=f"height {height}",
         )
-        for one in chosen:
-            if one.task.done():
-                one.task.result()
+        for running in chosen:
+            if running.task.done():
+                running.task.result()
 
     async def commit(self, name: str, actions: Sequence[ActionEnvelope]) -> list[dict[str, Any]]:
         """Submit actions to a node, wait until they are committed, and return their receipts."""

@@ -26,7 +26,7 @@ EXAMPLE = ROOT / "examples" / "agents" / "walker.py"
 GUIDE = ROOT / "docs" / "agents.md"
 
 
-async def test_an_agent_acts_and_is_told_what_was_refused(node: RunningNode, tmp_path: Path) -> None:
+async def test_agent_gets_receipts_and_errors_for_its_actions(node: RunningNode, tmp_path: Path) -> None:
     save(signer("ada"), tmp_path / "ada.pem")
     async with connect(node.url, key=str(tmp_path / "ada.pem"), agent="ada") as ada:
         await ada.register(1, 2)
@@ -47,7 +47,7 @@ async def test_an_agent_acts_and_is_told_what_was_refused(node: RunningNode, tmp
             await eve.register()
 
 
-async def test_who_brings_no_key_keeps_one_for_each_world(
+async def test_agent_without_a_key_gets_one_stored_key_per_world(
     node: RunningNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
@@ -74,7 +74,7 @@ async def read_genesis(node: RunningNode) -> Genesis:
         return await client.genesis()
 
 
-async def test_the_past_is_read_to_its_end_and_by_kind(node: RunningNode) -> None:
+async def test_past_events_are_read_without_following_and_filtered_by_kind(node: RunningNode) -> None:
     async with connect(node.url, key=signer("ada"), agent="ada") as ada:
         assert [event async for event in ada.events(follow=False)] == []
         await ada.register()
@@ -87,7 +87,7 @@ async def test_the_past_is_read_to_its_end_and_by_kind(node: RunningNode) -> Non
 
 
 @pytest.mark.slow
-async def test_many_programs_are_one_agent_and_each_of_its_actions_counts_once(node: RunningNode) -> None:
+async def test_concurrent_clients_of_one_agent_commit_each_action_exactly_once(node: RunningNode) -> None:
     async def program(number: int) -> None:
         async with connect(node.url, key=signer("ada"), agent="ada") as ada:
             await ada.register()
@@ -101,7 +101,7 @@ async def test_many_programs_are_one_agent_and_each_of_its_actions_counts_once(n
     assert all([body[1] for body in bodies if body[0] == number] == [*range(5)] for number in range(8))
 
 
-async def test_what_was_sent_without_an_answer_can_be_submitted_again(node: RunningNode) -> None:
+async def test_action_with_unknown_outcome_can_be_resubmitted(node: RunningNode) -> None:
     async with connect(node.url, key=signer("ada"), agent="ada", patience=0) as ada:
         await ada.register()
         async with scripted(hang_up) as gateway:
@@ -113,7 +113,7 @@ async def test_what_was_sent_without_an_answer_can_be_submitted_again(node: Runn
         assert first == again
 
 
-async def test_what_cannot_be_connected_is_told(tmp_path: Path) -> None:
+async def test_connect_reports_a_missing_key_file_or_an_invalid_address(tmp_path: Path) -> None:
     with pytest.raises(NotFound, match="keys generate"):
         async with connect(key=tmp_path / "none.pem", agent="ada"):
             pass
@@ -123,7 +123,7 @@ async def test_what_cannot_be_connected_is_told(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_the_example_answers_each_message_also_over_a_restart_of_the_world(
+async def test_walker_example_answers_every_message_across_node_restarts(
     alone: MemoryWorld, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     port = free_port()
@@ -152,7 +152,7 @@ async def test_the_example_answers_each_message_also_over_a_restart_of_the_world
 
 
 @pytest.mark.slow
-async def test_the_program_of_the_guide_shows_what_its_agent_does(
+async def test_program_in_the_agents_guide_prints_its_events(
     node: RunningNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     program = GUIDE.read_text(encoding="utf-8").partition("```python\n")[2].partition("```")[0]

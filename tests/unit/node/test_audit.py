@@ -22,7 +22,7 @@ LEAKED = signer("leaked").key_id
 GOV = signer("gov").key_id
 
 
-async def said(world: MemoryWorld, name: str, kind: str) -> list[dict[str, Any]]:
+async def audit_entries(world: MemoryWorld, name: str, kind: str) -> list[dict[str, Any]]:
     """Verify the hash chain of a node's audit log from the genesis, and return its entries of one kind."""
     await eventually(lambda: not world.nodes[name].node.audit._waiting)
     async with world.nodes[name].client() as client:
@@ -35,7 +35,7 @@ async def said(world: MemoryWorld, name: str, kind: str) -> list[dict[str, Any]]
 
 
 @pytest.mark.slow
-async def test_every_node_notes_what_governance_decides_and_who_signed_it(tmp_path: Path) -> None:
+async def test_every_node_logs_directories_and_revocations_with_their_signer(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path)) as world:
         genesis = world.material.genesis
         following = next_epoch(genesis.directory)
@@ -45,16 +45,16 @@ async def test_every_node_notes_what_governance_decides_and_who_signed_it(tmp_pa
         for one in world.nodes.values():
             await eventually(lambda node=one.node: node.ledger.directory(2) and LEAKED in node.keyring.revocations)
         for name in world.nodes:
-            found = [(entry["about"], entry["outcome"]) for entry in await said(world, name, "directory")]
+            found = [(entry["about"], entry["outcome"]) for entry in await audit_entries(world, name, "directory")]
             assert found == [
                 ({"epoch": item.epoch, "hash": directory_hash(item)}, "applied")
                 for item in (genesis.directory, following)
             ]
-            (entry,) = await said(world, name, "revocation")
+            (entry,) = await audit_entries(world, name, "revocation")
             assert (entry["about"]["key_id"], entry["asked_by"], entry["reason"]) == (LEAKED, GOV, "leaked")
 
 
-async def test_what_is_refused_is_noted_once_with_the_reason_and_who_sent_it(tmp_path: Path) -> None:
+async def test_refused_document_is_logged_once_with_reason_and_sender(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path, validators=("v0",))) as world:
         forged = revocation(LEAKED, by="v0")
         async with world.nodes["v0"].client() as client:
@@ -64,36 +64,36 @@ async def test_what_is_refused_is_noted_once_with_the_reason_and_who_sent_it(tmp
             skipping = dataclasses.replace(next_epoch(world.material.genesis.directory), epoch=7)
             with pytest.raises(GatewayError, match="the next epoch is 2"):
                 await client.publish_directory(skipping)
-        (entry,) = await said(world, "v0", "revocation")
+        (entry,) = await audit_entries(world, "v0", "revocation")
         assert (entry["outcome"], entry["asked_by"]) == ("refused", "control")
         assert "is not a governance key" in entry["reason"]
-        assert [entry["outcome"] for entry in await said(world, "v0", "directory")] == ["applied", "refused"]
+        assert [entry["outcome"] for entry in await audit_entries(world, "v0", "directory")] == ["applied", "refused"]
 
         liar = world.network("v1")
         await liar.start()
         await eventually(liar.connected)
         await liar.publish(topic("aurora", "membership.revoke"), encode(revocation("b" * 32, by="v0")))
         await eventually(lambda: world.nodes["v0"].node.audit.last_sequence == 4)
-        assert (await said(world, "v0", "revocation"))[-1]["asked_by"] == liar.peer_id
+        assert (await audit_entries(world, "v0", "revocation"))[-1]["asked_by"] == liar.peer_id
         await liar.stop()
 
 
-async def test_what_the_ledger_knows_and_the_log_lacks_is_added_at_a_start(tmp_path: Path) -> None:
+async def test_entries_missing_from_the_log_are_restored_from_the_ledger_at_startup(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path, validators=("v0",))) as world:
         async with world.nodes["v0"].client() as client:
             await client.publish_revocation(revocation(LEAKED))
-        before = await said(world, "v0", "revocation")
+        before = await audit_entries(world, "v0", "revocation")
         await world.nodes["v0"].stop()
         await world.start("v0")
-        assert await said(world, "v0", "revocation") == before, "a restart says nothing again"
+        assert await audit_entries(world, "v0", "revocation") == before, "a restart says nothing again"
         await world.nodes["v0"].stop()
         (Path(world.nodes["v0"].node.config.data_folder) / AUDIT).unlink()
         await world.start("v0")
-        assert [entry["about"] for entry in await said(world, "v0", "revocation")] == [before[0]["about"]]
+        assert [entry["about"] for entry in await audit_entries(world, "v0", "revocation")] == [before[0]["about"]]
 
 
 @pytest.mark.slow
-async def test_a_comparison_is_noted_when_its_outcome_changes(tmp_path: Path) -> None:
+async def test_revocation_comparison_is_logged_only_when_its_outcome_changes(tmp_path: Path) -> None:
     every_second = {"checkpointInterval": "1s", "reconcileInterval": "1s"}
     async with memory_world(Material(tmp_path, validators=("v0", "v1")), start=False) as world:
         world.material.write_settings({"revocation": every_second})
@@ -105,5 +105,5 @@ async def test_a_comparison_is_noted_when_its_outcome_changes(tmp_path: Path) ->
         await eventually(lambda: report.report.named("diverged") == ("v1",))
         since = report.report.compared_ms
         await eventually(lambda: report.report.compared_ms > since)
-        found = [(entry["about"], entry["outcome"]) for entry in await said(world, "v0", "comparison")]
+        found = [(entry["about"], entry["outcome"]) for entry in await audit_entries(world, "v0", "comparison")]
         assert found == [({"member": "v1"}, "in_sync"), ({"member": "v1"}, "diverged")]

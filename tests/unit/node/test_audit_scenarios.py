@@ -42,7 +42,7 @@ def data_folder(node: RunningNode) -> Path:
     return Path(node.node.config.data_folder)
 
 
-def wipe_chunk(node: RunningNode) -> None:
+def corrupt_snapshot_chunk(node: RunningNode) -> None:
     """Corrupt the first chunk of the node's snapshot."""
     ledger = node.node.ledger
     bundle = ledger.bundle(SNAPSHOT)
@@ -52,7 +52,7 @@ def wipe_chunk(node: RunningNode) -> None:
 
 
 @pytest.mark.slow
-async def test_what_was_submitted_is_replayed_to_the_announced_block(world: MemoryWorld) -> None:
+async def test_replay_of_submitted_actions_reaches_the_announced_head(world: MemoryWorld) -> None:
     for name in ("v0", "g0"):
         async with world.nodes[name].client() as client:
             head = await client.head()
@@ -65,7 +65,7 @@ async def test_what_was_submitted_is_replayed_to_the_announced_block(world: Memo
 
 
 @pytest.mark.slow
-async def test_a_store_that_was_closed_and_opened_again_still_proves_itself(world: MemoryWorld) -> None:
+async def test_data_directory_verifies_after_stop_and_restart(world: MemoryWorld) -> None:
     before = world.nodes["g0"].node.ledger.chain.block_hash
     await world.nodes["g0"].stop()
     folder = DataDirSource(data_folder(world.nodes["g0"]))
@@ -78,11 +78,11 @@ async def test_a_store_that_was_closed_and_opened_again_still_proves_itself(worl
         assert (await audit(client, world, start=SNAPSHOT + 1)).from_height == SNAPSHOT + 1
 
 
-async def test_an_overwritten_chunk_is_found_and_no_head_is_taken_from_it(world: MemoryWorld) -> None:
+async def test_corrupt_snapshot_chunk_fails_verification_but_blocks_still_replay(world: MemoryWorld) -> None:
     node = world.nodes["g0"]
     await node.node.ledger.wait_until_idle()
     head = node.node.ledger.chain.block_hash
-    wipe_chunk(node)
+    corrupt_snapshot_chunk(node)
     folder = DataDirSource(data_folder(node))
     verifier = Verifier(await folder.genesis(), replay=True)
     with pytest.raises(VerificationFailed, match="snapshot is wrong") as caught:

@@ -22,7 +22,7 @@ class TestConsensusInbox:
         metrics = Metrics()
         return ConsensusInbox(is_member=lambda peer: peer in members, metrics=metrics), metrics
 
-    async def test_own_events_come_first_and_members_take_turns(self) -> None:
+    async def test_local_events_come_first_and_members_are_served_round_robin(self) -> None:
         inbox, _ = self.inbox("a", "b")
         for number in range(3):
             inbox.put_message(message("a", number))
@@ -32,13 +32,13 @@ class TestConsensusInbox:
         assert taken == [WorkPending(True), message("a", 0), message("b", 9), message("a", 1), message("a", 2)]
         assert len(inbox) == 0
 
-    async def test_strangers_are_not_heard(self) -> None:
+    async def test_messages_from_non_members_are_refused(self) -> None:
         inbox, metrics = self.inbox("a")
         inbox.put_message(message("eve", 1))
         assert len(inbox) == 0
         assert 'agentworld_messages_refused_total{code="unauthorized",topic="vote"} 1.0' in metrics.page()
 
-    async def test_a_flood_of_one_costs_only_itself(self) -> None:
+    async def test_flooding_peer_loses_only_its_own_messages(self) -> None:
         inbox, metrics = self.inbox("flood", "quiet")
         inbox.put_message(message("quiet", 1))
         for number in range(10 * inbox_module.MESSAGES_PER_PEER):
@@ -48,7 +48,7 @@ class TestConsensusInbox:
         dropped = 9 * inbox_module.MESSAGES_PER_PEER
         assert metrics.total("agentworld_messages_refused_total") == dropped
 
-    async def test_large_messages_are_bounded_in_bytes_and_the_newest_stay(self) -> None:
+    async def test_byte_limit_per_peer_drops_the_oldest_messages(self) -> None:
         inbox, _ = self.inbox("a")
         size = inbox_module.BYTES_PER_PEER // 4
         for number in range(20):
@@ -56,7 +56,7 @@ class TestConsensusInbox:
         assert len(inbox) == 4
         assert await inbox.take() == message("a", 16, kind="proposal", size=size)
 
-    async def test_taking_waits_for_the_next(self) -> None:
+    async def test_take_waits_for_the_next_message(self) -> None:
         inbox, _ = self.inbox("a")
         taking = asyncio.create_task(inbox.take())
         await asyncio.sleep(0)
@@ -64,8 +64,8 @@ class TestConsensusInbox:
         assert await taking == message("a", 7)
 
 
-class TestWaiters:
-    async def test_they_wake_when_all_are_settled(self) -> None:
+class TestCommitWaiters:
+    async def test_waiter_wakes_when_all_its_actions_are_released(self) -> None:
         waiters = CommitWaiters(10)
         waiting = asyncio.create_task(waiters.wait(["x", "y"], seconds=60))
         await asyncio.sleep(0)
@@ -76,7 +76,7 @@ class TestWaiters:
         await waiting
         assert waiters.count == 0
 
-    async def test_time_out_and_cancellation_leave_nothing(self) -> None:
+    async def test_timeout_and_cancellation_remove_the_waiter(self) -> None:
         waiters = CommitWaiters(10)
         await waiters.wait(["x", "x"], seconds=0.01)
         waiting = asyncio.create_task(waiters.wait(["x"], seconds=60))
@@ -85,7 +85,7 @@ class TestWaiters:
         await asyncio.gather(waiting, return_exceptions=True)
         assert waiters.count == 0
 
-    async def test_each_wakes_with_its_own_last_action(self) -> None:
+    async def test_each_waiter_wakes_when_its_own_last_action_is_released(self) -> None:
         waiters = CommitWaiters(10)
         both = asyncio.create_task(waiters.wait(["x", "y", "x"], seconds=60))
         one = asyncio.create_task(waiters.wait(["x"], seconds=60))
@@ -98,7 +98,7 @@ class TestWaiters:
         assert waiters.count == 0
 
     @pytest.mark.slow
-    async def test_more_than_the_limit_are_answered_at_once(self) -> None:
+    async def test_wait_returns_immediately_above_the_limit(self) -> None:
         waiters = CommitWaiters(2)
         waiting = asyncio.create_task(waiters.wait(["x", "y"], seconds=60))
         await asyncio.sleep(0)

@@ -35,7 +35,7 @@ def signs(keyring: NodeKeyring) -> str | None:
     return None if signer is None else signer.key_id
 
 
-def test_the_active_key_signs_and_a_new_one_is_taken_up(tmp_path: Path):
+def test_active_key_is_chosen_and_a_new_key_is_loaded_on_reload(tmp_path: Path):
     (tmp_path / "g1.pem").write_bytes(ONE.pem())
     (tmp_path / "active").write_text(ONE.key_id + "\n")
     folder = KeyFolder(tmp_path)
@@ -54,7 +54,7 @@ def test_the_active_key_signs_and_a_new_one_is_taken_up(tmp_path: Path):
     assert chosen.key_id == TWO.key_id
 
 
-def test_an_active_key_that_is_not_trusted_or_is_revoked_gives_way_to_one_that_counts(tmp_path: Path):
+def test_untrusted_or_revoked_active_key_falls_back_to_a_valid_key(tmp_path: Path):
     (tmp_path / "g1.pem").write_bytes(ONE.pem())
     (tmp_path / "g2.pem").write_bytes(TWO.pem())
     (tmp_path / "active").write_text(TWO.key_id)
@@ -69,7 +69,7 @@ def test_an_active_key_that_is_not_trusted_or_is_revoked_gives_way_to_one_that_c
     assert folder.choose([]) is None
 
 
-def test_new_validators_replace_who_can_vote_but_not_who_has_got_a_key_for_that(tmp_path: Path):
+def test_rekey_replaces_a_node_with_a_valid_key_unless_it_has_a_new_key(tmp_path: Path):
     keyring = keyring_of(tmp_path, [entry(ONE, 1)])
     old = keyring.directory_at(1)
     renewal = dataclasses.replace(old, members=with_keys(old, "a", [entry(TWO, 2)]))
@@ -83,7 +83,7 @@ def test_new_validators_replace_who_can_vote_but_not_who_has_got_a_key_for_that(
     assert not keyring.is_replaced_by(renewal, 1), "it takes over the blocks of then, and has kept the older key"
 
 
-def test_a_broken_key_file_is_reported_and_the_others_stay_usable(tmp_path: Path):
+def test_invalid_key_file_is_reported_and_other_keys_stay_usable(tmp_path: Path):
     (tmp_path / "g1.pem").write_bytes(ONE.pem())
     (tmp_path / "g2.pem").write_bytes(b"not a key")
     (tmp_path / "active").write_text("f" * 32)
@@ -94,7 +94,7 @@ def test_a_broken_key_file_is_reported_and_the_others_stay_usable(tmp_path: Path
 
 
 @pytest.mark.parametrize("method", ["iterdir", "read_bytes", "read_text"])
-def test_keys_that_cannot_be_read_for_now_stay(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, method: str):
+def test_loaded_keys_survive_a_transient_read_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, method: str):
     (tmp_path / "g1.pem").write_bytes(ONE.pem())
     (tmp_path / "active").write_text(ONE.key_id)
     folder = KeyFolder(tmp_path)
@@ -112,7 +112,7 @@ def test_keys_that_cannot_be_read_for_now_stay(tmp_path: Path, monkeypatch: pyte
 
 
 @pytest.mark.parametrize("left", ["an older key", "nothing", "no folder"])
-def test_a_key_that_counts_is_not_lost_with_its_file_while_the_node_runs(tmp_path: Path, left: str):
+def test_valid_key_stays_in_memory_when_its_file_is_deleted(tmp_path: Path, left: str):
     keys = tmp_path / "keys"
     keys.mkdir()
     (keys / "g2.pem").write_bytes(TWO.pem())
@@ -135,7 +135,7 @@ def test_a_key_that_counts_is_not_lost_with_its_file_while_the_node_runs(tmp_pat
     assert TWO.key_id not in keyring.folder.keys.signers, "what no node trusts goes"
 
 
-def test_a_revoked_key_goes_with_its_file_and_the_end_of_a_rotation_is_no_problem(tmp_path: Path):
+def test_key_deleted_by_a_rotation_is_kept_without_warning_until_revoked(tmp_path: Path):
     (tmp_path / "g1.pem").write_bytes(ONE.pem())
     (tmp_path / "active").write_text(ONE.key_id)
     keyring = keyring_of(tmp_path, [entry(ONE, 1)])
@@ -150,7 +150,7 @@ def test_a_revoked_key_goes_with_its_file_and_the_end_of_a_rotation_is_no_proble
 
 
 @pytest.mark.slow
-def test_a_missing_folder_is_no_keys_and_a_complaint(tmp_path: Path):
+def test_missing_key_directory_gives_no_keys_and_reports_a_problem(tmp_path: Path):
     folder = KeyFolder(tmp_path / "absent")
     assert folder.keys.signers == {}
     assert folder.keys.problems

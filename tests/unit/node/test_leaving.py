@@ -12,7 +12,7 @@ from tests.unit.core.world.agents import signer
 from tests.unit.node.api.test_typescript_client import run
 
 
-async def test_what_waits_behind_leaving_has_a_receipt_and_nothing_counts_twice(node):
+async def test_action_queued_after_leave_fails_and_a_resubmitted_leave_has_no_effect(node):
     async with connect(node.url, key=signer("ada"), agent="ada") as ada:
         await ada.register()
         leaving, late = ada.agent.act("agent.leave", {}), ada.agent.act("agent.move", {"to": [1, 1]})
@@ -31,7 +31,7 @@ async def test_what_waits_behind_leaving_has_a_receipt_and_nothing_counts_twice(
 @pytest.mark.slow
 @pytest.mark.real_time
 @needs_nodejs
-async def test_a_program_in_javascript_leaves_and_proves_that(node, tmp_path):
+async def test_javascript_client_leaves_and_proves_the_agent_is_absent(node, tmp_path):
     program = f"""
 import {{ Agent, Prover, get, makeKey }} from "agent-world";
 const gateway = "{node.url}", status = await get(`${{gateway}}/v1/status`);

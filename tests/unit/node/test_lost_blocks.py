@@ -15,7 +15,7 @@ from tests.unit.node.running import MemoryWorld, eventually, memory_world
 NO_BLOCK = "it has no block of a world that had 1, and waits for a node that has them"
 
 
-async def lose(world: MemoryWorld, *names: str) -> None:
+async def wipe_nodes(world: MemoryWorld, *names: str) -> None:
     """Stop the nodes and delete their data directories, as if they had new volumes."""
     for name in names:
         await world.nodes[name].stop()
@@ -23,7 +23,7 @@ async def lose(world: MemoryWorld, *names: str) -> None:
 
 
 @pytest.mark.slow
-async def test_when_all_have_lost_their_blocks_nobody_votes_until_one_copy_is_back(tmp_path: Path) -> None:
+async def test_validators_that_all_lost_their_blocks_do_not_vote_until_a_copy_returns(tmp_path: Path) -> None:
     material = Material(tmp_path, others=("g0",))
     async with memory_world(material) as world:
         _, first = registrations(1)
@@ -32,7 +32,7 @@ async def test_when_all_have_lost_their_blocks_nobody_votes_until_one_copy_is_ba
         known = world.nodes["v0"].node.ledger.block_hash(1)
         await world.nodes["v0"].stop()
         kept = shutil.copytree(material.node_folder("v0") / "data", tmp_path / "kept")
-        await lose(world, *material.names)
+        await wipe_nodes(world, *material.names)
         material.write_settings({"reached": 1})
 
         await world.start("v1", "v2", "v3", "g0")
@@ -51,7 +51,7 @@ async def test_when_all_have_lost_their_blocks_nobody_votes_until_one_copy_is_ba
 
 
 @pytest.mark.slow
-async def test_nobody_votes_on_an_older_copy_until_the_height_that_is_known_says_so(tmp_path: Path) -> None:
+async def test_validators_do_not_vote_on_an_old_copy_until_the_reached_height_is_lowered(tmp_path: Path) -> None:
     material = Material(tmp_path)
     async with memory_world(material) as world:
         await world.commit("v0", registrations(1)[1])
@@ -61,7 +61,7 @@ async def test_nobody_votes_on_an_older_copy_until_the_height_that_is_known_says
         await world.start("v0")
         await world.commit("v0", registrations(1, prefix="b")[1])
         await world.height(2)
-        await lose(world, *material.names)
+        await wipe_nodes(world, *material.names)
         shutil.copytree(older, material.node_folder("v0") / "data")
         material.write_settings({"reached": 2})
         await world.start(*material.names)
@@ -77,11 +77,11 @@ async def test_nobody_votes_on_an_older_copy_until_the_height_that_is_known_says
         await world.height(2)
 
 
-async def test_the_only_validator_waits_too_and_takes_its_blocks_from_a_gateway(alone: MemoryWorld) -> None:
+async def test_single_validator_waits_and_recovers_its_blocks_from_a_gateway(alone: MemoryWorld) -> None:
     await alone.start("v0", "g0")
     await alone.commit("v0", registrations(1)[1])
     await alone.height(1)
-    await lose(alone, "v0")
+    await wipe_nodes(alone, "v0")
     await alone.nodes["g0"].stop()
     alone.material.write_settings({"reached": 1})
     (again,) = await alone.start("v0")
@@ -92,12 +92,10 @@ async def test_the_only_validator_waits_too_and_takes_its_blocks_from_a_gateway(
 
 
 @pytest.mark.parametrize("reached", [0, 1])
-async def test_a_new_world_begins_at_once_and_one_lost_disk_is_filled_by_the_others(
-    tmp_path: Path, reached: int
-) -> None:
+async def test_validator_with_an_empty_disk_syncs_from_peers_and_votes_again(tmp_path: Path, reached: int) -> None:
     async with memory_world(Material(tmp_path)) as world:
         await world.commit("v0", registrations(1)[1])
-        await lose(world, "v3")
+        await wipe_nodes(world, "v3")
         world.material.write_settings({"reached": reached})
         (again,) = await world.start("v3")
         await eventually(lambda: again.node.not_ready() is None, what="it has asked all members for its votes")
@@ -106,9 +104,11 @@ async def test_a_new_world_begins_at_once_and_one_lost_disk_is_filled_by_the_oth
 
 
 @pytest.mark.slow
-async def test_who_waits_for_many_blocks_keeps_no_note_of_each(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_validator_that_catches_up_does_not_queue_an_event_per_block(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async with memory_world(Material(tmp_path)) as world:
-        await lose(world, "v3")
+        await wipe_nodes(world, "v3")
         for prefix in "abc":
             await world.commit("v0", registrations(1, prefix=prefix)[1])
         world.material.write_settings({"reached": 1})

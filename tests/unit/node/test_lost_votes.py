@@ -109,7 +109,7 @@ async def world(tmp_path: Path) -> AsyncIterator[MemoryWorld]:
 
 
 @pytest.mark.parametrize("loss", ["empty disk", "old backup"])
-async def test_it_abstains_at_the_height_where_it_has_voted(world: MemoryWorld, tmp_path: Path, loss: str) -> None:
+async def test_validator_abstains_at_the_height_of_its_lost_vote(world: MemoryWorld, tmp_path: Path, loss: str) -> None:
     vote = await vote_alone(world, "v1", heard_by=["v0", "v2", "v3"])
     replace_data(world, "v1", tmp_path / "backup" if loss == "old backup" else None)
     await start(world, "v1")
@@ -128,7 +128,9 @@ async def test_it_abstains_at_the_height_where_it_has_voted(world: MemoryWorld, 
 
 
 @pytest.mark.parametrize("loss", ["empty disk", "old backup"])
-async def test_it_waits_for_the_only_member_that_holds_its_vote(world: MemoryWorld, tmp_path: Path, loss: str) -> None:
+async def test_validator_waits_for_the_only_member_that_holds_its_lost_vote(
+    world: MemoryWorld, tmp_path: Path, loss: str
+) -> None:
     await vote_alone(world, "v1", heard_by=["v2"])
     world.hub.partition([peer_id(name) for name in ("v0", "v1", "v3")])
     replace_data(world, "v1", tmp_path / "backup" if loss == "old backup" else None)
@@ -145,7 +147,7 @@ async def test_it_waits_for_the_only_member_that_holds_its_vote(world: MemoryWor
     assert_nobody_is_accused(world)
 
 
-async def test_an_administrator_ends_the_wait_for_a_member_that_is_gone(world: MemoryWorld) -> None:
+async def test_resume_voting_ends_the_wait_for_an_unreachable_member(world: MemoryWorld) -> None:
     await world.nodes["v2"].stop()
     await world.nodes["v1"].stop()
     words = ["resume-voting", "--node-data", str(data_dir(world, "v1"))]
@@ -158,7 +160,7 @@ async def test_an_administrator_ends_the_wait_for_a_member_that_is_gone(world: M
     await commit(world, "v0", "c")
 
 
-async def test_after_a_recovery_a_restart_needs_only_a_quorum_again(world: MemoryWorld) -> None:
+async def test_restart_after_a_completed_recovery_needs_only_a_quorum(world: MemoryWorld) -> None:
     await world.nodes["v1"].stop()
     replace_data(world, "v1", None)
     await start(world, "v1")
@@ -179,7 +181,7 @@ async def test_one_of_two_validators_repeats_its_vote_and_the_world_continues(tm
         assert_nobody_is_accused(world)
 
 
-async def test_it_rejoins_members_of_a_release_without_vote_reports(world: MemoryWorld) -> None:
+async def test_validator_rejoins_members_that_do_not_support_vote_reports(world: MemoryWorld) -> None:
     for name in ("v0", "v2", "v3"):
         world.nodes[name].network._server._handlers.pop(protocol("get_votes"), None)
     await world.nodes["v1"].stop()
@@ -199,7 +201,7 @@ def nil_prevote(world: MemoryWorld, name: str, height: int) -> Vote:
     return sign(drafted, signer(name))
 
 
-async def test_a_report_contains_the_votes_that_wait_for_the_next_height(tmp_path: Path) -> None:
+async def test_vote_report_includes_votes_buffered_for_the_next_height(tmp_path: Path) -> None:
     """A member that is one block behind counts such a vote later, and would then have evidence against its signer."""
     async with memory_world(Material(tmp_path, validators=("v0", "v1"), parameters=LEASELESS)) as world:
         await wait_until_ready(world, "v0", "v1")
@@ -212,7 +214,7 @@ async def test_a_report_contains_the_votes_that_wait_for_the_next_height(tmp_pat
         assert decode(VoteReport, answer).votes == (vote,)
 
 
-async def test_a_report_of_a_vote_in_the_far_future_is_refused(tmp_path: Path) -> None:
+async def test_vote_report_with_a_vote_far_in_the_future_is_refused(tmp_path: Path) -> None:
     """The holder of a leaked key could otherwise make the validator abstain at all heights up to that vote."""
     async with memory_world(Material(tmp_path, validators=("v0",), parameters=LEASELESS)) as world:
         report = VoteReport(1, True, (nil_prevote(world, "v0", height=10**9),), ())
@@ -231,7 +233,7 @@ async def test_a_report_of_a_vote_in_the_far_future_is_refused(tmp_path: Path) -
             await liar.stop()
 
 
-async def test_a_report_contains_the_proposal_that_waits_for_the_next_height(tmp_path: Path) -> None:
+async def test_vote_report_includes_the_proposal_buffered_for_the_next_height(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path, validators=("v0", "v1"), parameters=LEASELESS)) as world:
         await wait_until_ready(world, "v0", "v1")
         witness, network = world.nodes["v0"].node, world.nodes["v1"].network
@@ -260,7 +262,9 @@ def test_new_votes_do_not_complete_a_record_that_is_marked_incomplete(tmp_path: 
         assert votes.record().is_complete
 
 
-async def test_a_vote_is_not_stored_before_an_earlier_marker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_vote_is_not_written_before_a_pending_record_marker(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     writes, disk_is_ready = [], asyncio.Event()
 
     async def write(work, **_) -> None:

@@ -21,7 +21,7 @@ http_malformed_total messages_refused_total own_votes_heard_total parts_total vo
 """
 
 
-def test_released_names_types_and_labels() -> None:
+def test_released_metric_names_types_and_labels_are_unchanged() -> None:
     metrics = Metrics()
     gauges = [f"agentworld_{name}" for name in GAUGES.split()]
     counters = [f"agentworld_{name}" for name in COUNTERS.split()]
@@ -38,7 +38,7 @@ def test_released_names_types_and_labels() -> None:
     }
 
 
-def test_a_page_has_only_what_was_counted_and_registered() -> None:
+def test_page_has_only_incremented_counters_and_registered_gauges() -> None:
     metrics = Metrics()
     metrics.count("agentworld_messages_refused_total", topic="vote", code="busy")
     metrics.count("agentworld_messages_refused_total", 2, code="busy", topic="vote")
@@ -56,12 +56,12 @@ def test_a_page_has_only_what_was_counted_and_registered() -> None:
     assert metrics.total("agentworld_evidence_total") == 0
 
 
-def test_a_name_without_help_text_is_refused() -> None:
+def test_metric_name_without_help_text_is_refused() -> None:
     with pytest.raises(ValueError, match="typo"):
         Metrics().count("agentworld_typo_total")
 
 
-def test_a_rotation_is_seen_while_two_keys_count() -> None:
+def test_rotations_gauge_counts_members_with_two_valid_keys() -> None:
     metrics, directory = Metrics(), first_directory({"a": 1, "b": 1})
     node: Any = SimpleNamespace(metrics=metrics, network=SimpleNamespace(counters=dict), alerts=None)
     node.ledger = SimpleNamespace(height=0, chain=SimpleNamespace(directory_at=lambda _height: directory))

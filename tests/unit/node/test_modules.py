@@ -53,7 +53,7 @@ def a_faulty_sandbox() -> FakeSandbox:
 
 
 @pytest.mark.slow
-async def test_a_restart_executes_the_log_again_with_the_code_of_the_state(tmp_path: Path, chain: Chain) -> None:
+async def test_restart_replays_blocks_and_requires_a_working_sandbox(tmp_path: Path, chain: Chain) -> None:
     ledger = Ledger.open(tmp_path, chain.genesis, sandbox=a_sandbox())
     for bundle in chain.bundles:
         assert await ledger.apply(bundle)
@@ -68,7 +68,7 @@ async def test_a_restart_executes_the_log_again_with_the_code_of_the_state(tmp_p
     again.close()
 
 
-async def test_a_start_that_executes_nothing_has_the_active_modules_at_hand(tmp_path: Path, chain: Chain) -> None:
+async def test_start_from_a_snapshot_preloads_the_active_modules(tmp_path: Path, chain: Chain) -> None:
     grown = Chain(chain.genesis, sandbox=a_sandbox())
     for bundle in chain.bundles:
         grown.commit(*bundle.batch.actions)
@@ -86,9 +86,7 @@ async def test_a_start_that_executes_nothing_has_the_active_modules_at_hand(tmp_
     again.close()
 
 
-async def test_a_node_that_had_nothing_has_the_state_the_code_and_the_journal_of_the_others(
-    tmp_path: Path, chain: Chain
-) -> None:
+async def test_new_node_syncs_state_module_code_and_journal_from_a_peer(tmp_path: Path, chain: Chain) -> None:
     newcomer = a_sandbox()
     empty = Chain(chain.genesis, sandbox=newcomer)
     async with rig(tmp_path, empty) as it:
@@ -109,7 +107,7 @@ async def test_a_node_that_had_nothing_has_the_state_the_code_and_the_journal_of
     ledger.close()
 
 
-async def test_a_node_that_began_behind_the_code_of_a_proposal_shadows_and_applies_it(tmp_path: Path) -> None:
+async def test_node_bootstrapped_from_a_snapshot_dry_runs_and_applies_a_pending_proposal(tmp_path: Path) -> None:
     """The proposal's code was uploaded before the snapshot, so the node's empty sandbox can get it only from there."""
     chain, newcomer = module_chain(pause=4), a_sandbox()
     async with rig(tmp_path, Chain(chain.genesis, sandbox=newcomer)) as it:
@@ -121,7 +119,7 @@ async def test_a_node_that_began_behind_the_code_of_a_proposal_shadows_and_appli
         assert newcomer.loaded == {content_id(CODE)}
 
 
-async def test_every_node_gives_the_code_of_a_module_by_its_hash(alone: MemoryWorld) -> None:
+async def test_every_node_serves_module_code_by_its_hash(alone: MemoryWorld) -> None:
     """An executing node reads the code from its state, and a storage-only node fetches it from a peer."""
     governor, code = Agent(signer("gov"), world_id=WORLD, actor_id="governor"), bytes(range(256)) * 300
     artifact = content_id(code)
@@ -144,7 +142,7 @@ async def test_every_node_gives_the_code_of_a_module_by_its_hash(alone: MemoryWo
         assert (found["has_it"], [peer["node_id"] for peer in found["providers"]]) == (not holders, holders)
 
 
-async def test_a_fault_while_a_committed_block_is_executed_ends_the_ledger(tmp_path: Path, chain: Chain) -> None:
+async def test_sandbox_fault_in_a_committed_block_fails_the_ledger(tmp_path: Path, chain: Chain) -> None:
     ledger = Ledger.open(tmp_path, chain.genesis, sandbox=a_faulty_sandbox())
     for bundle in chain.bundles[:3]:
         assert await ledger.apply(bundle)
@@ -155,7 +153,7 @@ async def test_a_fault_while_a_committed_block_is_executed_ends_the_ledger(tmp_p
     ledger.close()
 
 
-async def test_a_block_of_modules_is_built_and_judged(tmp_path: Path, chain: Chain) -> None:
+async def test_block_with_module_calls_is_built_and_validated(tmp_path: Path, chain: Chain) -> None:
     async with rig(tmp_path / "me", chain) as it, rig(tmp_path / "other", chain) as other:
         for one in (it, other):
             await one.apply(*chain.bundles)
@@ -166,7 +164,7 @@ async def test_a_block_of_modules_is_built_and_judged(tmp_path: Path, chain: Cha
         assert await theirs.validate(proposed(it, *made)) is True
 
 
-async def test_a_fault_before_the_commit_does_not_stop_the_node(tmp_path: Path, chain: Chain) -> None:
+async def test_sandbox_fault_before_the_commit_does_not_stop_the_node(tmp_path: Path, chain: Chain) -> None:
     async with rig(tmp_path / "me", chain) as it, rig(tmp_path / "other", chain) as other:
         for one in (it, other):
             await one.apply(*chain.bundles)
@@ -188,7 +186,7 @@ async def test_a_fault_before_the_commit_does_not_stop_the_node(tmp_path: Path, 
             sandbox.programs = programs
 
 
-async def test_a_proposer_leaves_to_the_next_block_what_modules_cannot_do_in_this_one(
+async def test_proposer_defers_actions_beyond_the_module_call_limit_to_the_next_block(
     tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with rig(tmp_path, chain) as it:
@@ -202,7 +200,9 @@ async def test_a_proposer_leaves_to_the_next_block_what_modules_cannot_do_in_thi
         assert len(made[1].actions) == 3
 
 
-async def test_a_verifier_replays_modules_and_blames_nobody_when_it_cannot(tmp_path: Path, chain: Chain) -> None:
+async def test_verifier_replays_modules_and_raises_sandbox_missing_without_a_sandbox(
+    tmp_path: Path, chain: Chain
+) -> None:
     async def answer(request: web.Request) -> web.StreamResponse:
         documents = {"/v1/genesis": chain.genesis, "/v1/head": make_head(chain.bundles[-1])}
         if request.path in documents:
@@ -255,7 +255,7 @@ def counted(running: RunningNode) -> bytes:
 
 
 @pytest.mark.slow
-async def test_a_running_world_gets_a_module_and_an_upgrade_of_it_while_actions_flow(tmp_path: Path) -> None:
+async def test_module_is_activated_and_upgraded_under_load(tmp_path: Path) -> None:
     """All nodes agree throughout. A restarted node reaches the same state, and a node with a faulty sandbox exits."""
     codes = {b"market one": 1, b"market two": 10}
     sandboxes: dict[str, FakeSandbox] = {}

@@ -46,11 +46,11 @@ def close_unstarted(node: Node) -> None:
     node.ledger.close()
 
 
-class TestStart:
+class TestStartup:
     def node(self, material: Material, **changes: Any) -> Node:
         return Node(material.config("v0", **changes), network=MemoryWorld(material).network("v0"))
 
-    def test_what_is_missing_or_wrong_is_named(self, tmp_path: Path) -> None:
+    def test_missing_or_invalid_file_is_named_in_the_error(self, tmp_path: Path) -> None:
         material = Material(tmp_path, validators=("v0",))
         with pytest.raises(NotFound, match="genesis"):
             self.node(material, genesis_file=str(tmp_path / "none"))
@@ -65,14 +65,14 @@ class TestStart:
         with pytest.raises(AgentWorldError):
             self.node(material, genesis_file=str(garbage))
 
-    def test_a_genesis_that_governance_did_not_sign_is_refused(self, tmp_path: Path) -> None:
+    def test_genesis_without_a_valid_governance_signature_is_refused(self, tmp_path: Path) -> None:
         material = Material(tmp_path, validators=("v0",))
         forged = dataclasses.replace(material.genesis, created_at_ms=1)
         material.genesis_file.write_bytes(encode(forged))
         with pytest.raises(AgentWorldError, match="signature"):
             self.node(material)
 
-    async def test_a_native_package_that_is_not_used_is_told(
+    async def test_unused_rust_extension_is_logged_once(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
     ) -> None:
         monkeypatch.setattr(native, "why_unused", "is of another version")
@@ -82,7 +82,7 @@ class TestStart:
             caplog.text.count("agent-world-native is of another version, so nodes need more processor time; in ") == 1
         )
 
-    async def test_a_folder_in_use_and_lost_votes_are_told(self, tmp_path: Path) -> None:
+    async def test_locked_data_directory_and_missing_votes_are_reported_with_a_remedy(self, tmp_path: Path) -> None:
         material = Material(tmp_path, validators=("v0",))
         async with memory_world(material) as world:
             await world.commit("v0", registrations(2)[1])
@@ -94,7 +94,7 @@ class TestStart:
             self.node(material)
         assert missing.value.remedy
 
-    async def test_an_occupied_port_is_told_and_everything_closed(self, tmp_path: Path) -> None:
+    async def test_port_in_use_is_reported_and_the_data_directory_is_released(self, tmp_path: Path) -> None:
         material = Material(tmp_path, validators=("v0",))
         with socket.socket() as taken:
             taken.bind(("127.0.0.1", 0))
@@ -105,14 +105,14 @@ class TestStart:
             assert caught.value.remedy
         close_unstarted(self.node(material))
 
-    async def test_all_addresses_are_those_of_ipv4_and_of_ipv6(self, tmp_path: Path) -> None:
+    async def test_wildcard_address_listens_on_ipv4_and_ipv6(self, tmp_path: Path) -> None:
         async with memory_world(Material(tmp_path, validators=("v0",)), start=False) as world:
             (node,) = await world.start("v0", http_host="0.0.0.0")
             hosts = ["127.0.0.1", "[::1]"] if socket.has_dualstack_ipv6() else ["127.0.0.1"]
             for host in hosts:
                 assert await get(f"http://{host}:{node.node.http_port}", "/livez") == (200, "ok\n")
 
-    async def test_all_addresses_are_those_of_ipv4_where_the_kernel_has_no_other(
+    async def test_wildcard_address_falls_back_to_ipv4_without_dual_stack_support(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(socket, "has_dualstack_ipv6", lambda: False)
@@ -120,7 +120,7 @@ class TestStart:
             (node,) = await world.start("v0", http_host="::")
             assert [host for host, *_ in node.server.addresses] == ["0.0.0.0"]
 
-    async def test_a_world_with_another_genesis_in_the_folder_is_refused(self, tmp_path: Path) -> None:
+    async def test_data_directory_with_another_genesis_is_refused(self, tmp_path: Path) -> None:
         material = Material(tmp_path, validators=("v0",))
         async with memory_world(material) as world:
             await world.commit("v0", registrations(1)[1])
@@ -130,7 +130,7 @@ class TestStart:
 
 
 class TestReadiness:
-    async def test_reasons_in_their_order(self, tmp_path: Path) -> None:
+    async def test_readyz_reports_each_reason_in_order(self, tmp_path: Path) -> None:
         async with memory_world(Material(tmp_path), start=False) as world:
             (node,) = await world.start("v0")
             assert await get(node.url, "/readyz") == (503, "no peer is connected\n")
@@ -145,7 +145,7 @@ class TestReadiness:
             node.node.sync.record_decided(9)
             assert await get(node.url, "/readyz") == (503, "9 blocks behind\n")
 
-    async def test_a_node_that_leaves_serves_on_until_those_who_send_it_work_know(self, node: RunningNode) -> None:
+    async def test_draining_node_is_not_ready_but_accepts_actions_until_it_stops(self, node: RunningNode) -> None:
         node.node.stop(after_seconds=3600)
         assert await get(node.url, "/readyz") == (503, "stopping\n")
         _, actions = registrations(2)
@@ -157,7 +157,7 @@ class TestReadiness:
         assert refused.retry_after_ms, "others may answer at the same address"
         await asyncio.wait_for(node.task, PATIENCE)
 
-    async def test_a_full_disk_is_told_waited_out_and_forgotten(
+    async def test_full_disk_is_reported_and_the_node_recovers_when_space_returns(
         self, node: RunningNode, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         node.node.ledger.persistence.retry_seconds = 0.01
@@ -179,8 +179,8 @@ class TestReadiness:
             assert (await client.submit([late], wait=True))[0]["status"] == "committed"
 
 
-class TestEnd:
-    async def test_a_disk_that_fails_ends_the_node_with_its_reason(
+class TestShutdown:
+    async def test_disk_failure_stops_the_node_with_the_cause(
         self, node: RunningNode, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         async with node.client(patience=0) as client:
@@ -193,7 +193,7 @@ class TestEnd:
         monkeypatch.undo()
 
     @pytest.mark.slow
-    async def test_a_writer_whose_disk_fails_gives_the_lease_to_the_others_at_once(
+    async def test_sequencer_with_a_failed_disk_releases_the_lease_immediately(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         async with memory_world(Material(tmp_path)) as world:
@@ -209,7 +209,7 @@ class TestEnd:
             other = next(one for one in world.nodes if one != name)
             await world.commit(other, registrations(3)[1])
 
-    async def test_what_nobody_expected_ends_it_in_one_sentence(
+    async def test_unexpected_exception_stops_the_node_and_logs_the_traceback(
         self, node: RunningNode, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
     ) -> None:
         monkeypatch.setattr(node.node.validator.engine, "step", lambda *_arguments: 1 // 0)
@@ -219,7 +219,7 @@ class TestEnd:
                 await asyncio.wait_for(node.task, PATIENCE)
         assert "Traceback" in caplog.text, "the log has the details"
 
-    async def test_a_clean_stop_hands_the_lease_over(self, tmp_path: Path) -> None:
+    async def test_clean_shutdown_hands_over_the_lease(self, tmp_path: Path) -> None:
         async with memory_world(Material(tmp_path)) as world:
             name = await eventually(world.writer, what="a writer")
             await world.nodes[name].stop()
@@ -228,7 +228,7 @@ class TestEnd:
             assert record.holder != name
             await eventually(lambda: world.writer() not in (None, name), what="another writer")
 
-    async def test_stopping_while_the_disk_is_full_ends_all_the_same(
+    async def test_shutdown_completes_while_the_disk_is_full(
         self, node: RunningNode, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr("agentworld_node.node.STOP_TIMEOUT_SECONDS", 0.2)
@@ -238,7 +238,7 @@ class TestEnd:
         await eventually(lambda: node.node.ledger.full)
         await asyncio.wait_for(node.stop(), PATIENCE)
 
-    async def test_a_node_whose_supervisor_is_gone_stops(
+    async def test_node_stops_when_its_supervisor_has_exited(
         self, alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setenv("AGENTWORLD_PARENT_PID", "1" if os.getppid() != 1 else "2")
@@ -248,9 +248,7 @@ class TestEnd:
 
 
 class TestIdle:
-    async def test_a_node_that_has_committed_all_actions_waits_for_others_instead_of_voting(
-        self, alone: MemoryWorld
-    ) -> None:
+    async def test_node_stops_voting_when_all_actions_are_committed(self, alone: MemoryWorld) -> None:
         (node,) = await alone.start("v0")
         await alone.commit("v0", registrations(1)[1])
 
@@ -261,7 +259,7 @@ class TestIdle:
         await eventually(is_idle, what="the end of voting")
 
     @pytest.mark.slow
-    async def test_a_world_in_which_nobody_acts_writes_nothing_but_the_lease(
+    async def test_idle_world_writes_nothing_but_the_lease(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr("agentworld_node.sync.block_sync.ANNOUNCE_SECONDS", 0.02)
@@ -304,7 +302,9 @@ def watched(material: Material, take: Callable[[Any], None]) -> WatchedFile[Any]
 
 
 class TestWatchedFiles:
-    def test_what_cannot_be_taken_up_changes_nothing(self, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    def test_content_rejected_by_the_callback_keeps_the_previous_value(
+        self, tmp_path: Path, caplog: pytest.LogCaptureFixture
+    ) -> None:
         def refuse(_: str) -> None:
             raise StateMismatch("is of another world", field="renewal.directory")
 
@@ -315,7 +315,7 @@ class TestWatchedFiles:
         assert watch.content == "old"
         assert "renewal.directory: is of another world" in caplog.text
 
-    def test_peers_are_read_sorted_and_without_the_node_itself(self, tmp_path: Path) -> None:
+    def test_peer_list_excludes_the_node_itself(self, tmp_path: Path) -> None:
         material = Material(tmp_path, validators=("v0", "v1"))
         material.write_peers({"v0": 4001, "v1": 4002})
         (peer,) = read_peers(material.peers_file, own=peer_id("v0"))
@@ -324,7 +324,7 @@ class TestWatchedFiles:
     @pytest.mark.parametrize(
         "text", ["", "{", "{}", "[1]", '[{"peer_id": "x"}]', '[{"peer_id": "x", "addresses": ["nowhere"]}]', None]
     )
-    def test_a_wrong_file_changes_nothing_and_is_told_once(
+    def test_invalid_file_keeps_the_previous_value_and_is_logged_once(
         self, tmp_path: Path, text: str | None, caplog: pytest.LogCaptureFixture
     ) -> None:
         material = Material(tmp_path, validators=("v0", "v1"))
@@ -345,7 +345,7 @@ class TestWatchedFiles:
         peers.reload()
         assert len(taken) == 2
 
-    def test_a_peer_that_the_network_refuses_is_told_and_tried_again(
+    def test_peer_list_rejected_by_the_network_is_not_applied_and_is_logged_once(
         self, tmp_path: Path, caplog: pytest.LogCaptureFixture
     ) -> None:
         material = Material(tmp_path, validators=("v0", "v1"))
@@ -360,7 +360,7 @@ class TestWatchedFiles:
         assert peers.content == ()
         assert len(caplog.records) == 1
 
-    def test_a_file_that_nobody_writes_is_read_once(self, tmp_path: Path) -> None:
+    def test_unmodified_file_is_not_read_again(self, tmp_path: Path) -> None:
         path, read = tmp_path / "file", list[str]()
         path.write_text("one")
         watch = WatchedFile(str(path), lambda path: read.append(path.read_text()) or read[-1], initial="")
@@ -373,7 +373,7 @@ class TestWatchedFiles:
             assert watch.content == text
         assert read == ["one", "one", "two", "two"]
 
-    def test_settings_are_followed_and_a_wrong_one_is_named(
+    def test_settings_are_reloaded_and_an_invalid_field_is_logged(
         self, tmp_path: Path, caplog: pytest.LogCaptureFixture
     ) -> None:
         path = tmp_path / "settings.json"
@@ -390,7 +390,7 @@ class TestWatchedFiles:
         assert settings.content.revocation.reconcile_interval_ms == 5000
         assert "revocation.reconcileInterval" in caplog.text
 
-    async def test_the_log_level_follows_the_world_and_else_stays_as_the_command_line_has_it(
+    async def test_log_level_changes_only_when_the_settings_specify_one(
         self, tmp_path: Path, caplog: pytest.LogCaptureFixture
     ) -> None:
         caplog.set_level(logging.ERROR)  # as if set on the command line

@@ -36,7 +36,7 @@ from tests.unit.node.material import WORLD, peer_id, registrations, signer
 from tests.unit.node.running import PATIENCE, MemoryWorld, eventually
 
 
-async def test_an_observer_follows_and_says_where_actions_go(alone: MemoryWorld) -> None:
+async def test_observer_follows_the_world_and_refuses_actions_with_a_remedy(alone: MemoryWorld) -> None:
     (validator,) = await alone.start("v0")
     _, actions = registrations(2)
     await alone.commit("v0", actions[:1])
@@ -54,7 +54,7 @@ async def test_an_observer_follows_and_says_where_actions_go(alone: MemoryWorld)
     assert len(observer.node.mempool) == 0
 
 
-class TestFromOutside:
+class TestStandaloneObserver:
     def origin(self, world: MemoryWorld, **changes: Any) -> Origin:
         return dataclasses.replace(
             Origin(
@@ -80,7 +80,7 @@ class TestFromOutside:
                 pytest.fail("it has begun")
         return failed.value
 
-    async def test_it_begins_with_an_address_and_a_hash_and_reports_what_heads_bring(self, alone: MemoryWorld) -> None:
+    async def test_starts_from_a_peer_address_and_genesis_hash_and_reports_each_head(self, alone: MemoryWorld) -> None:
         (validator,) = await alone.start("v0")
         _, actions = registrations(3)
         async with self.observing(alone) as observer:
@@ -102,7 +102,7 @@ class TestFromOutside:
                 assert (await client.status())["head"] == again.head
 
     @pytest.mark.slow
-    async def test_the_same_folder_goes_on_and_another_genesis_is_refused(
+    async def test_resumes_from_its_data_directory_and_refuses_another_genesis(
         self, alone: MemoryWorld, tmp_path: Path
     ) -> None:
         await alone.start("v0")
@@ -124,7 +124,7 @@ class TestFromOutside:
             assert not observer.node.peer_finder.discoverable, "nobody may be able to reach it"
 
     @pytest.mark.slow
-    async def test_replay_waits_a_while_for_a_peer_with_the_blocks_and_then_says_that_none_has_them(
+    async def test_replay_waits_for_a_peer_with_old_blocks_and_then_reports_that_none_has_them(
         self, alone: MemoryWorld
     ) -> None:
         (validator,) = await alone.start("v0", roles=("validator", "sequencer"), retain_snapshots=1)
@@ -147,7 +147,7 @@ class TestFromOutside:
             await alone.start("g0")
             assert (await waiting).head["height"] == ledger.height
 
-    async def test_who_follows_hears_that_it_has_been_stopped(self, alone: MemoryWorld) -> None:
+    async def test_follow_raises_after_the_observer_has_stopped(self, alone: MemoryWorld) -> None:
         await alone.start("v0")
         async with self.observing(alone) as observer:
             await observer.sync()
@@ -155,7 +155,7 @@ class TestFromOutside:
             async with asyncio.timeout(PATIENCE):
                 await anext(observer.follow())
 
-    async def test_two_certified_blocks_of_one_height_end_it_and_leave_the_evidence(
+    async def test_conflicting_certified_blocks_stop_the_observer_and_store_evidence(
         self, alone: MemoryWorld, tmp_path: Path
     ) -> None:
         (validator,) = await alone.start("v0")
@@ -178,7 +178,7 @@ class TestFromOutside:
             ((_, evidence),) = observer.node.ledger.evidence.items()
             assert offender_of(evidence) == "v0"
 
-    async def test_what_is_wrong_is_said(
+    async def test_startup_errors_name_their_cause(
         self, alone: MemoryWorld, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(observer_module, "GENESIS_TIMEOUT_SECONDS", 0.1)

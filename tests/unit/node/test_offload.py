@@ -14,7 +14,7 @@ from tests.unit.node.material import WORLD, agent
 
 
 @pytest.mark.parametrize(("size", "small"), [(0, True), (SMALL_BYTES, True), (SMALL_BYTES + 1, False)])
-async def test_only_small_work_keeps_the_event_loop_waiting(size: int, small: bool) -> None:
+async def test_only_small_jobs_run_on_the_event_loop(size: int, small: bool) -> None:
     assert (await offload(size, threading.get_ident) == threading.get_ident()) is small
 
 
@@ -28,7 +28,9 @@ async def test_arguments_results_and_errors_pass_through(size: int) -> None:
 @pytest.mark.parametrize(
     ("count", "text", "at_once"), [(1, "short", True), (4, "short", True), (5, "short", False), (1, "x" * 5000, False)]
 )
-async def test_only_a_few_small_actions_are_checked_without_a_thread(count: int, text: str, at_once: bool) -> None:
+async def test_only_small_batches_of_actions_are_verified_without_a_thread(
+    count: int, text: str, at_once: bool
+) -> None:
     key = agent("a0")
     actions = [key.act("agent.say", {"text": text}) for _ in range(count)]
     verifier = ActionVerifier(WORLD, workers=2)

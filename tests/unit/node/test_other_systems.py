@@ -48,7 +48,7 @@ def macos_syncs(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return calls
 
 
-def test_macos_flushes_the_cache_of_the_disk(tmp_path: Path, macos_syncs: list[str]) -> None:
+def test_macos_flushes_the_disk_cache_with_fullfsync(tmp_path: Path, macos_syncs: list[str]) -> None:
     write_atomically(tmp_path / "key", b"secret")  # the file and its directory
     with (tmp_path / "key").open("ab") as file:
         File(file.fileno()).sync()
@@ -72,7 +72,9 @@ def test_macos_falls_back_to_fsync_only_where_the_flush_is_unsupported(
     assert macos_syncs == ["fsync"]
 
 
-def test_open_files_are_raised_to_a_number_where_the_system_names_no_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_open_file_limit_is_raised_to_a_fixed_number_if_the_hard_limit_is_unlimited(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     unlimited, taken = resource.RLIM_INFINITY, []
     monkeypatch.setattr(resource, "getrlimit", lambda _kind: (256, unlimited))
     monkeypatch.setattr(resource, "setrlimit", lambda _kind, limit: taken.append(limit))
@@ -80,23 +82,21 @@ def test_open_files_are_raised_to_a_number_where_the_system_names_no_limit(monke
     assert taken == [(10_240, unlimited)]
 
 
-def test_sharing_asks_for_an_address_on_another_system(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_share_requires_an_explicit_address_on_other_systems(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "platform", "darwin")
     with pytest.raises(NotAvailable, match="share --at ADDRESS"):
         interfaces.default_address()
 
 
 @needs_linux("its list of interfaces")
-def test_sharing_finds_the_interfaces_without_a_table_of_routes(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_interfaces_are_listed_without_a_routing_table(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     expected = set(interfaces.list_interfaces())
     monkeypatch.setattr(interfaces, "Path", lambda _name: tmp_path / "missing")
     assert set(interfaces.list_interfaces()) == expected
 
 
 @pytest.mark.real_time
-async def test_readers_are_left_alone_without_tcp_info(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_stalled_reader_monitor_ignores_connections_without_tcp_info(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(socket, "TCP_INFO", raising=False)
     monkeypatch.setattr(limits, "STALL_POLL_SECONDS", 0.01)
     app, watched = web.Application(), limits.StalledReaderMonitor()
@@ -111,7 +111,7 @@ async def test_readers_are_left_alone_without_tcp_info(monkeypatch: pytest.Monke
 
 @pytest.mark.real_time
 @pytest.mark.parametrize(("system", "source"), [("linux", GUEST_SOURCE_ADDRESS), ("darwin", "127.0.0.1")])
-async def test_guests_come_from_an_address_that_the_system_has(
+async def test_share_proxy_connects_from_a_loopback_address_that_the_system_has(
     system: str, source: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def who(request: web.Request) -> web.Response:
@@ -135,7 +135,7 @@ async def test_guests_come_from_an_address_that_the_system_has(
 
 
 @needs_linux("its number of TCP_NOTSENT_LOWAT")
-def test_the_kernel_queue_is_limited_with_a_python_that_lacks_the_constant(monkeypatch):
+def test_tcp_notsent_lowat_has_a_fallback_if_python_does_not_define_it(monkeypatch):
     expected = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
     monkeypatch.delattr(socket, "TCP_NOTSENT_LOWAT", raising=False)
     assert runpy.run_path(connections.__file__)["TCP_NOTSENT_LOWAT"] == expected

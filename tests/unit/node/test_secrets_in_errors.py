@@ -20,7 +20,7 @@ WITH_PASSWORD = "http://ada:SECRET@127.0.0.1:1"
 
 @pytest.mark.parametrize("output", ["table", "json"])
 @pytest.mark.parametrize("address", [LINK, WITH_PASSWORD])
-def test_a_command_for_local_worlds_hides_the_secret_of_another_address(address, output, tmp_path, monkeypatch) -> None:
+def test_local_only_command_redacts_the_secret_of_a_remote_address(address, output, tmp_path, monkeypatch) -> None:
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
     result = CliRunner().invoke(app, ["time", "pause", "-g", address, "-o", output])
     assert "127.0.0.1:1" in result.stderr
@@ -28,7 +28,7 @@ def test_a_command_for_local_worlds_hides_the_secret_of_another_address(address,
 
 
 @pytest.mark.parametrize("output", list(Output))
-def test_every_part_of_an_error_is_redacted_and_the_rest_stays(output, capsys) -> None:
+def test_secrets_are_redacted_in_every_part_of_an_error(output, capsys) -> None:
     print_error(
         InvalidField(f"{LINK} is old", field="WORLD", value=LINK, remedy=f"try '{WITH_PASSWORD}' ~/invite/ada.card"),
         output,

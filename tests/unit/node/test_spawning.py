@@ -13,7 +13,7 @@ class _Stopped(Exception):
     pass
 
 
-async def test_work_is_done_in_the_group() -> None:
+async def test_spawned_task_runs_in_the_task_group() -> None:
     spawner, done = Spawner(), asyncio.Event()
 
     async def work() -> None:
@@ -25,7 +25,7 @@ async def test_work_is_done_in_the_group() -> None:
     assert done.is_set()
 
 
-async def test_a_message_that_comes_while_the_group_ends_starts_nothing_and_raises_nothing() -> None:
+async def test_spawn_during_or_after_shutdown_is_ignored() -> None:
     spawner, began = Spawner(), []
 
     async def work() -> None:
@@ -52,7 +52,7 @@ async def test_a_message_that_comes_while_the_group_ends_starts_nothing_and_rais
 
 
 @pytest.mark.slow
-async def test_a_role_that_has_not_been_started_is_a_mistake() -> None:
+async def test_spawn_before_open_raises() -> None:
     async def work() -> None: ...
 
     with pytest.raises(RuntimeError, match="not been started"):

@@ -26,14 +26,14 @@ from tests.unit.node.sync.test_state_sync import grow
 STORES = {"roles": ("storage",), "retain_snapshots": 2}
 
 
-async def whole(node: RunningNode, height: int) -> None:
+async def wait_for_all_blocks(node: RunningNode, height: int) -> None:
     """Wait until the node has all blocks from 1 to ``height``."""
     await eventually(lambda: node.height >= height and node.node.ledger.first_height == 1, what="all blocks")
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("before", few_of([0, 4, 13]))
-async def test_it_has_all_blocks_and_all_that_belongs_to_them(alone: MemoryWorld, before: int) -> None:
+async def test_storage_node_holds_all_blocks_and_blobs_without_executing(alone: MemoryWorld, before: int) -> None:
     """The node may be present from the start, or join a running world at block 1 or at a snapshot."""
     (first,) = await alone.start("v0")
     if before:
@@ -43,7 +43,7 @@ async def test_it_has_all_blocks_and_all_that_belongs_to_them(alone: MemoryWorld
     await alone.commit("v0", entered)
     for step in range(7):
         await alone.commit("v0", [someone.act("agent.move", {"to": [step, 0]})])
-    await whole(store, first.height)
+    await wait_for_all_blocks(store, first.height)
     assert store.node.peer_finder.discoverable, "it is the one that has what others look for"
     ledger = store.node.ledger
     assert ledger.chain.state_root == first.node.ledger.chain.state_root
@@ -70,7 +70,7 @@ async def test_it_has_all_blocks_and_all_that_belongs_to_them(alone: MemoryWorld
 
 
 @pytest.mark.parametrize("roles", [("executor",), ("storage", "executor")])
-async def test_an_executor_computes_the_state_and_has_no_vote(alone: MemoryWorld, roles: tuple[str, ...]) -> None:
+async def test_executor_computes_the_state_and_does_not_vote(alone: MemoryWorld, roles: tuple[str, ...]) -> None:
     (first,) = await alone.start("v0")
     (executor,) = await alone.start("g0", roles=roles)
     (someone,), entered = registrations(1)
@@ -85,7 +85,7 @@ async def test_an_executor_computes_the_state_and_has_no_vote(alone: MemoryWorld
         assert refused["error"]["code"] == "unsupported"
 
 
-async def test_a_block_that_two_peers_have_sent_is_the_fault_of_neither(alone: MemoryWorld) -> None:
+async def test_storage_node_accepts_the_same_block_twice(alone: MemoryWorld) -> None:
     (first,) = await alone.start("v0")
     (store,) = await alone.start("g0", **STORES)
     await alone.commit("v0", registrations(1)[1])
@@ -97,14 +97,14 @@ async def test_a_block_that_two_peers_have_sent_is_the_fault_of_neither(alone: M
 
 
 @pytest.mark.slow
-async def test_it_is_whole_again_after_it_has_lost_all_of_its_blobs(alone: MemoryWorld) -> None:
+async def test_storage_node_recovers_after_losing_all_blobs(alone: MemoryWorld) -> None:
     (first,) = await alone.start("v0")
     (store,) = await alone.start("g0", **STORES)
     await grow(alone, "v0", 4)
     proposed = next_epoch(first.node.ledger.chain.directories[-1].directory, reason="again")
     await first.node.membership.submit_directory(proposed)
     await grow_more(alone, 8)
-    await whole(store, 8)
+    await wait_for_all_blocks(store, 8)
     events = store.node.ledger.block_events(2)
     await store.stop()
     folder = store.node.ledger._world.data_dir
@@ -112,13 +112,13 @@ async def test_it_is_whole_again_after_it_has_lost_all_of_its_blobs(alone: Memor
         lose_blob(folder, blob_hash)
 
     (again,) = await alone.start("g0", **STORES)
-    await whole(again, 8)
+    await wait_for_all_blocks(again, 8)
     assert again.node.ledger.directory(2) == proposed
     assert again.node.ledger.block_events(2) == events
 
 
 @pytest.mark.slow
-async def test_a_chunk_that_it_has_lost_is_fetched_again_for_the_next_snapshot(
+async def test_lost_chunk_is_fetched_again_for_the_next_snapshot(
     alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshot_module, "CHUNK_BYTES", 256)  # so that consecutive snapshots share chunks
@@ -149,7 +149,7 @@ async def grow_more(world: MemoryWorld, height: int) -> None:
 
 
 @pytest.mark.slow
-async def test_a_world_of_one_of_each_kind_loses_nothing_when_any_restarts(tmp_path: Path) -> None:
+async def test_restarts_of_validator_gateway_and_storage_node_lose_no_blocks(tmp_path: Path) -> None:
     """The validator and the gateway keep only recent blocks, so only the storage node has the whole history."""
     kinds = {"v0": ("validator", "sequencer"), "s0": ("storage",), "g0": ("gateway",)}
     material = Material(tmp_path, validators=("v0",), others=("s0", "g0"), parameters=ALONE)
@@ -178,11 +178,11 @@ async def test_a_world_of_one_of_each_kind_loses_nothing_when_any_restarts(tmp_p
             await start(name)
             await eventually(lambda: world.nodes["g0"].node.not_ready() is None, what="the gateway")
         store = world.nodes["s0"]
-        await whole(store, told[-1]["height"])
+        await wait_for_all_blocks(store, told[-1]["height"])
         while any(world.nodes[name].node.ledger.first_height == 1 for name in ("v0", "g0")):
             # They prune old blocks only if a snapshot is taken while the storage node is in sync.
             told += await world.commit("g0", [someone.act("agent.move", {"to": [len(told), 0]})])
-            await whole(store, told[-1]["height"])
+            await wait_for_all_blocks(store, told[-1]["height"])
         async with store.client() as client:
             for receipt in told:
                 assert (await client.receipt(receipt["action_id"]))["height"] == receipt["height"]

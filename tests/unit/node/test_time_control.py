@@ -9,7 +9,7 @@ from agentworld_client.util.clock import monotonic_ms
 from agentworld_node.time_control import TIME_FILE, TimeControl, TimeState, encode_time_state
 
 
-async def test_who_waits_is_let_in_by_a_step_that_a_busy_node_sees_late(tmp_path: Path) -> None:
+async def test_step_releases_waiters_even_if_the_node_loads_it_after_its_deadline(tmp_path: Path) -> None:
     file = tmp_path / TIME_FILE
     file.write_bytes(encode_time_state(TimeState(paused=True)))
     held = TimeControl(file)

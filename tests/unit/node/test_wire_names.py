@@ -38,7 +38,7 @@ from agentworld_node.sync import backfill, blobs, block_sync, clocks, genesis_ch
 from agentworld_node.sync.evidence import SharedEvidence
 
 
-def test_requests_of_nodes_have_these_names() -> None:
+def test_request_protocol_names_are_unchanged() -> None:
     used = [
         block_sync.GET_BLOCKS,
         legacy_parts.GET_PART,
@@ -87,7 +87,7 @@ def test_requests_of_nodes_have_these_names() -> None:
     ]
 
 
-def test_there_are_these_topics_and_no_others() -> None:
+def test_gossip_topics_are_unchanged() -> None:
     assert set(TOPICS) == {
         "action",
         "action.origins",
@@ -107,7 +107,7 @@ def test_there_are_these_topics_and_no_others() -> None:
     }
 
 
-def test_there_are_ten_codes_of_which_four_may_be_retried() -> None:
+def test_wire_error_codes_and_their_retryable_subset_are_unchanged() -> None:
     assert {
         "ERR_NOT_FOUND",
         "ERR_BAD_REQUEST",
@@ -151,6 +151,6 @@ KINDS: dict[type[AgentWorldError], tuple[str, str]] = {
 
 
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.__name__)
-def test_every_kind_of_refusal_keeps_its_code(kind: type[AgentWorldError]) -> None:
+def test_every_error_class_keeps_its_code_and_wire_code(kind: type[AgentWorldError]) -> None:
     assert (kind.code, kind.wire) == KINDS[kind]
     assert len({code for code, _ in KINDS.values()}) == len(KINDS)

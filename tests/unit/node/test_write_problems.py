@@ -40,7 +40,7 @@ def alerts_of(node: RunningNode) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("name", ["world.sqlite", "votes.sqlite"])
-async def test_a_lock_is_reported_as_a_lock(node: RunningNode, name: str) -> None:
+async def test_locked_database_is_reported_as_locked_and_not_as_full(node: RunningNode, name: str) -> None:
     agents, actions = registrations(1)
     late, cause = agents[0].act("agent.move", {"to": [1, 1]}), f"another process has locked {name}"
     async with node.client(patience=0) as client:
@@ -59,7 +59,7 @@ async def test_a_lock_is_reported_as_a_lock(node: RunningNode, name: str) -> Non
         assert (await client.submit([late], wait=True))[0]["status"] == "committed"
 
 
-async def test_a_write_to_the_other_file_does_not_end_the_report(tmp_path: Path) -> None:
+async def test_write_to_another_database_does_not_clear_the_write_problem(tmp_path: Path) -> None:
     chain = long_chain(2)
     with contextlib.closing(Ledger.open(tmp_path, chain.genesis)) as ledger:
         ledger.persistence.retry_seconds = 0.01

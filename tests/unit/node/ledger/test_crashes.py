@@ -16,7 +16,7 @@ from tests.unit.core.consensus.bench import proposal, vote
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.membership.worlds import statement
 from tests.unit.core.world.agents import action, register
-from tests.unit.node.crashed import after_power_cut, let_go
+from tests.unit.node.crashed import after_power_cut, close_crashed_ledger
 from tests.unit.node.storage.faults import CrashDisk, PowerCut
 
 SEEDS = range(int(os.environ.get("CRASH_SEEDS", "10")))
@@ -98,7 +98,7 @@ def test_nothing_acknowledged_is_lost(tmp_path: Path, chain: Chain, seed: int) -
             ledger = runner.run(one_life())
             after = after_power_cut(folder, disk)
             if ledger is not None:
-                runner.run(let_go(ledger))
+                runner.run(close_crashed_ledger(ledger))
         folder = after
     ledger = Ledger.open(folder, chain.genesis, files=CrashDisk(folder))
     known.check(ledger, chain)

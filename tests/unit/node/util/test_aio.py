@@ -10,7 +10,7 @@ from agentworld_node.util.aio import TICK_SECONDS, sleep_aligned
 
 
 @pytest.mark.parametrize("seconds", [TICK_SECONDS, 1.0, 2.0, 15.0])
-async def test_those_who_rest_wake_together_and_about_when_they_want_to(seconds: float) -> None:
+async def test_aligned_sleepers_wake_together_within_half_a_tick_of_their_delay(seconds: float) -> None:
     loop = asyncio.get_running_loop()
     woken: set[float] = set()
 
@@ -26,7 +26,7 @@ async def test_those_who_rest_wake_together_and_about_when_they_want_to(seconds:
 
 
 @pytest.mark.slow
-async def test_who_hurries_sleeps_no_longer_than_it_wants_to() -> None:
+async def test_delay_shorter_than_a_tick_is_not_aligned() -> None:
     loop = asyncio.get_running_loop()
     began = loop.time()
     await sleep_aligned(0.01)

@@ -13,7 +13,7 @@ from agentworld_core.errors import InvalidField
 from agentworld_node.util.input_files import read_file
 
 
-def test_an_argument_does_not_depend_on_the_locale() -> None:
+def test_argument_is_decoded_as_utf_8_in_any_locale() -> None:
     program = (
         "import sys; from agentworld_node.util.input_files import decode_argument as t; "
         "print(ascii(t(sys.argv[1], field='x')))"
@@ -23,7 +23,7 @@ def test_an_argument_does_not_depend_on_the_locale() -> None:
     assert subprocess.run(words, env=ascii_only, capture_output=True, check=True).stdout == rb"'Gr\xfc\xdfe'" + b"\n"
 
 
-def test_what_cannot_be_read_is_named(tmp_path: Path) -> None:
+def test_oversized_or_unreadable_file_is_reported_with_its_field(tmp_path: Path) -> None:
     (tmp_path / "large").write_bytes(b"12345")
     assert read_file(tmp_path / "large", max_bytes=5) == b"12345"
     with pytest.raises(InvalidField, match="larger than 4 bytes"):

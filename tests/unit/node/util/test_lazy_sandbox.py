@@ -14,7 +14,7 @@ from agentworld_node.util.lazy_sandbox import LazySandbox
 from tests.unit.sandbox.wat import LIMITS, module
 
 
-def test_it_runs_modules_like_any_other(tmp_path: Path) -> None:
+def test_lazy_sandbox_loads_and_calls_a_module(tmp_path: Path) -> None:
     sandbox, code = LazySandbox(tmp_path / "native-modules"), module()
     artifact = content_id(code)
     assert not sandbox.has(artifact)
@@ -25,7 +25,7 @@ def test_it_runs_modules_like_any_other(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_node_is_imported_without_what_few_worlds_need() -> None:
+def test_importing_the_node_does_not_import_optional_dependencies() -> None:
     program = """
 import sys
 import agentworld_node.api.server, agentworld_node.cli.foreground, agentworld_node.util.lazy_sandbox

@@ -27,17 +27,17 @@ from agentworld_node.util.yaml_documents import read_documents
         ("1\t# one", 1),
     ],
 )
-def test_scalars_are_those_of_kubernetes(text: str, value: Any) -> None:
+def test_scalars_are_parsed_as_in_kubernetes(text: str, value: Any) -> None:
     (document,) = read_documents(f"a: {text}\n".encode(), field="file")
     assert (document, type(document["a"])) == ({"a": value}, type(value))
 
 
-def test_keys_are_text_and_may_be_merged() -> None:
+def test_keys_become_strings_and_merge_keys_are_supported() -> None:
     text = b"a: &a {1: x, b: 1}\nc: {<<: *a, b: 2}"
     assert read_documents(text, field="file") == [{"a": {"1": "x", "b": 1}, "c": {"1": "x", "b": 2}}]
 
 
-def test_json_is_read_as_json() -> None:
+def test_json_and_json_like_yaml_are_parsed() -> None:
     text = b'{\n\t"a": "\\ud83c\\udf0d",\n\t"b": 4.0\n}\n{"a": 0.5}'
     assert read_documents(text, field="file") == [{"a": "\N{EARTH GLOBE EUROPE-AFRICA}", "b": 4}, {"a": 0.5}]
     assert read_documents(b'{"a": 1}\n---\n{"a": 2}', field="file") == [{"a": 1}, {"a": 2}]
@@ -68,7 +68,7 @@ def test_json_is_read_as_json() -> None:
         ("a: " + "[" * 1000, "", "too deep"),
     ],
 )
-def test_what_is_refused_has_its_place_and_remedy(text: str, place: str, says: str) -> None:
+def test_parse_error_has_its_position_and_a_remedy(text: str, place: str, says: str) -> None:
     with pytest.raises(InvalidField) as caught:
         read_documents(text.encode(), field="file")
     assert place in caught.value.message
