@@ -53,21 +53,6 @@ class FakeKube:
         )
         return twin
 
-    def beside(self) -> "FakeKube":
-        """Return an empty server that continues this one's versions and uids, to be merged back with ``take_in``.
-
-        Requests are cheaper on a server with few objects.
-        """
-        other = FakeKube()
-        other.version, other._uid = self.version, self._uid
-        return other
-
-    def take_in(self, other: "FakeKube") -> None:
-        """Add the objects of a server that ``beside`` returned."""
-        self.objects |= other.objects
-        self._applied |= other._applied
-        self.version, self._uid = other.version, other._uid
-
     # The interface that the operator uses
 
     async def get(self, kind: str, namespace: str, name: str) -> Object | None:
