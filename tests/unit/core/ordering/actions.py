@@ -9,7 +9,7 @@ from tests.unit.core.membership.worlds import WORLD, signer
 
 
 def action(actor: str, nonce: int, *, padding: int = 0) -> ActionEnvelope:
-    """A signed action of an actor; ``padding`` bytes make it larger."""
+    """Return an action signed with the actor's test key, with ``padding`` extra bytes in its payload."""
     payload = {"to": "b", "text": "x" * padding}
     envelope = make_action(
         world_id=WORLD, actor_id=actor, kind="message.send", payload=payload, nonce=nonce, timestamp_ms=5
@@ -18,5 +18,5 @@ def action(actor: str, nonce: int, *, padding: int = 0) -> ActionEnvelope:
 
 
 def from_source(mempool: Mempool, source: str) -> int:
-    """How many of the waiting actions a source has brought."""
+    """Return the number of actions in the mempool that came from ``source``."""
     return sum(entry.source == source for entry in mempool)

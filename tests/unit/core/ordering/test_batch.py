@@ -1,3 +1,5 @@
+"""Tests for the id of an action batch."""
+
 from __future__ import annotations
 
 import dataclasses

@@ -1,4 +1,4 @@
-"""Fairness of the mempool: who goes first, whose turn it is, and who finds room."""
+"""Tests for fairness in the mempool: governance priority, turn-taking between clients, and reserved capacity."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def pool(*, batch: int = 512, **limits: int) -> Mempool:
 
 
 def request(mempool: Mempool, actions: Iterable[ActionEnvelope], source: str = "x", **options: Any) -> int:
-    """Add actions the way a gateway adds one request, and return how many found room."""
+    """Add actions as a gateway adds one request, and return how many were accepted."""
     sender, before = 0, len(mempool)
     for one in actions:
         with suppress(Busy):

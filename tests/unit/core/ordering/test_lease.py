@@ -1,3 +1,5 @@
+"""Tests for the state machine that acquires, renews and releases the sequencer lease."""
+
 from __future__ import annotations
 
 import random
@@ -21,7 +23,7 @@ TIMINGS = LeaseTimings(duration_ms=50, renew_deadline_ms=30, retry_period_ms=10)
 
 @dataclass
 class Store:
-    """Compare-and-swap on one record."""
+    """An in-memory lease store: one record with compare-and-swap writes."""
 
     record: LeaseRecord | None = None
     writes: int = 0
@@ -37,7 +39,10 @@ class Store:
 
 
 def turn(keeper: LeaseKeeper, store: Store, now: int, *, wanted: bool = True, floor: int = 0) -> str | int:
-    """One turn of a back end: read, decide, write; returns what it did, or until when it waits."""
+    """Read the lease, let the keeper decide, and write its decision, as a lease backend does in each iteration.
+
+    Returns "acquire", "renew" or "release" for an attempted write, and otherwise the time until which the keeper waits.
+    """
     before = store.record
     keeper.observe(now, before)
     decision = keeper.decide(now, wanted=wanted, term_floor=floor)
@@ -194,7 +199,7 @@ def test_timings_that_could_overlap_are_refused(timings: dict[str, int], field: 
 
 @pytest.mark.parametrize("seed", few_of(range(60), 5, 20))
 def test_never_two_holders_and_never_a_term_twice_whatever_the_delays(seed: int) -> None:
-    """Candidates with clocks of their own read late, write late and stall; two must never hold at once."""
+    """The candidates have offset clocks, stall at random, and lose or delay writes."""
     rng = random.Random(seed)
     store = Store()
     keepers = {name: LeaseKeeper(name, TIMINGS) for name in ("a", "b", "c")}
@@ -221,7 +226,7 @@ def test_never_two_holders_and_never_a_term_twice_whatever_the_delays(seed: int)
 
 
 def edited(store: Store, **changes: Any) -> None:
-    """Somebody changes the record by hand."""
+    """Simulate a manual edit of the lease record."""
     assert store.record is not None
     store.writes += 1
     store.record = replace(store.record, version=f"v{store.writes}", **changes)

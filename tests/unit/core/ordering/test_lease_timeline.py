@@ -1,7 +1,7 @@
-"""A lease of 50 ms between two candidates, from its first write to its release.
+"""A step-by-step example of a 50 ms lease with two candidates.
 
-Others count 50 from when they saw the last write, the holder stops 45 after it sent it, a lease is renewed by who
-already has it, and a record that has changed meanwhile is written by nobody who does not know that.
+Other candidates wait 50 ms from when they saw the last write. The holder stops 45 ms after it sent that write, unless
+it renews the lease. A write that is based on an outdated record fails.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ TIMINGS = LeaseTimings(duration_ms=50, renew_deadline_ms=45, retry_period_ms=10)
 
 
 class Timeline:
-    """``a`` and ``b`` at one store; each step does one call of the table and returns what came of it."""
+    """Candidates ``a`` and ``b`` with a shared store. Each step method performs a row of ``STEPS``."""
 
     def __init__(self) -> None:
         self.store = Store()
         self.a, self.b = LeaseKeeper("a", TIMINGS), LeaseKeeper("b", TIMINGS)
 
     def record(self) -> tuple[str | None, int]:
-        """Who the record names, and in which term."""
+        """Return the holder and the term of the stored record."""
         return (None, 0) if self.store.record is None else (self.store.record.holder, self.store.record.term)
 
     def a_acquires_at_100(self) -> object:
@@ -34,7 +34,7 @@ class Timeline:
         return decision
 
     def b_tries_at_120(self) -> object:
-        # It has looked in the moment of the write: so long at most does it wait.
+        # ``b`` saw the record as soon as it was written, so it waits until 150.
         self.b.observe(100, self.store.record)
         decision = turn(self.b, self.store, 120)
         assert self.b.view(120) == (1, "a"), "it knows who holds it"

@@ -1,3 +1,5 @@
+"""Tests for the mempool: admission limits, batch order, expiry, and waiting for gaps in an actor's nonces."""
+
 from __future__ import annotations
 
 import pytest
@@ -24,6 +26,7 @@ def pool(*, max_actions: int = 100, max_per_actor: int = 100, max_bytes: int = 1
 
 
 def places(mempool: Mempool, now_ms: int = SMALL_GAP_WAIT_MS, **limits: int) -> list[tuple[str, int]]:
+    """Return the actor and nonce of each action in the next batch, after applying any new batch ``limits``."""
     mempool.batch_limits = BatchLimits(**limits) if limits else mempool.batch_limits
     return [(item.actor_id, item.nonce) for item in mempool.take_batch(now_ms)]
 
@@ -155,7 +158,7 @@ def test_one_source_with_many_actors_has_its_share_and_others_have_room() -> Non
     assert caught.value.remedy
     assert mempool.add(action("c", 1), source="client y")
     assert from_source(mempool, "client x") == 2
-    # What is committed makes room, and a source without actions is forgotten.
+    # Removing committed actions frees capacity, and a source without actions is no longer tracked.
     mempool.remove([action("a", 1).action_id, action("c", 1).action_id])
     assert mempool.add(action("d", 1), source="client x")
     assert (from_source(mempool, "client x"), from_source(mempool, "client y")) == (2, 0)
@@ -183,7 +186,7 @@ def test_what_has_waited_longer_than_it_may_is_dropped_and_nothing_else() -> Non
     mempool = Mempool(MempoolLimits(expiry_ms=100, max_per_source=2), BatchLimits())
     mempool.add(action("a", 1), source="client x", now_ms=1_000)
     mempool.add(action("b", 1), source="client x", now_ms=1_050)
-    # Taken up after a restart: it came later, and has waited for longer.
+    # This action was loaded after a restart, so it is added last but is the oldest.
     mempool.add(action("c", 1), now_ms=900)
     assert mempool.expire(1_000) == []
     assert mempool.expire(1_001) == [action("c", 1)]
@@ -191,7 +194,7 @@ def test_what_has_waited_longer_than_it_may_is_dropped_and_nothing_else() -> Non
     assert mempool.expire(1_101) == [action("a", 1)]
     assert places(mempool) == [("b", 1)]
     assert (from_source(mempool, "client x"), mempool.bytes) == (1, SIZE)
-    # Submitted again it waits anew.
+    # Resubmitting an expired action restarts its expiry time.
     assert mempool.add(action("a", 1), source="client x", now_ms=1_101)
     assert mempool.expire(1_151) == [action("b", 1)]
     assert [item.action for item in mempool] == [action("a", 1)]
@@ -257,7 +260,7 @@ def test_a_program_that_begins_may_send_several_actions_at_once() -> None:
 def test_agents_of_one_program_may_build_on_each_other() -> None:
     mempool = pool()
     mempool.add(action("a", 5), now_ms=100, next_nonce=5)
-    mempool.add(action("b", 1_000), now_ms=100, next_nonce=5)  # which has acted before, and begins anew
+    mempool.add(action("b", 1_000), now_ms=100, next_nonce=5)  # b has acted before and restarts at a higher nonce
     mempool.add(action("a", 6), now_ms=100, next_nonce=5)
     assert places(mempool, 99 + LARGE_GAP_WAIT_MS) == [("a", 5)]
     assert places(mempool, 100 + LARGE_GAP_WAIT_MS) == [("a", 5), ("b", 1_000), ("a", 6)]
@@ -267,7 +270,7 @@ def test_nobody_holds_up_others_for_long() -> None:
     mempool = pool()
     mempool.add(action("a", 5_000), now_ms=100, next_nonce=5)
     mempool.add(action("b", 1), now_ms=100)
-    for passed in range(0, LARGE_GAP_WAIT_MS + 1, 10):  # each of these begins to wait now
+    for passed in range(0, LARGE_GAP_WAIT_MS + 1, 10):  # each of these actions starts a new wait
         mempool.add(action("a", 4_000 - 30 * passed), now_ms=100 + passed, next_nonce=5)
     assert places(mempool, 100 + LARGE_GAP_WAIT_MS) == [("b", 1)]
 

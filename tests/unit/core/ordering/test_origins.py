@@ -1,4 +1,4 @@
-"""Announcements of the client and the sender of a key."""
+"""Tests for origin announcements, which tell peers the client and the sender behind each signing key."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The rate of a source: what it may send in any time, what it is told to wait, and that the table stays bounded."""
+"""Tests for the token-bucket rate limiter: allowed rates, reported wait times, and the bound on tracked sources."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from agentworld_core.ordering.rate import MAX_SOURCES, RateLimit, RateLimiter
 from agentworld_core.planning.node_config import NodeConfig
 
 RATES = st.builds(RateLimit, per_second=st.integers(1, 3000), burst=st.integers(1, 50))
-# How much time passes, who comes, with how many actions.
+# Each step holds the elapsed milliseconds, the source, and the number of actions that it sends.
 STEPS = st.lists(st.tuples(st.integers(0, 3000), st.sampled_from("abcde"), st.integers(1, 60)), max_size=60)
 ROOM = st.integers(1, 6)
 
@@ -48,7 +48,7 @@ def test_it_does_what_a_bucket_with_exact_fractions_does(limit, steps, room):
         refilled = Fraction(passed * limit.per_second, 1000)
         levels = {name: min(Fraction(limit.burst), level + refilled) for name, level in levels.items()}
         partial = [name for name, level in levels.items() if level < limit.burst]
-        # Only who has a full bucket may have to wait for the others, and only while there are too many of them.
+        # A source with a full bucket is not tracked, so it gets nothing while the table is full of other sources.
         may = 0 if source not in partial and len(partial) >= room else min(most, int(levels[source]))
         assert limiter.take(source, now_ms=now, max_count=most) == may
         levels[source] -= may

@@ -1,4 +1,4 @@
-"""The planned hand-over of the lease: whose wish counts, and that nobody comes between the two holders."""
+"""Tests for a planned transfer of the sequencer lease: authorizing the request, and the handover itself."""
 
 from __future__ import annotations
 
@@ -141,7 +141,9 @@ class TestKeeper:
 
     @pytest.mark.parametrize("seed", few_of(range(40), 5, 15))
     def test_never_two_holders_and_terms_only_grow_whatever_is_handed_over(self, seed: int) -> None:
-        """Nodes take turns at random, writes are lost or seen late, and holders hand over to anybody, or nobody."""
+        """Nodes run in random order, writes are lost or delayed, and the successor may be a node that does not
+        exist.
+        """
         rng = random.Random(seed)
         store = Store()
         keepers = {name: LeaseKeeper(name, TIMINGS) for name in "abc"}
