@@ -17,7 +17,7 @@ def batch(**change: object) -> ActionBatch:
     return dataclasses.replace(drafted, **change)  # type: ignore[arg-type]
 
 
-def test_the_id_covers_order_and_every_byte() -> None:
+def test_batch_id_depends_on_the_order_and_content_of_the_actions() -> None:
     ids = {
         batch_id_of(ACTIONS),
         batch_id_of(ACTIONS[::-1]),

@@ -38,7 +38,7 @@ class Store:
         return self.record
 
 
-def turn(keeper: LeaseKeeper, store: Store, now: int, *, wanted: bool = True, floor: int = 0) -> str | int:
+def poll(keeper: LeaseKeeper, store: Store, now: int, *, wanted: bool = True, floor: int = 0) -> str | int:
     """Read the lease, let the keeper decide, and write its decision, as a lease backend does in each iteration.
 
     Returns "acquire", "renew" or "release" for an attempted write, and otherwise the time until which the keeper waits.
@@ -56,20 +56,20 @@ def turn(keeper: LeaseKeeper, store: Store, now: int, *, wanted: bool = True, fl
     return decision
 
 
-def test_a_second_candidate_waits_for_the_expiry_and_has_a_higher_term() -> None:
+def test_second_candidate_acquires_after_expiry_with_a_higher_term() -> None:
     store, a, b = Store(), LeaseKeeper("a", TIMINGS), LeaseKeeper("b", TIMINGS)
-    assert turn(a, store, 100) == "acquire"
+    assert poll(a, store, 100) == "acquire"
     assert a.view(100) == (1, "a")
-    assert turn(b, store, 105) == 155
-    assert turn(a, store, 120) == "renew"
+    assert poll(b, store, 105) == 155
+    assert poll(a, store, 120) == "renew"
     assert a.view(120) == (1, "a")
-    assert turn(b, store, 130) == 180
+    assert poll(b, store, 130) == 180
     assert a.is_held(149)
     assert not a.is_held(150)
     assert a.view(150) == (1, None)
-    assert turn(b, store, 179) == 180
+    assert poll(b, store, 179) == 180
     assert b.view(179) == (1, "a")
-    assert turn(b, store, 180) == "acquire"
+    assert poll(b, store, 180) == "acquire"
     assert b.view(180) == (2, "b")
     assert a.decide(181, wanted=False) == LeaseWrite(holder=None, term=1, duration_ms=50, expected_version="v2")
     assert store.write(LeaseWrite(holder=None, term=1, duration_ms=50, expected_version="v2")) is None
@@ -77,102 +77,102 @@ def test_a_second_candidate_waits_for_the_expiry_and_has_a_higher_term() -> None
     assert a.view(181) == (2, "b")
 
 
-def test_it_tells_when_the_lease_ends_as_each_side_counts_it() -> None:
+def test_holder_and_other_candidates_compute_their_own_expiry() -> None:
     store, a, b = Store(), LeaseKeeper("a", TIMINGS), LeaseKeeper("b", TIMINGS)
     assert a.expires_in(99) is None
-    turn(a, store, 100)
-    turn(b, store, 105)
+    poll(a, store, 100)
+    poll(b, store, 105)
     assert (a.expires_in(110), b.expires_in(110)) == (20, 45)
     assert (a.expires_in(130), b.expires_in(155)) == (None, None)
 
 
-def test_it_renews_no_more_often_than_it_retries() -> None:
+def test_holder_renews_at_most_once_per_retry_period() -> None:
     store, a = Store(), LeaseKeeper("a", TIMINGS)
-    turn(a, store, 100)
-    assert turn(a, store, 109) == 110
-    assert turn(a, store, 110) == "renew"
+    poll(a, store, 100)
+    assert poll(a, store, 109) == 110
+    assert poll(a, store, 110) == "renew"
     assert store.record is not None
     assert store.record.term == 1
 
 
 def test_a_restarted_holder_keeps_its_lease_and_term() -> None:
     store = Store()
-    turn(LeaseKeeper("a", TIMINGS), store, 100)
+    poll(LeaseKeeper("a", TIMINGS), store, 100)
     again = LeaseKeeper("a", TIMINGS)
     again.observe(110, store.record)
     assert again.view(110) == (1, None)
-    assert turn(again, store, 110) == "renew"
+    assert poll(again, store, 110) == "renew"
     assert again.view(110) == (1, "a")
 
 
-def test_a_released_lease_is_taken_at_once_with_a_higher_term() -> None:
+def test_released_lease_is_acquired_immediately_with_a_higher_term() -> None:
     store, a, b = Store(), LeaseKeeper("a", TIMINGS), LeaseKeeper("b", TIMINGS)
-    turn(a, store, 100)
-    turn(b, store, 101)
-    assert turn(a, store, 102, wanted=False) == "release"
+    poll(a, store, 100)
+    poll(b, store, 101)
+    assert poll(a, store, 102, wanted=False) == "release"
     assert not a.is_held(102)
-    assert turn(b, store, 103) == "acquire"
+    assert poll(b, store, 103) == "acquire"
     assert b.view(103) == (2, "b")
 
 
-def test_who_gives_it_up_leaves_it_to_others_for_one_duration() -> None:
+def test_holder_waits_one_duration_after_releasing_the_lease() -> None:
     store, a = Store(), LeaseKeeper("a", TIMINGS)
-    turn(a, store, 100)
-    assert turn(a, store, 110, wanted=False) == "release"
-    assert turn(a, store, 111) == 160
-    assert turn(a, store, 160) == "acquire"
+    poll(a, store, 100)
+    assert poll(a, store, 110, wanted=False) == "release"
+    assert poll(a, store, 111) == 160
+    assert poll(a, store, 160) == "acquire"
     assert a.view(160) == (2, "a")
 
 
-def test_giving_up_counts_from_the_decision_even_if_the_answer_is_lost() -> None:
+def test_holder_stops_as_soon_as_it_decides_to_release() -> None:
     store, a = Store(), LeaseKeeper("a", TIMINGS)
-    turn(a, store, 100)
+    poll(a, store, 100)
     decision = a.decide(101, wanted=False)
     assert isinstance(decision, LeaseWrite)
     assert not a.is_held(101)
 
 
-def test_a_candidate_that_is_not_wanted_takes_nothing() -> None:
+def test_candidate_that_does_not_want_the_lease_does_not_acquire_it() -> None:
     store, a = Store(), LeaseKeeper("a", TIMINGS)
-    assert isinstance(turn(a, store, 100, wanted=False), int)
+    assert isinstance(poll(a, store, 100, wanted=False), int)
     assert store.record is None
 
 
-def test_terms_continue_above_the_chain_when_the_record_is_lost() -> None:
+def test_term_stays_above_the_chain_term_when_the_record_is_lost() -> None:
     store, a = Store(), LeaseKeeper("a", TIMINGS)
-    assert turn(a, store, 100, floor=7) == "acquire"
+    assert poll(a, store, 100, floor=7) == "acquire"
     assert a.view(100) == (8, "a")
     store.record = None
-    assert turn(a, store, 110) == "acquire"
+    assert poll(a, store, 110) == "acquire"
     assert a.view(110) == (9, "a")
 
 
-def test_a_holder_that_is_fenced_off_takes_its_lease_anew() -> None:
+def test_holder_below_the_term_floor_reacquires_in_a_higher_term() -> None:
     store, a = Store(), LeaseKeeper("a", TIMINGS)
-    turn(a, store, 100)
-    assert turn(a, store, 111, floor=5) == "acquire"
+    poll(a, store, 100)
+    assert poll(a, store, 111, floor=5) == "acquire"
     assert a.view(111) == (6, "a")
 
 
-def test_a_record_of_a_lower_term_has_no_holder() -> None:
+def test_holder_of_a_record_with_a_lower_term_is_ignored() -> None:
     keeper = LeaseKeeper("a", TIMINGS)
     keeper.observe(10, LeaseRecord(holder="b", term=5, duration_ms=50, version="1"))
     keeper.observe(20, LeaseRecord(holder="c", term=2, duration_ms=50, version="2"))
     assert keeper.view(20) == (5, None)
 
 
-def test_a_write_whose_answer_was_lost_is_confirmed_by_another() -> None:
+def test_write_with_a_lost_response_is_confirmed_by_a_renewal() -> None:
     store, a = Store(), LeaseKeeper("a", TIMINGS)
     a.observe(100, None)
     decision = a.decide(100, wanted=True)
     assert isinstance(decision, LeaseWrite)
     store.write(decision)
     assert not a.is_held(105)
-    assert turn(a, store, 105) == "renew"
+    assert poll(a, store, 105) == "renew"
     assert a.is_held(105)
 
 
-def test_expiry_is_what_this_clock_has_seen_unchanged_for_the_promised_time() -> None:
+def test_lease_expires_when_unchanged_for_its_duration_on_the_local_clock() -> None:
     record = LeaseRecord(holder="a", term=3, duration_ms=150, version="1")
     b = LeaseKeeper("b", TIMINGS)
     b.observe(1_000_000, record)
@@ -191,14 +191,14 @@ def test_expiry_is_what_this_clock_has_seen_unchanged_for_the_promised_time() ->
         ({"retry_period_ms": 0}, "retry_period_ms"),
     ],
 )
-def test_timings_that_could_overlap_are_refused(timings: dict[str, int], field: str) -> None:
+def test_timings_that_allow_two_holders_are_rejected(timings: dict[str, int], field: str) -> None:
     with pytest.raises(InvalidField) as caught:
         LeaseTimings(**{"duration_ms": 50, "renew_deadline_ms": 30, "retry_period_ms": 10, **timings})
     assert caught.value.field == field
 
 
 @pytest.mark.parametrize("seed", few_of(range(60), 5, 20))
-def test_never_two_holders_and_never_a_term_twice_whatever_the_delays(seed: int) -> None:
+def test_random_delays_never_cause_two_holders_or_a_reused_term(seed: int) -> None:
     """The candidates have offset clocks, stall at random, and lose or delay writes."""
     rng = random.Random(seed)
     store = Store()
@@ -225,52 +225,52 @@ def test_never_two_holders_and_never_a_term_twice_whatever_the_delays(seed: int)
     assert len(owners) > 2
 
 
-def edited(store: Store, **changes: Any) -> None:
+def edit_record(store: Store, **changes: Any) -> None:
     """Simulate a manual edit of the lease record."""
     assert store.record is not None
     store.writes += 1
     store.record = replace(store.record, version=f"v{store.writes}", **changes)
 
 
-def test_a_record_that_names_a_stranger_for_ever_is_waited_for_a_few_durations_at_most() -> None:
+def test_excessive_duration_in_the_record_is_capped() -> None:
     store, a = Store(), LeaseKeeper("a", TIMINGS)
-    turn(a, store, 100)
-    edited(store, holder="somebody", duration_ms=86_400_000)
-    assert turn(a, store, 110) == 110 + MAX_DURATION_FACTOR * 50
+    poll(a, store, 100)
+    edit_record(store, holder="somebody", duration_ms=86_400_000)
+    assert poll(a, store, 110) == 110 + MAX_DURATION_FACTOR * 50
     assert not a.is_held(110)
     assert a.expires_in(110) == MAX_DURATION_FACTOR * 50
-    assert turn(a, store, 110 + MAX_DURATION_FACTOR * 50) == "acquire"
+    assert poll(a, store, 110 + MAX_DURATION_FACTOR * 50) == "acquire"
     assert a.view(310) == (2, "a")
 
 
-def test_a_holder_whose_term_was_lowered_takes_a_higher_one_at_once() -> None:
+def test_holder_reacquires_in_a_higher_term_if_its_term_was_lowered() -> None:
     store, a, b = Store(), LeaseKeeper("a", TIMINGS), LeaseKeeper("b", TIMINGS)
-    turn(a, store, 100, floor=6)
-    turn(b, store, 101)
+    poll(a, store, 100, floor=6)
+    poll(b, store, 101)
     assert a.view(101) == (7, "a")
-    edited(store, term=1)
-    turn(b, store, 102)
+    edit_record(store, term=1)
+    poll(b, store, 102)
     assert b.view(102) == (7, None), "a lower term is nobody's"
-    assert turn(a, store, 103) == "acquire"
+    assert poll(a, store, 103) == "acquire"
     assert a.view(103) == (8, "a")
 
 
-def test_a_lease_that_was_given_to_a_validator_by_hand_begins_a_term_of_its_own() -> None:
+def test_manually_assigned_holder_starts_a_new_term() -> None:
     store, a, b = Store(), LeaseKeeper("a", TIMINGS), LeaseKeeper("b", TIMINGS)
-    turn(a, store, 100)
-    turn(b, store, 101)
-    edited(store, holder="b")
-    assert turn(b, store, 102) == "acquire", "in term 1 another one has proposed"
+    poll(a, store, 100)
+    poll(b, store, 101)
+    edit_record(store, holder="b")
+    assert poll(b, store, 102) == "acquire", "in term 1 another one has proposed"
     assert b.view(102) == (2, "b")
-    turn(a, store, 103)
+    poll(a, store, 103)
     assert (a.view(103), a.is_held(103)) == ((2, "b"), False)
 
 
 @pytest.mark.slow
-def test_a_lease_that_was_taken_away_by_hand_goes_on_in_a_higher_term() -> None:
+def test_manually_cleared_lease_is_acquired_in_a_higher_term() -> None:
     store, a, b = Store(), LeaseKeeper("a", TIMINGS), LeaseKeeper("b", TIMINGS)
-    turn(a, store, 100)
-    edited(store, holder=None)
-    assert turn(b, store, 101) == "acquire"
-    turn(a, store, 102)
+    poll(a, store, 100)
+    edit_record(store, holder=None)
+    assert poll(b, store, 101) == "acquire"
+    poll(a, store, 102)
     assert (a.view(102), a.is_held(102)) == ((2, "b"), False)

@@ -11,7 +11,7 @@ from collections.abc import Callable
 import pytest
 
 from agentworld_core.ordering.lease import LeaseKeeper, LeaseTimings, LeaseWrite
-from tests.unit.core.ordering.test_lease import Store, turn
+from tests.unit.core.ordering.test_lease import Store, poll
 
 TIMINGS = LeaseTimings(duration_ms=50, renew_deadline_ms=45, retry_period_ms=10)
 
@@ -28,7 +28,7 @@ class Timeline:
         return (None, 0) if self.store.record is None else (self.store.record.holder, self.store.record.term)
 
     def a_acquires_at_100(self) -> object:
-        decision = turn(self.a, self.store, 100)
+        decision = poll(self.a, self.store, 100)
         assert self.a.is_held(144)
         assert not self.a.is_held(145), "the holder stops by itself, before others may begin"
         return decision
@@ -36,12 +36,12 @@ class Timeline:
     def b_tries_at_120(self) -> object:
         # ``b`` saw the record as soon as it was written, so it waits until 150.
         self.b.observe(100, self.store.record)
-        decision = turn(self.b, self.store, 120)
+        decision = poll(self.b, self.store, 120)
         assert self.b.view(120) == (1, "a"), "it knows who holds it"
         return decision
 
     def a_renews_at_140(self) -> object:
-        decision = turn(self.a, self.store, 140)
+        decision = poll(self.a, self.store, 140)
         self.b.observe(140, self.store.record)
         assert self.a.is_held(184)
         return decision
@@ -50,14 +50,14 @@ class Timeline:
         return self.a.is_held(190), self.b.view(189), self.b.view(190)
 
     def b_acquires_at_190(self) -> object:
-        return turn(self.b, self.store, 190)
+        return poll(self.b, self.store, 190)
 
-    def a_renews_at_190_in_ignorance(self) -> object:
+    def a_renews_stale_record_at_190(self) -> object:
         decision = self.a.decide(190, wanted=True)
         assert isinstance(decision, LeaseWrite)
         return self.store.write(decision)
 
-    def a_releases_at_195_in_ignorance(self) -> object:
+    def a_releases_stale_record_at_195(self) -> object:
         decision = self.a.decide(195, wanted=False)
         assert isinstance(decision, LeaseWrite)
         return self.store.write(decision)
@@ -69,8 +69,8 @@ STEPS: tuple[tuple[Callable[[Timeline], object], object, tuple[str | None, int]]
     (Timeline.a_renews_at_140, "renew", ("a", 1)),
     (Timeline.nobody_holds_it_at_190, (False, (1, "a"), (1, None)), ("a", 1)),
     (Timeline.b_acquires_at_190, "acquire", ("b", 2)),
-    (Timeline.a_renews_at_190_in_ignorance, None, ("b", 2)),
-    (Timeline.a_releases_at_195_in_ignorance, None, ("b", 2)),
+    (Timeline.a_renews_stale_record_at_190, None, ("b", 2)),
+    (Timeline.a_releases_stale_record_at_195, None, ("b", 2)),
 )
 
 
@@ -86,37 +86,37 @@ STEPS: tuple[tuple[Callable[[Timeline], object], object, tuple[str | None, int]]
         pytest.param(6, id="a releases what is gone"),
     ],
 )
-def test_a_lease_is_renewed_by_its_holder_and_taken_by_another_only_after_it_expired(row: int) -> None:
+def test_lease_passes_to_another_candidate_only_after_it_expires(row: int) -> None:
     timeline = Timeline()
     for step, result, record in STEPS[: row + 1]:
         assert (step(timeline), timeline.record()) == (result, record)
 
 
-def test_who_comes_back_before_anybody_has_taken_it_renews_in_its_term() -> None:
+def test_expired_holder_renews_in_the_same_term_if_the_lease_is_not_taken() -> None:
     timeline = Timeline()
     for step, *_ in STEPS[:4]:
         step(timeline)
-    assert turn(timeline.a, timeline.store, 190) == "renew"
+    assert poll(timeline.a, timeline.store, 190) == "renew"
     assert (timeline.record(), timeline.a.is_held(190)) == (("a", 1), True)
-    assert isinstance(turn(timeline.b, timeline.store, 190), int)
+    assert isinstance(poll(timeline.b, timeline.store, 190), int)
 
 
-def test_who_looks_late_waits_longer_and_never_shorter() -> None:
+def test_candidate_counts_the_duration_from_its_first_observation() -> None:
     timeline = Timeline()
     timeline.a_acquires_at_100()
-    assert turn(timeline.b, timeline.store, 120) == 170
-    assert isinstance(turn(timeline.b, timeline.store, 169), int)
-    assert turn(timeline.b, timeline.store, 170) == "acquire"
+    assert poll(timeline.b, timeline.store, 120) == 170
+    assert isinstance(poll(timeline.b, timeline.store, 169), int)
+    assert poll(timeline.b, timeline.store, 170) == "acquire"
 
 
-def test_a_renewal_at_105_holds_beyond_what_the_first_write_gave() -> None:
+def test_renewal_extends_the_lease_beyond_its_first_expiry() -> None:
     timings = LeaseTimings(duration_ms=20, renew_deadline_ms=15, retry_period_ms=5)
     store, a, b = Store(), LeaseKeeper("a", timings), LeaseKeeper("b", timings)
-    turn(a, store, 100)
+    poll(a, store, 100)
     b.observe(100, store.record)
-    assert turn(a, store, 105) == "renew"
+    assert poll(a, store, 105) == "renew"
     b.observe(105, store.record)
     assert a.is_held(119), "the first write gave it until 115"
-    assert isinstance(turn(b, store, 121), int), "and others until 120"
-    assert turn(a, store, 121, wanted=False) == "release"
-    assert turn(b, store, 122) == "acquire"
+    assert isinstance(poll(b, store, 121), int), "and others until 120"
+    assert poll(a, store, 121, wanted=False) == "release"
+    assert poll(b, store, 122) == "acquire"

@@ -25,13 +25,13 @@ def pool(*, max_actions: int = 100, max_per_actor: int = 100, max_bytes: int = 1
     return Mempool(limits, BatchLimits(max_actions=512, max_bytes=batch))
 
 
-def places(mempool: Mempool, now_ms: int = SMALL_GAP_WAIT_MS, **limits: int) -> list[tuple[str, int]]:
+def next_batch(mempool: Mempool, now_ms: int = SMALL_GAP_WAIT_MS, **limits: int) -> list[tuple[str, int]]:
     """Return the actor and nonce of each action in the next batch, after applying any new batch ``limits``."""
     mempool.batch_limits = BatchLimits(**limits) if limits else mempool.batch_limits
     return [(item.actor_id, item.nonce) for item in mempool.take_batch(now_ms)]
 
 
-def test_the_same_action_again_changes_nothing() -> None:
+def test_adding_the_same_action_twice_changes_nothing() -> None:
     mempool = pool()
     first = mempool.add(action("a", 1))
     assert mempool.add(action("a", 1)) is first
@@ -41,7 +41,7 @@ def test_the_same_action_again_changes_nothing() -> None:
     assert mempool.get("0" * 64) is None
 
 
-def test_what_no_waiting_makes_right_is_not_told_to_wait() -> None:
+def test_permanent_errors_have_no_retry_delay() -> None:
     mempool = pool(batch=512)
     mempool.add(action("a", 1))
     for refused, error in ((action("a", 1, padding=1), NonceUsed), (action("a", 2, padding=2048), TooLarge)):
@@ -50,14 +50,14 @@ def test_what_no_waiting_makes_right_is_not_told_to_wait() -> None:
         assert caught.value.retry_after_ms == 0
 
 
-def test_another_action_under_a_waiting_nonce_is_refused() -> None:
+def test_different_action_with_a_pending_nonce_is_rejected() -> None:
     mempool = pool()
     mempool.add(action("a", 1))
     with pytest.raises(NonceUsed):
         mempool.add(action("a", 1, padding=1))
 
 
-def test_one_actor_has_its_limit_and_others_do_not_feel_it() -> None:
+def test_per_actor_limit_spares_other_actors_and_forwarded_actions() -> None:
     mempool = pool(max_per_actor=1)
     mempool.add(action("a", 1))
     with pytest.raises(ActorLimit) as caught:
@@ -67,17 +67,17 @@ def test_one_actor_has_its_limit_and_others_do_not_feel_it() -> None:
     assert mempool.add(action("a", 2), forwarded=True), "another node has counted it"
 
 
-def test_a_full_mempool_refuses_the_new_and_keeps_the_old() -> None:
+def test_full_mempool_rejects_new_actions_and_keeps_old_ones() -> None:
     mempool = pool(max_actions=2)
     mempool.add(action("a", 1))
     mempool.add(action("b", 1))
     with pytest.raises(Busy) as caught:
         mempool.add(action("c", 1))
     assert (caught.value.retryable, caught.value.retry_after_ms) == (True, RETRY_AFTER_MS)
-    assert places(mempool) == [("a", 1), ("b", 1)]
+    assert next_batch(mempool) == [("a", 1), ("b", 1)]
 
 
-def test_bytes_are_bounded_too_and_come_free_again() -> None:
+def test_byte_limit_is_enforced_and_removal_frees_bytes() -> None:
     mempool = pool(max_bytes=SIZE * 2)
     mempool.add(action("a", 1))
     mempool.add(action("b", 1))
@@ -89,43 +89,43 @@ def test_bytes_are_bounded_too_and_come_free_again() -> None:
     assert mempool.bytes <= SIZE * 2
 
 
-def test_what_no_batch_can_hold_is_refused_at_the_door() -> None:
+def test_action_larger_than_a_batch_is_rejected_on_admission() -> None:
     mempool = pool(batch=512)
     with pytest.raises(TooLarge):
         mempool.add(action("a", 1, padding=2048))
     mempool.add(action("a", 2))
-    assert places(mempool) == [("a", 2)]
+    assert next_batch(mempool) == [("a", 2)]
 
 
-def test_batches_follow_arrival_between_actors_and_nonces_within_one() -> None:
+def test_batch_is_in_arrival_order_across_actors_and_nonce_order_per_actor() -> None:
     mempool = pool()
     for actor, nonce in (("a", 5), ("b", 1), ("a", 2), ("c", 1), ("a", 3)):
         mempool.add(action(actor, nonce))
-    assert places(mempool) == [("a", 2), ("b", 1), ("a", 3), ("c", 1), ("a", 5)]
-    assert places(mempool, max_actions=2) == [("a", 2), ("b", 1)]
+    assert next_batch(mempool) == [("a", 2), ("b", 1), ("a", 3), ("c", 1), ("a", 5)]
+    assert next_batch(mempool, max_actions=2) == [("a", 2), ("b", 1)]
 
 
-def test_a_batch_ends_before_the_first_that_does_not_fit() -> None:
+def test_batch_ends_before_the_first_action_that_does_not_fit() -> None:
     mempool = pool()
     mempool.add(action("a", 1))
     mempool.add(action("b", 1, padding=900))
     mempool.add(action("c", 1))
-    assert places(mempool, max_bytes=SIZE + 905) == [("a", 1)]
-    assert places(mempool, max_bytes=SIZE * 3 + 950) == [("a", 1), ("b", 1), ("c", 1)]
-    assert places(mempool, max_bytes=SIZE * 2) == [("a", 1), ("c", 1)]
+    assert next_batch(mempool, max_bytes=SIZE + 905) == [("a", 1)]
+    assert next_batch(mempool, max_bytes=SIZE * 3 + 950) == [("a", 1), ("b", 1), ("c", 1)]
+    assert next_batch(mempool, max_bytes=SIZE * 2) == [("a", 1), ("c", 1)]
 
 
-def test_taking_a_batch_removes_nothing_and_a_commit_does() -> None:
+def test_actions_stay_in_the_mempool_until_they_are_removed() -> None:
     mempool = pool()
     mempool.add(action("a", 1))
     mempool.add(action("b", 1))
-    assert places(mempool) == places(mempool)
+    assert next_batch(mempool) == next_batch(mempool)
     mempool.remove([action("a", 1).action_id, "f" * 64])
-    assert places(mempool) == [("b", 1)]
+    assert next_batch(mempool) == [("b", 1)]
     assert mempool.add(action("a", 1))
 
 
-def test_by_default_10000_actions_wait_256_of_one_actor_and_a_batch_has_512() -> None:
+def test_default_mempool_and_batch_limits() -> None:
     node = NodeConfig(world_id="w", node_id="n")
     limits = MempoolLimits()
     assert (limits.max_actions, limits.max_per_actor) == (10_000, 256)
@@ -138,17 +138,17 @@ def test_an_empty_mempool_gives_an_empty_batch() -> None:
     assert pool().take_batch(SMALL_GAP_WAIT_MS) == ()
 
 
-def test_who_sends_more_pushes_nobody_out() -> None:
+def test_spammer_cannot_evict_other_actions() -> None:
     mempool = pool(max_actions=2)
     mempool.add(action("honest", 1))
     mempool.add(action("spammer", 1))
     for nonce in range(2, 30):
         with pytest.raises(Busy):
             mempool.add(action("spammer", nonce))
-    assert places(mempool) == [("honest", 1), ("spammer", 1)]
+    assert next_batch(mempool) == [("honest", 1), ("spammer", 1)]
 
 
-def test_one_source_with_many_actors_has_its_share_and_others_have_room() -> None:
+def test_per_source_limit_covers_all_its_actors_and_spares_other_sources() -> None:
     mempool = Mempool(MempoolLimits(max_actions=100, max_per_source=2), BatchLimits())
     for actor in ("a", "b"):
         assert mempool.add(action(actor, 1), source="client x")
@@ -166,7 +166,7 @@ def test_one_source_with_many_actors_has_its_share_and_others_have_room() -> Non
     assert mempool._sources == {}
 
 
-def test_an_action_counts_for_whoever_brought_it_first() -> None:
+def test_action_counts_against_the_first_source_that_sent_it() -> None:
     mempool = Mempool(MempoolLimits(max_per_source=1), BatchLimits())
     mempool.add(action("a", 1), source="client x")
     assert mempool.add(action("a", 1), source="peer y").source == "client x"
@@ -175,14 +175,14 @@ def test_an_action_counts_for_whoever_brought_it_first() -> None:
 
 
 @pytest.mark.parametrize(("limit", "source"), [(0, "client x"), (1, "")])
-def test_without_a_limit_or_a_source_only_the_other_limits_count(limit: int, source: str) -> None:
+def test_per_source_limit_does_not_apply_if_it_is_zero_or_the_source_is_empty(limit: int, source: str) -> None:
     mempool = Mempool(MempoolLimits(max_actions=3, max_per_source=limit), BatchLimits())
     assert all(mempool.add(action(actor, 1), source=source) for actor in ("a", "b", "c"))
     with pytest.raises(Busy, match="most there may be"):
         mempool.add(action("d", 1), source=source)
 
 
-def test_what_has_waited_longer_than_it_may_is_dropped_and_nothing_else() -> None:
+def test_only_actions_older_than_the_expiry_are_dropped() -> None:
     mempool = Mempool(MempoolLimits(expiry_ms=100, max_per_source=2), BatchLimits())
     mempool.add(action("a", 1), source="client x", now_ms=1_000)
     mempool.add(action("b", 1), source="client x", now_ms=1_050)
@@ -192,7 +192,7 @@ def test_what_has_waited_longer_than_it_may_is_dropped_and_nothing_else() -> Non
     assert mempool.expire(1_001) == [action("c", 1)]
     assert mempool.expire(1_100) == []
     assert mempool.expire(1_101) == [action("a", 1)]
-    assert places(mempool) == [("b", 1)]
+    assert next_batch(mempool) == [("b", 1)]
     assert (from_source(mempool, "client x"), mempool.bytes) == (1, SIZE)
     # Resubmitting an expired action restarts its expiry time.
     assert mempool.add(action("a", 1), source="client x", now_ms=1_101)
@@ -200,14 +200,14 @@ def test_what_has_waited_longer_than_it_may_is_dropped_and_nothing_else() -> Non
     assert [item.action for item in mempool] == [action("a", 1)]
 
 
-def test_with_an_expiry_of_zero_nothing_expires() -> None:
+def test_zero_expiry_disables_expiration() -> None:
     mempool = Mempool(MempoolLimits(expiry_ms=0), BatchLimits())
     mempool.add(action("a", 1))
     assert mempool.expire(10**12) == []
     assert len(mempool) == 1
 
 
-def test_a_node_gives_a_source_half_of_the_places_that_it_is_told_to_have() -> None:
+def test_node_config_defaults_the_per_source_limit_to_half_and_checks_ranges() -> None:
     facts = {"world_id": "w", "node_id": "n", "data_folder": "/d", "genesis_file": "/g", "identity_file": "/i"}
     facts |= {"key_folder": "/k"}
 
@@ -223,7 +223,7 @@ def test_a_node_gives_a_source_half_of_the_places_that_it_is_told_to_have() -> N
         assert caught.value.field == next(iter(wrong))
 
 
-def test_an_action_waits_a_moment_for_those_that_its_agent_signed_before() -> None:
+def test_action_after_a_nonce_gap_waits_for_the_missing_actions() -> None:
     mempool = pool()
     for nonce in (7, 8):
         mempool.add(action("a", nonce), now_ms=100, next_nonce=5)
@@ -239,7 +239,7 @@ def test_an_action_waits_a_moment_for_those_that_its_agent_signed_before() -> No
     assert [one.nonce for one in mempool.take_batch(200) if one.actor_id == "a"] == [5, 6, 7, 8]
 
 
-def test_a_gap_that_stays_holds_up_nothing_for_long() -> None:
+def test_action_is_released_if_its_nonce_gap_does_not_close_in_time() -> None:
     mempool = pool()
     mempool.add(action("a", 7), now_ms=100, next_nonce=5)
     assert [one.nonce for one in mempool.take_batch(100 + SMALL_GAP_WAIT_MS)] == [7]
@@ -247,7 +247,7 @@ def test_a_gap_that_stays_holds_up_nothing_for_long() -> None:
     assert [one.nonce for one in mempool.take_batch(100 + SMALL_GAP_WAIT_MS)] == [7, 8], "it has waited for both"
 
 
-def test_a_program_that_begins_may_send_several_actions_at_once() -> None:
+def test_actions_after_a_large_nonce_gap_wait_briefly_and_are_ordered() -> None:
     mempool = pool()
     mempool.add(action("a", 2_000), now_ms=100, next_nonce=5)
     assert not mempool.is_ready(99 + LARGE_GAP_WAIT_MS)
@@ -257,26 +257,26 @@ def test_a_program_that_begins_may_send_several_actions_at_once() -> None:
     assert [one.nonce for one in mempool.take_batch(99 + 2 * LARGE_GAP_WAIT_MS)] == [1_000, 1_001, 2_000]
 
 
-def test_agents_of_one_program_may_build_on_each_other() -> None:
+def test_large_nonce_gap_preserves_the_arrival_order_across_actors() -> None:
     mempool = pool()
     mempool.add(action("a", 5), now_ms=100, next_nonce=5)
     mempool.add(action("b", 1_000), now_ms=100, next_nonce=5)  # b has acted before and restarts at a higher nonce
     mempool.add(action("a", 6), now_ms=100, next_nonce=5)
-    assert places(mempool, 99 + LARGE_GAP_WAIT_MS) == [("a", 5)]
-    assert places(mempool, 100 + LARGE_GAP_WAIT_MS) == [("a", 5), ("b", 1_000), ("a", 6)]
+    assert next_batch(mempool, 99 + LARGE_GAP_WAIT_MS) == [("a", 5)]
+    assert next_batch(mempool, 100 + LARGE_GAP_WAIT_MS) == [("a", 5), ("b", 1_000), ("a", 6)]
 
 
-def test_nobody_holds_up_others_for_long() -> None:
+def test_repeated_nonce_gaps_delay_other_actors_only_briefly() -> None:
     mempool = pool()
     mempool.add(action("a", 5_000), now_ms=100, next_nonce=5)
     mempool.add(action("b", 1), now_ms=100)
     for passed in range(0, LARGE_GAP_WAIT_MS + 1, 10):  # each of these actions starts a new wait
         mempool.add(action("a", 4_000 - 30 * passed), now_ms=100 + passed, next_nonce=5)
-    assert places(mempool, 100 + LARGE_GAP_WAIT_MS) == [("b", 1)]
+    assert next_batch(mempool, 100 + LARGE_GAP_WAIT_MS) == [("b", 1)]
 
 
 @pytest.mark.parametrize(("following", "nonce"), [(0, 9), (5, 5), (5, 4)])
-def test_who_is_new_or_goes_on_waits_for_nothing(following: int, nonce: int) -> None:
+def test_action_of_a_new_actor_or_without_a_nonce_gap_is_ready_immediately(following: int, nonce: int) -> None:
     mempool = pool()
     mempool.add(action("a", nonce), now_ms=100, next_nonce=following)
     assert mempool.is_ready(100)

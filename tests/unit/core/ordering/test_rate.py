@@ -22,7 +22,7 @@ ROOM = st.integers(1, 6)
 
 
 @given(RATES, STEPS, ROOM)
-def test_in_no_time_a_source_sends_more_than_a_burst_and_its_rate(limit, steps, room):
+def test_source_never_exceeds_burst_plus_rate_in_any_interval(limit, steps, room):
     limiter, now = RateLimiter(limit, max_sources=room), 1_000_000
     sent: dict[str, list[tuple[int, int]]] = {}
     for passed, source, most in steps:
@@ -40,7 +40,7 @@ def test_in_no_time_a_source_sends_more_than_a_burst_and_its_rate(limit, steps, 
 
 
 @given(RATES, STEPS, ROOM)
-def test_it_does_what_a_bucket_with_exact_fractions_does(limit, steps, room):
+def test_limiter_matches_a_reference_token_bucket_with_exact_fractions(limit, steps, room):
     limiter, now = RateLimiter(limit, max_sources=room), -5_000
     levels = dict.fromkeys("abcde", Fraction(limit.burst))
     for passed, source, most in steps:
@@ -55,7 +55,7 @@ def test_it_does_what_a_bucket_with_exact_fractions_does(limit, steps, room):
 
 
 @given(RATES, STEPS, st.integers(1, 60), ROOM)
-def test_who_waits_as_long_as_told_is_served_and_not_a_millisecond_before(limit, steps, count, room):
+def test_reported_wait_is_exact_to_the_millisecond(limit, steps, count, room):
     limiter, now = RateLimiter(limit, max_sources=room), 0
     for passed, source, most in steps:
         now += passed
@@ -80,7 +80,7 @@ def test_a_steady_rate_at_the_limit_is_never_refused(limit, count, start, spent)
 
 
 @given(RATES, st.lists(st.tuples(st.integers(-(10**9), 3000), st.integers(1, 60)), max_size=40))
-def test_a_clock_that_stands_still_or_goes_back_gives_nothing_and_costs_nothing_but_that_time(limit, steps):
+def test_clock_that_stops_or_moves_backward_neither_adds_nor_removes_tokens(limit, steps):
     limiter, now, forward, sent = RateLimiter(limit), 0, 0, 0
     limiter.take("a", now_ms=now, max_count=0)
     for passed, most in steps:
@@ -93,7 +93,7 @@ def test_a_clock_that_stands_still_or_goes_back_gives_nothing_and_costs_nothing_
     assert limiter.take("a", now_ms=now + wait) == 1
 
 
-def test_who_is_forgotten_had_a_full_bucket_and_newcomers_wait_while_nobody_has() -> None:
+def test_only_full_buckets_are_evicted_and_new_sources_wait_for_an_eviction() -> None:
     limiter = RateLimiter(RateLimit(per_second=1, burst=4), max_sources=2)
     assert limiter.take("a", now_ms=0, max_count=9) == 4
     assert limiter.take("b", now_ms=0) == 1
@@ -107,7 +107,7 @@ def test_who_is_forgotten_had_a_full_bucket_and_newcomers_wait_while_nobody_has(
 
 
 @pytest.mark.slow
-def test_as_many_sources_as_there_may_be_are_no_work_for_one_who_comes() -> None:
+def test_full_table_admits_new_sources_without_growing() -> None:
     limiter = RateLimiter(RateLimit(per_second=1, burst=1))
     for number in range(MAX_SOURCES):
         assert limiter.take(f"s{number}", now_ms=number) == 1
@@ -116,7 +116,7 @@ def test_as_many_sources_as_there_may_be_are_no_work_for_one_who_comes() -> None
     assert len(limiter) == len(limiter._queue) == MAX_SOURCES
 
 
-def test_the_file_of_a_node_says_the_rate_and_refuses_what_is_none() -> None:
+def test_node_config_parses_the_rate_limit_and_rejects_invalid_values() -> None:
     facts = {"world_id": "aurora", "node_id": "g0", "roles": ["gateway"]}
     facts |= {"data_folder": "/d", "genesis_file": "/g", "identity_file": "/i"}
     plain = NodeConfig.from_dict(facts)

@@ -28,57 +28,57 @@ from agentworld_core.ordering.lease import (
 from agentworld_core.signing import add_signature
 from tests.effort import few_of
 from tests.unit.core.membership.worlds import WORLD, first_directory, signer
-from tests.unit.core.ordering.test_lease import TIMINGS, Store, turn
+from tests.unit.core.ordering.test_lease import TIMINGS, Store, poll
 
 FOUR = first_directory({"a": 1, "b": 1, "c": 1, "d": 1})
 NOW = 1_000_000
 
 
-def wish(*, by: str = "gov", **changes: object) -> WriterTransfer:
+def transfer_request(*, by: str = "gov", **changes: object) -> WriterTransfer:
     plain = WriterTransfer(world_id=WORLD, target_id="b", term=3, expires_at_ms=NOW + 1000, signatures=())
     return add_signature(dataclasses.replace(plain, **changes), signer(by))  # type: ignore[arg-type]
 
 
-class TestWish:
-    def test_governance_may_name_a_member(self) -> None:
-        check_transfer(wish(), FOUR, now_ms=NOW)
-        check_term(wish(), Writer("a", 3))
+class TestTransferRequest:
+    def test_governance_can_request_a_transfer_to_a_member(self) -> None:
+        check_transfer(transfer_request(), FOUR, now_ms=NOW)
+        check_term(transfer_request(), Writer("a", 3))
 
     @pytest.mark.parametrize(
         ("given", "kind", "field"),
         [
-            (wish(world_id="mars"), WrongWorld, "world_id"),
-            (wish(by="a"), Unauthorized, "signatures[0].key_id"),
-            (dataclasses.replace(wish(), signatures=()), Unauthorized, "signatures"),
-            (dataclasses.replace(wish(), term=4), InvalidSignature, "signatures[0].signature"),
-            (wish(expires_at_ms=NOW), InvalidField, "expires_at_ms"),
-            (wish(expires_at_ms=NOW + MAX_TRANSFER_VALIDITY_MS + 1), InvalidField, "expires_at_ms"),
-            (wish(target_id="z"), NotFound, "target_id"),
+            (transfer_request(world_id="mars"), WrongWorld, "world_id"),
+            (transfer_request(by="a"), Unauthorized, "signatures[0].key_id"),
+            (dataclasses.replace(transfer_request(), signatures=()), Unauthorized, "signatures"),
+            (dataclasses.replace(transfer_request(), term=4), InvalidSignature, "signatures[0].signature"),
+            (transfer_request(expires_at_ms=NOW), InvalidField, "expires_at_ms"),
+            (transfer_request(expires_at_ms=NOW + MAX_TRANSFER_VALIDITY_MS + 1), InvalidField, "expires_at_ms"),
+            (transfer_request(target_id="z"), NotFound, "target_id"),
         ],
     )
-    def test_nobody_else_may_and_nobody_else_may_be_named(
+    def test_request_with_an_invalid_world_signature_expiry_or_target_is_rejected(
         self, given: WriterTransfer, kind: type[AgentWorldError], field: str
     ) -> None:
         with pytest.raises(kind) as refused:
             check_transfer(given, FOUR, now_ms=NOW)
         assert refused.value.field == field
 
-    def test_a_revoked_governance_key_does_not_count(self) -> None:
+    def test_request_signed_with_a_revoked_governance_key_is_rejected(self) -> None:
         with pytest.raises(Unauthorized):
-            check_transfer(wish(), FOUR, revoked_key_ids=[signer("gov").key_id], now_ms=NOW)
+            check_transfer(transfer_request(), FOUR, revoked_key_ids=[signer("gov").key_id], now_ms=NOW)
 
     @pytest.mark.parametrize("writer", [Writer("a", 2), Writer("a", 4), Writer(None, 3)])
-    def test_a_request_to_transfer_ends_with_its_term(self, writer: Writer) -> None:
+    def test_request_is_valid_only_in_its_term_while_the_lease_is_held(self, writer: Writer) -> None:
         with pytest.raises(StateMismatch):
-            check_term(wish(), writer)
+            check_term(transfer_request(), writer)
 
 
-class TestKeeper:
-    def test_the_successor_has_the_lease_before_anybody_else_can_take_it(self) -> None:
+class TestHandover:
+    def test_successor_gets_the_lease_before_any_other_candidate(self) -> None:
         store = Store()
         a, b, c = (LeaseKeeper(name, TIMINGS) for name in "abc")
-        turn(a, store, 100)
-        turn(c, store, 101)
+        poll(a, store, 100)
+        poll(c, store, 101)
         a.observe(105, store.record)
         decision = a.decide(105, wanted=True, successor="b")
         assert decision == LeaseWrite(holder="b", term=2, duration_ms=50, expected_version="v1")
@@ -87,51 +87,51 @@ class TestKeeper:
         assert stored is not None
         a.note_written(105, stored)
         assert a.view(106) == (2, "b")
-        assert isinstance(turn(c, store, 106), int)
+        assert isinstance(poll(c, store, 106), int)
         b.observe(106, store.record)
         assert not b.is_held(106), "it begins with its own renewal"
         assert b.view(106) == (2, None)
-        assert turn(b, store, 106) == "renew"
+        assert poll(b, store, 106) == "renew"
         assert b.view(106) == (2, "b")
         assert store.record is not None
         assert (store.record.holder, store.record.term) == ("b", 2)
 
-    def test_a_successor_that_never_comes_loses_it_after_one_duration(self) -> None:
+    def test_unresponsive_successor_loses_the_lease_after_one_duration(self) -> None:
         store, a, c = Store(), LeaseKeeper("a", TIMINGS), LeaseKeeper("c", TIMINGS)
-        turn(a, store, 100)
+        poll(a, store, 100)
         a.observe(105, store.record)
         decision = a.decide(105, wanted=True, successor="b")
         assert isinstance(decision, LeaseWrite)
         stored = store.write(decision)
         assert stored is not None
         a.note_written(105, stored)
-        assert isinstance(turn(c, store, 110), int)
-        assert isinstance(turn(a, store, 154), int)
-        assert turn(a, store, 155) == "acquire"
+        assert isinstance(poll(c, store, 110), int)
+        assert isinstance(poll(a, store, 154), int)
+        assert poll(a, store, 155) == "acquire"
         assert store.record is not None
         assert store.record.term == 3
 
-    def test_an_unfit_successor_gives_it_back_to_all(self) -> None:
+    def test_successor_that_does_not_want_the_lease_releases_it(self) -> None:
         store, a, b, c = Store(), *(LeaseKeeper(name, TIMINGS) for name in "abc")
-        turn(a, store, 100)
+        poll(a, store, 100)
         a.observe(105, store.record)
         decision = a.decide(105, wanted=True, successor="b")
         assert isinstance(decision, LeaseWrite)
         store.write(decision)
-        assert turn(b, store, 106, wanted=False) == "release"
-        assert turn(c, store, 107) == "acquire"
+        assert poll(b, store, 106, wanted=False) == "release"
+        assert poll(c, store, 107) == "acquire"
 
-    def test_a_write_that_was_lost_leaves_the_holder_to_renew(self) -> None:
+    def test_holder_renews_if_the_transfer_write_was_lost(self) -> None:
         store, a = Store(), LeaseKeeper("a", TIMINGS)
-        turn(a, store, 100)
+        poll(a, store, 100)
         a.observe(105, store.record)
         assert isinstance(a.decide(105, wanted=True, successor="b"), LeaseWrite)
-        assert turn(a, store, 106) == "renew"
+        assert poll(a, store, 106) == "renew"
         assert a.view(106) == (1, "a")
 
-    def test_who_does_not_hold_it_cannot_hand_it_over(self) -> None:
+    def test_only_the_current_holder_can_transfer_the_lease(self) -> None:
         store, a, b = Store(), LeaseKeeper("a", TIMINGS), LeaseKeeper("b", TIMINGS)
-        turn(a, store, 100)
+        poll(a, store, 100)
         b.observe(101, store.record)
         assert isinstance(b.decide(101, wanted=True, successor="c"), int)
         a.observe(131, store.record)
@@ -140,7 +140,7 @@ class TestKeeper:
         assert (decision.holder, decision.term) == ("a", 1), "its deadline has passed"
 
     @pytest.mark.parametrize("seed", few_of(range(40), 5, 15))
-    def test_never_two_holders_and_terms_only_grow_whatever_is_handed_over(self, seed: int) -> None:
+    def test_random_transfers_never_cause_two_holders_or_a_lower_term(self, seed: int) -> None:
         """Nodes run in random order, writes are lost or delayed, and the successor may be a node that does not
         exist.
         """
