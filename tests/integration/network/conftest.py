@@ -1,4 +1,4 @@
-"""Patience with peers on a machine that may be busy."""
+"""Longer network timeouts, so that the tests pass on a busy machine."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.integration.network.support import PATIENCE
 
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Waits for the answers of lookups: a node goes on without those of slow peers, and then finds less."""
+    """Extend lookup and handshake timeouts. A lookup skips peers that time out, and would return too few results."""
     for name in ("_QUERY_TIMEOUT_SECONDS", "_DIAL_TIMEOUT_SECONDS", "_ACK_TIMEOUT_SECONDS"):
         monkeypatch.setattr(kademlia, name, PATIENCE)
     monkeypatch.setattr(lookup, "_QUERY_TIMEOUT_SECONDS", PATIENCE)

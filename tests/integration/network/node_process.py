@@ -1,4 +1,4 @@
-"""One node for the tests that need real processes: reads commands as JSON lines, writes events as JSON lines."""
+"""A network in its own process. It reads commands from stdin and writes events to stdout, as JSON lines."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A network as those of the releases are to a node of today: it speaks libp2p, and takes no TLS streams."""
+"""A network that behaves like a released node: it speaks libp2p, and neither dials nor accepts TLS streams."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the network tests share: waiting on conditions, groups of networks, and nodes in processes of their own."""
+"""Shared helpers of the network tests: polling, groups of networks, and networks in subprocesses."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def fresh_seed() -> bytes:
 
 
 async def eventually(condition: Callable[[], bool], *, seconds: float = PATIENCE) -> None:
-    """Waits until the condition holds; fails after a deadline that no healthy run comes near."""
+    """Wait until the condition holds. Fail after a timeout that no healthy run comes near."""
     deadline = time.monotonic() + seconds
     while not condition():
         assert time.monotonic() < deadline, "the condition did not come true in time"
@@ -49,7 +49,7 @@ async def eventually(condition: Callable[[], bool], *, seconds: float = PATIENCE
 
 
 async def publish_until(network: Network, payload: bytes, condition: Callable[[], bool], *, topic: str = TOPIC) -> None:
-    """Publishes again and again, as everybody must on lossy gossip, until the condition holds."""
+    """Publish repeatedly until the condition holds, because gossip may be lost."""
     deadline = time.monotonic() + PATIENCE
     while not condition():
         assert time.monotonic() < deadline, "the message did not arrive in time"
@@ -61,7 +61,7 @@ async def publish_until(network: Network, payload: bytes, condition: Callable[[]
 
 
 async def ask_until(network: Network, peer_id: str, payload: bytes) -> bytes:
-    """Asks a peer to echo, again and again while it is not reachable."""
+    """Send an echo request and return the response, retrying while the peer is unreachable."""
     deadline = time.monotonic() + PATIENCE
     while True:
         try:
@@ -72,13 +72,13 @@ async def ask_until(network: Network, peer_id: str, payload: bytes) -> bytes:
 
 
 def network_of(kind: str, config: NetworkConfig, *, limits: Limits | None = None) -> TlsNetwork:
-    """A network that speaks "tls", "libp2p" or "both"."""
+    """Create a network of the kind "tls", "libp2p" or "both"."""
     made = OlderNetwork if kind == "libp2p" else TlsNetwork
     return made(config, limits=limits, libp2p=lambda: kind == "both")
 
 
 class Group:
-    """Networks of one kind that can be started, joined, stopped and started again under the same identity."""
+    """Networks of one kind that a test can start, connect, stop, and recreate with the same identity."""
 
     def __init__(self, kind: str):
         self.kind = kind
@@ -87,14 +87,14 @@ class Group:
         self._seeds: dict[str, bytes] = {}
 
     def make(self, *, limits: Limits | None = None, like: AnyNetwork | None = None, kind: str = "") -> AnyNetwork:
-        """Makes a network that is not started; ``like`` gives its identity and port to it."""
+        """Create a network without starting it. With ``like``, reuse that network's identity and port."""
         network: AnyNetwork
         if self.kind == "memory":
             name = like.peer_id if like is not None else f"peer-{len(self.networks)}"
             network = self.hub.network(name, limits=limits)
         else:
             seed = self._seeds[like.peer_id] if like is not None else fresh_seed()
-            # Not any port that the system gives: while the network is stopped, an outgoing connection could take it.
+            # Avoid an ephemeral port: an outgoing connection could take it while the network is stopped.
             port = like.port if isinstance(like, TlsNetwork) else free_port()
             config = NetworkConfig(seed=seed, listen_port=port)
             network = network_of(kind or self.kind, config, limits=limits)
@@ -104,16 +104,16 @@ class Group:
         return network
 
     def peer(self, network: AnyNetwork) -> Peer:
-        """How others reach a started network."""
+        """Return the Peer record by which others reach a started network."""
         return Peer(network.peer_id, (f"127.0.0.1:{network.port}",) if isinstance(network, TlsNetwork) else ())
 
     def introduce(self, *networks: AnyNetwork) -> None:
-        """Lists each network with all others."""
+        """Make each of the networks a peer of all the others."""
         for network in networks:
             network.set_peers([self.peer(other) for other in networks])
 
     async def mesh(self, count: int, *, limits: Limits | None = None) -> list[AnyNetwork]:
-        """Starts networks that are all connected with each other."""
+        """Start `count` networks, and wait until they are fully connected."""
         networks = [self.make(limits=limits) for _ in range(count)]
         for network in networks:
             await network.start()
@@ -133,7 +133,7 @@ async def echo(_peer_id: str, payload: bytes) -> bytes:
 
 @asynccontextmanager
 async def group(kind: str) -> AsyncIterator[Group]:
-    """A group that must leave no thread and no socket behind."""
+    """Yield a group. Afterwards, stop its networks and assert that no thread or socket has leaked."""
     threads, sockets = running_threads(), open_sockets()
     networks = Group(kind)
     try:
@@ -141,14 +141,14 @@ async def group(kind: str) -> AsyncIterator[Group]:
     finally:
         await networks.close()
     for thread in running_threads() - threads:
-        if thread.name == "resolve":  # which has given its answer, or is about to
+        if thread.name == "resolve":  # a DNS lookup that has finished or is about to
             thread.join(PATIENCE)
     left_behind = (running_threads() - threads, open_sockets() - sockets)
     assert left_behind == (set(), set()), left_behind
 
 
 def running_threads() -> set[threading.Thread]:
-    # The event loop itself waits for child processes in threads of this name.
+    # asyncio itself waits for child processes in threads with this name.
     return {thread for thread in threading.enumerate() if "waitpid" not in thread.name}
 
 
@@ -161,7 +161,7 @@ def open_sockets() -> set[str]:
 
 
 async def in_network(network: AnyNetwork, work: Callable[[Session], Awaitable[Any]]) -> Any:
-    """Runs something in the trio loop of a network; how tests make a peer misbehave."""
+    """Run `work` in the trio loop of a network's libp2p session. Tests use this to make a peer misbehave."""
     assert isinstance(network, TlsNetwork)
     run = functools.partial(trio.from_thread.run, work, network.libp2p._session, trio_token=network.libp2p.bridge.token)
     done: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
@@ -170,7 +170,7 @@ async def in_network(network: AnyNetwork, work: Callable[[Session], Awaitable[An
     def body() -> None:
         try:
             outcome = run()
-        except Exception as error:  # noqa: BLE001 - handed to whoever asked
+        except Exception as error:  # noqa: BLE001 - passed on to the caller
             loop.call_soon_threadsafe(done.set_exception, error)
         else:
             loop.call_soon_threadsafe(done.set_result, outcome)
@@ -184,7 +184,7 @@ async def in_network(network: AnyNetwork, work: Callable[[Session], Awaitable[An
 
 
 class NodeProcess:
-    """A node in a process of its own, told what to do in JSON lines."""
+    """A network in a subprocess (``node_process.py``), controlled through JSON lines."""
 
     def __init__(self, kind: str, seed: bytes, port: int, peer_id: str):
         self.kind = kind
@@ -215,7 +215,7 @@ class NodeProcess:
         await self.ask("peers", peers=[[peer.peer_id, list(peer.addresses)] for peer in peers])
 
     async def ask(self, command: str, **arguments: Any) -> dict[str, Any]:
-        """Sends a command and returns the answer; the process dying is a ConnectionError."""
+        """Send a command and return the response. Raise ConnectionError if the process exits first."""
         assert self._process is not None
         assert self._process.stdin is not None
         number = next(self._numbers)
@@ -242,7 +242,7 @@ class NodeProcess:
         self._process.send_signal(number)
 
     async def kill(self) -> None:
-        """Ends the process with SIGKILL, frozen or not."""
+        """Kill the process with SIGKILL, which also works while it is frozen."""
         if self._process is not None and self._process.returncode is None:
             self._process.kill()
             await self._process.wait()

@@ -1,4 +1,4 @@
-"""What every adapter of the network port must do; in memory, and on loopback with TLS streams, libp2p, and both."""
+"""The contract of the network interface, run in memory and on loopback with TLS streams, libp2p, and both."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ FAIL = "/aw/rr/1.0.0/fail"
 
 @pytest.fixture(params=["memory", "tls", "libp2p", "both"])
 async def nets(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Group]:
-    # A busy machine is no dead peer.
+    # A slow peer on a busy machine must not be considered dead.
     monkeypatch.setattr(stream, "PING_TIMEOUT_SECONDS", PATIENCE)
     async with group(request.param) as networks:
         yield networks
@@ -366,7 +366,7 @@ async def test_provider_that_no_list_names_is_found_over_a_common_peer(nets: Gro
         await network.start()
     for network in (provider, seeker):
         network.set_peers([nets.peer(common)])
-    # Each asks over the connections that it knows of itself, and the two ends learn of one at different times.
+    # Lookups use the connections that each node knows, and the two ends register a connection at different times.
     await eventually(lambda: len(common.connected()) == 2 and bool(provider.connected() and seeker.connected()))
     await provider.discovery.provide("/aw/world/w/blocks/0")
     found = await seeker.discovery.providers("/aw/world/w/blocks/0")

@@ -1,4 +1,4 @@
-"""Nodes that listen on all addresses are reached over IPv4 and over IPv6."""
+"""A node that listens on a wildcard address is reachable over both IPv4 and IPv6."""
 
 from __future__ import annotations
 

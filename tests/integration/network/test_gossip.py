@@ -1,4 +1,4 @@
-"""How gossip spreads over libp2p: to all who subscribe, through those in between, and no more often than it must."""
+"""Gossip over libp2p: delivery to all subscribers, relaying, and limits on duplicates and queues."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ async def test_where_all_are_connected_each_message_is_sent_to_each_once(nets: G
         for network in networks:
             await network.publish(TOPIC, b"m%d" % number)
     await eventually(lambda: all(sum(payload[:1] == b"m" for _, payload in heard) == 150 for heard in got))
-    assert sum(network.counters()["duplicates"] for network in networks) - before <= 600  # were they relayed: 1,200
+    assert sum(network.counters()["duplicates"] for network in networks) - before <= 600  # relaying would cause 1,200
 
 
 async def test_who_is_not_connected_with_an_author_hears_of_it_from_those_in_between(nets: Group) -> None:
@@ -111,7 +111,7 @@ async def test_who_is_not_connected_with_an_author_hears_of_it_from_those_in_bet
 async def test_what_waits_for_the_thread_of_libp2p_is_bounded_in_messages_and_bytes(nets: Group) -> None:
     one, _ = await nets.mesh(2, limits=Limits(queue_messages=2, queue_bytes=1000))
     dropped = []
-    for size in (600, 600, 0, 0):  # in one turn of the loop, so that none is heard of as sent
+    for size in (600, 600, 0, 0):  # within one event loop iteration, so that the queue cannot drain
         await one.publish(TOPIC, bytes(size))
         dropped.append(one.counters()["dropped_outbound"])
     assert dropped == [0, 1, 1, 2]

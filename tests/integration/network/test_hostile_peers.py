@@ -1,4 +1,4 @@
-"""Strangers on the port, and peers that are let in and then misbehave: on both transports, and in libp2p's layers."""
+"""Unknown and misbehaving peers, on both transports and at each layer of libp2p."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ async def mesh(nets: Group, count: int) -> list[TlsNetwork]:
 
 
 async def misbehave(evil: TlsNetwork, victim: TlsNetwork, protocol: TProtocol | None, write: Write) -> None:
-    """Opens a stream from one network to the other, below everything that keeps to the rules, and writes to it."""
+    """Open a raw libp2p stream from one network to the other, bypassing our protocol code, and write to it."""
 
     async def work(session: Session) -> bool:
         target = ID.from_base58(victim.peer_id)
@@ -73,9 +73,9 @@ async def misbehave(evil: TlsNetwork, victim: TlsNetwork, protocol: TProtocol | 
                 stream = await session._swarm.new_stream(target)
             else:
                 stream = await session._host.new_stream(target, [protocol])
-        except Exception:  # noqa: BLE001 - the victim has just closed the last connection; the next one comes soon
+        except Exception:  # noqa: BLE001 - the victim has just closed the last connection; retry after the reconnect
             return False
-        with contextlib.suppress(Exception):  # the victim may have had enough before the end
+        with contextlib.suppress(Exception):  # the victim may disconnect before the write completes
             await write(stream)
         return True
 
@@ -95,7 +95,7 @@ def sender(data: bytes, *, close: bool = False) -> Write:
 
 
 async def assert_well(victim: TlsNetwork, friend: TlsNetwork) -> None:
-    """The victim still answers and still hears gossip, and its host was never started again."""
+    """Assert that the victim still serves requests and receives gossip, and that its host was never restarted."""
     assert await ask_until(friend, victim.peer_id, b"still there?") == b"still there?"
     got: list[bytes] = []
     victim.subscribe(TOPIC, lambda _author, payload: got.append(payload))
@@ -173,7 +173,7 @@ async def test_messages_that_are_not_what_they_claim_are_dropped_and_the_relay_s
         rpc_pb2.Message(from_id=b"nobody", data=b"no author", seqno=b"3", topicIDs=[TOPIC], signature=b"s", key=b"k"),
         rpc_pb2.Message(from_id=author, data=b"two topics", seqno=b"4", topicIDs=[TOPIC, TOPIC], signature=bytes(64)),
         rpc_pb2.Message(from_id=author, data=b"long number", seqno=bytes(1000), topicIDs=[TOPIC], signature=bytes(64)),
-        # With keys of RSA and secp256k1, which no node has.
+        # RSA and secp256k1 keys, which nodes never use.
         rpc_pb2.Message(
             from_id=author, data=b"rsa", seqno=b"6", topicIDs=[TOPIC], signature=b"s", key=b"\x08\0\x12\1k"
         ),
@@ -214,14 +214,15 @@ async def test_garbage_on_the_streams_of_libp2p_itself_harms_nobody(nets: Group,
 
 
 async def test_thousand_open_streams_cost_the_peer_its_connection(nets: Group, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(stream, "PING_TIMEOUT_SECONDS", 1000.0)  # a flooded connection would end for its silence, too
+    # otherwise a ping timeout could also close the flooded connection
+    monkeypatch.setattr(stream, "PING_TIMEOUT_SECONDS", 1000.0)
     victim, friend, evil = await mesh(nets, 3)
 
     async def open_streams(session: Session) -> None:
         (connection,) = session._swarm.get_connections(ID.from_base58(victim.peer_id))
         yamux = cast("Yamux", connection.muxed_conn)
         yamux.stream_backlog_semaphore = trio.Semaphore(1000)
-        with contextlib.suppress(Exception):  # the victim may have had enough before the end
+        with contextlib.suppress(Exception):  # the victim may disconnect before all streams are open
             for _ in range(1000):
                 await yamux.open_stream()
 
@@ -382,7 +383,7 @@ async def test_who_accepts_a_connection_and_says_nothing_is_forgotten(
         return [str(peer) for peer in session.kademlia._dht.routing_table.get_peer_ids()]
 
     await provider.discovery.provide("key")
-    with socket.create_server(("127.0.0.1", 0)) as silent:  # the kernel takes connections, and nobody reads
+    with socket.create_server(("127.0.0.1", 0)) as silent:  # the kernel accepts connections, but nothing reads them
         await in_network(seeker, meet)
         assert [peer.peer_id for peer in await seeker.discovery.providers("key")] == [provider.peer_id]
     assert {*await in_network(seeker, known)} <= {provider.peer_id}
@@ -453,7 +454,7 @@ async def test_connection_that_ends_without_a_notification_is_missed_and_made_ag
 
     async def lose(session: Session) -> None:
         async def silent(conn: INetConn) -> None:
-            """What remains of a notification when the task that gives it is cancelled."""
+            """Drop the notification, as happens when the task that delivers it is canceled."""
 
         notify, session._swarm.notify_disconnected = session._swarm.notify_disconnected, silent  # type: ignore[method-assign]
         (connection,) = session._swarm.get_connections()

@@ -1,4 +1,4 @@
-"""Nodes in real processes that are killed, started again and frozen."""
+"""Networks in real processes that are killed, restarted and frozen."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ pytestmark = pytest.mark.parametrize("kind", ["tls", "libp2p"])
 
 @asynccontextmanager
 async def node_and_processes(kind: str, count: int) -> AsyncIterator[tuple[Group, TlsNetwork, list[NodeProcess]]]:
-    """A network here, and nodes in processes that are all connected with it and with each other."""
+    """Yield a network in this process and `count` networks in subprocesses, all peers of each other."""
     async with group(kind) as networks:
         here = networks.make()
         assert isinstance(here, TlsNetwork)
@@ -80,7 +80,7 @@ async def test_a_node_that_talks_with_others_imports_nothing_of_libp2p_that_it_d
 
 @dataclass(frozen=True)
 class Heard:
-    """True once the message is among the messages."""
+    """A condition that holds once `message` is in `messages`."""
 
     messages: list[tuple[str, bytes]]
     message: tuple[str, bytes]
@@ -100,9 +100,8 @@ async def _say_until(process: NodeProcess, payload: bytes, condition: Heard) -> 
 async def test_frozen_peer_times_out_and_holds_up_nobody_until_it_thaws(
     kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(
-        stream, "PING_TIMEOUT_SECONDS", 1000.0
-    )  # however long all of this takes, it keeps its connection
+    # Keep the connection open, however long the peer stays frozen.
+    monkeypatch.setattr(stream, "PING_TIMEOUT_SECONDS", 1000.0)
     async with node_and_processes(kind, 2) as (_networks, here, (frozen, well)):
         assert await ask_until(here, frozen.peer_id, b"awake") == b"awake"
         assert await ask_until(here, well.peer_id, b"awake") == b"awake"
@@ -125,7 +124,7 @@ async def test_peer_frozen_for_long_under_a_flood_loses_its_connection_and_comes
     async with node_and_processes(kind, 2) as (_networks, here, (frozen, well)):
         await publish_until(here, b"warm", lambda: all((here.peer_id, b"warm") in p.received for p in (frozen, well)))
         frozen.signal(signal.SIGSTOP)
-        # More than fits into the peer's window and socket: only then is it seen that it does not read.
+        # A peer that does not read is detected only after its window and socket buffer are full.
         deadline = time.monotonic() + PATIENCE
         while frozen.peer_id in here.connected():
             assert time.monotonic() < deadline
@@ -147,7 +146,7 @@ async def test_stop_is_quick_and_clean_with_a_frozen_peer_and_a_full_socket(kind
         sent = here.counters()["requests_sent"]
         large = asyncio.create_task(here.request(frozen.peer_id, ECHO, bytes(8_000_000), timeout=PATIENCE))
         await eventually(lambda: here.counters()["requests_sent"] > sent)
-        # The thread check of the group sees whether anything stays behind.
+        # The group's leak check verifies that no thread is left behind.
         await here.stop()
         with pytest.raises(PeerUnavailable):
             await large

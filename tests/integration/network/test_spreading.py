@@ -1,4 +1,4 @@
-"""How gossip spreads over TLS streams, and between them and libp2p."""
+"""Gossip over TLS streams, and bridging between TLS streams and libp2p."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.integration.network.support import PATIENCE, TOPIC, Group, ask_until,
 
 @pytest.fixture(params=["tls", "both"])
 async def nets(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Group]:
-    # A busy machine is no dead peer.
+    # A slow peer on a busy machine must not be considered dead.
     monkeypatch.setattr(stream, "PING_TIMEOUT_SECONDS", PATIENCE)
     async with group(request.param) as networks:
         yield networks
@@ -32,13 +32,13 @@ def listen(network: TlsNetwork, topic: str = TOPIC) -> list[tuple[str, bytes]]:
 
 
 def acquaint(*networks: TlsNetwork, guests: int = 0) -> None:
-    """Lets networks know each other; nobody knows the first ones, which are guests."""
+    """Admit the networks as known peers of each other, except for the first `guests` of them."""
     for network in networks:
         network.admit([one.peer_id for one in networks[guests:]], banned=())
 
 
 async def members(nets: Group, count: int, *, limits: Limits | None = None) -> list[TlsNetwork]:
-    """Networks that know each other, with a stream for each pair."""
+    """Start `count` networks that know each other, with a stream between each pair."""
     networks = [network for network in await nets.mesh(count, limits=limits) if isinstance(network, TlsNetwork)]
     acquaint(*networks)
     return networks
@@ -49,7 +49,7 @@ async def test_members_hear_each_other_without_signatures_and_once(
 ) -> None:
     networks = await members(nets, 4)
     got = [listen(network) for network in networks]
-    # A topic is told over the stream, and what was said before is not for it.
+    # Subscriptions are announced over the stream, and messages published before that are not delivered.
     await publish_until(networks[0], b"warm", lambda: all(got[1:]))
     monkeypatch.setattr(networks[0].envelopes, "seal", lambda *_: pytest.fail("it was signed"))
     largest = os.urandom(Limits().publish_bytes)
@@ -70,7 +70,7 @@ def all_have(peers: list[tuple[str, list[tuple[str, bytes]]]], payload: bytes) -
 async def test_an_older_node_gets_everything_by_gossip_the_others_directly_and_nobody_twice(
     nets: Group, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """In a world of "tls" one node alone speaks libp2p, too: it is the bridge for the older one."""
+    """With the kind "tls", only one node also speaks libp2p. It is the bridge to the older node."""
     new = [nets.make(kind="both"), nets.make(), nets.make()]
     networks = [*new, nets.make(kind="libp2p")]
     got = [listen(network) for network in networks]
@@ -88,7 +88,8 @@ async def test_an_older_node_gets_everything_by_gossip_the_others_directly_and_n
         await publish_until(network, b"warm", partial(all_have, peers, b"warm"))
         await network.publish(TOPIC, b"once")
         await eventually(partial(all_have, peers, b"once"))
-        await publish_until(network, b"last", partial(all_have, peers, b"last"))  # a second copy would come before it
+        # a duplicate would arrive before this message
+        await publish_until(network, b"last", partial(all_have, peers, b"last"))
     for heard in got:
         once = [author for author, payload in heard if payload == b"once"]
         assert len(once) == len({*once}) == 3
@@ -96,7 +97,7 @@ async def test_an_older_node_gets_everything_by_gossip_the_others_directly_and_n
 
 
 async def chain_of(nets: Group, count: int, *, guests: int) -> list[TlsNetwork]:
-    """Members of which each is connected with the one before and the one after it alone; the first may be a guest."""
+    """Start networks in a line, each connected only to its neighbors. The first `guests` are not known peers."""
     networks = [network for network in (nets.make() for _ in range(count)) if isinstance(network, TlsNetwork)]
     for network in networks:
         await network.start()
@@ -158,7 +159,7 @@ async def test_while_a_member_is_away_the_others_get_no_message_twice(nets: Grou
     await eventually(lambda: all(len(one.neighbors) >= 3 - guests for one in networks[1].streams.values()))
     for number in range(50):
         await author.publish(TOPIC, b"%d" % number)
-    for network in networks:  # what it passes on would come before this
+    for network in networks:  # any relayed duplicates would arrive before this last message
         await eventually(lambda one=network: one is author or (author.peer_id, b"49") in got[networks.index(one)])
         await network.publish(TOPIC, b"last")
     await eventually(lambda: all(sum(payload == b"last" for _, payload in heard) == 3 for heard in got))

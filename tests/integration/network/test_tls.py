@@ -1,4 +1,4 @@
-"""TLS streams on loopback: who gets one, and what ends it."""
+"""TLS streams on loopback: authentication, limits, and the errors that close a stream."""
 
 from __future__ import annotations
 
@@ -19,13 +19,14 @@ from tests.integration.network.support import ECHO, PATIENCE, TOPIC, Group, ask_
 
 @pytest.fixture
 async def nets(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Group]:
-    monkeypatch.setattr(stream, "PING_TIMEOUT_SECONDS", PATIENCE)  # a busy machine is no dead peer
+    # a slow peer on a busy machine must not be considered dead
+    monkeypatch.setattr(stream, "PING_TIMEOUT_SECONDS", PATIENCE)
     async with group("tls") as networks:
         yield networks
 
 
 async def pair(nets: Group):
-    """Two networks, and what the first hears of the second."""
+    """Return two connected networks, and the list of payloads that the first one receives."""
     one, two = await nets.mesh(2)
     got = []
     one.subscribe(TOPIC, lambda _author, payload: got.append(payload))
@@ -108,7 +109,7 @@ async def test_hosts_that_say_nothing_keep_nobody_else_out(nets: Group, monkeypa
             address = {"address": ("127.0.0.1", gate.port), "source_address": (host, 0)}
             *_, last = [silent.enter_context(socket.create_connection(**address)) for _ in range(5)]
             last.setblocking(False)
-            assert await asyncio.get_running_loop().sock_recv(last, 1) == b""  # one too many of this host
+            assert await asyncio.get_running_loop().sock_recv(last, 1) == b""  # over the limit for this host
         await eventually(lambda: sorted(gate._handshakes.values()) == ["127.0.0.3"] * 4 + ["127.0.0.4"] * 4)
         member.set_peers([nets.peer(gate)])
         assert await ask_until(member, gate.peer_id, b"in") == b"in"
@@ -134,7 +135,7 @@ async def test_who_speaks_tls_and_proves_nothing_gets_nothing(nets: Group, monke
             reader, writer = await asyncio.open_connection("127.0.0.1", one.port, ssl=context)
             with contextlib.closing(writer):
                 writer.write(said)
-                assert len(await reader.read()) <= 128  # which is the node's own proof
+                assert len(await reader.read()) <= 128  # only the node's own identity proof
     assert (one.connected(), one.counters()["requests_served"]) == ((), 0)
 
 
@@ -163,7 +164,7 @@ async def test_who_sits_in_between_with_a_certificate_of_its_own_connects_nobody
         one.set_peers([])
         await ended.wait()
     assert passed[:2] == [32, 128]
-    assert 96 not in passed  # who has dialled has not said who it is
+    assert 96 not in passed  # the dialer has not sent its identity proof
     assert one.connected() == two.connected() == ()
 
 
