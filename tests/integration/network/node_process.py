@@ -23,7 +23,7 @@ async def echo(_peer_id: str, payload: bytes) -> bytes:
     return payload
 
 
-async def obey(network: TlsNetwork, command: dict[str, Any]) -> dict[str, Any]:
+async def run_command(network: TlsNetwork, command: dict[str, Any]) -> dict[str, Any]:
     match command["command"]:
         case "peers":
             network.set_peers([Peer(peer_id, tuple(addresses)) for peer_id, addresses in command["peers"]])
@@ -53,7 +53,7 @@ async def main(kind: str, seed: str, port: str) -> None:
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
     while line := await lines.readline():
         command = json.loads(line)
-        emit(event="done", number=command["number"], **await obey(network, command))
+        emit(event="done", number=command["number"], **await run_command(network, command))
     await network.stop()
 
 

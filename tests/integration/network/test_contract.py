@@ -108,7 +108,7 @@ async def test_largest_message_arrives_and_a_larger_one_is_refused(nets: Group) 
         await one.publish(TOPIC, largest + b"x")
 
 
-async def test_request_is_answered_and_names_the_requester(nets: Group) -> None:
+async def test_request_is_answered_and_the_handler_gets_the_senders_id(nets: Group) -> None:
     one, two = await nets.mesh(2)
 
     async def who(peer_id: str, payload: bytes) -> bytes:
@@ -121,7 +121,7 @@ async def test_request_is_answered_and_names_the_requester(nets: Group) -> None:
     assert two.counters()["requests_served"] == 1
 
 
-async def test_many_requests_at_once_get_their_own_answers(nets: Group) -> None:
+async def test_concurrent_requests_each_get_their_own_response(nets: Group) -> None:
     one, two = await nets.mesh(2)
     payloads = [b"%d" % number * (number * 37 % 5000) for number in range(200)]
     limits = Limits().serve_per_peer
@@ -130,7 +130,7 @@ async def test_many_requests_at_once_get_their_own_answers(nets: Group) -> None:
         assert await asyncio.gather(*(one.request(two.peer_id, ECHO, p, timeout=PATIENCE) for p in batch)) == batch
 
 
-async def test_large_request_and_answer(nets: Group) -> None:
+async def test_largest_request_is_echoed_and_a_larger_one_is_refused(nets: Group) -> None:
     one, two = await nets.mesh(2)
     largest = bytes(range(256)) * (Limits().request_bytes // 256)
     assert await one.request(two.peer_id, ECHO, largest, timeout=PATIENCE) == largest
@@ -138,7 +138,7 @@ async def test_large_request_and_answer(nets: Group) -> None:
         await one.request(two.peer_id, ECHO, largest + b"x", timeout=PATIENCE)
 
 
-async def test_answer_over_the_limit_fails_at_the_server(nets: Group) -> None:
+async def test_oversized_response_fails_at_the_server(nets: Group) -> None:
     one, two = await nets.mesh(2, limits=Limits(request_bytes=1000))
 
     async def grow(_peer_id: str, payload: bytes) -> bytes:
@@ -172,7 +172,7 @@ async def test_errors_of_the_handler_reach_the_requester(nets: Group) -> None:
     assert one.counters()["requests_failed"] == 3
 
 
-async def test_request_to_a_stranger_is_unavailable_at_once(nets: Group) -> None:
+async def test_request_to_an_unknown_peer_raises_peer_unavailable(nets: Group) -> None:
     one = nets.make()
     stranger = nets.make()
     await one.start()
@@ -180,7 +180,7 @@ async def test_request_to_a_stranger_is_unavailable_at_once(nets: Group) -> None
         await one.request(stranger.peer_id, ECHO, b"", timeout=PATIENCE)
 
 
-async def test_slow_answer_times_out_and_holds_up_nobody(nets: Group) -> None:
+async def test_slow_request_times_out_without_blocking_others(nets: Group) -> None:
     one, two = await nets.mesh(2)
     gate = asyncio.Event()
 
@@ -199,7 +199,7 @@ async def test_slow_answer_times_out_and_holds_up_nobody(nets: Group) -> None:
     assert await waiting == b"at last"
 
 
-async def test_more_requests_than_allowed_are_refused_here_and_there(nets: Group) -> None:
+async def test_concurrent_request_limits_apply_at_both_client_and_server(nets: Group) -> None:
     one, two = await nets.mesh(2, limits=Limits(requests_per_peer=3, serve_per_peer=2))
     gate = asyncio.Event()
     running = 0
@@ -230,7 +230,7 @@ async def test_more_requests_than_allowed_are_refused_here_and_there(nets: Group
     await asyncio.gather(*first, third, return_exceptions=True)
 
 
-async def test_cancelled_request_leaves_nothing_behind(nets: Group) -> None:
+async def test_canceled_request_frees_its_slot(nets: Group) -> None:
     one, two = await nets.mesh(2, limits=Limits(requests_per_peer=1))
     started = asyncio.Event()
 
@@ -248,7 +248,7 @@ async def test_cancelled_request_leaves_nothing_behind(nets: Group) -> None:
     assert await one.request(two.peer_id, ECHO, b"next", timeout=PATIENCE) == b"next"
 
 
-async def test_a_peer_that_is_not_listed_may_connect(nets: Group) -> None:
+async def test_unlisted_peer_may_connect(nets: Group) -> None:
     one, guest = nets.make(), nets.make()
     await one.start()
     await guest.start()
@@ -257,7 +257,7 @@ async def test_a_peer_that_is_not_listed_may_connect(nets: Group) -> None:
     assert await ask_until(guest, one.peer_id, b"in") == b"in"
 
 
-async def test_peer_that_comes_back_under_its_identity_is_heard_again(nets: Group) -> None:
+async def test_gossip_and_requests_resume_after_a_peer_restarts_with_the_same_identity(nets: Group) -> None:
     one, two, three = await nets.mesh(3)
     got = listen(one)
     await publish_until(two, b"before", lambda: (two.peer_id, b"before") in got)
@@ -273,7 +273,7 @@ async def test_peer_that_comes_back_under_its_identity_is_heard_again(nets: Grou
     assert await ask_until(one, two.peer_id, b"again") == b"again"
 
 
-async def test_peer_that_is_down_at_first_is_dialled_until_it_comes(nets: Group) -> None:
+async def test_offline_peer_is_redialed_until_it_starts(nets: Group) -> None:
     one, late = nets.make(), nets.make()
     await late.start()  # to learn its port
     await late.stop()
@@ -287,7 +287,7 @@ async def test_peer_that_is_down_at_first_is_dialled_until_it_comes(nets: Group)
     await eventually(lambda: one.connected() == (late.peer_id,))
 
 
-async def test_stop_breaks_requests_and_can_be_called_again(nets: Group) -> None:
+async def test_stop_fails_pending_requests_and_is_idempotent(nets: Group) -> None:
     one, two = await nets.mesh(2)
     started = asyncio.Event()
 
@@ -310,7 +310,7 @@ async def test_stop_breaks_requests_and_can_be_called_again(nets: Group) -> None
     await eventually(lambda: two.connected() == ())
 
 
-async def test_requests_break_when_the_server_stops(nets: Group) -> None:
+async def test_pending_requests_fail_as_retryable_when_the_server_stops(nets: Group) -> None:
     one, two = await nets.mesh(2)
     started = asyncio.Event()
 
@@ -349,7 +349,7 @@ async def test_providers_are_found_by_all_and_an_unknown_key_has_none(nets: Grou
     assert list(await three.discovery.providers("/aw/world/w/blocks/256")) == []
 
 
-async def test_banned_peer_loses_its_connection_and_gets_none_until_the_ban_ends(nets: Group) -> None:
+async def test_banned_peer_is_disconnected_until_the_ban_ends(nets: Group) -> None:
     one, two, three = await nets.mesh(3)
     one.admit((), banned=(two.peer_id,))
     await eventually(lambda: one.connected() == (three.peer_id,) == two.connected())
@@ -360,7 +360,7 @@ async def test_banned_peer_loses_its_connection_and_gets_none_until_the_ban_ends
     assert await ask_until(one, two.peer_id, b"forgiven") == b"forgiven"
 
 
-async def test_provider_that_no_list_names_is_found_over_a_common_peer(nets: Group) -> None:
+async def test_unlisted_provider_is_found_through_a_common_peer(nets: Group) -> None:
     provider, common, seeker = (nets.make() for _ in range(3))
     for network in (provider, common, seeker):
         await network.start()
@@ -375,7 +375,7 @@ async def test_provider_that_no_list_names_is_found_over_a_common_peer(nets: Gro
     assert await ask_until(seeker, provider.peer_id, b"found") == b"found"
 
 
-async def test_values_prove_themselves_and_the_greatest_number_stays(nets: Group) -> None:
+async def test_discovery_validates_values_and_keeps_the_highest_version(nets: Group) -> None:
     def number_of(value: bytes) -> int:
         if not value.isdigit():
             raise InvalidField("is no number", field="value")

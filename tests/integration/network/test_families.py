@@ -14,7 +14,7 @@ from tests.integration.network.support import ECHO, ask_until, echo, fresh_seed,
 @pytest.mark.parametrize("kind", ["tls", "libp2p"])
 @pytest.mark.parametrize("host", ["127.0.0.1", "[::1]"])
 @pytest.mark.parametrize("listens_on", ["0.0.0.0", "::"])
-async def test_all_addresses_are_those_of_both_families(kind: str, listens_on: str, host: str) -> None:
+async def test_wildcard_address_accepts_ipv4_and_ipv6(kind: str, listens_on: str, host: str) -> None:
     if ":" in host and not socket.has_dualstack_ipv6():
         pytest.skip("this kernel has no IPv6")
     async with group(kind) as networks:

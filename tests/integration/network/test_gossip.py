@@ -38,7 +38,7 @@ def listen(network: AnyNetwork) -> list[tuple[str, bytes]]:
     return got
 
 
-async def test_topic_subscribed_while_a_peer_is_being_greeted_reaches_that_peer(
+async def test_subscription_made_during_the_pubsub_handshake_reaches_the_peer(
     nets: Group, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     one, two = nets.make(), nets.make()
@@ -79,7 +79,7 @@ def heard_by_others(author: AnyNetwork, got: list[list[tuple[str, bytes]]]) -> b
     return sum(author.peer_id in dict(heard) for heard in got) == len(got) - 1
 
 
-async def test_where_all_are_connected_each_message_is_sent_to_each_once(nets: Group) -> None:
+async def test_messages_are_not_relayed_in_a_full_mesh(nets: Group) -> None:
     networks = await nets.mesh(4)
     got = [listen(network) for network in networks]
     for network in networks:
@@ -92,7 +92,7 @@ async def test_where_all_are_connected_each_message_is_sent_to_each_once(nets: G
     assert sum(network.counters()["duplicates"] for network in networks) - before <= 600  # relaying would cause 1,200
 
 
-async def test_who_is_not_connected_with_an_author_hears_of_it_from_those_in_between(nets: Group) -> None:
+async def test_messages_are_relayed_to_peers_not_connected_to_the_author(nets: Group) -> None:
     one, between, three = nets.make(), nets.make(), nets.make()
     for network in (one, between, three):
         await network.start()
@@ -108,7 +108,7 @@ async def test_who_is_not_connected_with_an_author_hears_of_it_from_those_in_bet
     assert one.peer_id not in three.connected()
 
 
-async def test_what_waits_for_the_thread_of_libp2p_is_bounded_in_messages_and_bytes(nets: Group) -> None:
+async def test_outbound_queue_is_bounded_in_messages_and_bytes(nets: Group) -> None:
     one, _ = await nets.mesh(2, limits=Limits(queue_messages=2, queue_bytes=1000))
     dropped = []
     for size in (600, 600, 0, 0):  # within one event loop iteration, so that the queue cannot drain

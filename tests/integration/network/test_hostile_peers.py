@@ -94,7 +94,7 @@ def sender(data: bytes, *, close: bool = False) -> Write:
     return write
 
 
-async def assert_well(victim: TlsNetwork, friend: TlsNetwork) -> None:
+async def assert_healthy(victim: TlsNetwork, friend: TlsNetwork) -> None:
     """Assert that the victim still serves requests and receives gossip, and that its host was never restarted."""
     assert await ask_until(friend, victim.peer_id, b"still there?") == b"still there?"
     got: list[bytes] = []
@@ -124,18 +124,18 @@ RNG = random.Random(7)
     ],
     ids=["noise", "oversized", "truncated-body", "not-text", "wrong-way", "endless-pieces"],
 )
-async def test_garbage_on_a_request_stream_costs_the_peer_its_connection(nets: Group, data: bytes) -> None:
+async def test_malformed_request_stream_closes_the_connection(nets: Group, data: bytes) -> None:
     victim, friend, evil = await mesh(nets, 3)
     await misbehave(evil, victim, channels.PROTOCOL, sender(data))
     await eventually(lambda: victim.counters()["malformed"] > 0 and victim.counters()["connections_aborted"] > 0)
-    await assert_well(victim, friend)
+    await assert_healthy(victim, friend)
     assert await ask_until(evil, victim.peer_id, b"forgiven") == b"forgiven"
 
 
-async def test_request_stream_that_ends_in_the_middle_of_a_frame_is_only_an_end(nets: Group) -> None:
+async def test_request_stream_closed_in_mid_frame_is_not_counted_as_malformed(nets: Group) -> None:
     victim, friend, evil = await mesh(nets, 3)
     await misbehave(evil, victim, channels.PROTOCOL, sender(frame(Kind.REQUEST, 1, b"half", length=100), close=True))
-    await assert_well(victim, friend)
+    await assert_healthy(victim, friend)
     assert victim.counters()["malformed"] == 0
 
 
@@ -154,15 +154,15 @@ def rpc(**fields: object) -> bytes:
     ],
     ids=["noise", "endless-length", "oversized", "subscription-flood", "prune-flood"],
 )
-async def test_garbage_on_a_gossip_stream_costs_the_peer_its_connection(nets: Group, data: bytes) -> None:
+async def test_malformed_gossip_stream_closes_the_connection(nets: Group, data: bytes) -> None:
     victim, friend, evil = await mesh(nets, 3)
     await misbehave(evil, victim, gossip.PROTOCOL, sender(data))
     await eventually(lambda: victim.counters()["malformed"] > 0 and victim.counters()["connections_aborted"] > 0)
-    await assert_well(victim, friend)
+    await assert_healthy(victim, friend)
     assert await ask_until(evil, victim.peer_id, b"forgiven") == b"forgiven"
 
 
-async def test_messages_that_are_not_what_they_claim_are_dropped_and_the_relay_stays(nets: Group) -> None:
+async def test_forged_messages_are_dropped_without_disconnecting_the_relay(nets: Group) -> None:
     victim, friend, evil = await mesh(nets, 3)
     got: list[bytes] = []
     victim.subscribe(TOPIC, lambda _author, payload: got.append(payload))
@@ -185,7 +185,7 @@ async def test_messages_that_are_not_what_they_claim_are_dropped_and_the_relay_s
     await misbehave(evil, victim, gossip.PROTOCOL, sender(rpc(publish=forged)))
     await eventually(lambda: victim.counters()["malformed"] == before["malformed"] + len(forged))
     assert victim.counters()["connections_aborted"] == before["connections_aborted"]
-    await assert_well(victim, friend)
+    await assert_healthy(victim, friend)
     assert set(got) == {b"still listening?"}
 
 
@@ -199,21 +199,21 @@ async def test_messages_that_are_not_what_they_claim_are_dropped_and_the_relay_s
     ],
     ids=["noise", "endless-length", "not-text", "unknown-protocols"],
 )
-async def test_garbage_where_protocols_are_negotiated_harms_nobody(nets: Group, data: bytes) -> None:
+async def test_malformed_protocol_negotiation_does_not_affect_the_node(nets: Group, data: bytes) -> None:
     victim, friend, evil = await mesh(nets, 3)
     await misbehave(evil, victim, None, sender(data, close=True))
-    await assert_well(victim, friend)
+    await assert_healthy(victim, friend)
 
 
 @pytest.mark.parametrize("protocol", ["/ipfs/id/1.0.0", "/ipfs/id/push/1.0.0", "/ipfs/ping/1.0.0"])
-async def test_garbage_on_the_streams_of_libp2p_itself_harms_nobody(nets: Group, protocol: str) -> None:
+async def test_malformed_identify_and_ping_streams_do_not_affect_the_node(nets: Group, protocol: str) -> None:
     victim, friend, evil = await mesh(nets, 3)
     for size in (1, 31, 2000):
         await misbehave(evil, victim, TProtocol(protocol), sender(RNG.randbytes(size), close=True))
-    await assert_well(victim, friend)
+    await assert_healthy(victim, friend)
 
 
-async def test_thousand_open_streams_cost_the_peer_its_connection(nets: Group, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_opening_too_many_streams_closes_the_connection(nets: Group, monkeypatch: pytest.MonkeyPatch) -> None:
     # otherwise a ping timeout could also close the flooded connection
     monkeypatch.setattr(stream, "PING_TIMEOUT_SECONDS", 1000.0)
     victim, friend, evil = await mesh(nets, 3)
@@ -228,12 +228,12 @@ async def test_thousand_open_streams_cost_the_peer_its_connection(nets: Group, m
 
     await in_network(evil, open_streams)
     await eventually(lambda: victim.counters()["connections_aborted"] > 0)
-    await assert_well(victim, friend)
+    await assert_healthy(victim, friend)
     assert await ask_until(evil, victim.peer_id, b"forgiven") == b"forgiven"
     assert victim.counters()["connections_aborted"] < 10
 
 
-async def test_garbage_inside_an_encrypted_connection_harms_nobody(nets: Group) -> None:
+async def test_malformed_data_inside_an_encrypted_connection_does_not_affect_the_node(nets: Group) -> None:
     victim, friend, evil = await mesh(nets, 3)
 
     async def work(session: Session) -> None:
@@ -242,12 +242,12 @@ async def test_garbage_inside_an_encrypted_connection_harms_nobody(nets: Group) 
 
     before = victim.counters()["connections_closed"]
     await in_network(evil, work)
-    await assert_well(victim, friend)
+    await assert_healthy(victim, friend)
     await eventually(lambda: victim.counters()["connections_closed"] > before or evil.peer_id in victim.connected())
 
 
 @on_both
-async def test_strangers_with_garbage_on_the_port_harm_nobody(nets: Group) -> None:
+async def test_malformed_and_idle_tcp_connections_do_not_affect_the_node(nets: Group) -> None:
     victim, friend = await mesh(nets, 2)
     for data in (b"", b"GET / HTTP/1.1\r\n\r\n", RNG.randbytes(5000), b"\x13/multistream/1.0.0\n" + RNG.randbytes(99)):
         for _ in range(10):
@@ -255,11 +255,11 @@ async def test_strangers_with_garbage_on_the_port_harm_nobody(nets: Group) -> No
             writer.write(data)
             writer.close()
     _reader, silent = await asyncio.open_connection("127.0.0.1", victim.port)
-    await assert_well(victim, friend)
+    await assert_healthy(victim, friend)
     silent.close()
 
 
-async def test_connections_that_came_and_went_do_not_use_up_the_places(nets: Group) -> None:
+async def test_closed_connections_release_their_inbound_slots(nets: Group) -> None:
     victim, friend = await mesh(nets, 2)
 
     async def narrow(session: Session) -> None:
@@ -273,11 +273,11 @@ async def test_connections_that_came_and_went_do_not_use_up_the_places(nets: Gro
         await eventually(lambda guest=guest: len(guest.connected()) == 2)  # type: ignore[misc]
         await guest.stop()
         await eventually(lambda guest=guest: guest.peer_id not in victim.connected())  # type: ignore[misc]
-    await assert_well(victim, friend)
+    await assert_healthy(victim, friend)
 
 
 @on_both
-async def test_peer_that_dials_with_another_identity_than_listed_is_not_connected(nets: Group) -> None:
+async def test_dial_fails_if_the_peer_has_a_different_identity(nets: Group) -> None:
     one, two = nets.make(), nets.make()
     stranger = nets.make()
     assert isinstance(two, TlsNetwork)
@@ -289,7 +289,7 @@ async def test_peer_that_dials_with_another_identity_than_listed_is_not_connecte
 
 
 @on_both
-async def test_whoever_answers_at_an_address_is_connected_when_no_peer_id_is_listed(nets: Group) -> None:
+async def test_address_without_a_peer_id_accepts_any_identity(nets: Group) -> None:
     one, two, three = nets.make(), nets.make(), nets.make()
     assert isinstance(two, TlsNetwork)
     assert isinstance(three, TlsNetwork)
@@ -304,7 +304,7 @@ async def test_whoever_answers_at_an_address_is_connected_when_no_peer_id_is_lis
     await eventually(lambda: one.connected() == (three.peer_id,))
 
 
-async def test_providers_that_others_name_are_bounded_where_nothing_is_provided(
+async def test_provider_records_from_peers_are_bounded_on_a_node_that_provides_nothing(
     nets: Group, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(kademlia, "_MAX_PROVIDER_KEYS", 4)
@@ -323,7 +323,7 @@ async def test_providers_that_others_name_are_bounded_where_nothing_is_provided(
 
 
 @on_both
-async def test_only_a_few_strangers_get_a_connection_and_known_peers_always(nets: Group) -> None:
+async def test_unknown_peers_are_limited_but_known_peers_can_always_connect(nets: Group) -> None:
     gate = nets.make(limits=Limits(unknown_peers=1))
     first, second, known = (nets.make() for _ in range(3))
     gate.admit((known.peer_id,), banned=())
@@ -339,7 +339,7 @@ async def test_only_a_few_strangers_get_a_connection_and_known_peers_always(nets
     await eventually(lambda: second.peer_id in gate.connected())
 
 
-async def test_who_refuses_a_provider_has_not_heard_of_it(nets: Group) -> None:
+async def test_peer_that_refuses_a_provider_record_is_not_counted_in_heard_by(nets: Group) -> None:
     provider, full, other = await mesh(nets, 3)
 
     async def take_one(session: Session) -> None:
@@ -353,7 +353,7 @@ async def test_who_refuses_a_provider_has_not_heard_of_it(nets: Group) -> None:
 
 
 @on_both
-async def test_value_of_a_long_key_is_found_over_a_common_peer(nets: Group) -> None:
+async def test_value_with_a_long_key_is_found_through_a_common_peer(nets: Group) -> None:
     keeper, common, seeker = nets.make(), nets.make(), nets.make()
     for network in (keeper, common, seeker):
         await network.start()
@@ -366,7 +366,7 @@ async def test_value_of_a_long_key_is_found_over_a_common_peer(nets: Group) -> N
     assert list(await seeker.discovery.get(key)) == [b"value"]
 
 
-async def test_who_accepts_a_connection_and_says_nothing_is_forgotten(
+async def test_peer_that_accepts_but_never_responds_is_removed_from_the_routing_table(
     nets: Group, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(kademlia, "_DIAL_TIMEOUT_SECONDS", 0.5)
@@ -389,7 +389,7 @@ async def test_who_accepts_a_connection_and_says_nothing_is_forgotten(
     assert {*await in_network(seeker, known)} <= {provider.peer_id}
 
 
-async def test_nobody_fills_the_list_of_providers_alone(nets: Group) -> None:
+async def test_one_peer_cannot_crowd_out_honest_providers(nets: Group) -> None:
     seeker, honest, liar = await mesh(nets, 3)
     key = "/aw/world/w/blocks/0"
 
@@ -407,7 +407,9 @@ async def test_nobody_fills_the_list_of_providers_alone(nets: Group) -> None:
 
 
 @on_both
-async def test_local_addresses_from_afar_are_not_dialled(nets: Group, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_local_addresses_learned_from_remote_peers_are_not_dialed(
+    nets: Group, monkeypatch: pytest.MonkeyPatch
+) -> None:
     seeker, provider = await mesh(nets, 2)
     await provider.discovery.provide("key")
     (near,) = await seeker.discovery.providers("key")
@@ -417,19 +419,19 @@ async def test_local_addresses_from_afar_are_not_dialled(nets: Group, monkeypatc
     assert [resolve("127.0.0.1", remote_only=peer.from_afar).result() for peer in (near, far)] == [["127.0.0.1"], []]
 
 
-def test_names_from_afar_do_not_lead_to_this_machine() -> None:
+def test_remote_only_resolution_excludes_localhost() -> None:
     assert resolve("localhost").result()
     assert resolve("localhost", remote_only=True).result() == []
 
 
-def test_local_addresses_are_told_from_others() -> None:
+def test_is_local_distinguishes_local_from_routable_addresses() -> None:
     local = ("127.0.0.1", "::1", "::ffff:127.0.0.1", "fe80::1", "0.0.0.0", "224.0.0.1")
     assert all(map(is_local, local))
     assert not any(map(is_local, ("10.1.2.3", "192.168.1.2", "2001:db8::1")))
 
 
 @pytest.mark.parametrize("how", ["in silence", "with an error"])
-async def test_host_that_breaks_down_is_started_again_with_its_subscriptions_and_peers(nets: Group, how: str) -> None:
+async def test_failed_libp2p_host_restarts_with_its_subscriptions_and_peers(nets: Group, how: str) -> None:
     victim, friend = await mesh(nets, 2)
 
     async def fail() -> None:
@@ -449,7 +451,7 @@ async def test_host_that_breaks_down_is_started_again_with_its_subscriptions_and
     assert await ask_until(victim, friend.peer_id, b"back") == b"back"
 
 
-async def test_connection_that_ends_without_a_notification_is_missed_and_made_again(nets: Group) -> None:
+async def test_connection_lost_without_a_notification_is_detected_and_reopened(nets: Group) -> None:
     victim, friend = await mesh(nets, 2)
 
     async def lose(session: Session) -> None:
@@ -465,12 +467,12 @@ async def test_connection_that_ends_without_a_notification_is_missed_and_made_ag
     got: list[bytes] = []
     friend.subscribe(TOPIC, lambda _author, payload: got.append(payload))
     await publish_until(victim, b"found again", lambda: b"found again" in got)
-    await assert_well(victim, friend)
+    await assert_healthy(victim, friend)
     assert victim.connected() == (friend.peer_id,)
 
 
 @on_both
-async def test_port_that_is_taken_is_said_at_the_start(nets: Group) -> None:
+async def test_start_reports_a_port_in_use(nets: Group) -> None:
     (first,) = await mesh(nets, 1)
     second = TlsNetwork(NetworkConfig(seed=fresh_seed(), listen_port=first.port))
     threads = running_threads()
@@ -479,7 +481,7 @@ async def test_port_that_is_taken_is_said_at_the_start(nets: Group) -> None:
     assert running_threads() <= threads
 
 
-async def test_host_names_are_resolved_when_dialling() -> None:
+async def test_host_names_are_resolved_when_dialing() -> None:
     networks = [TlsNetwork(NetworkConfig(seed=fresh_seed(), listen_port=free_port())) for _ in range(2)]
     for network in networks:
         await network.start()
@@ -492,9 +494,7 @@ async def test_host_names_are_resolved_when_dialling() -> None:
 
 
 @on_both
-async def test_while_no_name_server_answers_the_node_says_so_and_not_of_a_name_that_is_unknown(
-    nets: Group, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_dns_outage_is_reported_but_an_unknown_name_is_not(nets: Group, monkeypatch: pytest.MonkeyPatch) -> None:
     outage = {"aurora-0.peers": socket.EAI_AGAIN, "aurora-1.peers": socket.EAI_NONAME}
 
     def getaddrinfo(host: str, *_: Any, **_options: Any) -> list[Any]:
@@ -513,7 +513,7 @@ async def test_while_no_name_server_answers_the_node_says_so_and_not_of_a_name_t
 
 
 @pytest.mark.parametrize("text", ["", "x", "12D3Koo", "QmYyQSo1c1Ym7orWxLYvCrM2EmxFTANf8wXmmE7DWjhx5N", "0OIl"])
-async def test_peer_ids_that_are_none_are_refused(nets: Group, text: str) -> None:
+async def test_invalid_peer_ids_are_refused(nets: Group, text: str) -> None:
     one = nets.make()
     with pytest.raises(InvalidField):
         one.set_peers([Peer(text)])
@@ -521,6 +521,6 @@ async def test_peer_ids_that_are_none_are_refused(nets: Group, text: str) -> Non
         await one.request(text, "/x", b"", timeout=1)
 
 
-def test_seed_of_another_length_is_refused() -> None:
+def test_seed_of_the_wrong_length_is_refused() -> None:
     with pytest.raises(InvalidField):
         TlsNetwork(NetworkConfig(seed=os.urandom(31)))

@@ -51,14 +51,14 @@ async def node_and_processes(kind: str, count: int) -> AsyncIterator[tuple[Group
             await asyncio.gather(*(process.kill() for process in processes))
 
 
-async def test_killed_process_is_heard_again_after_its_restart_under_the_same_identity(kind: str) -> None:
+async def test_killed_process_reconnects_after_a_restart_with_the_same_identity(kind: str) -> None:
     async with node_and_processes(kind, 2) as (networks, here, (first, second)):
         got: list[tuple[str, bytes]] = []
         here.subscribe(TOPIC, lambda author, payload: got.append((author, payload)))
         await here.publish(TOPIC, b"warm")
         for life in range(2):
             payload = b"from life %d" % life
-            await _say_until(second, payload, Heard(got, (second.peer_id, payload)))
+            await _publish_until(second, payload, Heard(got, (second.peer_id, payload)))
             await publish_until(here, payload, Heard(second.received, (here.peer_id, payload)))
             await publish_until(here, payload, Heard(first.received, (here.peer_id, payload)))
             await second.kill()
@@ -70,7 +70,7 @@ async def test_killed_process_is_heard_again_after_its_restart_under_the_same_id
         assert here.counters()["host_failures"] == 0
 
 
-async def test_a_node_that_talks_with_others_imports_nothing_of_libp2p_that_it_does_not_use(kind: str) -> None:
+async def test_running_node_does_not_import_unused_libp2p_modules(kind: str) -> None:
     async with node_and_processes(kind, 2) as (_networks, here, processes):
         for process in processes:
             await publish_until(here, b"hello", Heard(process.received, (here.peer_id, b"hello")))
@@ -89,7 +89,7 @@ class Heard:
         return self.message in self.messages
 
 
-async def _say_until(process: NodeProcess, payload: bytes, condition: Heard) -> None:
+async def _publish_until(process: NodeProcess, payload: bytes, condition: Heard) -> None:
     deadline = time.monotonic() + PATIENCE
     while not condition():
         assert time.monotonic() < deadline
@@ -97,7 +97,7 @@ async def _say_until(process: NodeProcess, payload: bytes, condition: Heard) -> 
         await asyncio.sleep(0.1)
 
 
-async def test_frozen_peer_times_out_and_holds_up_nobody_until_it_thaws(
+async def test_requests_to_a_frozen_peer_time_out_without_blocking_other_peers(
     kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Keep the connection open, however long the peer stays frozen.
@@ -120,7 +120,7 @@ async def test_frozen_peer_times_out_and_holds_up_nobody_until_it_thaws(
         await publish_until(here, b"again", lambda: (here.peer_id, b"again") in frozen.received)
 
 
-async def test_peer_frozen_for_long_under_a_flood_loses_its_connection_and_comes_back(kind: str) -> None:
+async def test_frozen_peer_is_disconnected_under_load_and_reconnects_on_waking(kind: str) -> None:
     async with node_and_processes(kind, 2) as (_networks, here, (frozen, well)):
         await publish_until(here, b"warm", lambda: all((here.peer_id, b"warm") in p.received for p in (frozen, well)))
         frozen.signal(signal.SIGSTOP)
@@ -152,7 +152,7 @@ async def test_stop_is_quick_and_clean_with_a_frozen_peer_and_a_full_socket(kind
             await large
 
 
-async def test_two_networks_of_one_process_do_not_share_anything(kind: str) -> None:
+async def test_stopping_one_network_does_not_affect_another_in_the_same_process(kind: str) -> None:
     one, two = (network_of(kind, NetworkConfig(seed=fresh_seed())) for _ in range(2))
     await one.start()
     await two.start()

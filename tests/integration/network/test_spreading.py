@@ -44,7 +44,7 @@ async def members(nets: Group, count: int, *, limits: Limits | None = None) -> l
     return networks
 
 
-async def test_members_hear_each_other_without_signatures_and_once(
+async def test_direct_messages_between_members_are_unsigned_and_delivered_once(
     nets: Group, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     networks = await members(nets, 4)
@@ -67,7 +67,7 @@ def all_have(peers: list[tuple[str, list[tuple[str, bytes]]]], payload: bytes) -
     return all((author, payload) in heard for author, heard in peers)
 
 
-async def test_an_older_node_gets_everything_by_gossip_the_others_directly_and_nobody_twice(
+async def test_mixed_tls_and_libp2p_nodes_each_receive_every_message_once(
     nets: Group, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With the kind "tls", only one node also speaks libp2p. It is the bridge to the older node."""
@@ -111,7 +111,7 @@ async def chain_of(nets: Group, count: int, *, guests: int) -> list[TlsNetwork]:
 
 
 @pytest.mark.parametrize("guests", [0, 1], ids=["a member", "a gateway that nobody lists"])
-async def test_a_member_out_of_reach_is_told_by_those_in_between_and_once(nets: Group, guests: int) -> None:
+async def test_messages_are_relayed_once_along_a_chain_of_members(nets: Group, guests: int) -> None:
     networks = await chain_of(nets, 4, guests=guests)
     got = [listen(network) for network in networks]
     author, far = networks[0], got[-1]
@@ -123,7 +123,7 @@ async def test_a_member_out_of_reach_is_told_by_those_in_between_and_once(nets: 
     assert author.connected() == (networks[1].peer_id,)
 
 
-async def test_an_older_node_out_of_reach_hears_of_it_by_gossip(nets: Group) -> None:
+async def test_messages_are_bridged_to_an_unconnected_libp2p_node(nets: Group) -> None:
     author, between, far = nets.make(), nets.make(kind="both"), nets.make(kind="libp2p")
     got = listen(far)
     listen(between)
@@ -137,7 +137,7 @@ async def test_an_older_node_out_of_reach_hears_of_it_by_gossip(nets: Group) -> 
     assert author.connected() == (between.peer_id,)
 
 
-async def test_a_message_that_its_author_has_not_signed_is_not_taken_from_others(nets: Group) -> None:
+async def test_relayed_message_without_a_valid_author_signature_is_dropped(nets: Group) -> None:
     one, two, three = await members(nets, 3)
     got = listen(two)
     forged = one.envelopes.seal(TOPIC, b"forged").replace(b"forged", b"change")
@@ -149,7 +149,7 @@ async def test_a_message_that_its_author_has_not_signed_is_not_taken_from_others
 
 
 @pytest.mark.parametrize("guests", [0, 1], ids=["a member", "a gateway that nobody lists"])
-async def test_while_a_member_is_away_the_others_get_no_message_twice(nets: Group, guests: int) -> None:
+async def test_offline_member_does_not_cause_duplicates_for_the_others(nets: Group, guests: int) -> None:
     networks = await nets.mesh(4)
     got, author = [listen(network) for network in networks], networks[0]
     for network in networks:
@@ -166,7 +166,7 @@ async def test_while_a_member_is_away_the_others_get_no_message_twice(nets: Grou
     assert sum(network.counters()["duplicates"] for network in networks) < 50
 
 
-async def test_libp2p_comes_and_goes_while_the_streams_stay(nets: Group) -> None:
+async def test_toggling_libp2p_keeps_the_tls_streams_open(nets: Group) -> None:
     one, two, older = nets.make(), nets.make(), nets.make(kind="libp2p")
     for network in (one, two, older):
         await network.start()
@@ -183,7 +183,7 @@ async def test_libp2p_comes_and_goes_while_the_streams_stay(nets: Group) -> None
     assert one.streams[two.peer_id] is before
 
 
-async def test_a_node_without_the_package_says_so_once_and_goes_on(
+async def test_missing_libp2p_package_is_logged_once_and_tls_keeps_working(
     nets: Group, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr("agentworld_client.util.extras.find_spec", lambda _name: None)

@@ -50,7 +50,7 @@ def frame(kind: int, body: bytes) -> bytes:
     ],
     ids=["a long frame", "an unknown kind", "no topic", "not text", "too many topics", "endless pieces"],
 )
-async def test_garbage_ends_the_stream_and_the_peer_may_come_again(nets: Group, garbage: bytes) -> None:
+async def test_malformed_frame_closes_the_stream_and_the_peer_may_reconnect(nets: Group, garbage: bytes) -> None:
     one, two, got = await pair(nets)
     before = one.streams[two.peer_id]
     two.streams[one.peer_id]._transport.write(garbage)
@@ -59,7 +59,7 @@ async def test_garbage_ends_the_stream_and_the_peer_may_come_again(nets: Group, 
     assert await ask_until(two, one.peer_id, b"forgiven") == b"forgiven"
 
 
-async def test_one_byte_over_the_limit_ends_the_stream(nets: Group) -> None:
+async def test_message_one_byte_over_the_limit_closes_the_stream(nets: Group) -> None:
     one, two, got = await pair(nets)
     before = one.streams[two.peer_id]
     two.streams[one.peer_id].send_gossip(
@@ -69,7 +69,7 @@ async def test_one_byte_over_the_limit_ends_the_stream(nets: Group) -> None:
     assert got == []
 
 
-async def test_a_peer_that_reads_nothing_costs_a_bounded_queue_and_a_flood_leaves_room_for_requests(
+async def test_gossip_queue_is_bounded_and_a_flood_does_not_block_requests(
     nets: Group,
 ) -> None:
     one, two, _ = await pair(nets)
@@ -79,7 +79,7 @@ async def test_a_peer_that_reads_nothing_costs_a_bounded_queue_and_a_flood_leave
     assert await two.request(one.peer_id, ECHO, bytes(10**6), timeout=PATIENCE) == bytes(10**6)
 
 
-async def test_gossip_passes_long_answers(nets: Group) -> None:
+async def test_gossip_overtakes_large_responses(nets: Group) -> None:
     one, two, got = await pair(nets)
     long, answered = bytes(Limits().request_bytes), asyncio.Event()
 
@@ -98,7 +98,7 @@ async def test_gossip_passes_long_answers(nets: Group) -> None:
     assert (len(got), done) == (1, [False])
 
 
-async def test_hosts_that_say_nothing_keep_nobody_else_out(nets: Group, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_idle_handshakes_do_not_lock_out_other_hosts(nets: Group, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tls, "_MAX_HANDSHAKES", 8)
     monkeypatch.setattr(tls, "_MAX_HANDSHAKES_PER_HOST", 4)
     gate, member = nets.make(), nets.make()
@@ -115,7 +115,7 @@ async def test_hosts_that_say_nothing_keep_nobody_else_out(nets: Group, monkeypa
         assert await ask_until(member, gate.peer_id, b"in") == b"in"
 
 
-async def test_who_speaks_tls_and_proves_nothing_gets_nothing(nets: Group, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_tls_client_without_an_identity_proof_is_not_served(nets: Group, monkeypatch: pytest.MonkeyPatch) -> None:
     (one,) = await nets.mesh(1)
     request = frame(Kind.TOPICS, b"") + frame(Kind.REQUEST, encode_request(ECHO, bytes(200)))
     plain, older = (ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT) for _ in range(2))
@@ -139,7 +139,7 @@ async def test_who_speaks_tls_and_proves_nothing_gets_nothing(nets: Group, monke
     assert (one.connected(), one.counters()["requests_served"]) == ((), 0)
 
 
-async def test_who_sits_in_between_with_a_certificate_of_its_own_connects_nobody(nets: Group) -> None:
+async def test_man_in_the_middle_with_its_own_certificate_is_rejected(nets: Group) -> None:
     one, two = nets.make(), nets.make()
     await one.start()
     await two.start()
@@ -168,7 +168,7 @@ async def test_who_sits_in_between_with_a_certificate_of_its_own_connects_nobody
     assert one.connected() == two.connected() == ()
 
 
-async def test_of_two_dials_at_once_both_ends_keep_the_same_stream(nets: Group) -> None:
+async def test_simultaneous_dials_leave_both_ends_with_the_same_stream(nets: Group) -> None:
     for _ in range(10):
         one, two = sorted((nets.make(), nets.make()), key=lambda network: network.peer_id)
         await one.start()
@@ -179,14 +179,14 @@ async def test_of_two_dials_at_once_both_ends_keep_the_same_stream(nets: Group) 
         assert one.streams[two.peer_id].is_outbound != two.streams[one.peer_id].is_outbound
 
 
-async def test_a_node_that_is_given_its_own_address_does_not_connect_with_itself(nets: Group) -> None:
+async def test_node_does_not_connect_to_its_own_address(nets: Group) -> None:
     (one,) = await nets.mesh(1)
     one.set_peers([Peer("", (f"127.0.0.1:{one.port}",))])
     await eventually(lambda: one.counters()["dial_failures"] >= 2)
     assert one.counters()["connections_opened"] == 0
 
 
-async def test_nobody_fills_the_list_of_providers_alone_and_nonsense_is_passed_over(nets: Group) -> None:
+async def test_one_peer_cannot_crowd_out_honest_providers_and_invalid_entries_are_skipped(nets: Group) -> None:
     seeker, honest, liar, fool = await nets.mesh(4)
     lies = [b"no id 127.0.0.1:1", f"{honest.peer_id} nowhere".encode()]
     lies += [f"{nets.make().peer_id} 127.0.0.1:1".encode() for _ in range(100)]
@@ -200,7 +200,7 @@ async def test_nobody_fills_the_list_of_providers_alone_and_nonsense_is_passed_o
         await liar.request(honest.peer_id, lookup.PUT_VALUE, b"\xff", timeout=PATIENCE)
 
 
-async def test_strangers_who_ask_around_do_not_use_up_the_requests_between_members(nets: Group) -> None:
+async def test_lookups_forwarded_for_an_unknown_peer_are_limited(nets: Group) -> None:
     gate, member = await nets.mesh(2)
     stranger, waiting = nets.make(), []
 
@@ -221,7 +221,7 @@ async def test_strangers_who_ask_around_do_not_use_up_the_requests_between_membe
     assert await asyncio.gather(*asking) == [[]] * 50
 
 
-async def test_who_sends_long_frames_before_its_topics_is_not_listened_to(nets: Group, monkeypatch) -> None:
+async def test_oversized_frames_before_the_topic_list_abort_the_connection(nets: Group, monkeypatch) -> None:
     one, two = nets.make(), nets.make()
     await one.start()
     await two.start()
@@ -232,7 +232,7 @@ async def test_who_sends_long_frames_before_its_topics_is_not_listened_to(nets: 
     assert one.counters()["connections_aborted"] == 1
 
 
-async def test_a_giver_that_lies_about_its_neighbours_keeps_a_members_word_from_nobody(nets: Group) -> None:
+async def test_false_neighbor_list_from_an_unknown_peer_does_not_suppress_relaying(nets: Group) -> None:
     author, liar, between, far = (nets.make() for _ in range(4))
     got = []
     between.subscribe(TOPIC, lambda *_: None)
@@ -249,7 +249,7 @@ async def test_a_giver_that_lies_about_its_neighbours_keeps_a_members_word_from_
 
 
 @pytest.mark.parametrize(("host", "sent"), [("localhost", "localhost"), ("127.0.0.1", None)])
-async def test_a_dial_names_the_host_so_that_a_proxy_can_route_by_it(nets: Group, host: str, sent: str | None) -> None:
+async def test_dial_sends_the_host_name_as_sni(nets: Group, host: str, sent: str | None) -> None:
     dialling, answering = nets.make(), nets.make()
     await dialling.start()
     await answering.start()
