@@ -1,4 +1,4 @@
-"""A web server that takes alerts, or does not."""
+"""A fake HTTP receiver for alerts."""
 
 from __future__ import annotations
 
@@ -11,19 +11,21 @@ from aiohttp import web
 
 
 class Receiver:
-    """A web server that notes requests and answers as it is told."""
+    """An HTTP server that records requests and sends a configurable response."""
 
     def __init__(self) -> None:
         self.requests: list[tuple[str, dict[str, str], bytes]] = []
         self.answer: dict[str, Any] = {}
         self.refused: tuple[str, ...] = ()
-        """How the codes of alerts begin that it answers with 400."""
+        """Alerts whose code starts with one of these prefixes get a 400 response."""
         self.repeats = False
-        """Answers with what it was asked, as the errors of some frameworks do."""
+        """Whether to echo the request's path and headers in a 404 response, as the error pages of some frameworks
+        do.
+        """
         self.url = ""
 
     def taken(self) -> list[str]:
-        """The codes of the alerts that webhooks have sent."""
+        """Return the codes of all alerts received by webhook, in order."""
         return [json.loads(body)["code"] for _, _, body in self.requests]
 
     async def handle(self, request: web.Request) -> web.Response:
@@ -38,7 +40,7 @@ class Receiver:
 
 @pytest.fixture
 async def receiver() -> AsyncIterator[Receiver]:
-    """The server, running."""
+    """Run a receiver on a free loopback port."""
     found = Receiver()
     app = web.Application()
     app.router.add_route("*", "/{path:.*}", found.handle)

@@ -1,4 +1,4 @@
-"""Delivery of alerts: at least once, each sink by itself, and never forgotten because something else went wrong."""
+"""Alert delivery is at least once and independent per sink, and survives receiver, disk and clock failures."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class Faults:
-    """What is wrong with a node at the moment, and what its World says."""
+    """A stub for a node's current findings and the alert settings of its World."""
 
     def __init__(self, *urls: str, log: bool = False) -> None:
         self.codes: list[str] = []
@@ -62,7 +62,7 @@ class Faults:
 
 @asynccontextmanager
 async def delivering(faults: Faults, queue: AlertQueue) -> AsyncIterator[AlertDelivery]:
-    """The delivery of a node until the test is over; it ends as in a clean stop, and closes the queue."""
+    """Run alert delivery for the duration of the context, then stop it cleanly and close the queue."""
     found = AlertDelivery(
         world_id="aurora",
         queue=queue,
@@ -109,7 +109,7 @@ async def test_a_dead_receiver_gets_everything_when_it_lives_and_holds_up_nobody
         await eventually(lambda: delivery.counters.delivered == 3 and delivery.counters.failed > 3)
         errors = {sink.name: sink.error for sink in delivery.state().sinks}
         assert ("nothing runs there" in errors["webhook"], errors["log"]) == (True, "")
-    # After a restart the URL is another one, and the same alerts are not found anew.
+    # The node restarts with another URL. The alerts are still open, so they are not raised again.
     faults.say(receiver.url, log=True)
     async with delivering(faults, AlertQueue.open(tmp_path / "q")) as delivery:
         await eventually(settled(delivery, 6))
@@ -127,7 +127,7 @@ async def test_an_alertmanager_hears_of_what_lasts_as_long_as_it_lasts(
     faults.follow(DeliverySpec(sinks=sinks), suppress_window_ms=1)
     faults.codes, faults.found_ms = ["one"], 5
     async with delivering(faults, AlertQueue.in_memory()) as delivery:
-        # Reminders may begin before the queue has noted that both sinks took the alert.
+        # Refreshes may start before the queue has recorded the delivery to both sinks.
         await eventually(lambda: len(receiver.requests) > 5 and delivery.counters.delivered >= 2)
         assert (delivery.counters.accepted, delivery.counters.delivered) == (2, 2), "reminders count for nothing"
         faults.codes = []

@@ -1,4 +1,4 @@
-"""Findings of whole nodes: one of them speaks for the world, and what is over is said to be over."""
+"""Alert findings of running nodes: one node reports world-level faults, and resolves its alerts when they end."""
 
 from __future__ import annotations
 
@@ -156,7 +156,7 @@ async def test_a_double_vote_is_told_once_by_each_speaker_however_often_the_char
 
 
 class Parts:
-    """The parts of a validator that a finder reads, while nothing is wrong."""
+    """Stubs of the validator components that a ``FaultFinder`` reads, initially healthy."""
 
     def __init__(self, **settings: Any) -> None:
         self.spec = RevocationSpec(**settings)
@@ -183,13 +183,13 @@ class Parts:
         self.open: dict[Subject, OpenAlert] = {}
 
     def compare(self, **states: str) -> None:
-        """Notes a comparison of the members as they have been for long."""
+        """Record a revocation comparison in which each member has long been in the given state."""
         members = tuple(MemberRevocations(node_id=name, state=state, since_ms=1) for name, state in states.items())
         self.comparer.report = Reconciliation(compared_ms=round(self.clock * 1000) + 2, members=members)
         self.comparer.reported_at = self.clock
 
     def pass_time(self, seconds: float, step: float = 1) -> list[tuple[str, str, bool]]:
-        """Returns whom the alerts of this time were about, their codes, and whether they were ends."""
+        """Advance the clock and return the raised alerts as tuples of (node id, code, resolved)."""
         told = []
         for _ in range(int(seconds / step)):
             self.clock += step

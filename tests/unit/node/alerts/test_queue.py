@@ -1,4 +1,4 @@
-"""Queue of alerts: nothing that was accepted is lost, and the counters say where everything is."""
+"""The alert queue loses no accepted alert, and its counters account for every one of them."""
 
 import dataclasses
 import itertools
@@ -162,7 +162,7 @@ def test_replay_finds_its_letters_by_an_index(queue):
 
 
 def test_a_sink_that_fails_now_and_then_costs_each_alert_its_own_attempts(queue):
-    """Three places, two attempts, a pause of 100 ms; an attempt that fails ends what is sent at that time."""
+    """The sink has room for three alerts, with two attempts each and a 100 ms backoff. A failure ends the step."""
 
     def step(now_ms, new, *, fails):
         queue.accept(new, ["hook"], max_waiting=3, now_ms=now_ms)

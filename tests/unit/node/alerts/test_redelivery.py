@@ -1,4 +1,4 @@
-"""Redelivery of a node's dead letters: by itself, by a coordinator's command, and never by one that was replaced."""
+"""The alert service redelivers dead letters on its own schedule or on a signed command, and rejects stale terms."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ DAY = 86_400_000
 
 
 def order(action: int = REPLAY, *letters: int, by: str = "v0", **changes: Any) -> AlertsCommand:
-    """A command that the node has to obey, unless the changes say otherwise."""
+    """Return a signed command that is valid for node v0, unless ``changes`` or ``by`` invalidate it."""
     plain = AlertsCommand(
         world_id="aurora",
         node_id="v0",
@@ -59,7 +59,7 @@ Start = Callable[..., Awaitable[AlertService]]
 
 @pytest.fixture
 def start(alone: MemoryWorld, receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> Start:
-    """Starts a node whose one sink is the receiver; the arguments are its ``spec.replay``."""
+    """Return a function that starts a node with the receiver as its only sink. Its arguments set ``spec.replay``."""
     monkeypatch.setattr(delivery, "POLL_INTERVAL_SECONDS", 0.01)
     monkeypatch.setattr("agentworld_node.alerts.service.POLL_INTERVAL_SECONDS", 0.01)
 
@@ -75,7 +75,7 @@ def start(alone: MemoryWorld, receiver: Receiver, monkeypatch: pytest.MonkeyPatc
 
 
 async def die(found: AlertService, count: int) -> None:
-    """Makes so many dead letters that found no room."""
+    """Add ``count`` dead letters that were evicted from a full queue."""
     await found.delivery.update_queue(
         found.delivery.queue.accept, alerts(count), ["webhook"], max_waiting=0, now_ms=now_ms()
     )
@@ -106,7 +106,7 @@ async def test_a_coordinator_commands_and_one_that_was_replaced_is_refused(
     async with alone.nodes["v0"].client(patience=0) as client:
         with pytest.raises(AgentWorldError, match="a coordinator of term 4 has taken over"):
             await client.command_alerts(order(term=3))
-        # A status that was lost or restored names no run, or an old one; the node knows its own.
+        # After its status is lost or restored, a coordinator sends no last run or an old one. The node uses its own.
         assert (await client.command_alerts(order(term=4, last_ms=5)))["letters"] == 0
         assert (found.state().dead, found.state().replay.last_ms > 5) == (1, True)
     assert len(receiver.requests) == 5

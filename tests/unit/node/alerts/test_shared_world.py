@@ -1,4 +1,4 @@
-"""Whole nodes of a shared world: each party is told of the quorum and of its own nodes, and nobody is the writer."""
+"""Alerts in a shared world, which has no sequencer: each party is alerted about the quorum and its own nodes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Sinks and the servers behind them: what is taken, what is not, and when to come again."""
+"""Alert sinks: request formats, secrets, proxies, and the handling of error responses."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ async def send(
     *,
     secrets: Path = Path("none"),
     alert: Alert = ALERT,
-    timeout_ms: int = 120_000,  # machines that run many tests at once may answer late
+    timeout_ms: int = 120_000,  # a heavily loaded test machine may answer late
     **web_sink: Any,
 ) -> None:
     spec = DeliverySpec(sinks=(SinkSpec(**{kind: WebSink(url=url, **web_sink)}),), timeout_ms=timeout_ms)
@@ -121,7 +121,7 @@ async def test_an_alertmanager_gets_alerts_and_their_end(receiver: Receiver) -> 
 
 
 async def test_no_alert_ends_before_it_has_begun(receiver: Receiver) -> None:
-    """An Alertmanager refuses such a one for ever; a clock that was set back makes it."""
+    """This can happen when the clock is set back, and Alertmanager would reject the alert on every attempt."""
     await send("alertmanager", receiver.url, alert=dataclasses.replace(ALERT, resolved=True, raised_ms=5))
     ((_, _, body),) = receiver.requests
     (sent,) = json.loads(body)
@@ -152,7 +152,7 @@ async def test_an_answer_may_be_about_the_alert_or_about_the_sink(
     ("headers", "wait_ms"),
     [
         ({"Retry-After": "120"}, 120_000),
-        # The date is by the clock of the server, which may be far from ours.
+        # The date is relative to the server's clock, which may differ greatly from ours.
         ({"Retry-After": formatdate(1_000_090, usegmt=True), "Date": formatdate(1_000_000, usegmt=True)}, 90_000),
         ({"Retry-After": "999999999"}, 86_400_000),
         ({"Retry-After": "soon"}, 0),
@@ -231,14 +231,14 @@ async def test_what_is_secret_in_a_url_or_a_header_is_not_repeated(
         (tmp_path / "pager_token").write_text("GEHEIM-5678")
         error = await refusal(receiver.url, "alertmanager", secrets=tmp_path, secret_ref=REF)
         assert "GEHEIM-5678" not in error.message
-    # A port that was mistyped, in settings of a time when nobody looked.
+    # An invalid port in the URL must not leak the secret either.
     broken = await refusal(address.replace(receiver.url, f"{receiver.url}:99999"))
     assert "GEHEIM" not in broken.message
 
 
 @pytest.fixture
 async def names(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A resolver that knows a public host and a Service of the cluster with an address that looks public."""
+    """Replace DNS with a stub that knows a public host, a private host, and a Service with a public-looking address."""
     known = {"hooks.example.com": "93.184.215.14", "alertmanager.monitoring.svc": "34.118.224.7"}
     known |= {"alertmanager.monitoring": "34.118.224.7", "pager.corp.example": "10.1.2.3"}
 
