@@ -89,7 +89,7 @@ def settled(delivery: AlertDelivery, accepted: int) -> Callable[[], bool]:
     return lambda: delivery.counters.accepted == accepted and not delivery.counters.waiting
 
 
-async def test_what_is_found_is_sent_once_to_each_sink(receiver: Receiver, caplog: pytest.LogCaptureFixture) -> None:
+async def test_each_finding_is_sent_once_to_each_sink(receiver: Receiver, caplog: pytest.LogCaptureFixture) -> None:
     faults = Faults(receiver.url, log=True)
     async with delivering(faults, AlertQueue.in_memory()) as delivery:
         faults.codes = ["one", "two"]
@@ -99,7 +99,7 @@ async def test_what_is_found_is_sent_once_to_each_sink(receiver: Receiver, caplo
     assert {(last.node_id, last.code) for last in delivery.state().last} == {("v0", "one"), ("v0", "two")}
 
 
-async def test_a_dead_receiver_gets_everything_when_it_lives_and_holds_up_nobody(
+async def test_unreachable_sink_blocks_no_other_sink_and_gets_its_alerts_later(
     receiver: Receiver, tmp_path: Path
 ) -> None:
     faults = Faults("http://127.0.0.1:1/hook", log=True)
@@ -117,7 +117,7 @@ async def test_a_dead_receiver_gets_everything_when_it_lives_and_holds_up_nobody
     assert sorted(receiver.taken()) == ["one", "three", "two"]
 
 
-async def test_an_alertmanager_hears_of_what_lasts_as_long_as_it_lasts(
+async def test_open_alert_is_resent_to_alertmanager_until_it_is_resolved(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "REFRESH_INTERVAL_SECONDS", 0.01)
@@ -135,7 +135,7 @@ async def test_an_alertmanager_hears_of_what_lasts_as_long_as_it_lasts(
         assert any(b"endsAt" in body for _, _, body in receiver.requests)
 
 
-async def test_an_alertmanager_is_reminded_of_an_event_until_it_counts_as_over(
+async def test_event_alert_is_resent_to_alertmanager_until_its_lifetime_ends(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "REFRESH_INTERVAL_SECONDS", 0.01)
@@ -156,7 +156,7 @@ async def test_an_alertmanager_is_reminded_of_an_event_until_it_counts_as_over(
         assert not any(b"double_vote" in body for _, _, body in receiver.requests[count + 3 :])
 
 
-async def test_an_alert_that_is_refused_dies_alone(receiver: Receiver) -> None:
+async def test_rejected_alert_becomes_a_dead_letter_without_blocking_others(receiver: Receiver) -> None:
     faults = Faults(receiver.url)
     receiver.refused = ("bad",)
     async with delivering(faults, AlertQueue.in_memory()) as delivery:
@@ -168,7 +168,7 @@ async def test_an_alert_that_is_refused_dies_alone(receiver: Receiver) -> None:
     assert receiver.taken().count("good") == 1
 
 
-async def test_a_receiver_that_asks_for_a_pause_gets_it(receiver: Receiver) -> None:
+async def test_retry_after_header_delays_all_alerts_for_that_sink(receiver: Receiver) -> None:
     faults = Faults(receiver.url, log=True)
     receiver.answer = {"status": 429, "headers": {"Retry-After": "3600"}}
     async with delivering(faults, AlertQueue.in_memory()) as delivery:
@@ -179,7 +179,7 @@ async def test_a_receiver_that_asks_for_a_pause_gets_it(receiver: Receiver) -> N
     assert len(receiver.requests) == 1
 
 
-async def test_what_the_disk_refuses_is_sent_all_the_same(
+async def test_alert_is_sent_even_if_it_cannot_be_stored(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def full(*_: object, **__: object) -> None:
@@ -198,7 +198,7 @@ async def test_what_the_disk_refuses_is_sent_all_the_same(
     assert caplog.text.count("alerts cannot be stored: no room") == 1
 
 
-async def test_while_a_delivery_cannot_be_noted_nothing_is_sent_again(
+async def test_alert_is_not_resent_while_its_delivery_cannot_be_recorded(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     tries = []
@@ -219,7 +219,7 @@ async def test_while_a_delivery_cannot_be_noted_nothing_is_sent_again(
     assert receiver.taken() == ["one"]
 
 
-async def test_a_clock_that_is_set_back_holds_up_nothing(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_clock_set_back_does_not_delay_retries(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
     clock = {"ms": 10_000_000_000}
     monkeypatch.setattr(module, "unix_ms", lambda: clock["ms"])
     faults = Faults(receiver.url)
@@ -235,7 +235,7 @@ async def test_a_clock_that_is_set_back_holds_up_nothing(receiver: Receiver, mon
     assert delivery.counters.delivered == 1
 
 
-async def test_what_waits_for_a_receiver_reaches_it_when_the_world_names_another_one_no_more(
+async def test_pending_alerts_reach_their_sink_after_another_sink_is_removed(
     receiver: Receiver, tmp_path: Path
 ) -> None:
     faults, pager = Faults(), f"{receiver.url}/pager"

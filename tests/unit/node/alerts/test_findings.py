@@ -38,7 +38,7 @@ async def start(world: MemoryWorld, *names: str, **others: object) -> None:
 
 
 @pytest.mark.slow
-async def test_a_difference_is_told_by_one_node_and_resolved(tmp_path: Path) -> None:
+async def test_diverged_revocations_are_reported_by_one_node_and_resolved(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path, validators=("v0", "v1")), start=False) as world:
         await start(world, "v0", "v1")
         first, second = world.nodes["v0"], world.nodes["v1"]
@@ -55,7 +55,7 @@ async def test_a_difference_is_told_by_one_node_and_resolved(tmp_path: Path) -> 
 
 
 @pytest.mark.slow
-async def test_without_its_speaker_the_next_node_speaks(tmp_path: Path) -> None:
+async def test_next_node_reports_world_alerts_when_the_reporting_node_stops(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path), start=False) as world:
         await start(world)
         nodes = {name: running.node.revocation_comparer for name, running in world.nodes.items()}
@@ -67,7 +67,7 @@ async def test_without_its_speaker_the_next_node_speaks(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_a_node_that_speaks_no_more_compares_until_what_it_has_told_is_over(tmp_path: Path) -> None:
+async def test_previous_reporting_node_keeps_comparing_until_its_alerts_are_resolved(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path), start=False) as world:
         await start(world, reconcileLease=str(tmp_path / "reconcile.json"))
 
@@ -94,7 +94,7 @@ async def test_a_node_that_speaks_no_more_compares_until_what_it_has_told_is_ove
 
 
 @pytest.mark.slow
-async def test_the_silence_of_a_suspended_validator_is_no_news(tmp_path: Path) -> None:
+async def test_suspended_validator_is_not_reported_as_unresponsive(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path), start=False) as world:
         await start(world, suspended=["v1"])
         running = world.nodes["v0"].node
@@ -108,7 +108,7 @@ async def test_the_silence_of_a_suspended_validator_is_no_news(tmp_path: Path) -
         assert alerts.delivery.find(alerts.settings.content.revocation) == []
 
 
-async def test_a_full_disk_is_no_standstill_of_the_world(node: RunningNode, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_full_disk_is_not_reported_as_a_stalled_world(node: RunningNode, monkeypatch: pytest.MonkeyPatch) -> None:
     assert node.node.alerts is not None
     delivery = node.node.alerts.delivery
     monkeypatch.setattr(node.node.ledger.persistence, "full", True)
@@ -126,7 +126,7 @@ async def test_a_nearly_full_state_is_reported(node: RunningNode, monkeypatch: p
     assert "100 %" in finding.message
 
 
-async def test_work_that_comes_while_a_node_may_not_vote_is_work_that_waits(
+async def test_action_counts_as_waiting_while_the_node_may_not_vote(
     node: RunningNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(node.node.revocation_comparer, "_update_synced", lambda: None)
@@ -138,7 +138,7 @@ async def test_work_that_comes_while_a_node_may_not_vote_is_work_that_waits(
     await eventually(lambda: node.node.progress.snapshot().waited_ms)
 
 
-async def test_a_double_vote_is_told_once_by_each_speaker_however_often_the_charge_changes(
+async def test_double_vote_alert_stays_open_when_the_node_stops_reporting_world_alerts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     material = Material(tmp_path, validators=("v0", "v1"))
@@ -209,7 +209,7 @@ def parts(monkeypatch: pytest.MonkeyPatch) -> Parts:
     return made
 
 
-def test_alerts_name_whom_they_are_about(parts: Parts) -> None:
+def test_alerts_name_the_affected_world_or_node(parts: Parts) -> None:
     parts.stalled = True
     parts.compare(v1="silent", v2="diverged")
     assert set(parts.pass_time(1)) == {
@@ -219,7 +219,7 @@ def test_alerts_name_whom_they_are_about(parts: Parts) -> None:
     }
 
 
-def test_nothing_is_over_because_another_node_speaks_for_the_world(parts: Parts) -> None:
+def test_alerts_are_not_resolved_when_another_node_takes_over_reporting(parts: Parts) -> None:
     parts.stalled = True
     parts.compare(v1="silent")
     assert len(parts.pass_time(1)) == 2
@@ -233,7 +233,7 @@ def test_nothing_is_over_because_another_node_speaks_for_the_world(parts: Parts)
     assert not parts.comparer.has_open_alert
 
 
-def test_nothing_is_over_because_this_node_cannot_judge_it(parts: Parts) -> None:
+def test_alerts_are_not_resolved_while_the_node_cannot_evaluate_them(parts: Parts) -> None:
     parts.stalled = True
     parts.compare(v1="silent")
     parts.pass_time(1)
@@ -243,7 +243,7 @@ def test_nothing_is_over_because_this_node_cannot_judge_it(parts: Parts) -> None
 
 
 @pytest.mark.slow
-def test_a_shorter_interval_makes_no_comparison_overdue_at_once(parts: Parts) -> None:
+def test_shortened_interval_does_not_make_the_comparison_overdue_immediately(parts: Parts) -> None:
     parts.compare(v1="in_sync")
     assert parts.pass_time(50) == []
     parts.spec = RevocationSpec(reconcile_interval_ms=4_000)

@@ -43,7 +43,7 @@ def queue():
         yield opened
 
 
-def test_an_alert_waits_for_each_sink_until_it_is_delivered(queue):
+def test_alert_is_queued_per_sink_until_delivered(queue):
     queue.accept(alerts(2), ["log", "webhook"], max_waiting=10, now_ms=5)
     first, second = queue.due("log", now_ms=5, limit=9)
     assert (first.alert, second.alert) == tuple(alerts(2))
@@ -54,7 +54,7 @@ def test_an_alert_waits_for_each_sink_until_it_is_delivered(queue):
     assert (queue.counters().accepted, queue.counters().delivered, queue.counters().waiting) == (4, 2, 2)
 
 
-def test_what_does_not_fit_becomes_a_dead_letter_the_newest_first(queue):
+def test_newest_alerts_become_dead_letters_when_the_queue_is_full(queue):
     queue.accept(alerts(3), ["log"], max_waiting=2, now_ms=5)
     assert [letter.alert.code for letter in queue.due("log", now_ms=5, limit=9)] == ["code_0", "code_1"]
     (letter,) = queue.dead_letters()
@@ -62,7 +62,7 @@ def test_what_does_not_fit_becomes_a_dead_letter_the_newest_first(queue):
     assert conserved(queue)
 
 
-def test_a_failed_letter_waits_for_its_time_and_dies_after_the_last_attempt(queue):
+def test_failed_alert_waits_for_its_retry_and_becomes_a_dead_letter_after_the_last(queue):
     queue.accept(alerts(1), ["log"], max_waiting=2, now_ms=5)
     (letter,) = queue.due("log", now_ms=5)
     queue.mark_failed(letter, "no answer", due_ms=100, now_ms=6)
@@ -76,7 +76,7 @@ def test_a_failed_letter_waits_for_its_time_and_dies_after_the_last_attempt(queu
     assert conserved(queue)
 
 
-def test_what_is_due_late_by_a_wrong_clock_is_due_soon(queue):
+def test_due_times_far_in_the_future_are_clamped(queue):
     queue.accept(alerts(2), ["log"], max_waiting=2, now_ms=9000)
     failed, new = queue.due("log", now_ms=9000, limit=2)
     queue.mark_failed(failed, "no answer", due_ms=9500, now_ms=9000)
@@ -86,7 +86,7 @@ def test_what_is_due_late_by_a_wrong_clock_is_due_soon(queue):
     assert len(queue.due("log", now_ms=400, limit=2)) == 2
 
 
-def test_replay_gives_a_letter_all_its_attempts_again(queue):
+def test_redelivery_resets_the_attempt_count(queue):
     queue.accept(alerts(1), ["log"], max_waiting=2, now_ms=5)
     queue.mark_failed(queue.due("log", now_ms=5)[0], "no answer", due_ms=None, now_ms=6)
     count, record = replay(queue, 5, now_ms=50)
@@ -97,7 +97,7 @@ def test_replay_gives_a_letter_all_its_attempts_again(queue):
     assert conserved(queue)
 
 
-def test_what_has_cost_most_attempts_is_replayed_first_then_the_oldest_and_what_found_no_room_last(queue):
+def test_redelivery_orders_by_attempts_then_age_and_takes_evicted_letters_last(queue):
     queue.accept(alerts(3), ["log"], max_waiting=3, now_ms=5)
     queue.accept(alerts(1, 3), ["log"], max_waiting=0, now_ms=1000)
     once, thrice, later = queue.due("log", now_ms=5, limit=3)
@@ -121,7 +121,7 @@ def test_only_dead_letters_can_be_replayed_or_dropped(queue):
     assert conserved(queue)
 
 
-def test_beyond_the_limit_the_oldest_dead_letter_is_dropped(queue, monkeypatch):
+def test_oldest_dead_letter_is_dropped_above_the_limit(queue, monkeypatch):
     monkeypatch.setattr(module, "MAX_DEAD_LETTERS", 2)
     queue.accept(alerts(4), ["log"], max_waiting=1, now_ms=5)
     assert [letter.alert.code for letter in queue.dead_letters()] == ["code_2", "code_3"]
@@ -139,7 +139,7 @@ def test_the_queue_survives_a_restart(tmp_path):
         assert (queue.counters().waiting, queue.counters().dead) == (2, 1)
 
 
-def test_a_damaged_queue_is_kept_and_an_empty_one_takes_its_place(tmp_path, caplog):
+def test_corrupt_queue_file_is_set_aside_and_replaced_by_an_empty_one(tmp_path, caplog):
     path = tmp_path / "alerts.sqlite"
     path.write_bytes(b"no database at all" * 100)
     with AlertQueue.open(path) as queue:
@@ -148,7 +148,7 @@ def test_a_damaged_queue_is_kept_and_an_empty_one_takes_its_place(tmp_path, capl
     assert "alerts.sqlite.damaged-1" in caplog.text
 
 
-def test_replay_finds_its_letters_by_an_index(queue):
+def test_redelivery_and_due_queries_use_an_index(queue):
     queries = []
     queue._connection.set_trace_callback(queries.append)
     queue.accept(alerts(3), ["log"], max_waiting=1, now_ms=5)
@@ -161,7 +161,7 @@ def test_replay_finds_its_letters_by_an_index(queue):
     assert all("USING" in plan and "TEMP B-TREE" not in plan for plan in plans), plans
 
 
-def test_a_sink_that_fails_now_and_then_costs_each_alert_its_own_attempts(queue):
+def test_attempts_are_counted_per_alert_for_a_flaky_sink(queue):
     """The sink has room for three alerts, with two attempts each and a 100 ms backoff. A failure ends the step."""
 
     def step(now_ms, new, *, fails):
@@ -185,7 +185,7 @@ def test_a_sink_that_fails_now_and_then_costs_each_alert_its_own_attempts(queue)
     assert dead == [("0", "retry_limit_exceeded"), ("6", "capacity_evicted")]
 
 
-def test_a_sink_that_is_away_takes_no_room_from_the_others(queue):
+def test_unreachable_sink_does_not_use_the_capacity_of_other_sinks(queue):
     for start in (0, 2):
         queue.accept(alerts(2, start), ["away", "log"], max_waiting=2, now_ms=5)
         for letter in queue.due("log", now_ms=5, limit=9):
@@ -199,7 +199,7 @@ def test_a_sink_that_is_away_takes_no_room_from_the_others(queue):
     assert conserved(queue)
 
 
-def test_a_node_starts_although_its_queue_cannot_be_opened(tmp_path, caplog):
+def test_queue_falls_back_to_memory_if_its_file_cannot_be_opened(tmp_path, caplog):
     with AlertQueue.open(tmp_path / "missing" / "alerts.sqlite") as queue:
         queue.accept(alerts(1), ["log"], max_waiting=2, now_ms=5)
         assert queue.counters().waiting == 1
@@ -211,7 +211,7 @@ def about(alert, **changes):
 
 
 @pytest.mark.parametrize("is_dead", [False, True])
-def test_a_newer_alert_takes_the_place_of_what_a_sink_has_not_taken_about_the_same(queue, is_dead):
+def test_newer_alert_replaces_an_undelivered_one_with_the_same_subject(queue, is_dead):
     (stalled,), (other,) = alerts(1), alerts(1, 1)
     queue.accept([stalled, other], ["taken", "away"], max_waiting=2, now_ms=5)
     for letter in queue.due("taken", now_ms=5, limit=9):
@@ -226,7 +226,7 @@ def test_a_newer_alert_takes_the_place_of_what_a_sink_has_not_taken_about_the_sa
     assert conserved(queue)
 
 
-def test_an_alert_that_arrives_while_a_newer_one_takes_its_place_leaves_the_newer_one(queue):
+def test_delivery_of_a_replaced_alert_leaves_the_newer_one_queued(queue):
     (alert,) = alerts(1)
     queue.accept([alert], ["log"], max_waiting=2, now_ms=5)
     (on_its_way,) = queue.due("log", now_ms=5)
@@ -237,7 +237,7 @@ def test_an_alert_that_arrives_while_a_newer_one_takes_its_place_leaves_the_newe
 
 
 @pytest.mark.slow
-def test_each_pause_between_replays_of_a_letter_is_twice_as_long_as_the_last(queue):
+def test_redelivery_backs_off_exponentially_up_to_a_limit(queue):
     queue.accept(alerts(1), ["log"], max_waiting=1, now_ms=0)
     minute, replayed = 60_000, []
     for now in range(24 * 60):
@@ -249,7 +249,7 @@ def test_each_pause_between_replays_of_a_letter_is_twice_as_long_as_the_last(que
     assert replay(queue, 9, interval_ms=minute, now_ms=0)[0] == 1, "a clock that was set back holds up nothing"
 
 
-def test_letters_for_a_sink_that_has_gone_stay_dead(queue):
+def test_dead_letters_of_a_removed_sink_are_not_redelivered(queue):
     queue.accept(alerts(1), ["gone", "log"], max_waiting=0, now_ms=5)
     assert replay(queue, 9, sinks=["log"])[0] == 1
     (left,) = queue.dead_letters()
@@ -257,7 +257,7 @@ def test_letters_for_a_sink_that_has_gone_stay_dead(queue):
     assert queue.drop([left.number]) == 1
 
 
-def test_a_sink_that_comes_back_hears_how_things_are_now_of_what_waited_for_it(queue):
+def test_restored_sink_gets_the_latest_version_of_its_pending_alerts(queue):
     (stalled,), (full,) = alerts(1), alerts(1, 1)
     queue.accept([stalled, full], ["gone", "log"], max_waiting=9, now_ms=5)
     dead, on_its_way = queue.due("gone", now_ms=5, limit=9)

@@ -22,7 +22,7 @@ from tests.unit.node.running import MemoryWorld, RunningNode, eventually
 DAY = 86_400_000
 
 
-def order(action: int = REPLAY, *letters: int, by: str = "v0", **changes: Any) -> AlertsCommand:
+def signed_command(action: int = REPLAY, *letters: int, by: str = "v0", **changes: Any) -> AlertsCommand:
     """Return a signed command that is valid for node v0, unless ``changes`` or ``by`` invalidate it."""
     plain = AlertsCommand(
         world_id="aurora",
@@ -74,16 +74,16 @@ def start(alone: MemoryWorld, receiver: Receiver, monkeypatch: pytest.MonkeyPatc
     return begin
 
 
-async def die(found: AlertService, count: int) -> None:
+async def add_dead_letters(found: AlertService, count: int) -> None:
     """Add ``count`` dead letters that were evicted from a full queue."""
     await found.delivery.update_queue(
         found.delivery.queue.accept, alerts(count), ["webhook"], max_waiting=0, now_ms=now_ms()
     )
 
 
-async def test_a_node_without_a_coordinator_replays_what_is_due(start: Start, receiver: Receiver) -> None:
+async def test_node_without_a_coordinator_redelivers_on_its_own_schedule(start: Start, receiver: Receiver) -> None:
     found = await start(interval="24h", maxPerRun=2)
-    await die(found, 3)
+    await add_dead_letters(found, 3)
     await eventually(lambda: found.delivery.counters.delivered == 2)
     state = found.state()
     assert (state.dead, state.replay.replayed) == (1, 2)
@@ -91,23 +91,23 @@ async def test_a_node_without_a_coordinator_replays_what_is_due(start: Start, re
     assert receiver.taken() == ["code_0", "code_1"]
 
 
-async def test_a_coordinator_commands_and_one_that_was_replaced_is_refused(
+async def test_coordinator_command_respects_suspension_term_and_last_run(
     start: Start, alone: MemoryWorld, receiver: Receiver
 ) -> None:
     found = await start(suspend=True)
-    await die(found, 5)
+    await add_dead_letters(found, 5)
     async with alone.nodes["v0"].client(patience=0) as client:
-        assert (await client.command_alerts(order(term=4)))["letters"] == 0, "replay is suspended"
-        assert (await client.command_alerts(order()))["letters"] == 5, "a person gets it all the same"
+        assert (await client.command_alerts(signed_command(term=4)))["letters"] == 0, "replay is suspended"
+        assert (await client.command_alerts(signed_command()))["letters"] == 5, "a person gets it all the same"
         await eventually(lambda: found.delivery.counters.delivered == 5)
     await alone.nodes["v0"].stop()
     found = await start(interval="24h")
-    await die(found, 1)
+    await add_dead_letters(found, 1)
     async with alone.nodes["v0"].client(patience=0) as client:
         with pytest.raises(AgentWorldError, match="a coordinator of term 4 has taken over"):
-            await client.command_alerts(order(term=3))
+            await client.command_alerts(signed_command(term=3))
         # After its status is lost or restored, a coordinator sends no last run or an old one. The node uses its own.
-        assert (await client.command_alerts(order(term=4, last_ms=5)))["letters"] == 0
+        assert (await client.command_alerts(signed_command(term=4, last_ms=5)))["letters"] == 0
         assert (found.state().dead, found.state().replay.last_ms > 5) == (1, True)
     assert len(receiver.requests) == 5
 
@@ -122,35 +122,37 @@ async def test_a_coordinator_commands_and_one_that_was_replaced_is_refused(
         ({"action": 9}, "is no action"),
     ],
 )
-async def test_commands_that_count_for_nothing(node: RunningNode, changes: dict[str, Any], says: str) -> None:
+async def test_invalid_command_is_refused(node: RunningNode, changes: dict[str, Any], says: str) -> None:
     async with node.client(patience=0) as client:
         with pytest.raises(AgentWorldError, match=says):
-            await client.command_alerts(order(**changes))
+            await client.command_alerts(signed_command(**changes))
 
 
-async def test_people_send_again_drop_and_test(start: Start, alone: MemoryWorld, receiver: Receiver) -> None:
+async def test_manual_commands_redeliver_drop_and_test_sinks(
+    start: Start, alone: MemoryWorld, receiver: Receiver
+) -> None:
     found = await start(suspend=True)
-    await die(found, 4)
+    await add_dead_letters(found, 4)
     async with alone.nodes["v0"].client() as client:
         first, second, *_ = await client.dead_letters()
         assert [letter["number"] for letter in await client.dead_letters(first["number"], limit=1)] == [
             second["number"]
         ]
-        assert (await client.command_alerts(order(REPLAY, first["number"], 99)))["letters"] == 1
-        assert (await client.command_alerts(order(DROP, second["number"])))["letters"] == 1
-        assert (await client.command_alerts(order(DROP)))["letters"] == 2
+        assert (await client.command_alerts(signed_command(REPLAY, first["number"], 99)))["letters"] == 1
+        assert (await client.command_alerts(signed_command(DROP, second["number"])))["letters"] == 1
+        assert (await client.command_alerts(signed_command(DROP)))["letters"] == 2
         await eventually(lambda: receiver.taken() == ["code_0"])
-        assert (await client.command_alerts(order(TEST)))["sinks"] == [{"name": "webhook", "error": ""}]
+        assert (await client.command_alerts(signed_command(TEST)))["sinks"] == [{"name": "webhook", "error": ""}]
         receiver.answer = {"status": 401, "text": "who are you"}
-        (answer,) = (await client.command_alerts(order(TEST)))["sinks"]
+        (answer,) = (await client.command_alerts(signed_command(TEST)))["sinks"]
         assert "answered 401: who are you" in answer["error"]
         said = NodeStatus.from_json(await client.status()).alerts
         assert said.accepted == said.delivered + said.pending + said.dead + said.dropped == 4
 
 
-async def test_the_advisor_makes_runs_larger_while_much_waits(start: Start) -> None:
+async def test_adaptive_redelivery_enlarges_runs_for_a_large_backlog(start: Start) -> None:
     found = await start(adaptive=True, interval="24h", maxPerRun=2)
-    await die(found, 40)
+    await add_dead_letters(found, 40)
     await eventually(lambda: found.delivery.counters.replayed)
     state = found.state().replay
     assert state.replayed == 3
@@ -158,7 +160,7 @@ async def test_the_advisor_makes_runs_larger_while_much_waits(start: Start) -> N
 
 
 @pytest.mark.slow
-async def test_gateways_raise_no_alerts(alone: MemoryWorld) -> None:
+async def test_gateway_refers_alert_requests_to_a_validator(alone: MemoryWorld) -> None:
     (gateway,) = await alone.start("g0")
     async with gateway.client(patience=0) as client:
         with pytest.raises(AgentWorldError, match="ask a validator"):

@@ -40,43 +40,43 @@ async def world(tmp_path: Path) -> AsyncIterator[MemoryWorld]:
         yield running
 
 
-def told(world: MemoryWorld, name: str) -> dict[tuple[str, str], Alert]:
+def open_alerts(world: MemoryWorld, name: str) -> dict[tuple[str, str], Alert]:
     return {subject: item.alert for subject, item in world.nodes[name].node.alerts.delivery.open.items()}
 
 
 @pytest.mark.slow
-async def test_each_party_hears_of_the_quorum_and_of_its_own_absent_validators_alone(world: MemoryWorld) -> None:
+async def test_each_party_is_alerted_about_the_quorum_and_only_its_own_absent_validators(world: MemoryWorld) -> None:
     quorum = (WORLD, "quorum_at_risk")
     await world.nodes.pop("b-1").stop()
     await asyncio.sleep(AT_RISK_SECONDS - 10)
-    assert told(world, "a-0") == {}, "a party may be replacing its validator"
+    assert open_alerts(world, "a-0") == {}, "a party may be replacing its validator"
     await asyncio.sleep(20)
-    assert [list(told(world, name)) for name in ("a-0", "c-0")] == [[quorum], [quorum]]
-    assert set(told(world, "b-0")) == {quorum, ("b-1", "reconcile_silent")}
-    assert told(world, "a-0")[quorum].severity == WARN
-    assert told(world, "a-0")[quorum].message.endswith("3 are needed, without b-1; tell party b")
-    assert told(world, "b-0")[quorum].message.endswith("without b-1; see to b-1")
+    assert [list(open_alerts(world, name)) for name in ("a-0", "c-0")] == [[quorum], [quorum]]
+    assert set(open_alerts(world, "b-0")) == {quorum, ("b-1", "reconcile_silent")}
+    assert open_alerts(world, "a-0")[quorum].severity == WARN
+    assert open_alerts(world, "a-0")[quorum].message.endswith("3 are needed, without b-1; tell party b")
+    assert open_alerts(world, "b-0")[quorum].message.endswith("without b-1; see to b-1")
     assert "agentworld_spare_votes 0" in (await get(world.nodes["a-0"].url, "/metrics"))[1]
 
     await world.nodes.pop("c-0").stop()
-    await eventually(lambda: told(world, "a-0")[quorum].severity == CRITICAL)
-    assert told(world, "a-0")[quorum].message.startswith("no block can be decided: 2 votes are in step")
+    await eventually(lambda: open_alerts(world, "a-0")[quorum].severity == CRITICAL)
+    assert open_alerts(world, "a-0")[quorum].message.startswith("no block can be decided: 2 votes are in step")
     await world.start("b-1", "c-0")
-    await eventually(lambda: quorum not in told(world, "a-0"))
+    await eventually(lambda: quorum not in open_alerts(world, "a-0"))
 
 
-async def test_a_double_vote_is_told_once_in_each_party_and_the_others_may_put_it_out(world: MemoryWorld) -> None:
+async def test_double_vote_is_reported_once_per_party_with_a_removal_hint_for_the_others(world: MemoryWorld) -> None:
     await asyncio.sleep(2)
     for running in world.nodes.values():
         running.node.ledger.evidence.add(proof("c-0", directory=world.material.genesis.directory))
     subject = ("c-0", "double_vote")
-    await eventually(lambda: all(subject in told(world, name) for name in ("a-0", "b-0", "c-0")))
-    assert told(world, "b-1") == {}
-    assert told(world, "b-0")[subject].message.endswith("agentworld governance prepare remove c-0")
-    assert told(world, "c-0")[subject].message.endswith("agentworld evidence")
+    await eventually(lambda: all(subject in open_alerts(world, name) for name in ("a-0", "b-0", "c-0")))
+    assert open_alerts(world, "b-1") == {}
+    assert open_alerts(world, "b-0")[subject].message.endswith("agentworld governance prepare remove c-0")
+    assert open_alerts(world, "c-0")[subject].message.endswith("agentworld evidence")
 
 
-async def test_commands_say_that_there_is_no_writer(world: MemoryWorld) -> None:
+async def test_commands_report_that_a_shared_world_has_no_sequencer(world: MemoryWorld) -> None:
     async def run(*words: str) -> Result:
         return await asyncio.to_thread(CliRunner().invoke, app, [*words, "--gateway", world.nodes["a-0"].url])
 

@@ -53,7 +53,7 @@ async def refusal(url: str, kind: str = "webhook", **options: Any) -> SinkFailed
     return caught.value
 
 
-def test_sinks_are_known_by_kind_and_number() -> None:
+def test_sinks_are_named_by_kind_and_number() -> None:
     hook = SinkSpec(webhook=WebSink(url="http://127.0.0.1:1"))
     local = (SinkSpec(log=LocalSink()), SinkSpec(event=LocalSink()))
     names = list(create_sinks(DeliverySpec(sinks=(hook, *local, hook)), secrets=Path(), lease=LeaseConfig()))
@@ -61,7 +61,7 @@ def test_sinks_are_known_by_kind_and_number() -> None:
     assert list(create_sinks(DeliverySpec(), secrets=Path(), lease=LeaseConfig())) == ["log"]
 
 
-async def test_the_log_and_on_one_machine_events_are_lines(caplog: pytest.LogCaptureFixture) -> None:
+async def test_log_sink_and_event_sink_without_kubernetes_write_log_lines(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
     spec = DeliverySpec(sinks=(SinkSpec(log=LocalSink()), SinkSpec(event=LocalSink())))
     for sink in create_sinks(spec, secrets=Path(), lease=LeaseConfig()).values():
@@ -71,7 +71,7 @@ async def test_the_log_and_on_one_machine_events_are_lines(caplog: pytest.LogCap
     assert "disk_full about v0" in caplog.text
 
 
-async def test_the_pod_of_a_party_makes_events_though_it_holds_no_lease(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_event_sink_posts_kubernetes_events_in_a_leaseless_world(monkeypatch: pytest.MonkeyPatch) -> None:
     posted = []
 
     async def post(lease: LeaseConfig, alert: Alert) -> None:
@@ -85,7 +85,7 @@ async def test_the_pod_of_a_party_makes_events_though_it_holds_no_lease(monkeypa
     assert posted == [("aurora-sequencer", ALERT)]
 
 
-async def test_a_webhook_gets_the_alert_signed_with_its_time(receiver: Receiver, tmp_path: Path) -> None:
+async def test_webhook_request_has_a_timestamped_hmac_signature(receiver: Receiver, tmp_path: Path) -> None:
     (tmp_path / "pager_token").write_text("first\n")
     await send("webhook", receiver.url + "/hook", secrets=tmp_path, secret_ref=REF)
     ((path, headers, body),) = receiver.requests
@@ -97,7 +97,9 @@ async def test_a_webhook_gets_the_alert_signed_with_its_time(receiver: Receiver,
     assert "first" not in str(headers)
 
 
-async def test_a_changed_secret_counts_at_once_and_a_missing_one_is_named(receiver: Receiver, tmp_path: Path) -> None:
+async def test_changed_secret_is_used_immediately_and_a_missing_one_is_reported(
+    receiver: Receiver, tmp_path: Path
+) -> None:
     for secret in ("first", "second"):
         (tmp_path / "pager_token").write_text(secret)
         await send("alertmanager", receiver.url, secrets=tmp_path, secret_ref=REF)
@@ -108,7 +110,7 @@ async def test_a_changed_secret_counts_at_once_and_a_missing_one_is_named(receiv
     assert error.sink_unavailable
 
 
-async def test_an_alertmanager_gets_alerts_and_their_end(receiver: Receiver) -> None:
+async def test_alertmanager_receives_firing_and_resolved_alerts(receiver: Receiver) -> None:
     await send("alertmanager", receiver.url + "/")
     await send("alertmanager", receiver.url, alert=dataclasses.replace(ALERT, resolved=True, until_ms=1_050_000))
     (path, _, first), (_, _, second) = receiver.requests
@@ -120,7 +122,7 @@ async def test_an_alertmanager_gets_alerts_and_their_end(receiver: Receiver) -> 
     assert resolved["endsAt"] == "1970-01-01T00:17:30.000+00:00"
 
 
-async def test_no_alert_ends_before_it_has_begun(receiver: Receiver) -> None:
+async def test_ends_at_is_never_before_starts_at(receiver: Receiver) -> None:
     """This can happen when the clock is set back, and Alertmanager would reject the alert on every attempt."""
     await send("alertmanager", receiver.url, alert=dataclasses.replace(ALERT, resolved=True, raised_ms=5))
     ((_, _, body),) = receiver.requests
@@ -138,7 +140,7 @@ async def test_no_alert_ends_before_it_has_begun(receiver: Receiver) -> None:
         ({"text": " <!DOCTYPE html><html>Log in", "content_type": "text/html"}, True, "answered 200: a web page"),
     ],
 )
-async def test_an_answer_may_be_about_the_alert_or_about_the_sink(
+async def test_error_response_is_attributed_to_the_alert_or_to_the_sink(
     receiver: Receiver, answer: dict[str, Any], closed: bool, says: str
 ) -> None:
     receiver.answer = answer
@@ -160,13 +162,15 @@ async def test_an_answer_may_be_about_the_alert_or_about_the_sink(
         ({}, 0),
     ],
 )
-async def test_a_server_says_when_to_come_again(receiver: Receiver, headers: dict[str, str], wait_ms: int) -> None:
+async def test_retry_after_header_is_parsed_and_capped(
+    receiver: Receiver, headers: dict[str, str], wait_ms: int
+) -> None:
     receiver.answer = {"status": 429, "headers": headers}
     error = await refusal(receiver.url)
     assert (error.sink_unavailable, error.retry_after_ms) == (True, wait_ms)
 
 
-async def test_servers_that_hang_close_or_are_not_there() -> None:
+async def test_timeout_closed_and_refused_connections_mark_the_sink_unavailable() -> None:
     async def hang(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read()
         writer.close()
@@ -186,7 +190,7 @@ async def test_servers_that_hang_close_or_are_not_there() -> None:
         assert "nothing runs there" in (await refusal(f"http://127.0.0.1:{unused.getsockname()[1]}/")).message
 
 
-async def test_a_name_that_does_not_resolve(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_dns_failure_marks_the_sink_unavailable(monkeypatch: pytest.MonkeyPatch) -> None:
     async def unknown(*_: object, **__: object) -> None:
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
@@ -196,12 +200,12 @@ async def test_a_name_that_does_not_resolve(monkeypatch: pytest.MonkeyPatch) -> 
     assert error.sink_unavailable
 
 
-async def test_a_url_that_is_none() -> None:
+async def test_malformed_url_marks_the_sink_unavailable() -> None:
     assert (await refusal("http://[::1")).sink_unavailable
 
 
 @pytest.mark.parametrize(("secret", "says"), [(b"\xff\xfe", "answered 401"), (b"two\nlines", "no answer")])
-async def test_a_secret_that_is_no_token_is_a_wrong_one(
+async def test_malformed_secret_is_reported_as_a_sink_failure(
     receiver: Receiver, tmp_path: Path, secret: bytes, says: str
 ) -> None:
     (tmp_path / "pager_token").write_bytes(secret)
@@ -219,7 +223,7 @@ SECRET_URLS = (
 
 
 @pytest.mark.parametrize("url", SECRET_URLS)
-async def test_what_is_secret_in_a_url_or_a_header_is_not_repeated(
+async def test_secrets_in_urls_and_headers_are_redacted_from_errors(
     receiver: Receiver, tmp_path: Path, url: str
 ) -> None:
     receiver.repeats = True
@@ -264,7 +268,7 @@ async def names(monkeypatch: pytest.MonkeyPatch) -> None:
         ("pager.corp.example", False),
     ],
 )
-async def test_a_proxy_is_asked_for_what_is_outside(
+async def test_proxy_is_used_only_for_external_hosts(
     names: None, monkeypatch: pytest.MonkeyPatch, host: str, is_asked: bool
 ) -> None:
     monkeypatch.setenv("http_proxy", "proxy.example:3128")
@@ -273,7 +277,7 @@ async def test_a_proxy_is_asked_for_what_is_outside(
     assert await module._proxy_for(f"http://{host}:9093/hook") == ("http://proxy.example:3128" if is_asked else None)
 
 
-async def test_alerts_go_through_a_proxy_and_its_password_is_not_told(
+async def test_alerts_are_sent_through_the_proxy_and_its_password_is_redacted(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("http_proxy", receiver.url.replace("//", "//us:GEHEIM@"))
@@ -287,7 +291,7 @@ async def test_alerts_go_through_a_proxy_and_its_password_is_not_told(
 
 
 @pytest.mark.slow
-async def test_this_machine_is_asked_without_a_proxy(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_loopback_address_bypasses_the_proxy(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("http_proxy", "http://127.0.0.1:1")
     await send("alertmanager", receiver.url)
     assert len(receiver.requests) == 1
