@@ -13,7 +13,7 @@ from typer.testing import CliRunner, Result
 from agentworld_node.cli import alert_requests
 from agentworld_node.cli.app import FAILED, app
 from agentworld_node.cli.commands import dead_letters
-from tests.unit.node.alerts.test_redelivery import alerts, now_ms
+from tests.unit.node.alerts.test_service import alerts, now_ms
 from tests.unit.node.running import MemoryWorld, RunningNode
 
 
