@@ -1,4 +1,4 @@
-"""A planned world's genesis is complete, signed and always the same bytes."""
+"""Tests for building and signing the genesis of a planned world."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Modules that a manifest names for the genesis are found where it says; what is wrong is named with what is right."""
+"""Tests for resolving the modules and the parent state that ``spec.genesis`` references."""
 
 import json
 from pathlib import Path
@@ -43,7 +43,7 @@ def spec(*items: dict[str, Any]) -> GenesisSpec:
 
 
 def source(name: str = "counter", /, **files: Any) -> dict[str, ArtifactSource]:
-    """A ConfigMap with these values; ``__`` in a name stands for a dot, a map for its JSON."""
+    """Return a ConfigMap source with these files. ``__`` in a file name stands for a dot; a dict is stored as JSON."""
     values = {
         key.replace("__", "."): json.dumps(value).encode() if isinstance(value, dict) else value
         for key, value in files.items()

@@ -1,4 +1,4 @@
-"""What an edit may change: the cases that a real API server judges by CEL are judged the same by ``check_change``."""
+"""Tests for immutable spec fields. ``check_change`` must agree with the CEL rules that the API server enforces."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ from tests.chart.cases import CASES, Case, key, validator, world
 
 
 def is_degraded(case: Case) -> bool:
-    """Storage that a cluster refuses may be taken back there; no other home looks at it."""
+    """Return whether the object was Degraded before the edit.
+
+    Kubernetes then allows a rejected storage change to be reverted. That exception does not exist in other backends.
+    """
     rows = (case.before or {}).get("status", {}).get("conditions", ())
     return any((row["type"], row["status"]) == ("Degraded", "True") for row in rows)
 

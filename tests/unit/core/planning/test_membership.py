@@ -1,4 +1,4 @@
-"""The upkeep of a whole world's membership, and which revocations are carried out: one pure decision each."""
+"""Tests for the pure functions that plan a world's membership changes, key rotations and revocations."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def directory(*names: str, **options: Any) -> Directory:
 
 
 def ring(name: str, *numbers: int, active: int | None = None, **progress: Any) -> KeyRing:
-    """The ring of a name, whose first generation is the key of its name."""
+    """Return a key ring with the given generations. Generation 1 is the test key of ``name``."""
     made = {
         number: key_entry(signer(name if number == 1 else f"{name}-g{number}").public_key, number)
         for number in numbers or (1,)
@@ -104,7 +104,7 @@ def facts(plan: Topology, current: Directory, **changes: Any) -> MembershipInput
 
 
 def settled(current: Directory) -> Directory:
-    """The directory with members exactly as the plan would write them."""
+    """Return the directory with the member roles that the plan assigns, so that no role change is pending."""
     roles = ("validator", "storage", "sequencer")
     return dataclasses.replace(
         current, members=tuple(dataclasses.replace(item, roles=roles) for item in current.members)
@@ -264,7 +264,7 @@ def test_the_node_of_a_key_is_found() -> None:
     assert node_of_key(topology(), GOVERNANCE) is None
 
 
-# Rings
+# Key generations
 
 
 @pytest.mark.parametrize(
@@ -310,7 +310,7 @@ def test_a_regular_rotation_begins_while_its_window_is_open() -> None:
     assert wanted_generation(spec, signing, now_ms=46 * hour - 1) == 1
     assert wanted_generation(spec, signing, now_ms=46 * hour) == 2
     assert wanted_generation(spec, signing, now_ms=50 * hour - 1) == 2
-    # Nobody was there last night.
+    # The window was missed, so the rotation waits for the next one.
     assert wanted_generation(spec, signing, now_ms=50 * hour) == 1
     assert next_rotation_ms(spec, signing, now_ms=50 * hour) == 70 * hour
 
@@ -327,7 +327,7 @@ def test_a_revocation_that_waits_asks_for_a_replacement() -> None:
     assert wanted_generation(signing_key("k").spec, ring("k"), now_ms=0, replace_first=[signer("k").key_id]) == 2
 
 
-# Wishes
+# Requested revocations
 
 
 def revoking(name: str, *key_ids: str, **options: Any) -> MembershipKey:

@@ -1,4 +1,4 @@
-"""What nodes follow while they run is written as in the World's manifest, and read back as the same."""
+"""Tests for the settings that running nodes reload. They use the notation of the World's manifest."""
 
 from __future__ import annotations
 
@@ -24,7 +24,10 @@ REQUIRED_WITH = {"storage.pruneToBucket": {"objectStore": {"bucket": "worlds", "
 
 
 def values(check: Check, path: str) -> Iterator[tuple[str, Any]]:
-    """Yields paths of fields, each with several values that set it; some of them break a rule between fields."""
+    """Yield pairs of a field path and a value that sets the field, with several values for each field.
+
+    Some values violate a rule that involves several fields.
+    """
     schema = check.schema
     if isinstance(check.nested, type):
         fields = fields_of(check.nested)
@@ -51,7 +54,7 @@ def is_taken(check: Check, value: Any) -> bool:
 
 
 def followed(**spec: Any) -> tuple[WorldSpec, NodeSettings]:
-    """A World, and what its nodes read of it."""
+    """Return a World's spec, and the settings that its nodes read after a JSON round trip."""
     made = world(**spec)
     written = json.dumps(build_node_settings(plan_world(made, (), ())).to_dict())
     return made.spec, NodeSettings.from_dict(json.loads(written))

@@ -1,4 +1,4 @@
-"""Which validator a roll replaces next, and what it waits for."""
+"""Tests for planning a rolling update: which validator is replaced next, and when the rollout waits."""
 
 from typing import Any
 
@@ -10,7 +10,7 @@ from agentworld_core.planning.rollout import MAX_CONCURRENT_ROLLOUTS, RolloutNod
 HOUR = 3_600_000
 DAY = 24 * HOUR
 NOW = 20_000 * DAY + 12 * HOUR
-"""A noon."""
+"""12:00 UTC on an arbitrary day."""
 
 
 def step(*nodes: RolloutNode, followers: str = "", now_ms: int = NOW, **strategy: Any) -> RolloutStep | None:
@@ -18,7 +18,7 @@ def step(*nodes: RolloutNode, followers: str = "", now_ms: int = NOW, **strategy
 
 
 def node(name: str, what: str = "", **more: Any) -> RolloutNode:
-    """Returns a validator; ``what`` says whether it is old (outdated), away, or the writer."""
+    """Return a validator. ``what`` may contain "old" (outdated), "away" (unhealthy) and "writer" (the sequencer)."""
     problem = "does not vote" if "away" in what else ""
     return RolloutNode(name=name, outdated="old" in what, is_sequencer="writer" in what, problem=problem, **more)
 
@@ -47,7 +47,7 @@ def test_who_has_nothing_to_lose_goes_first_and_the_writer_last(nodes: list[Roll
     ("nodes", "waits"),
     [
         ([node("a", "away"), node("b", "old")], "a does not vote"),
-        # Else a bad image would take one after the other.
+        # Otherwise a broken image would take down one validator after another.
         ([node("a", "away"), node("b", "old away")], "a does not vote"),
         ([node("a", "old away", keep_reason="its key is lost"), node("b", "old")], "a does not vote"),
         ([node("a", "old away", votes=True), node("b", "old away", keep_reason="its key is lost")], "b does not vote"),

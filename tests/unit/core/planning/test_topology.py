@@ -1,4 +1,4 @@
-"""The plan of a world says which nodes run, which keys sign and what may be lost."""
+"""Tests for planning a world's topology: its nodes, keys, fault tolerance and node configuration."""
 
 from typing import Any
 
