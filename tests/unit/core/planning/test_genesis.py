@@ -33,7 +33,7 @@ def genesis_of(plan: Topology) -> Genesis:
     return build_genesis(plan, peer_ids(plan), keys(plan), created_at_ms=1_000)
 
 
-def test_the_genesis_of_a_world_verifies_from_its_own_keys() -> None:
+def test_signed_genesis_verifies_and_is_deterministic() -> None:
     plan = plan_world(world(validators={"replicas": 4}), [], [])
     genesis = sign_genesis(genesis_of(plan), [ROOT])
     check_first_directory(genesis.directory)
@@ -48,14 +48,14 @@ def test_leaving_validators_are_not_in_the_genesis() -> None:
     assert [member.member_id for member in genesis_of(plan).directory.members] == ["aurora-0"]
 
 
-def test_too_few_signers_are_refused() -> None:
+def test_too_few_governance_signers_are_rejected() -> None:
     plan = plan_world(world(), [], [])
     with pytest.raises(InvalidField, match="fewer governance signers"):
         sign_genesis(genesis_of(plan), [signer("stranger")])
 
 
 @pytest.mark.slow
-def test_a_missing_identity_or_governance_key_or_a_problem_stops_it() -> None:
+def test_genesis_requires_peer_ids_governance_keys_and_validators() -> None:
     plan = plan_world(world(), [], [])
     with pytest.raises(InvalidField, match="aurora-0"):
         build_genesis(plan, {}, keys(plan), created_at_ms=1)

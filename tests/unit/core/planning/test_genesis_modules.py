@@ -59,13 +59,13 @@ def problem(found: ResolvedModules) -> InvalidField:
     return found.problems[0]
 
 
-def test_code_and_manifest_come_from_the_config_map() -> None:
+def test_code_and_manifest_are_read_from_the_config_map() -> None:
     found = resolve_modules(spec(), config_maps=GOOD)
     assert found == ResolvedModules((genesis_module(MANIFEST, CODE),), ())
     assert referenced_config_maps(spec()) == ("counter",)
 
 
-def test_a_manifest_may_be_named_after_its_code_and_need_not_know_the_hash() -> None:
+def test_manifest_can_be_named_after_the_code_and_omit_its_hash() -> None:
     own = {key: value for key, value in MANIFEST.items() if key != "wasm_hash"}
     found = resolve_modules(
         spec(), config_maps=source(counter__wasm=CODE, manifest__json=b"of another", counter__json=own)
@@ -73,7 +73,7 @@ def test_a_manifest_may_be_named_after_its_code_and_need_not_know_the_hash() -> 
     assert found == ResolvedModules((genesis_module(MANIFEST, CODE),), ())
 
 
-def test_a_blob_is_found_by_what_it_is() -> None:
+def test_blob_reference_is_resolved_by_content_id() -> None:
     blobs = spec(item(blob=content_id(CODE)))
     assert references_blobs(blobs)
     assert referenced_config_maps(blobs) == ()
@@ -85,7 +85,7 @@ def test_a_blob_is_found_by_what_it_is() -> None:
     assert "agentworld.dev/artifact=true" in missing.remedy
 
 
-def test_modules_are_in_order_of_their_ids() -> None:
+def test_modules_are_sorted_by_id() -> None:
     other = {**MANIFEST, "module_id": "a"}
     maps = {**GOOD, **source("a", counter__wasm=CODE, counter__json=other)}
     where: dict[str, Any] = {"configMapKeyRef": {"name": "a", "key": "counter.wasm"}}
@@ -149,7 +149,7 @@ def test_modules_are_in_order_of_their_ids() -> None:
         ),
     ],
 )
-def test_what_is_wrong_is_named_with_what_would_be_right(
+def test_invalid_module_is_reported_with_its_field_and_cause(
     maps: dict[str, ArtifactSource], field: str, says: str
 ) -> None:
     found = problem(resolve_modules(spec(), config_maps=maps))
@@ -157,7 +157,7 @@ def test_what_is_wrong_is_named_with_what_would_be_right(
     assert says in str(found)
 
 
-def test_everything_that_is_wrong_is_named_at_once() -> None:
+def test_problems_of_all_modules_are_reported_together() -> None:
     where: dict[str, Any] = {"configMapKeyRef": {"name": "gone", "key": "x"}}
     found = resolve_modules(spec(item("a", **where), item("b", **where), item()), config_maps=GOOD)
     assert [str(item.field) for item in found.problems] == [
@@ -165,7 +165,7 @@ def test_everything_that_is_wrong_is_named_at_once() -> None:
     ]
 
 
-def test_modules_that_are_too_much_together_are_refused() -> None:
+def test_modules_above_the_total_size_limit_are_rejected() -> None:
     padded = CODE + b"\0\x82\x80\x20\1x" + bytes(512 * 1024)
     assert len(padded) == len(CODE) + 4 + 2 + 512 * 1024
     maps: dict[str, ArtifactSource] = {}
@@ -191,13 +191,13 @@ def test_modules_that_are_too_much_together_are_refused() -> None:
         ({"url": "x"}, "artifact.url"),
     ],
 )
-def test_a_reference_that_means_nothing_is_named(artifact: dict[str, Any], field: str) -> None:
+def test_invalid_artifact_reference_is_rejected_with_its_field(artifact: dict[str, Any], field: str) -> None:
     with pytest.raises(InvalidManifest) as caught:
         world(genesis={"modules": [item(**artifact)]})
     assert f"spec.genesis.modules[0].{field}" in [violation.field for violation in caught.value.violations]
 
 
-def test_no_genesis_is_built_without_the_modules_that_it_is_to_have() -> None:
+def test_genesis_cannot_be_built_until_its_modules_are_resolved() -> None:
     plan = plan_world(world(genesis={"modules": [item()]}), [], [])
     with pytest.raises(InvalidField, match="not resolved"):
         build_genesis(plan, peer_ids(plan), keys(plan), created_at_ms=1)
@@ -208,7 +208,7 @@ def test_no_genesis_is_built_without_the_modules_that_it_is_to_have() -> None:
     assert modules_differ_from_genesis(spec(item(version="2")), genesis.modules)
 
 
-def test_a_state_comes_behind_the_modules_which_are_checked_beside_it() -> None:
+def test_parent_state_is_resolved_and_modules_are_checked_against_it() -> None:
     chain = module_world()
     state, where = (
         encode(export_fork_state(chain.state)),
@@ -234,13 +234,13 @@ def test_a_state_comes_behind_the_modules_which_are_checked_beside_it() -> None:
         (None, "kubectl create configmap past --from-file=s ("),
     ],
 )
-def test_what_is_no_state_is_named(data: bytes | None, says: str) -> None:
+def test_missing_or_invalid_parent_state_is_reported(data: bytes | None, says: str) -> None:
     maps = {} if data is None else {"past": ArtifactSource("ConfigMap past", {"s": data})}
     wanted = world(genesis={"state": {"configMapKeyRef": {"name": "past", "key": "s"}}})
     assert says in str(problem(resolve_modules(wanted.spec.genesis, config_maps=maps)))
 
 
-def test_a_world_cannot_begin_with_its_own_state() -> None:
+def test_world_cannot_be_forked_from_its_own_state() -> None:
     where = {"configMapKeyRef": {"name": "past", "key": "s"}}
     plan, state = plan_world(world(genesis={"state": where}), (), ()), encode(export_fork_state(module_world().state))
     with pytest.raises(InvalidField, match="would count in both"):

@@ -32,7 +32,7 @@ def settled(case: Case) -> bool:
 
 
 @pytest.mark.parametrize("case", EDITS, ids=lambda case: case.name)
-def test_an_edit_is_judged_as_the_schema_judges_it(case: Case) -> None:
+def test_edit_validation_matches_the_crd_rules(case: Case) -> None:
     old, new = parse_manifest(case.before), parse_manifest(case.manifest)
     unknown_key_ids = (case.before or {}).get("status", {}).get("unknownKeyIds", ())
     violations = check_change(old, new, settled=settled(case), unknown_key_ids=unknown_key_ids)
@@ -45,12 +45,12 @@ def test_an_edit_is_judged_as_the_schema_judges_it(case: Case) -> None:
         assert violations == []
 
 
-def test_the_schema_has_no_rule_that_is_not_judged_here() -> None:
+def test_cases_include_at_least_20_rejected_edits() -> None:
     assert len([case for case in EDITS if case.says]) >= 20
 
 
 @pytest.mark.parametrize("manifest", [world(), validator(), key()], ids=["World", "Validator", "MembershipKey"])
-def test_the_same_manifest_again_is_allowed(manifest: dict[str, object]) -> None:
+def test_unchanged_manifest_is_allowed(manifest: dict[str, object]) -> None:
     assert check_change(parse_manifest(manifest), parse_manifest(manifest)) == []
 
 
@@ -59,14 +59,14 @@ def test_the_same_manifest_again_is_allowed(manifest: dict[str, object]) -> None
     [("10Gi", "10Gi", True), ("10Gi", "10240Mi", True), ("1.5Gi", "1536Mi", True), ("1Gi", "1G", False),
      ("1000m", "1", True), ("1", "999m", False), ("1Ti", "1023Gi", False), ("2k", "2000", True)],
 )  # fmt: skip
-def test_sizes_are_compared_by_their_amount(before: str, after: str, allowed: bool) -> None:
+def test_storage_sizes_are_compared_by_quantity(before: str, after: str, allowed: bool) -> None:
     old = parse_manifest(world("validators.template.storage.size", before))
     new = parse_manifest(world("validators.template.storage.size", after))
 
     assert (check_change(old, new) == []) is allowed
 
 
-def test_all_violations_are_named_at_once() -> None:
+def test_all_violations_are_reported_together() -> None:
     old = parse_manifest(key(generation=4))
     new = parse_manifest(key(generation=2, validator="aurora-1", world="borealis"))
 
@@ -77,14 +77,14 @@ def test_all_violations_are_named_at_once() -> None:
     ]
 
 
-def test_different_objects_are_not_compared() -> None:
+def test_comparing_different_objects_raises_an_error() -> None:
     with pytest.raises(ValueError, match="different objects"):
         check_change(parse_manifest(key(name="a")), parse_manifest(key(name="b")))
     with pytest.raises(ValueError, match="different objects"):
         check_change(parse_manifest(validator(name="a")), parse_manifest(key(name="a")))
 
 
-def test_what_the_genesis_has_fixed_is_named_when_it_is_asked_for_otherwise() -> None:
+def test_fields_that_differ_from_the_genesis_are_reported() -> None:
     first = parse_manifest(world())
     assert isinstance(first, World)
     parameters = world_parameters(first)
@@ -98,7 +98,7 @@ def test_what_the_genesis_has_fixed_is_named_when_it_is_asked_for_otherwise() ->
     ]
 
 
-def test_every_parameter_of_the_genesis_is_compared_when_it_is_given() -> None:
+def test_every_genesis_parameter_is_compared_if_it_is_set() -> None:
     given = parse_manifest(
         world(
             consensus={"blockInterval": "1s", "maxActions": 512, "maxPayloadBytes": 524288},
@@ -117,7 +117,7 @@ def test_every_parameter_of_the_genesis_is_compared_when_it_is_given() -> None:
     assert len(fields_overridden_by_genesis(given, dataclasses.replace(parameters, **other))) == len(other)
 
 
-def test_a_world_keeps_what_its_genesis_says_without_a_word_about_fields_that_are_not_given() -> None:
+def test_unset_fields_are_not_reported_as_overridden_by_the_genesis() -> None:
     silent = parse_manifest(world())
     assert isinstance(silent, World)
     released = Parameters(

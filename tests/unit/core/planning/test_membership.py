@@ -85,7 +85,7 @@ def ring(name: str, *numbers: int, active: int | None = None, **progress: Any) -
     )
 
 
-def facts(plan: Topology, current: Directory, **changes: Any) -> MembershipInputs:
+def membership_inputs(plan: Topology, current: Directory, **changes: Any) -> MembershipInputs:
     rings = {key.name: ring(key.name) for key in keys_in_use(plan)}
     reports = {
         node.node_id: NodeReport(epoch=current.epoch, active_key_id=signer(node.node_id).key_id, in_sync=True)
@@ -103,7 +103,7 @@ def facts(plan: Topology, current: Directory, **changes: Any) -> MembershipInput
     return dataclasses.replace(base, **changes)
 
 
-def settled(current: Directory) -> Directory:
+def with_planned_roles(current: Directory) -> Directory:
     """Return the directory with the member roles that the plan assigns, so that no role change is pending."""
     roles = ("validator", "storage", "sequencer")
     return dataclasses.replace(
@@ -111,8 +111,8 @@ def settled(current: Directory) -> Directory:
     )
 
 
-def test_a_world_as_it_should_be_needs_nothing() -> None:
-    plan = plan_membership(facts(topology(), settled(directory())))
+def test_converged_world_needs_no_change() -> None:
+    plan = plan_membership(membership_inputs(topology(), with_planned_roles(directory())))
 
     assert (plan.keys_to_create, plan.keys_to_activate, plan.publish, plan.members) == ((), (), None, Done())
     assert {name: rotation.step for name, rotation in plan.rotations.items()} == dict.fromkeys(
@@ -120,12 +120,12 @@ def test_a_world_as_it_should_be_needs_nothing() -> None:
     )
 
 
-def test_a_new_generation_is_made_then_trusted() -> None:
+def test_new_key_generation_is_created_and_then_published() -> None:
     world = topology(4, signing_key("aurora-1", generation=2))
-    current = settled(directory())
-    assert plan_membership(facts(world, current)).keys_to_create == (("aurora-1", 2),)
+    current = with_planned_roles(directory())
+    assert plan_membership(membership_inputs(world, current)).keys_to_create == (("aurora-1", 2),)
 
-    with_key = facts(world, current)
+    with_key = membership_inputs(world, current)
     rings = {**with_key.rings, "aurora-1": ring("aurora-1", 1, 2)}
     plan = plan_membership(dataclasses.replace(with_key, rings=rings))
     assert plan.publish is not None
@@ -138,9 +138,9 @@ def test_a_new_generation_is_made_then_trusted() -> None:
     assert waiting.publish is None, "one directory at a time"
 
 
-def test_a_replacement_for_a_revoked_key_comes_before_a_new_member() -> None:
+def test_replacing_a_revoked_key_takes_priority_over_adding_a_member() -> None:
     lost = statement(signer("aurora-1").key_id, GOVERNANCE)
-    begun = facts(topology(5), settled(directory()))
+    begun = membership_inputs(topology(5), with_planned_roles(directory()))
     rings = {**begun.rings, "aurora-1": ring("aurora-1", 1, 2)}
     plan = plan_membership(dataclasses.replace(begun, rings=rings, revoked=(revoked_key(lost),)))
 
@@ -150,8 +150,8 @@ def test_a_replacement_for_a_revoked_key_comes_before_a_new_member() -> None:
     assert [item.key_id for item in proposed.revoked] == [lost.key_id]
 
 
-def test_a_member_joins_when_it_has_caught_up_and_leaves_before_its_node_goes() -> None:
-    begun = facts(topology(5), settled(directory()))
+def test_member_joins_after_catching_up_and_is_removed_on_scale_down() -> None:
+    begun = membership_inputs(topology(5), with_planned_roles(directory()))
     behind = {**begun.reports, "aurora-4": NodeReport(epoch=1)}
     assert plan_membership(dataclasses.replace(begun, reports=behind)).members == Wait("JoiningToSync", ("aurora-4",))
 
@@ -160,13 +160,13 @@ def test_a_member_joins_when_it_has_caught_up_and_leaves_before_its_node_goes() 
     grown = build_next_directory(begun.current, joining, now_ms=1)
     assert [item.member_id for item in grown.members] == [*NAMES, "aurora-4"]
 
-    leaving = plan_membership(facts(topology(4), grown)).publish
+    leaving = plan_membership(membership_inputs(topology(4), grown)).publish
     assert leaving is not None
     assert leaving.reason == "remove aurora-4"
 
 
-def test_a_member_whose_key_cannot_be_read_is_not_asked_to_leave() -> None:
-    begun = facts(topology(), settled(directory()))
+def test_member_with_an_unreadable_key_is_not_removed() -> None:
+    begun = membership_inputs(topology(), with_planned_roles(directory()))
     rings = {name: item for name, item in begun.rings.items() if name != "aurora-2"}
 
     plan = plan_membership(dataclasses.replace(begun, rings=rings, peer_ids={}))
@@ -174,8 +174,8 @@ def test_a_member_whose_key_cannot_be_read_is_not_asked_to_leave() -> None:
     assert "aurora-2" not in plan.rotations
 
 
-def test_a_world_goes_on_by_newer_rules_once_all_nodes_know_them() -> None:
-    begun = facts(topology(governance={"rules": MAX_PROTOCOL_VERSION}), settled(directory()))
+def test_protocol_version_is_upgraded_once_all_nodes_support_it() -> None:
+    begun = membership_inputs(topology(governance={"rules": MAX_PROTOCOL_VERSION}), with_planned_roles(directory()))
     waiting = plan_membership(begun)
     assert waiting.publish is None
     assert isinstance(waiting.members, RefusedChange)
@@ -188,11 +188,11 @@ def test_a_world_goes_on_by_newer_rules_once_all_nodes_know_them() -> None:
     assert plan_membership(dataclasses.replace(begun, reports=known, current=after)).publish is None
 
 
-def test_leaving_is_forced_by_the_world_or_by_all_who_leave() -> None:
-    four = settled(directory())
+def test_removal_is_forced_by_an_annotation_on_the_world_or_on_all_leaving_validators() -> None:
+    four = with_planned_roles(directory())
     current = dataclasses.replace(four, members=four.members[:3])
-    assert isinstance(plan_membership(facts(topology(1), current)).members, RefusedChange)
-    forced = plan_membership(facts(topology(1, annotations={FORCE_REMOVE: "true"}), current))
+    assert isinstance(plan_membership(membership_inputs(topology(1), current)).members, RefusedChange)
+    forced = plan_membership(membership_inputs(topology(1, annotations={FORCE_REMOVE: "true"}), current))
     assert isinstance(forced.members, DirectoryChanges)
 
     def drained(name: str, forced: bool) -> Validator:
@@ -202,32 +202,32 @@ def test_leaving_is_forced_by_the_world_or_by_all_who_leave() -> None:
         return found
 
     one = topology(3, drained("aurora-1", True), drained("aurora-2", False))
-    assert isinstance(plan_membership(facts(one, current)).members, RefusedChange)
+    assert isinstance(plan_membership(membership_inputs(one, current)).members, RefusedChange)
     both = topology(3, drained("aurora-1", True), drained("aurora-2", True))
-    assert isinstance(plan_membership(facts(both, current)).members, DirectoryChanges)
+    assert isinstance(plan_membership(membership_inputs(both, current)).members, DirectoryChanges)
 
 
-def test_changed_rules_wait_until_their_keys_are_trusted() -> None:
+def test_threshold_and_fault_model_change_after_the_new_governance_keys_are_trusted() -> None:
     keys = [manifest("MembershipKey", name, world="aurora", purpose="Governance") for name in ("one", "two")]
     world = topology(4, *keys, governance={"keys": ["one", "two"], "threshold": 2}, consensus={"faultModel": "Crash"})
-    current = settled(directory())
-    first = plan_membership(facts(world, current)).publish
+    current = with_planned_roles(directory())
+    first = plan_membership(membership_inputs(world, current)).publish
     assert first is not None
     assert first.reason == "trust generation 1"
 
     trusted = dataclasses.replace(
         current, governance=tuple(key_entry(signer(name).public_key, 1) for name in (GOVERNANCE, "one", "two"))
     )
-    plan = plan_membership(facts(world, trusted)).publish
+    plan = plan_membership(membership_inputs(world, trusted)).publish
     assert plan is not None
     proposed = build_next_directory(trusted, plan, now_ms=1)
     assert (proposed.fault_model, proposed.governance_threshold) == ("Crash", 2)
     assert sorted(key.key_id for key in proposed.governance) == sorted(signer(name).key_id for name in ("one", "two"))
 
 
-def test_a_revocation_that_nothing_carries_gets_an_epoch_of_its_own() -> None:
+def test_revocation_gets_its_own_epoch_if_no_other_change_is_planned() -> None:
     foreign = statement("f" * 32, GOVERNANCE)
-    begun = facts(topology(), settled(directory()), revoked=(revoked_key(foreign),))
+    begun = membership_inputs(topology(), with_planned_roles(directory()), revoked=(revoked_key(foreign),))
 
     publish = plan_membership(begun).publish
     assert publish is not None
@@ -237,8 +237,8 @@ def test_a_revocation_that_nothing_carries_gets_an_epoch_of_its_own() -> None:
     assert plan_membership(dataclasses.replace(begun, current=listed)).publish is None
 
 
-def test_an_epoch_never_leaves_a_member_or_governance_without_a_key() -> None:
-    current = settled(directory())
+def test_next_directory_never_leaves_a_member_or_governance_without_a_key() -> None:
+    current = with_planned_roles(directory())
     gone = [revoked_key(statement(signer(name).key_id, GOVERNANCE)) for name in ("aurora-0", GOVERNANCE)]
 
     proposed = build_next_directory(current, DirectoryChanges(revoked=gone, reason="x" * 400), now_ms=1)
@@ -246,7 +246,7 @@ def test_an_epoch_never_leaves_a_member_or_governance_without_a_key() -> None:
     assert len(proposed.reason or "") == 256
 
 
-def test_a_signed_epoch_may_follow_while_it_fits_and_trusts_no_revoked_key() -> None:
+def test_signed_successor_is_valid_only_if_it_follows_and_uses_no_revoked_key() -> None:
     current = first_directory({"a": 1})
     proposed = successor(current, DirectoryChanges(members=[member("a"), member("b")]))
 
@@ -257,7 +257,7 @@ def test_a_signed_epoch_may_follow_while_it_fits_and_trusts_no_revoked_key() -> 
     assert not is_valid_successor(first_directory({"b": 1}), proposed, ())
 
 
-def test_the_node_of_a_key_is_found() -> None:
+def test_node_is_found_by_the_name_of_its_key() -> None:
     node = node_of_key(topology(), "aurora-3")
     assert node is not None
     assert node.node_id == "aurora-3"
@@ -271,22 +271,22 @@ def test_the_node_of_a_key_is_found() -> None:
     ("asked", "expected"),
     [({"generation": 1}, 2), ({"generation": 2}, 2), ({"generation": 3}, 3), ({"generation": 5}, 5)],
 )
-def test_a_person_asks_for_a_generation(asked: dict[str, int], expected: int) -> None:
+def test_spec_can_raise_the_generation_but_not_lower_it(asked: dict[str, int], expected: int) -> None:
     assert wanted_generation(signing_key("k", **asked).spec, ring("k", 1, 2), now_ms=0) == expected
 
 
-def test_the_first_generation_is_the_one_of_the_manifest() -> None:
+def test_first_generation_is_taken_from_the_spec() -> None:
     assert wanted_generation(signing_key("k", generation=3).spec, KeyRing(), now_ms=0) == 3
     assert KeyRing().newest is None
 
 
-def test_a_rotation_by_the_clock_does_not_swallow_the_request_of_a_person() -> None:
+def test_scheduled_rotation_does_not_satisfy_a_manual_request() -> None:
     both = dataclasses.replace(ring("k", 1, 2), asked={1: 1, 2: 1})
 
     assert wanted_generation(signing_key("k", generation=2).spec, both, now_ms=0) == 3
 
 
-def test_the_clock_asks_when_the_newest_has_signed_for_the_interval() -> None:
+def test_rotation_is_due_after_the_newest_key_has_signed_for_the_interval() -> None:
     spec = signing_key("k", rotation={"interval": "10s", "overlap": "1s"}).spec
     since: dict[str, Any] = {"signing_key_id": signer("k").key_id, "signing_since_ms": 5_000}
     signing = ring("k", **since)
@@ -300,7 +300,7 @@ def test_the_clock_asks_when_the_newest_has_signed_for_the_interval() -> None:
     assert next_rotation_ms(suspended, signing, now_ms=0) is None
 
 
-def test_a_regular_rotation_begins_while_its_window_is_open() -> None:
+def test_scheduled_rotation_starts_only_within_its_window() -> None:
     hour = 3_600_000
     rotation = {"interval": "24h", "overlap": "1h", "window": {"start": "22:00", "end": "02:00"}}
     spec = signing_key("k", rotation=rotation).spec
@@ -315,7 +315,7 @@ def test_a_regular_rotation_begins_while_its_window_is_open() -> None:
     assert next_rotation_ms(spec, signing, now_ms=50 * hour) == 70 * hour
 
 
-def test_what_a_person_asks_for_does_not_wait_for_the_window() -> None:
+def test_requested_rotation_or_replacement_does_not_wait_for_the_window() -> None:
     rotation = {"interval": "24h", "overlap": "1h", "window": {"start": "22:00", "end": "02:00"}}
     noon = 12 * 3_600_000
     assert wanted_generation(signing_key("k", generation=2, rotation=rotation).spec, ring("k"), now_ms=noon) == 2
@@ -323,7 +323,7 @@ def test_what_a_person_asks_for_does_not_wait_for_the_window() -> None:
     assert wanted_generation(spec, ring("k"), now_ms=noon, replace_first=[signer("k").key_id]) == 2
 
 
-def test_a_revocation_that_waits_asks_for_a_replacement() -> None:
+def test_pending_revocation_requests_a_replacement_key() -> None:
     assert wanted_generation(signing_key("k").spec, ring("k"), now_ms=0, replace_first=[signer("k").key_id]) == 2
 
 
@@ -334,40 +334,42 @@ def revoking(name: str, *key_ids: str, **options: Any) -> MembershipKey:
     return signing_key(name, revoked=[{"keyId": key_id} for key_id in key_ids], **options)
 
 
-def planned(keys: list[MembershipKey], *, known: Any = (), away: Any = (), made: Any = ()) -> RevocationPlan:
+def revocation_plan(keys: list[MembershipKey], *, known: Any = (), away: Any = (), made: Any = ()) -> RevocationPlan:
     present = [name for name in NAMES if name not in away]
     return plan_revocations(keys, directory(), known, own_key_ids=made, present=present)
 
 
-def test_each_wish_is_signed_once() -> None:
+def test_each_requested_revocation_is_signed_once() -> None:
     lost, retired = signer("aurora-0").key_id, "f" * 32
-    plan = planned([revoking("aurora-0", retired, lost)], made=[retired])
+    plan = revocation_plan([revoking("aurora-0", retired, lost)], made=[retired])
     assert [(wish.key, wish.entry.key_id, wish.forced) for wish in plan.sign] == [
         ("aurora-0", lost, False),
         ("aurora-0", retired, False),
     ], "what the nodes trust comes first"
-    assert planned([revoking("aurora-0", lost)], known=[lost]) == RevocationPlan()
+    assert revocation_plan([revoking("aurora-0", lost)], known=[lost]) == RevocationPlan()
 
 
-def test_an_id_that_no_key_has_is_not_signed_until_one_has_it() -> None:
-    plan = planned([revoking("aurora-0", "f" * 32)])
+def test_revocation_of_an_unknown_key_id_is_not_signed() -> None:
+    plan = revocation_plan([revoking("aurora-0", "f" * 32)])
     assert plan == RevocationPlan(unknown=("f" * 32,))
-    assert len(planned([revoking("aurora-0", "f" * 32)], made=["f" * 32]).sign) == 1
+    assert len(revocation_plan([revoking("aurora-0", "f" * 32)], made=["f" * 32]).sign) == 1
 
 
-def test_thousands_are_signed_in_portions_and_none_that_no_directory_holds() -> None:
+def test_revocations_are_signed_in_batches_up_to_the_directory_limit() -> None:
     lost = [f"{number:032x}" for number in range(MAX_REVOKED + 1)]
     keys = [revoking(f"old-{start}", *lost[start : start + 256]) for start in range(0, len(lost), 256)]
-    begun = planned(keys, made=lost)
+    begun = revocation_plan(keys, made=lost)
     assert (len(begun.sign), len(begun.refused)) == (MAX_REVOCATIONS_PER_RECONCILE, 1)
-    full = planned([*keys, revoking("aurora-2", signer("aurora-2").key_id)], known=lost[:MAX_REVOKED], made=lost)
+    full = revocation_plan(
+        [*keys, revoking("aurora-2", signer("aurora-2").key_id)], known=lost[:MAX_REVOKED], made=lost
+    )
     assert (full.sign, [*full.refused]) == ((), [signer("aurora-2").key_id, lost[-1]])
     assert "4096 keys are revoked" in full.refused[lost[-1]]
     assert "raise spec.generation" in full.refused[lost[-1]]
 
 
-def test_members_change_although_more_keys_are_revoked_than_a_directory_holds() -> None:
-    current = settled(directory())
+def test_members_can_change_when_revocations_exceed_the_directory_limit() -> None:
+    current = with_planned_roles(directory())
     urgent = revoked_key(statement(signer("aurora-2").key_id, GOVERNANCE))
     many = [RevokedKey(f"{number:032x}", "0" * 64) for number in range(MAX_REVOKED + 1)]
     grown = member("aurora-2", keys=[signer("aurora-2"), signer("new")])
@@ -381,17 +383,17 @@ def test_members_change_although_more_keys_are_revoked_than_a_directory_holds() 
     assert after.revoked == proposed.revoked
 
 
-def test_wishes_that_would_take_the_quorum_wait_for_replacements() -> None:
+def test_revocations_that_would_break_the_quorum_wait_for_replacement_keys() -> None:
     lost = [signer(name).key_id for name in NAMES]
     keys = [revoking(name, key_id) for name, key_id in zip(NAMES, lost, strict=True)]
 
-    plan = planned(keys)
+    plan = revocation_plan(keys)
     assert [wish.entry.key_id for wish in plan.sign] == lost[:1]
     assert plan.replace_first == tuple(lost[1:])
     forced = [
         revoking(name, key_id, annotations={FORCE_REVOKE: "true"}) for name, key_id in zip(NAMES, lost, strict=True)
     ]
-    assert len(planned(forced).sign) == 4
+    assert len(revocation_plan(forced).sign) == 4
 
 
 @pytest.mark.parametrize(
@@ -405,25 +407,25 @@ def test_wishes_that_would_take_the_quorum_wait_for_replacements() -> None:
     ],
     ids=["all vote", "its own node is away", "another is away", "both are away", "waiting would not help"],
 )
-def test_a_key_is_replaced_first_when_those_who_are_there_need_it(
+def test_key_is_replaced_before_revocation_if_the_reachable_quorum_needs_it(
     away: list[str], known: list[str], at_once: bool
 ) -> None:
     lost = signer("aurora-0").key_id
-    plan = planned([revoking("aurora-0", lost)], away=away, known=[signer(name).key_id for name in known])
+    plan = revocation_plan([revoking("aurora-0", lost)], away=away, known=[signer(name).key_id for name in known])
     assert (len(plan.sign), plan.replace_first) == ((1, ()) if at_once else (0, (lost,)))
 
 
-def test_a_key_that_has_been_replaced_is_revoked_whoever_is_away() -> None:
+def test_replaced_key_is_revoked_even_if_members_are_unreachable() -> None:
     both = member("aurora-0", keys=[signer("aurora-0"), signer("new")])
     current = dataclasses.replace(directory(), members=with_member(directory(), both))
     plan = plan_revocations([revoking("aurora-0", signer("aurora-0").key_id)], current, [], present=["aurora-0"])
     assert len(plan.sign) == 1
 
 
-def test_the_last_governance_key_is_refused_with_the_way_out() -> None:
+def test_revoking_the_last_governance_key_is_refused_with_a_remedy() -> None:
     lost = signer(GOVERNANCE).key_id
     key = manifest("MembershipKey", GOVERNANCE, world="aurora", purpose="Governance", revoked=[{"keyId": lost}])
 
-    plan = planned([key])
+    plan = revocation_plan([key])
     assert plan.sign == ()
     assert plan.refused[lost].endswith("raise spec.generation of the governance key first")

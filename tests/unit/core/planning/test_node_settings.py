@@ -42,10 +42,10 @@ def values(check: Check, path: str) -> Iterator[tuple[str, Any]]:
     else:
         texts = [{"a": "b"}] if schema["type"] == "object" else schema.get("enum", TEXTS)
         numbers = [schema["minimum"], schema["maximum"], schema["minimum"] + 1] if "minimum" in schema else ()
-        yield from ((path, value) for value in (*numbers, *texts, True, False) if is_taken(check, value))
+        yield from ((path, value) for value in (*numbers, *texts, True, False) if is_accepted(check, value))
 
 
-def is_taken(check: Check, value: Any) -> bool:
+def is_accepted(check: Check, value: Any) -> bool:
     try:
         check(value)
     except InvalidField:
@@ -53,7 +53,7 @@ def is_taken(check: Check, value: Any) -> bool:
     return True
 
 
-def followed(**spec: Any) -> tuple[WorldSpec, NodeSettings]:
+def spec_and_settings(**spec: Any) -> tuple[WorldSpec, NodeSettings]:
     """Return a World's spec, and the settings that its nodes read after a JSON round trip."""
     made = world(**spec)
     written = json.dumps(build_node_settings(plan_world(made, (), ())).to_dict())
@@ -67,7 +67,7 @@ def test_every_field_of_a_section_reaches_the_nodes(section: str) -> None:
         unset = getattr(world(**{section: required}).spec, section)
         for _, value in choices:
             try:
-                spec, settings = followed(**{section: required | value})
+                spec, settings = spec_and_settings(**{section: required | value})
             except InvalidManifest:
                 continue
             assert getattr(settings, section) == getattr(spec, section), path
@@ -75,7 +75,7 @@ def test_every_field_of_a_section_reaches_the_nodes(section: str) -> None:
         assert reached, f"no value of this test sets {path}"
 
 
-def test_settings_are_spelt_as_in_the_manifest() -> None:
+def test_settings_use_the_manifest_notation() -> None:
     replay = {"interval": "1m30s", "suspend": True}
     sinks = [{"log": {}}, {"webhook": {"url": "http://alerts.example"}}]
     document = {"revocation": {"autoRevokeMissingKeys": False, "delivery": {"sinks": sinks}}, "replay": replay}
@@ -83,14 +83,14 @@ def test_settings_are_spelt_as_in_the_manifest() -> None:
     assert NodeSettings().to_dict() == {}
 
 
-def test_two_fields_stand_also_where_the_first_release_looks_for_them() -> None:
+def test_two_fields_are_also_read_and_written_in_their_legacy_location() -> None:
     released = {"republishInterval": "7s", "objectStore": {"bucket": "worlds"}}
     settings = NodeSettings.from_dict(released)
     assert (settings.network.republish_interval_ms, settings.storage.object_store.bucket) == (7_000, "worlds")
     assert settings.to_dict().items() >= released.items()
 
 
-def test_what_a_later_release_sends_is_ignored_at_any_depth() -> None:
+def test_unknown_fields_are_ignored_at_any_depth() -> None:
     sinks = [{"log": {}}, {"pager": {"number": 1}}, {"webhook": {"url": "http://alerts.example", "colour": "red"}}]
     later = {"weather": {}, "replay": {"suspend": True, "moon": 1}, "revocation": {"delivery": {"sinks": sinks}}}
     known = {"replay": {"suspend": True}, "revocation": {"delivery": {"sinks": [sinks[0], sinks[2] | {}]}}}
@@ -102,6 +102,6 @@ def test_what_a_later_release_sends_is_ignored_at_any_depth() -> None:
     ("roles", "only_stores"),
     [(("storage",), True), (("storage", "observer", "sequencer"), True), (("storage", "executor"), False)],
 )
-def test_roles_without_effect_change_nothing(roles: tuple[str, ...], only_stores: bool) -> None:
+def test_ineffective_roles_do_not_change_the_node_mode(roles: tuple[str, ...], only_stores: bool) -> None:
     config = NodeConfig(world_id="w", node_id="n", roles=roles)
     assert (config.only_stores, config.only_observes) == (only_stores, True)

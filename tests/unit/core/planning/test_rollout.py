@@ -23,7 +23,7 @@ def node(name: str, what: str = "", **more: Any) -> RolloutNode:
     return RolloutNode(name=name, outdated="old" in what, is_sequencer="writer" in what, problem=problem, **more)
 
 
-def test_without_an_outdated_validator_there_is_no_roll() -> None:
+def test_no_rollout_without_an_outdated_validator() -> None:
     assert step(node("a"), node("b", "away")) is None
 
 
@@ -39,7 +39,9 @@ def test_without_an_outdated_validator_there_is_no_roll() -> None:
         ([node("a", "old away", votes=True), node("b", "old away", votes=True)], "a"),
     ],
 )
-def test_who_has_nothing_to_lose_goes_first_and_the_writer_last(nodes: list[RolloutNode], next_one: str) -> None:
+def test_unhealthy_validators_are_replaced_first_and_the_sequencer_last(
+    nodes: list[RolloutNode], next_one: str
+) -> None:
     assert step(*nodes) == RolloutStep(replace=next_one)
 
 
@@ -54,11 +56,11 @@ def test_who_has_nothing_to_lose_goes_first_and_the_writer_last(nodes: list[Roll
         ([node("a", "old", keep_reason="its key is lost"), node("b")], "a its key is lost"),
     ],
 )
-def test_nobody_is_replaced_while_another_is_away(nodes: list[RolloutNode], waits: str) -> None:
+def test_rollout_waits_for_a_validator_that_is_unhealthy_or_must_be_kept(nodes: list[RolloutNode], waits: str) -> None:
     assert step(*nodes) == RolloutStep(wait_reason=waits)
 
 
-def test_two_that_have_not_met_keep_only_those_between_them() -> None:
+def test_missing_connection_between_two_validators_blocks_replacing_only_the_others() -> None:
     apart = [node("a", unconnected_peers=("b",)), node("b", "old", unconnected_peers=("a",))]
     assert step(*apart, node("c")) == RolloutStep(replace="b")
     assert step(*apart[:1], node("b", unconnected_peers=("a",)), node("c", "old")) == RolloutStep(
@@ -66,12 +68,12 @@ def test_two_that_have_not_met_keep_only_those_between_them() -> None:
     )
 
 
-def test_followers_go_first_unless_a_validator_has_nothing_to_lose() -> None:
+def test_followers_are_replaced_first_unless_an_outdated_validator_is_unhealthy() -> None:
     assert step(node("a", "old"), followers="the gateway") == RolloutStep(wait_reason="the gateway")
     assert step(node("a", "old away"), node("b"), followers="the gateway") == RolloutStep(replace="a")
 
 
-def test_the_strategy_holds_a_roll_and_says_what_ends_that() -> None:
+def test_pause_and_on_delete_hold_the_rollout_with_a_reason() -> None:
     for strategy, words in (({"pause": True}, "pause is set"), ({"type": "OnDelete"}, "delete its pod")):
         held = step(node("a", "old"), node("b", "away"), **strategy)
         assert held is not None
@@ -89,7 +91,9 @@ def test_the_strategy_holds_a_roll_and_says_what_ends_that() -> None:
         ("22:00", "02:00", 2, 20),
     ],
 )
-def test_a_window_opens_every_day_also_over_midnight(start: str, end: str, hour: int, opens_in: int | None) -> None:
+def test_maintenance_window_opens_daily_and_can_span_midnight(
+    start: str, end: str, hour: int, opens_in: int | None
+) -> None:
     now_ms = 20_000 * DAY + hour * HOUR
     found = step(node("a", "old"), now_ms=now_ms, window=WindowSpec(start=start, end=end))
     assert found is not None
@@ -97,7 +101,7 @@ def test_a_window_opens_every_day_also_over_midnight(start: str, end: str, hour:
     assert found.until_ms == (None if opens_in is None else now_ms + opens_in * HOUR)
 
 
-def test_turns_are_few_and_end_by_a_word_or_after_a_long_silence() -> None:
+def test_concurrent_rollouts_are_limited_and_turns_end_or_expire() -> None:
     turns = RolloutTurns()
     assert [turns.take(f"w{number}", now_ms=0) for number in range(MAX_CONCURRENT_ROLLOUTS + 1)] == [
         True

@@ -33,7 +33,7 @@ def test_replicas_imply_validators_a_key_for_each_and_a_governance_key() -> None
     assert (plan.problems, plan.warnings) == ((), ())
 
 
-def test_observers_are_nodes_that_only_follow() -> None:
+def test_observers_are_planned_as_non_members() -> None:
     plan = plan_world(world(observers={"replicas": 2}), [], [])
     assert [(node.name, node.roles) for node in plan.followers("observer")] == [
         ("aurora-observer-0", ("observer",)),
@@ -42,24 +42,24 @@ def test_observers_are_nodes_that_only_follow() -> None:
     assert [node.name for node in plan.members] == ["aurora-0"]
 
 
-def test_observers_do_not_take_the_name_of_a_validator_that_exists() -> None:
+def test_observers_skip_names_used_by_validators() -> None:
     plan = plan_world(world(observers={"replicas": 2}), [validator("aurora-observer-0")], [])
     assert [node.name for node in plan.followers("observer")] == ["aurora-observer-1", "aurora-observer-2"]
     assert plan.problems == ()
 
 
-def test_replicas_are_in_order_of_their_number() -> None:
+def test_replicas_are_sorted_numerically() -> None:
     plan = plan_world(world(validators={"replicas": 12}), [], [])
     assert [node.name for node in plan.members] == [f"aurora-{n}" for n in range(12)]
 
 
-def test_the_template_of_the_world_reaches_its_replicas() -> None:
+def test_validator_template_is_applied_to_replicas() -> None:
     replicas = {"replicas": 1, "template": {"storage": {"size": "7Gi"}, "nodeSelector": {"disk": "fast"}}}
     spec = plan_world(world(validators=replicas), [], []).validators[0].spec
     assert as_manifest(spec, ValidatorTemplate) == {"storage": {"size": "7Gi"}, "nodeSelector": {"disk": "fast"}}
 
 
-def test_a_changed_template_reaches_replicas_that_exist_and_keeps_a_persons_suspend() -> None:
+def test_template_change_updates_existing_replicas_and_preserves_suspend() -> None:
     existing = validator("aurora-0", IMPLIED, storage={"size": "1Gi"}, suspend=True)
     plan = plan_world(world(validators={"replicas": 1, "template": {"storage": {"size": "2Gi"}}}), [existing], [])
     assert plan.validators[0].spec.storage.size == "2Gi"
@@ -67,7 +67,7 @@ def test_a_changed_template_reaches_replicas_that_exist_and_keeps_a_persons_susp
     assert build_node_settings(plan).suspended == ("aurora-0",)
 
 
-def test_weight_and_roles_of_one_replica_count() -> None:
+def test_weight_and_roles_set_on_a_replica_are_preserved() -> None:
     existing = validator("aurora-1", IMPLIED, weight=3, roles=["validator"])
     plan = plan_world(world(validators={"replicas": 2}), [existing], [])
     assert [(node.weight, node.roles) for node in plan.members] == [
@@ -76,7 +76,7 @@ def test_weight_and_roles_of_one_replica_count() -> None:
     ]
 
 
-def test_hand_made_validators_count_and_stay_as_they_are() -> None:
+def test_user_created_validators_are_members_and_stay_unchanged() -> None:
     mine = validator("hand", weight=3, validatorId="handmade")
     plan = plan_world(world(validators={"replicas": 0}), [mine, validator("other", world="elsewhere")], [])
     assert [(node.name, node.node_id, node.weight) for node in plan.members] == [("hand", "handmade", 3)]
@@ -114,7 +114,7 @@ def test_a_drained_or_deleted_validator_leaves(leaver: Validator) -> None:
     assert [node.name for node in plan.members] == ["aurora-0"]
 
 
-def test_a_key_that_names_a_validator_takes_the_place_of_the_implied_one() -> None:
+def test_explicit_validator_key_replaces_the_implied_one() -> None:
     plan = plan_world(world(), [], [key("mine", validator="aurora-0"), key("aurora-0", IMPLIED, validator="aurora-0")])
     assert plan.members[0].key == "mine"
     assert [item.name for item in plan.implied] == ["aurora-0", "aurora-governance"]
@@ -140,7 +140,7 @@ def test_a_key_that_names_a_validator_takes_the_place_of_the_implied_one() -> No
         ("metadata.name", {}, [validator("aurora-replay-x")], []),
     ],
 )
-def test_what_keeps_a_world_from_starting_is_a_problem_with_a_remedy(
+def test_invalid_topology_is_reported_as_a_problem_with_a_remedy(
     problem: str, spec: dict[str, object], validators: list[Validator], keys: list[MembershipKey]
 ) -> None:
     plan = plan_world(world(**spec), validators, keys)
@@ -148,7 +148,7 @@ def test_what_keeps_a_world_from_starting_is_a_problem_with_a_remedy(
     assert plan.problems[0].remedy
 
 
-def test_a_world_that_tolerates_no_fault_and_a_key_of_nobody_are_warnings() -> None:
+def test_zero_fault_tolerance_and_a_key_without_a_validator_are_warnings() -> None:
     plan = plan_world(world(), [], [key("k", validator="nobody")])
     assert plan.problems == ()
     assert "stops when" in plan.warnings[0]
@@ -169,11 +169,13 @@ def test_a_world_that_tolerates_no_fault_and_a_key_of_nobody_are_warnings() -> N
         ([2**40] * 4, "Byzantine", 1),
     ],
 )
-def test_as_many_members_may_be_lost_as_leave_a_quorum(weights: list[int], model: str, tolerates: int) -> None:
+def test_tolerated_faults_follow_from_the_weights_and_the_fault_model(
+    weights: list[int], model: str, tolerates: int
+) -> None:
     assert tolerated_faults(weights, model) == tolerates
 
 
-def test_parameters_and_settings_carry_the_world_to_its_nodes() -> None:
+def test_world_spec_is_mapped_to_parameters_and_node_config() -> None:
     plan = plan_world(
         world(
             consensus={"blockInterval": "250ms", "maxActions": 9},
@@ -201,7 +203,7 @@ def test_parameters_and_settings_carry_the_world_to_its_nodes() -> None:
 
 
 @pytest.mark.parametrize(("said", "limit"), [({}, 5_000), ({"maxPerSource": 0}, 0), ({"maxPerSource": 7}, 7)])
-def test_a_source_has_half_of_the_places_unless_the_world_says_otherwise(said: dict[str, int], limit: int) -> None:
+def test_per_source_limit_defaults_to_half_of_the_mempool(said: dict[str, int], limit: int) -> None:
     plan = plan_world(world(mempool=said), [], [])
     assert build_node_config(plan, plan.members[0]).mempool_max_per_source == limit
 
@@ -215,9 +217,7 @@ def test_a_source_has_half_of_the_places_unless_the_world_says_otherwise(said: d
         ({"rateLimit": {"requestsPerSecond": 7, "burst": 20}}, RateLimit(per_second=7, burst=20)),
     ],
 )
-def test_the_rate_limit_of_the_world_is_that_of_every_node_that_clients_may_reach(
-    gateway: dict[str, Any], limit: RateLimit | None
-) -> None:
+def test_rate_limit_applies_to_validators_and_gateways(gateway: dict[str, Any], limit: RateLimit | None) -> None:
     plan = plan_world(world(gateway={"replicas": 2, **gateway}), [], [])
     assert [build_node_config(plan, node).rate_limit for node in plan.nodes] == [limit] * len(plan.nodes)
     assert {node.kind for node in plan.nodes} == {"validator", "gateway"}
