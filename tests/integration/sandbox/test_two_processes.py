@@ -45,7 +45,7 @@ from tests.unit.sandbox.test_examples import Example, some_actions
 for name in ("counter", "gatekeeper"):
     example = Example(sandbox, name)
     inputs = [example.input(*some_actions(name, random.Random(number)), f"agent-{number}") for number in range(200)]
-    answers, fuel = example.together(inputs)
+    answers, fuel = example.call_as_batch(inputs)
     outcomes[f"batch for {name}"] = [[answer.hex() for answer in answers], fuel]
 
 from tests.unit.sandbox.test_worlds import history
