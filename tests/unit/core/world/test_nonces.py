@@ -1,3 +1,5 @@
+"""The sliding window of used nonces, which protects against replayed actions."""
+
 from __future__ import annotations
 
 import pytest
