@@ -1,4 +1,4 @@
-// The parts of the page that need no browser, in Node.js: node page.test.mjs FOLDER_OF_THE_PAGE WIRE_VECTORS
+// Tests of the page's modules that run without a browser. Usage: node page.test.mjs PAGE_DIR WIRE_VECTORS
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
@@ -27,14 +27,14 @@ for (const { value, encoding, content_id } of wire.values) {
   assert.equal(contentId(unhex(encoding)), content_id);
 }
 for (const { encoding } of wire.messages) assert.equal(hex(encode(decode(unhex(encoding)))), encoding);
-// Depth and size have no limit here: what is read has a known hash, and nodes refuse what is sent.
+// The page has no depth or size limit: it decodes only data with a known hash, and nodes check the data that it sends.
 for (const { encoding, why } of wire.refusals.filter((one) => one.decode_as === "value")) {
   if (/deeper|a thousand lists|under a limit/.test(why)) continue;
   assert.throws(() => assert.equal(hex(encode(decode(unhex(encoding)))), encoding), why);
 }
 for (const wrong of [0.5, 2 ** 53, undefined, "\ud800", { a: undefined }]) assert.throws(() => encode(wrong));
 
-// JSON keeps each whole number, and only numbers.
+// Large integers survive a JSON round trip, and digits inside strings are not converted.
 const numbers = '[9007199254740991,-9007199254740992,1152921504606846977,{"a":-1152921504606846977}]';
 assert.deepEqual(fromJson(numbers), [2 ** 53 - 1, -(2n ** 53n), 2n ** 60n + 1n, { a: -(2n ** 60n) - 1n }]);
 assert.equal(toJson(fromJson(numbers)), numbers);
@@ -63,7 +63,7 @@ for (const { value, encoding } of actions) {
   assert.equal(hex(bytes), encoding);
 }
 
-// Proofs know the messages of the wire, and judge blocks and directories as nodes do.
+// The proof code matches the wire schema, and validates blocks and membership directories as nodes do.
 for (const [name, [number, ...fields]] of Object.entries(FIELDS)) {
   const known = wire.schema.find((one) => one.name === name);
   const names = known.fields.map((field) => field.name).slice(0, fields.length);
@@ -83,7 +83,7 @@ for (const { why, valid, place = "", bundle } of wire.judged_blocks) {
     assert.equal(await holds(checkBlock(block, governs)), valid, why);
     judged.votes++;
   }
-  // Whether it comes in time depends on the block.
+  // Skip the cases about a directory's timing, which cannot be checked without the block.
   if (block.batch.directory && !/at the time of|not in force/.test(why)) {
     assert.equal(await holds(checkNextDirectory(first, block.batch.directory)), valid, why);
     judged.directories++;
@@ -95,7 +95,7 @@ for (const { why, public_key: key, signed_bytes: signed, signature, verifies } o
 for (const { why, public_key: key, signed_bytes: signed, signature } of wire.unverifiable)
   assert.equal(await isSigned(unhex(key), unhex(signature), unhex(signed)), false, why);
 
-// Who asks for two proofs at once gets both, whichever answer comes first.
+// Two concurrent block proofs both succeed, whichever response arrives first.
 const { Prover } = await read("client");
 const renewed = wire.judged_blocks.map(({ valid, bundle }) => valid && message("block_bundle", unhex(bundle)))
   .find((bundle) => bundle && bundle.block.directory_epoch === 2);
@@ -115,7 +115,7 @@ const both = await Promise.all([renewed, renewed].map(({ block }) => prover.bloc
 assert.deepEqual(both.map(({ block }) => block.directory_epoch), [2, 2]);
 globalThis.fetch = fetch;
 
-// A path through the state tree proves what a key has, or that it has nothing, and no other path does.
+// A Merkle path proves the value or the absence of a key. Any other path is rejected.
 const pathOf = (name) => message("state_proof", encodingOf(name)).nodes;
 const [found, missing] = [pathOf("proof of the object lamp"), pathOf("proof that there is no key nothing")];
 const [root, key] = [contentId(found[0]), new TextEncoder().encode("object/lamp")];
@@ -125,7 +125,7 @@ assert.equal(provedValue(contentId(missing[0]), new TextEncoder().encode("nothin
 assert.throws(() => provedValue(contentId(missing[0]), new TextEncoder().encode("agent/ada"), missing), /too early/);
 for (const nodes of [missing, [...found, ...found], []]) assert.throws(() => provedValue(root, key, nodes));
 
-// A scene knows what happened before, and changes with the blocks after it.
+// A scene only lists the blocks up to its initial height, and applies later blocks to its state.
 const event = (kind, payload, caused_by) => ({ kind, payload, caused_by });
 const block = (height, outcomes, events) => ({ height, timestamp_ms: height * 1000, outcomes, events });
 const did = (id, actor, kind, ok = true) => ({ id, actor, kind, ok, code: ok ? "" : "not_found" });
@@ -162,13 +162,13 @@ assert.deepEqual([...rich.series.get("bank").values()], [[[1, 2n ** 60n + 1n]], 
 assert.equal(words({ a: [1, -2000], b: null }), "a 1, −2,000, b nothing");
 assert.deepEqual([words(unhex("6c616b65")), words(unhex("00ff"))], ["lake", "2 bytes"]);
 
-// Steps on the way to new rules are hidden at first, but not what comes of them.
+// The intermediate steps of a proposal are hidden by default. Its application and refused actions are always shown.
 const switches = (kinds, refused) => kinds.map((kind) => switchOf({ kind, refused }));
 assert.deepEqual(switches(["agent.move", "artifact.put", "proposal.approve"]), ["moves", "governance", "governance"]);
 assert.deepEqual(switches(["proposal.apply", "market.sell"]), [null, null]);
 assert.deepEqual(switches(["agent.move", "proposal.create"], true), [null, null]);
 
-// Rows that begin with a name of their own are compared by it, others by their place.
+// List items that start with a unique name are compared by that name, and other items by position.
 const market = (price, ...rows) => ({ price, accounts: rows, bids: [1, price] });
 assert.deepEqual(differences(market(5, ["ada", 1], ["bob", 2]), market(7, ["bob", 2], ["ada", 3], ["eve", 0])), [
   [["price"], 5, 7],
@@ -178,7 +178,7 @@ assert.deepEqual(differences(market(5, ["ada", 1], ["bob", 2]), market(7, ["bob"
 ]);
 assert.deepEqual(differences({ constructor: 1 }, {}), [[["constructor"], 1, undefined]]);
 
-// Two moments differ in agents with what they have, objects, and modules with what they keep.
+// A comparison of two heights covers agents and their resources, objects, and module versions and states.
 const keeps = (fish) => hex(encode({ fish, names: ["ada"] }));
 const at = (height, place, version, fish) => new Scene(height, [
   { key: "active/lake", value: { version } },
@@ -199,7 +199,7 @@ assert.deepEqual(changed.map(({ kind, id, path, before, after }) => [kind, id, p
   ["agent", "ada", ["has", "power"], 7, 5],
 ]);
 
-// Rows are counted by the state, and anew after they have changed.
+// Row counts come from the state, and must be read again after rows have changed.
 const sizes = (count) => [{ key: "rows/town/players", value: { count } }, { key: "rows/town/offers", value: { count: 1 } }];
 const town = new Scene(1, sizes(2));
 assert.deepEqual([town.tables.get("town"), town.isCounted], [{ players: 2, offers: 1 }, true]);
@@ -215,19 +215,19 @@ assert.deepEqual(changesIn([
   ["town", ["offers", "00012", "bob"], undefined, { wood: 2 }],
 ]);
 
-// A map is of use where somebody has moved, or an object has a place.
+// A scene is spread out, and worth a map, only if its agents are not all at the same position.
 const still = new Scene(1, ["ada", "bob"].map((id) => ({ key: `agent/${id}`, value: { position: [0, 0] } })));
 assert.equal(still.isSpread(), false);
 assert.equal(later.isSpread(), true);
 
-// What happened before comes before what is known, and changes nothing.
+// Prepending earlier blocks adds their rows at the front and does not change the state.
 still.add(block(5, [did("z", "ada", "agent.move")], []));
 const away = event("agent.moved", { agent_id: "bob", to: [9, 9] }, "y");
 still.precede([block(4, [did("y", "bob", "agent.move")], [away])]);
 assert.deepEqual(still.rows.map((row) => row.height), [4, 5]);
 assert.deepEqual(still.agents.get("bob"), [0, 0]);
 
-// Helpers are no people. A look is what an agent chooses, and above that what rules give; what is no look is left out.
+// Governance agents are hidden. Rules override the appearance that an agent chooses, and invalid values are ignored.
 const person = (id, position, public_key = id) => ({ key: `agent/${id}`, value: { position, public_key } });
 const village = new Scene(1, [
   person("ada", [0, 0]), person("bob", [6, 8]), person("eve", [6, 9]), person("dev", [0, 0], "governs"),
@@ -249,13 +249,13 @@ assert.equal(village.lookOf("bob").label, "bob");
 assert.deepEqual([village.lookOf("eve").color, village.lookOf("eve").label], [undefined, ""]);
 assert.deepEqual(village.places().map(({ key, size }) => [key, size]), [["row/town/map/wood/1", [2, 3]], ["object/lamp", null]]);
 
-// Nobody passes for another, however a name is written; rules may call people as they like.
+// A self-chosen label cannot impersonate another agent, even with look-alike characters. Rules may assign any label.
 const called = (label, ...more) =>
   new Scene(1, [person("eve", [0, 0]), { key: "object/eve", value: { owner: "eve", data: { label } } }, ...more]).lookOf("eve").label;
 assert.deepEqual(["bob", "b\u043eb", "\u202ebob", "Eve", ""].map((label) => called(label)), ["bob (eve)", "b\u043eb (eve)", "bob (eve)", "Eve", ""]);
 assert.equal(called("bob", { key: "row/town/map/eve", value: { label: "Mayor" } }), "Mayor");
 
-// The map is fitted to where most are, whatever one of them does.
+// The map is fitted to the majority of the positions, so an outlier cannot distort it.
 const { extentOf } = await read("extent");
 const dot = (goal, look = {}) => ({ goal, look });
 const fitted = (all, wanted = () => false) => (({ box, far }) => [...box, far])(extentOf(all, wanted));
@@ -269,7 +269,7 @@ assert.deepEqual(fitted([...folk, dot([0, 0], { key: "row/a/map/land", size: [90
 assert.deepEqual(fitted([dot([0, 0]), dot([1e6, 0])]), [0, 1e6, 0, 0, 0]);
 assert.deepEqual(fitted([]), [Infinity, -Infinity, Infinity, -Infinity, 0]);
 
-// The columns are all that is kept by the names of people, in rows or in the state, and how many are near.
+// The agent table has a column for each value keyed by agent id, in rows or module state, and one for nearby agents.
 const { census, inOrder, recentCensus } = await read("people");
 const { columns } = census(village);
 assert.deepEqual(columns.map(({ id, values }) => [id, ...values]), [
@@ -287,7 +287,7 @@ assert.deepEqual([true, false].map((way) => inOrder([0, 1, 2], [undefined, 9, 10
 const mixed = Array.from({ length: 500 }, (_, place) => (place * 37) % 101);
 assert.deepEqual(inOrder([...mixed.keys()], mixed, true, 7), inOrder([...mixed.keys()], mixed, true).slice(0, 7));
 
-// Thousands are counted anew with breaks, to the same end; and the map learns who has moved, come or gone.
+// The incremental census of a large world equals the full one, and the scene records which agents changed.
 const city = new Scene(1, Array.from({ length: 3000 }, (_, n) => person(`p${n}`, [n % 97, n % 89])));
 recentCensus(city).at = -Infinity;
 city.stirred.clear();
@@ -297,7 +297,7 @@ assert.deepEqual([...city.stirred], ["p1", "p2", "new"]);
 while (recentCensus(city).height < 2) await new Promise(setImmediate);
 assert.deepEqual(recentCensus(city).columns, census(city).columns);
 
-// What is said stays for some seconds of the world. Who leaves is gone, and a table that was not read stays so.
+// Speech expires after a few seconds of world time. An agent that leaves is removed, and an unread table stays unread.
 const spoke = (payload) => event("module.emitted", { module_id: "town", kind: "town.said", payload }, "s");
 village.add(block(2, [did("s", "ada", "town.say")], [spoke({ says: "hello" }), spoke({ says: "oh", agent: "bob" }),
   spoke({ says: 3, agent: "dev" }), event("message.sent", { from: "eve", to: "ada", body: { wood: 2 } }, "s")]));

@@ -1,4 +1,4 @@
-"""Whatever is asked of a node over HTTP, the answer is right or names the field, the value and what would be right."""
+"""Malformed HTTP requests get a typed error that names the field and the remedy, and never harm the node."""
 
 from __future__ import annotations
 
@@ -33,9 +33,9 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 CBOR, JSON = "application/cbor", "application/json"
 POSTS = ("/v1/actions", "/v1/drafts", "/control/v1/directories", "/control/v1/revocations")
 
-# As they stand in a request line, for every parameter in paths and queries.
+# Path and query parameters that accept some of the ODD values, which are written as they appear in a request line.
 ANY_TEXT = ("from", "prefix", "after", "kind", "agent")
-"""Where a height may be so high that there is nothing, and where any text begins or precedes some keys or none."""
+"""A start height may be beyond the head, and any text is a valid prefix, cursor or filter."""
 ODD = (
     "..", "%2e%2e", "%2f", "..%2f..%2fetc%2fpasswd", "%2e%2e%2f%2e%2e", "%00", "1%00", "a" * 5000, "-1", "0", "1.5",
     "1e9", "0x10", "1_000", "%d9%a1", "9" * 19, "9223372036854775808", "18446744073709551616", "9" * 400, "%ff",
@@ -45,7 +45,7 @@ ODD = (
 
 
 async def raw(port: int, request: bytes) -> tuple[int, bytes]:
-    """Sends the bytes of a request and returns the status and the body of the answer, or of its beginning."""
+    """Send a raw request and return the status and body. The body is empty if there is no Content-Length."""
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     try:
         writer.write(request)
@@ -70,7 +70,7 @@ def post(target: str, body: bytes, *, kind: str | None = CBOR, **headers: str) -
 
 
 def refusal(status: int, body: bytes) -> dict[str, Any]:
-    """The error of an answer, which must be typed, must not be an internal one, and must name its field."""
+    """Return the error of a 4xx response, after asserting that it is typed, is not internal, and names a field."""
     assert 400 <= status < 500, (status, body)
     document = json.loads(body)
     assert set(document) == {"error"}, body
@@ -83,7 +83,7 @@ def refusal(status: int, body: bytes) -> dict[str, Any]:
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def world(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[MemoryWorld]:
-    """A node with a block, which no test here may harm."""
+    """Run a node with one block. All tests of this module share it, so none may change its health."""
     material = Material(tmp_path_factory.mktemp("node"), validators=("v0",), others=(), parameters=ALONE)
     async with memory_world(material) as running:
         await running.commit("v0", registrations(2)[1])
@@ -92,7 +92,7 @@ async def world(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Memor
 
 @pytest.fixture
 def port(world: MemoryWorld) -> int:
-    """The HTTP port of the node."""
+    """Return the node's HTTP port."""
     return world.nodes["v0"].node.http_port
 
 
@@ -336,7 +336,7 @@ async def test_a_client_that_leaves_is_no_error_however_it_leaves(port: int, cap
             for answered in (False, True):
                 _, writer = await asyncio.open_connection("127.0.0.1", port)
                 writer.write(request)
-                if answered:  # or at least read
+                if answered:  # give the server time to read the request
                     assert (await raw(port, get("/livez")))[0] == 200
                 writer.transport.abort()
         assert (await raw(port, get("/livez")))[0] == 200
@@ -345,7 +345,7 @@ async def test_a_client_that_leaves_is_no_error_however_it_leaves(port: int, cap
 
 async def test_a_client_that_leaves_while_an_answer_waits_for_it_is_no_error(caplog: pytest.LogCaptureFixture) -> None:
     async def answer(_request: web.Request) -> web.StreamResponse:
-        raise ConnectionError("Connection lost")  # aiohttp, of a connection that had stopped to take anything
+        raise ConnectionError("Connection lost")  # as aiohttp raises when a stalled connection is lost
 
     with pytest.raises(ConnectionError):
         await errors_as_json(make_mocked_request("GET", "/v1/events"), answer)
@@ -403,7 +403,7 @@ async def test_headers_that_mean_nothing_are_let_be(port: int) -> None:
 
 @pytest.mark.slow
 async def test_a_place_to_resume_at_that_is_none_is_refused(port: int) -> None:
-    """To begin at the head instead would pass over events in silence."""
+    """Starting at the head instead would silently skip events."""
     for last in ("-1", "x", "1.5", "9" * 19, "9" * 400, "\x80"):
         status, body = await raw(port, get("/v1/events", Last_Event_ID=last))
         assert (status, refusal(status, body)["field"]) == (400, "Last-Event-ID")

@@ -1,4 +1,4 @@
-"""Names under which a gateway on loopback answers, so that no website can read a world with a name of its own."""
+"""A gateway on loopback checks the Host header, so that a website cannot read the world by DNS rebinding."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ PROXY = {"X-Forwarded-For": "192.0.2.7"}
 
 
 async def asked(node: RunningNode, host: str, **headers: str) -> tuple[int, str]:
-    """Returns the status and the text of an answer to a request for a host; ``PORT`` is that of the node."""
+    """Send a request with a Host header and return the status and text. ``PORT`` stands for the node's port."""
     named = host.replace("PORT", str(URL(node.url).port))
     request = aiohttp.request("GET", f"{node.url}/v1/head", headers={"Host": named, **headers})
     async with request as response:

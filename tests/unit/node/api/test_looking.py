@@ -1,4 +1,4 @@
-"""What a page or a notebook asks of a node: earlier states, spans of blocks, and only the events that it wants."""
+"""History queries of the HTTP API: past states, block ranges, event filters and timelines."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ __all__ = ["http"]
 
 
 async def walk(http: Http, steps: int) -> None:
-    """Registers ada in block 1, and moves her to [n, 0] in each block n after it."""
+    """Register ada in block 1, and move her to [n, 0] in each later block n up to ``steps``."""
     ada = agent("ada")
     await committed(http, ada.act("agent.register", {"position": [1, 0]}))
     for step in range(2, steps + 1):
@@ -105,7 +105,7 @@ class TestPastStates:
     async def test_a_node_computes_the_states_that_no_file_has(
         self, alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch, blocks: int
     ) -> None:
-        monkeypatch.setattr(past_states, "BLOCKS_PER_REQUEST", blocks)  # fewer than between two snapshots
+        monkeypatch.setattr(past_states, "BLOCKS_PER_REQUEST", blocks)  # 2 is less than the snapshot interval
         (first,) = await alone.start("v0", retain_snapshots=1)
         await grow(alone, "v0", 13)
         folder = Path(first.node.config.data_folder) / "states"
@@ -162,7 +162,7 @@ class TestEvents:
         assert await self.listed(http, "from=5&to=99") == ([5], None)
         assert await self.listed(http, "from=6") == ([], None)
         assert error_of(await http.get("/v1/events?from=4&to=3")) == (400, "invalid_field", "to")
-        # By this a browser, which comes back after each end, knows that it has everything.
+        # A browser reconnects whenever a stream ends. The 204 tells it that the range is complete.
         headers = {"Last-Event-ID": "4"}
         async with http.session.get(f"{http.url}/v1/events?from=2&to=4", headers=headers) as response:
             assert response.status == 204
@@ -198,7 +198,7 @@ class TestEvents:
         async with http.session.get(f"{http.url}/v1/events?from=1&to=4&agent=bob") as response:
             assert [line for line in (await response.text()).split("\n") if line.startswith("id: ")] == ["id: 4"]
         assert error_of(await http.get("/v1/events?kind=*.moved")) == (400, "invalid_field", "kind")
-        many = ",".join(chr(0x4E00 + number) for number in range(500))  # as many as the query may have
+        many = ",".join(chr(0x4E00 + number) for number in range(500))  # close to the length limit of the parameter
         for query in (f"kind={many}", "kind=%ED%A0%80,%FF"):
             assert await self.listed(http, query) == ([], None), query
         for name in ("Ada", "%ED%A0%80", "%00", "a" * 2000):
@@ -275,7 +275,7 @@ async def test_a_table_does_not_keep_the_blocks_in_memory(http: Http, monkeypatc
 async def test_a_client_follows_gateways_that_know_no_end_of_a_stream(
     http: Http, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Those of the first release refuse parameters that they do not know."""
+    """Gateways of the first release refuse unknown parameters."""
     refuse = InvalidField("is not a parameter of this endpoint", field="to")
     given = requests.query_integer
 

@@ -1,4 +1,4 @@
-"""The page that shows a world in browsers: how it is served, and its parts that run without a browser."""
+"""The browser page: how a node serves it, and its JavaScript modules that run in Node.js."""
 
 from __future__ import annotations
 

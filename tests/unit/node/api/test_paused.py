@@ -1,4 +1,4 @@
-"""The client in JavaScript waits for as long as a world is paused."""
+"""The JavaScript client keeps retrying for as long as a world is paused."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a node says of its peers, and of who has some content."""
+"""The ``/v1/peers`` and ``/v1/providers`` endpoints."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.unit.node.sync.test_state_sync import grow
 
 @pytest.fixture
 async def world(tmp_path: Path) -> AsyncIterator[MemoryWorld]:
-    """One validator with the gateway ``g0``; ``g1`` is listed, and does not run."""
+    """Run the validator ``v0`` and the gateway ``g0``. The peer ``g1`` is listed but not started."""
     material = Material(tmp_path, validators=("v0",), others=("g0", "g1"), parameters=ALONE)
     material.write_peers({"v0": 4001, "g0": 4002, "g1": 4003})
     listed = json.loads(material.peers_file.read_text())

@@ -1,4 +1,4 @@
-"""The work of a query follows the size of its answer, not the size of the world."""
+"""The cost of a query depends on the size of its response, not on the size of the world."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The rate limit of a client, over HTTP: what is counted, what is refused and how, and what is left alone."""
+"""Rate limits of the HTTP API, per client address and per agent."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ SLOW = {"rate_limit_per_second": 4, "rate_limit_burst": 3}
 
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """The time of the limit in ms, which stands still until a test changes it."""
+    """Freeze the rate limiter's clock. A test advances it by changing the list's only item, in milliseconds."""
     now = [1_000_000]
     monkeypatch.setattr(limits, "monotonic_ms", lambda: now[0])
     return now
@@ -98,7 +98,7 @@ async def test_every_action_of_a_request_counts_and_the_first_ones_are_taken(
     results = await several(node, actions)
     codes = [result.get("status") or result["error"]["code"] for result in results]
     assert codes == ["pooled"] * 3 + ["rate_limited"] * 6
-    # No more than a burst ever goes together, so that nobody need wait for longer than until there is one.
+    # At most one burst is accepted at a time, so no delay exceeds the time to refill the burst.
     waits = [result["error"]["retry_after_ms"] for result in results[3:]]
     assert waits == [250, 500, 750, 750, 750, 750]
     assert [entry.action for entry in node.node.mempool] == actions[:3], "and nothing else is passed on"

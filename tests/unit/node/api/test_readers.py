@@ -1,4 +1,4 @@
-"""Connections whose client takes nothing of what it is sent are closed, and those of slow clients are not."""
+"""``StalledReaderMonitor`` closes connections whose client reads nothing, and leaves slow clients connected."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.unit.node.running import PATIENCE, eventually
 
 
 async def connect(url: URL) -> socket.socket:
-    """A client with little room for what it does not read, which has asked for more than that."""
+    """Return a socket with a small receive buffer that has sent a request and has not read the response."""
     client = socket.socket()
     client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
     client.setblocking(False)

@@ -1,4 +1,4 @@
-"""Rows of a module, as people and programs read them of a node."""
+"""Reading a module's rows and description from a node, with the Python and JavaScript clients and the CLI."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def name(state, action):
 
 @pytest.fixture
 async def town(tmp_path: Path) -> AsyncIterator[RunningNode]:
-    """A node whose world has rows of agents, and of people with names as people write them."""
+    """Run a node whose module has a table of 303 rows. Two of the keys have non-ASCII or reserved URL characters."""
     code, manifest = build_script("town.py", RULES.encode())
     modules = [genesis_module(manifest, code)]
     material = Material(tmp_path, validators=("v0",), others=("g0",), parameters=ALONE, modules=modules)
@@ -101,7 +101,7 @@ console.log((await new Prover(genesis, "{town.url}").value("row/town/players/a b
 
 
 async def told(town: RunningNode, *words: str) -> Any:
-    """Returns what a command prints for programs, and for people."""
+    """Run ``inspect rows`` in both output formats, and return the JSON document and the text."""
 
     def both() -> tuple[Any, str]:
         found = [

@@ -1,4 +1,4 @@
-"""The HTTP API of a node: every endpoint, and what wrong requests get."""
+"""The HTTP API of a node: every endpoint and its error responses."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ CBOR = "application/cbor"
 
 
 def check_documented(method: str, path: str, status: int, kind: str, body: bytes) -> None:
-    """Fails for an answer that a client which was made from the OpenAPI document would not understand."""
+    """Assert that a response matches the OpenAPI document, so that a generated client could parse it."""
     document = openapi_document(OPERATIONS)
     where = urlsplit(path).path
     operation = next(
@@ -65,7 +65,7 @@ def check_documented(method: str, path: str, status: int, kind: str, body: bytes
 
 
 class Http:
-    """A client that shows what is on the wire, which must be as the OpenAPI document says."""
+    """A plain HTTP client that checks every response against the OpenAPI document."""
 
     def __init__(self, session: aiohttp.ClientSession, url: str):
         self.session = session
@@ -300,7 +300,7 @@ class TestSubmit:
                 writer.write(b"Content-Length: 9\r\n\r\n")
             async with asyncio.timeout(PATIENCE):
                 while error_of(await http.post("/v1/actions", b"x"))[:2] != (503, "busy"):
-                    pass  # until both are being read
+                    pass  # retry until the server is reading both stalled bodies
             elsewhere = aiohttp.TCPConnector(local_addr=("127.0.0.2", 0))
             async with aiohttp.ClientSession(connector=elsewhere) as session:
                 answer = await Http(session, http.url).post("/v1/actions", b"x")
@@ -313,7 +313,7 @@ class TestSubmit:
 class TestWaiting:
     @pytest.fixture
     async def stuck(self, alone: MemoryWorld) -> RunningNode:
-        """A gateway without its validator: nothing that it takes is ever committed."""
+        """Start a gateway without its validator, so that accepted actions are never committed."""
         return (await alone.start("g0"))[0]
 
     async def test_what_is_not_committed_in_time_gets_504_and_stays_pooled(self, stuck: RunningNode) -> None:
@@ -528,7 +528,7 @@ class TestReading:
         answer = await http.post("/v1/actions", encode(big))
         assert error_of(answer) == (400, "invalid_field", "payload.data.n[1]")
         assert "text" in answer[1]["error"]["remedy"]
-        node.node.mempool.add(big)  # as another node may have taken it
+        node.node.mempool.add(big)  # another node may have accepted it
         node.node.validator.work_changed()
         await eventually(lambda: node.node.ledger.receipt(big.action_id), what="the action")
         assert (await http.get("/v1/state/object/box"))[1]["value"]["data"] == {"n": [0, 2**53]}
@@ -741,6 +741,5 @@ class TestDocument:
 
     @pytest.mark.slow
     async def test_an_action_can_be_signed_with_what_the_documents_say(self) -> None:
-        """The JSON form of an action decodes to the very action."""
         action = agent("ada").act("agent.register", {"position": [0, 0]})
         assert sign(action, signer("ada")).signature == action.signature

@@ -1,4 +1,4 @@
-"""What a node says of the progress of its world: over HTTP, in its status, and on the command line."""
+"""Consensus progress as reported by the HTTP API, the node status and ``agentworld consensus status``."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ async def seen(world: MemoryWorld, name: str) -> dict[str, Any]:
 
 
 async def tells(world: MemoryWorld, name: str, message: str) -> dict[str, Any]:
-    """The document of a node once this is its verdict."""
+    """Wait until a node's progress verdict has the given message, and return its consensus document."""
     progress = world.nodes[name].node.progress
     await eventually(lambda: progress.verdict().message == message, what=f"{name} says: {message}")
     return await seen(world, name)
@@ -76,7 +76,7 @@ async def test_too_few_validators_are_named_and_in_the_end_the_world_is_stalled(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with memory_world(Material(tmp_path), start=False) as world:
-        # No validator writes before it has compared its revocations with a quorum, so a third one is there at first.
+        # A validator proposes only after comparing revocations with a quorum, so a third one runs at first.
         (third,) = await world.start("v2", roles=("validator", "storage"))
         await world.start("v0", "v1")
         await eventually(world.writer, what="a writer")
@@ -105,7 +105,7 @@ async def test_too_few_validators_are_named_and_in_the_end_the_world_is_stalled(
 
 @pytest.mark.slow
 async def test_votes_that_are_missing_are_named(tmp_path: Path) -> None:
-    """The engine of one validator is held up, so that it is in touch and says nothing."""
+    """One validator's engine is disabled, so it stays connected but sends no votes."""
     async with memory_world(Material(tmp_path), start=False) as world:
         await world.start("v0", "v1", "v2")
         writer = await eventually(world.writer, what="a writer")
@@ -139,7 +139,7 @@ async def test_a_node_that_does_not_run_here_is_refused(tmp_path: Path, monkeypa
 
 
 async def test_a_node_that_does_not_answer_is_named_after_a_few_seconds(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A frozen process still has its connections taken by the kernel, and never says a word."""
+    """The kernel still accepts connections for a frozen process, which then never responds."""
     monkeypatch.setattr(consensus, "REQUEST_TIMEOUT_SECONDS", 0.2)
     async with silent_server() as url:
         shown = await invoke("--gateway", url)
@@ -151,7 +151,7 @@ async def test_a_node_that_does_not_answer_is_named_after_a_few_seconds(monkeypa
 
 @contextlib.asynccontextmanager
 async def silent_server() -> AsyncIterator[str]:
-    """The address of a port that takes connections and requests, and answers none."""
+    """Yield the URL of a server that accepts connections and never responds."""
     ended = asyncio.Event()
 
     async def keep(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -165,7 +165,7 @@ async def silent_server() -> AsyncIterator[str]:
 
 
 def test_a_disk_is_as_full_as_df_says(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Some of it may be for others: that is neither used nor free."""
+    """Reserved space counts as neither used nor free."""
     node: Any = SimpleNamespace(config=SimpleNamespace(data_folder="/data"))
     monkeypatch.setattr(status.shutil, "disk_usage", lambda _: SimpleNamespace(total=250, used=30, free=60))
     assert round(status.used_ratio(node), 2) == 0.33

@@ -1,4 +1,4 @@
-"""Events that somebody looks for or waits for: the same as by reading every block, at less cost."""
+"""Indexed event search and live subscriptions return the same events as a full scan, at a lower cost."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ FILTERS = [
 
 
 def found(ledger: Ledger, wanted: EventFilter, start: int = 1) -> list[Any]:
-    """What a gateway finds, read as it does."""
+    """Return the blocks that match a filter, read in batches as a gateway reads them."""
     texts, height = [], start
     while height <= ledger.height:
         some, height, _ = events._read_local_blocks(ledger, height, ledger.height + 1, wanted, 3)
@@ -52,7 +52,7 @@ def check_all(ledger: Ledger) -> None:
 
 @pytest.fixture(scope="module")
 def chain() -> Chain:
-    """40 blocks in which agents move, write, or do nothing, by chance."""
+    """Return a chain of 40 blocks in which agents randomly move, send messages or do nothing."""
     made, chance, nonces = Chain(), random.Random(39), dict.fromkeys(NAMES, 0)
     made.commit(register("ada"), register("bob"), register("cleo"))
     while len(made.bundles) < 40:
@@ -71,13 +71,13 @@ async def test_found_events_are_those_of_reading_all(tmp_path: Path, chain: Chai
     await grow(ledger, chain, 30)
     check_all(ledger)
     ledger.close()
-    # As after an earlier version, and then some blocks of this one.
+    # Simulate a database from a release without the index tables, then add more blocks.
     with closing(sqlite3.connect(tmp_path / "world.sqlite")) as file:
         file.executescript("DROP TABLE kinds; DROP TABLE agents")
     ledger = opened(tmp_path, chain, keeps_history=True)
     await grow(ledger, chain, 35)
     check_all(ledger)
-    check_all(ledger)  # by the notes that the first search has made
+    check_all(ledger)  # now uses the index that the first search built
     ledger.close()
     ledger = opened(tmp_path, chain)
     await grow(ledger, chain)
@@ -162,7 +162,7 @@ class TestWaiting:
     async def test_all_get_what_they_want_of_new_blocks(
         self, http: Http, monkeypatch: pytest.MonkeyPatch, most: int
     ) -> None:
-        monkeypatch.setattr(subscribers, "MAX_QUEUED_BYTES", most)  # with none of which they read for themselves
+        monkeypatch.setattr(subscribers, "MAX_QUEUED_BYTES", most)  # with -1, subscribers read from the ledger
         queries = ["", "&agent=ada", "&agent=bob", "&kind=agent.moved", "&kind=agent.*&agent=bob", "&kind=lake.*"]
         waiting = [asyncio.create_task(self.follow(http, f"from=2&to=5{query}")) for query in queries]
         await walk(http, 4)

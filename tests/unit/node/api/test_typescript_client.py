@@ -1,4 +1,4 @@
-"""The client for TypeScript and JavaScript, as programs in Node.js import it."""
+"""The TypeScript and JavaScript client, imported by programs that run in Node.js."""
 
 from __future__ import annotations
 
@@ -177,7 +177,7 @@ async def test_who_follows_gets_each_block_once_though_the_stream_breaks_off(tmp
         for height in (start, start + 1):
             data = json.dumps({"height": height, "events": []})
             await response.write(f": alive\n\nid: {height}\nevent: block\ndata: {data}\n\n".encode())
-        await response.write(f": alive\nid: {start + 2}\n\n".encode())  # nothing else was wanted up to there
+        await response.write(f": alive\nid: {start + 2}\n\n".encode())  # no matching block up to this height
         await response.write(b"id: 9\nevent: block\nda")
         assert request.transport is not None
         request.transport.close()
@@ -247,7 +247,7 @@ async def test_the_server_of_the_example_passes_on_what_is_for_the_gateway_alone
 
 
 async def raw_status(port: int, target: str, host: str) -> int:
-    """Returns the status of an answer to a request whose target stays as it is."""
+    """Send a request without normalizing its target, and return the response status."""
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     writer.write(f"GET {target} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n".encode())
     status = int((await reader.read()).split()[1])
@@ -256,7 +256,7 @@ async def raw_status(port: int, target: str, host: str) -> int:
 
 
 async def run(folder: Path, program: str) -> tuple[int | None, str]:
-    """Returns the status of a program beside the client and what it printed."""
+    """Run a JavaScript program that can import the client, and return its exit code and output."""
     for name in ("package.json", "agentworld.js"):
         shutil.copy(ROOT / CLIENT / name, folder)
     (folder / "program.mjs").write_text(program)
@@ -264,7 +264,7 @@ async def run(folder: Path, program: str) -> tuple[int | None, str]:
 
 
 async def node_says(program: Path) -> tuple[int | None, str]:
-    """Returns the status of a program for Node.js and what it printed."""
+    """Run a file with Node.js, and return its exit code and its combined stdout and stderr."""
     pipes = {"stdout": asyncio.subprocess.PIPE, "stderr": asyncio.subprocess.STDOUT}
     process = await asyncio.create_subprocess_exec("node", program, **pipes)
     printed, _ = await process.communicate()
