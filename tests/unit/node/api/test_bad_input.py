@@ -109,7 +109,7 @@ def operations(method: str) -> list[tuple[str, list[dict[str, Any]]]]:
 
 
 @pytest.mark.slow
-async def test_odd_parameters_of_every_endpoint_are_refused_or_mean_nothing_here(port: int) -> None:
+async def test_odd_parameter_values_are_refused_or_harmless_on_every_endpoint(port: int) -> None:
     body = encode(Actions(()))
     asked = 0
     for method in ("get", "post"):
@@ -150,11 +150,11 @@ async def test_odd_parameters_of_every_endpoint_are_refused_or_mean_nothing_here
         ("/v1/blobs/", "path"),
     ],
 )
-async def test_what_has_no_meaning_is_named(port: int, target: str, field: str) -> None:
+async def test_unknown_or_invalid_parameter_or_path_is_named_in_the_error(port: int, target: str, field: str) -> None:
     assert refusal(*await raw(port, get(target)))["field"] == field
 
 
-async def test_the_bounds_that_the_description_gives_are_those_that_hold(port: int) -> None:
+async def test_parameter_bounds_match_the_openapi_document(port: int) -> None:
     checked = []
     for method in ("get", "post"):
         for path, parameters in operations(method):
@@ -185,7 +185,7 @@ async def test_the_bounds_that_the_description_gives_are_those_that_hold(port: i
     ]  # fmt: skip
 
 
-async def test_a_wrong_method_names_the_right_ones(port: int) -> None:
+async def test_wrong_method_error_lists_the_allowed_methods(port: int) -> None:
     for target, right in (("/v1/head", "GET"), ("/v1/actions", "POST")):
         status, body = await raw(port, f"PATCH {target} HTTP/1.1\r\nHost: x\r\n\r\n".encode())
         error = refusal(status, body)
@@ -210,7 +210,7 @@ async def test_a_wrong_method_names_the_right_ones(port: int) -> None:
         (CBOR, {"Content_Encoding": "deflate"}, 400, "body"),
     ],
 )
-async def test_bodies_of_another_kind(
+async def test_wrong_content_type_or_encoding_is_refused(
     port: int, path: str, kind: str | None, headers: dict[str, str], status: int, field: str
 ) -> None:
     answer = await raw(port, post(path, b"not what it is said to be", kind=kind, **headers))
@@ -218,7 +218,7 @@ async def test_bodies_of_another_kind(
 
 
 @pytest.mark.slow
-async def test_a_compressed_body_is_taken_and_a_bomb_is_not(port: int) -> None:
+async def test_gzip_body_is_accepted_and_a_decompression_bomb_is_refused(port: int) -> None:
     body = encode(Actions(()))
     assert await raw(port, post("/v1/actions", gzip.compress(body), Content_Encoding="gzip")) == (
         200,
@@ -255,7 +255,7 @@ async def test_a_compressed_body_is_taken_and_a_bomb_is_not(port: int) -> None:
         (b'{"actions": [' + b"[]," * 100_000 + b"[]]}", "body"),
     ],
 )
-async def test_bodies_of_json_name_what_is_wrong(port: int, body: bytes, field: str) -> None:
+async def test_malformed_json_body_error_names_the_field(port: int, body: bytes, field: str) -> None:
     for kind in (JSON, "application/json; charset=wat"):
         error = refusal(*await raw(port, post("/v1/actions", body, kind=kind)))
         assert error["field"] == field
@@ -272,7 +272,7 @@ async def test_bodies_of_json_name_what_is_wrong(port: int, body: bytes, field: 
         ("payload_cbor", "00" * 70_000), ("signature", "00" * 63), ("public_key", ""), ("public_key", {}),
     ],
 )  # fmt: skip
-async def test_fields_of_json_name_what_is_wrong(port: int, field: str, value: Any) -> None:
+async def test_invalid_json_field_is_named_in_the_error(port: int, field: str, value: Any) -> None:
     action = agent("ada").act("agent.register", {"position": [0, 0]})
     good = {name.name: getattr(action, name.name) for name in dataclasses.fields(action)}
     good = {name: item.hex() if isinstance(item, bytes) else item for name, item in good.items()}
@@ -284,7 +284,7 @@ async def test_fields_of_json_name_what_is_wrong(port: int, field: str, value: A
     assert error["field"] in (f"actions[1].{field}", "body"), error
 
 
-async def test_mutated_messages_name_what_is_wrong(port: int, world: MemoryWorld) -> None:
+async def test_mutated_messages_are_accepted_or_get_a_typed_error(port: int, world: MemoryWorld) -> None:
     genesis = world.material.genesis
     seeds = {
         "/v1/actions": encode(agent("bob").act("agent.register", {"position": [0, 0]})),
@@ -303,7 +303,7 @@ async def test_mutated_messages_name_what_is_wrong(port: int, world: MemoryWorld
 
 
 @pytest.mark.parametrize("path", POSTS)
-async def test_truncated_bodies_end_nothing(port: int, path: str) -> None:
+async def test_truncated_body_causes_no_internal_error(port: int, path: str) -> None:
     cut: tuple[bytes, ...] = (
         post(path, b"short", Content_Length="100"),
         post(path, b"5\r\nab", Transfer_Encoding="chunked").replace(b"Content-Length: 5\r\n", b""),
@@ -324,7 +324,7 @@ async def test_truncated_bodies_end_nothing(port: int, path: str) -> None:
     assert (await raw(port, get("/livez")))[0] == 200
 
 
-async def test_a_client_that_leaves_is_no_error_however_it_leaves(port: int, caplog: pytest.LogCaptureFixture) -> None:
+async def test_client_disconnect_at_any_point_is_not_logged(port: int, caplog: pytest.LogCaptureFixture) -> None:
     requests = (
         b"", b"GET /v1/he", b"GET /v1/head HTTP/1.1\r\nHo", get("/v1/events?from=1"), get("/v1/blocks?from=1") * 20,
         *(post(path, b"short", Content_Length="100") for path in POSTS),
@@ -343,7 +343,7 @@ async def test_a_client_that_leaves_is_no_error_however_it_leaves(port: int, cap
     assert [record.getMessage() for record in caplog.records] == []
 
 
-async def test_a_client_that_leaves_while_an_answer_waits_for_it_is_no_error(caplog: pytest.LogCaptureFixture) -> None:
+async def test_client_disconnect_during_a_blocked_write_is_not_logged(caplog: pytest.LogCaptureFixture) -> None:
     async def answer(_request: web.Request) -> web.StreamResponse:
         raise ConnectionError("Connection lost")  # as aiohttp raises when a stalled connection is lost
 
@@ -352,7 +352,7 @@ async def test_a_client_that_leaves_while_an_answer_waits_for_it_is_no_error(cap
     assert not caplog.records
 
 
-async def test_every_answer_to_a_head_request_is_that_to_get_without_its_body(port: int) -> None:
+async def test_head_request_has_the_status_of_get_and_no_body(port: int) -> None:
     for path, methods in openapi_document(OPERATIONS)["paths"].items():
         if "get" in methods and path != "/v1/events":
             target = re.sub(r"{\w+}", "1", path)
@@ -388,21 +388,21 @@ async def test_every_answer_to_a_head_request_is_that_to_get_without_its_body(po
         b"GET /v1/head HTTP/1.1\r\nHost: x\r\nExpect: wat\r\n\r\n",
     ],
 )
-async def test_what_is_hardly_http_gets_a_refusal_and_ends_nothing(port: int, request_bytes: bytes) -> None:
+async def test_malformed_http_gets_a_4xx_and_the_node_keeps_serving(port: int, request_bytes: bytes) -> None:
     status, body = await raw(port, request_bytes)
     assert 400 <= status < 500, body
     assert b"Traceback" not in body
     assert (await raw(port, get("/livez")))[0] == 200
 
 
-async def test_headers_that_mean_nothing_are_let_be(port: int) -> None:
+async def test_malformed_irrelevant_headers_are_ignored(port: int) -> None:
     for headers in ({"Accept": "\x80"}, {"Range": "bytes=-1-"}, {"If_None_Match": '"'}, {"Cookie": "a=b; c"}):
         status, _ = await raw(port, get("/v1/head", **headers))
         assert status == 200
 
 
 @pytest.mark.slow
-async def test_a_place_to_resume_at_that_is_none_is_refused(port: int) -> None:
+async def test_invalid_last_event_id_is_refused(port: int) -> None:
     """Starting at the head instead would silently skip events."""
     for last in ("-1", "x", "1.5", "9" * 19, "9" * 400, "\x80"):
         status, body = await raw(port, get("/v1/events", Last_Event_ID=last))

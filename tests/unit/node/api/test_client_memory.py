@@ -207,7 +207,9 @@ async def test_a_client_that_reads_very_slowly_cannot_keep_the_budget(
     assert 'agentworld_http_evicted_total{limit="memory"} 1' in node.node.metrics.page()
 
 
-async def test_a_request_that_gets_no_turn_is_refused_as_retryable(http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_request_that_times_out_waiting_for_the_budget_gets_a_retryable_error(
+    http: Http, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(budget, "BUDGET_BYTES", 0)
     monkeypatch.setattr(connections, "TURN_SECONDS", 0.05)
     answer = await http.get("/v1/state")
@@ -296,7 +298,7 @@ async def test_queries_cannot_grow_the_receipt_cache_beyond_its_size(
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("small_budget")
-async def test_guests_that_read_nothing_do_not_fill_the_share_proxy(
+async def test_share_proxy_memory_is_bounded_for_clients_that_do_not_read(
     http: Http, node: RunningNode, clients: Clients
 ) -> None:
     await commit_objects(http)
@@ -325,7 +327,7 @@ async def test_a_state_page_is_not_decoded_as_a_whole(http: Http) -> None:
     assert [entry["value"]["data"] for entry in json.loads(body)["entries"]] == [[[]] * 4000] * 20
 
 
-async def test_a_stream_that_gets_no_turn_stays_open(http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_stream_stays_open_while_it_waits_for_the_budget(http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
     height = await commit_objects(http, 1)
     monkeypatch.setattr(connections, "TURN_SECONDS", 0.01)
     with monkeypatch.context() as patch:

@@ -47,7 +47,7 @@ async def test_a_block_of_empty_lists_is_never_decoded_as_a_whole(tmp_path: Path
 
 
 @pytest.mark.parametrize("count", [0, 1, 23, 24, 256])
-def test_items_are_those_of_the_whole_message(count: int) -> None:
+def test_decode_items_yields_the_same_items_as_the_whole_message(count: int) -> None:
     segment = make_segment(count)
     assert tuple(decode_items(WorldEvent, encode(segment), container=EventSegment)) == segment.events
 

@@ -36,7 +36,7 @@ async def walk(http: Http, steps: int) -> None:
 
 
 class TestPastStates:
-    async def test_each_height_has_its_state_with_its_proof(self, http: Http, node: RunningNode) -> None:
+    async def test_state_and_proof_are_served_for_every_height(self, http: Http, node: RunningNode) -> None:
         await walk(http, 8)  # with snapshots at 3 and 6
         for height in (8, 2, 7, 3, 1):
             status, body = await http.get(f"/v1/state/agent/ada?height={height}&proof=1")
@@ -51,7 +51,7 @@ class TestPastStates:
             root = (await state_at(client, await client.genesis(), 5)).root
         assert (await http.get("/v1/state?height=5"))[1]["state_root"] == root
 
-    async def test_all_pages_of_a_list_are_of_one_state(self, http: Http) -> None:
+    async def test_pages_pinned_to_a_height_come_from_the_same_state(self, http: Http) -> None:
         await walk(http, 2)
         _, first = await http.get("/v1/state?limit=2")
         await walk(http, 0)
@@ -60,7 +60,7 @@ class TestPastStates:
         assert (rest["state_root"], rest["next"]) == (first["state_root"], None)
         assert "agent/bob" not in [entry["key"] for entry in rest["entries"]]
 
-    async def test_what_differs_between_two_blocks_is_found_in_pages(self, http: Http) -> None:
+    async def test_differences_between_two_heights_are_paginated(self, http: Http) -> None:
         await walk(http, 5)
         await committed(http, agent("bob").act("agent.register", {"position": [0, 0]}))
         _, all_of_it = await http.get("/v1/state?since=2&height=6&limit=4096")
@@ -74,7 +74,9 @@ class TestPastStates:
         _, back = await http.get("/v1/state?prefix=agent/bob&since=6&height=2")
         assert [("value" in entry, entry["before"]["position"]) for entry in back["entries"]] == [(False, [0, 0])]
 
-    async def test_a_long_way_is_gone_in_several_requests(self, http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def test_long_replay_is_spread_over_several_requests(
+        self, http: Http, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
         monkeypatch.setattr(past_states, "BLOCKS_PER_REQUEST", 1)
         await walk(http, 6)
         status, body = await http.get("/v1/state/agent/ada?height=5")
@@ -83,7 +85,7 @@ class TestPastStates:
         assert (await http.get("/v1/state/agent/ada?height=5"))[1]["value"]["position"] == [5, 0]
 
     @pytest.mark.parametrize("damaged", [False, True])
-    async def test_the_state_of_an_old_height_is_near_though_its_snapshot_is_gone(
+    async def test_old_state_is_rebuilt_from_a_state_file_after_its_snapshot_is_pruned(
         self, alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch, damaged: bool
     ) -> None:
         (first,) = await alone.start("v0", retain_snapshots=1)
@@ -102,7 +104,7 @@ class TestPastStates:
         assert (status, body["state_root"]) == (200, block.state_root)
 
     @pytest.mark.parametrize("blocks", [2, past_states.BLOCKS_PER_REQUEST])
-    async def test_a_node_computes_the_states_that_no_file_has(
+    async def test_node_recreates_missing_state_files(
         self, alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch, blocks: int
     ) -> None:
         monkeypatch.setattr(past_states, "BLOCKS_PER_REQUEST", blocks)  # 2 is less than the snapshot interval
@@ -114,21 +116,23 @@ class TestPastStates:
         await alone.start("v0", retain_snapshots=1)
         await eventually(lambda: {file.name for file in folder.glob("[0-9]*")} >= {"3", "6", "9", "12"}, what="files")
 
-    async def test_a_height_that_is_not_there_yet_is_named(self, http: Http) -> None:
+    async def test_future_or_negative_height_is_refused(self, http: Http) -> None:
         await walk(http, 1)
         status, body = await http.get("/v1/state?height=2")
         assert (status, body["error"]["field"]) == (404, "block")
         assert "the newest height is 1" in body["error"]["message"]
         assert error_of(await http.get("/v1/state?height=-1")) == (400, "invalid_field", "height")
 
-    async def test_memory_has_a_bound(self, http: Http, node: RunningNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def test_cache_of_past_states_is_bounded(
+        self, http: Http, node: RunningNode, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
         monkeypatch.setattr(past_states, "MAX_CACHED_BYTES", 1)
         await walk(http, 4)
         for height in (1, 2, 3):
             assert (await http.get(f"/v1/state/agent/ada?height={height}"))[0] == 200
         assert list(node.node.past_states._cache) == [2, 3]
 
-    async def test_a_gateway_asks_its_peers_for_blocks_that_it_has_no_more(self, alone: MemoryWorld) -> None:
+    async def test_gateway_fetches_pruned_blocks_from_peers(self, alone: MemoryWorld) -> None:
         (first,) = await alone.start("v0")
         await grow(alone, "v0", 13)
         (gateway,) = await alone.start("g0", roles=("gateway",), retain_snapshots=1)
@@ -151,7 +155,7 @@ class TestEvents:
         assert status == 200, body
         return [block["height"] for block in body["blocks"]], body["next"]
 
-    async def test_a_span_ends_as_a_stream_and_as_a_list(self, http: Http) -> None:
+    async def test_block_range_is_the_same_as_a_stream_and_as_a_list(self, http: Http) -> None:
         await walk(http, 5)
         async with http.session.get(f"{http.url}/v1/events?from=2&to=4") as response:
             lines = (await response.text()).split("\n")
@@ -167,13 +171,13 @@ class TestEvents:
         async with http.session.get(f"{http.url}/v1/events?from=2&to=4", headers=headers) as response:
             assert response.status == 204
 
-    async def test_a_long_list_says_where_it_goes_on(self, http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def test_truncated_list_returns_the_next_height(self, http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr("agentworld_node.api.events.MAX_BLOCKS", 2)
         await walk(http, 3)
         assert await self.listed(http, "") == ([1, 2], 3)
         assert await self.listed(http, "from=3") == ([3], None)
 
-    async def test_each_block_says_what_became_of_its_actions(self, http: Http) -> None:
+    async def test_block_lists_the_outcome_of_each_action(self, http: Http) -> None:
         ada = agent("ada")
         register, send = (
             ada.act("agent.register", {"position": [0, 0]}),
@@ -187,7 +191,7 @@ class TestEvents:
             {"id": send.action_id, "actor": "ada", "kind": "message.send", "ok": False, "code": "not_found"},
         ]
 
-    async def test_only_wanted_events_are_sent(self, http: Http) -> None:
+    async def test_events_are_filtered_by_kind_and_agent(self, http: Http) -> None:
         await walk(http, 3)
         await committed(http, agent("bob").act("agent.register", {"position": [0, 0]}))
         assert await self.listed(http, "kind=agent.moved") == ([2, 3], None)
@@ -205,7 +209,7 @@ class TestEvents:
             assert error_of(await http.get(f"/v1/events?agent={name}")) == (400, "invalid_field", "agent")
 
     @pytest.mark.parametrize("accept", ["application/json", "text/event-stream"])
-    async def test_answers_are_compressed_for_who_takes_that(self, http: Http, accept: str) -> None:
+    async def test_response_is_compressed_only_if_the_client_accepts_gzip(self, http: Http, accept: str) -> None:
         await walk(http, 4)
         async with aiohttp.ClientSession(auto_decompress=False) as session:
             found = []
@@ -218,7 +222,7 @@ class TestEvents:
         assert len(found[0][1]) < len(found[1][1])
 
 
-async def test_an_action_is_shown_with_all_that_belongs_to_it(http: Http) -> None:
+async def test_full_receipt_includes_the_action_its_events_and_its_block(http: Http) -> None:
     ada = agent("ada")
     register, move = ada.act("agent.register", {"position": [0, 0]}), ada.act("agent.move", {"to": [3, 4]})
     await committed(http, register, move)
@@ -241,7 +245,7 @@ async def test_the_timeline_counts_actions_and_refusals(http: Http) -> None:
     assert (await http.get("/v1/timeline?from=9"))[1]["buckets"] == []
 
 
-async def test_events_are_rows_of_a_table(http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_client_table_returns_events_as_rows(http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("agentworld_node.api.events.MAX_BLOCKS", 2)
     await walk(http, 4)
     async with GatewayClient(http.url) as client:
@@ -272,7 +276,7 @@ async def test_a_table_does_not_keep_the_blocks_in_memory(http: Http, monkeypatc
     assert max(alive) == 1
 
 
-async def test_a_client_follows_gateways_that_know_no_end_of_a_stream(
+async def test_client_falls_back_for_a_gateway_without_the_to_parameter(
     http: Http, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Gateways of the first release refuse unknown parameters."""
@@ -290,7 +294,7 @@ async def test_a_client_follows_gateways_that_know_no_end_of_a_stream(
         assert [block["height"] async for block in client.events(1, to=2)] == [1, 2]
 
 
-async def test_a_node_knows_the_writer_before_the_first_block_after_its_start(alone: MemoryWorld) -> None:
+async def test_status_names_the_sequencer_immediately_after_a_restart(alone: MemoryWorld) -> None:
     await alone.start("v0")
     await grow(alone, "v0", 1)
     await alone.stop()

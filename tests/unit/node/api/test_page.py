@@ -17,7 +17,7 @@ from tests.unit.node.running import MemoryWorld, RunningNode
 ROOT = Path(__file__).parents[4]
 
 
-async def test_a_gateway_shows_the_page_which_loads_nothing_from_elsewhere(node: RunningNode) -> None:
+async def test_gateway_serves_the_page_and_all_its_assets_with_a_strict_csp(node: RunningNode) -> None:
     async with aiohttp.ClientSession(node.url) as session:
         async with session.get("/") as response:
             assert (response.status, response.content_type) == (200, "text/html")
@@ -38,7 +38,7 @@ async def test_a_gateway_shows_the_page_which_loads_nothing_from_elsewhere(node:
             assert response.status == 404
 
 
-async def test_a_world_may_have_no_page(alone: MemoryWorld) -> None:
+async def test_page_can_be_disabled(alone: MemoryWorld) -> None:
     alone.material.write_settings({"gateway": {"page": False}})
     (node,) = await alone.start("v0")
     async with aiohttp.ClientSession(node.url) as session:
@@ -48,7 +48,7 @@ async def test_a_world_may_have_no_page(alone: MemoryWorld) -> None:
                 assert "spec.gateway.page" in (await response.json())["error"]["remedy"]
 
 
-async def test_a_node_without_a_state_says_what_it_is(alone: MemoryWorld) -> None:
+async def test_storage_node_serves_a_plain_text_notice_instead_of_the_page(alone: MemoryWorld) -> None:
     (node,) = await alone.start("g0", roles=("storage",))
     async with aiohttp.ClientSession(node.url) as session, session.get("/") as response:
         assert (response.status, response.content_type) == (200, "text/plain")
@@ -57,7 +57,7 @@ async def test_a_node_without_a_state_says_what_it_is(alone: MemoryWorld) -> Non
 
 @pytest.mark.slow
 @needs_nodejs
-def test_the_scripts_speak_the_wire_and_follow_a_world(tmp_path: Path) -> None:
+def test_page_modules_pass_their_nodejs_tests(tmp_path: Path) -> None:
     shutil.copytree(PAGE_DIR, tmp_path / "page")
     (tmp_path / "package.json").write_text('{"type": "module"}')
     command = (

@@ -21,7 +21,7 @@ for (const code of ["paused", "busy"]) {
 
 
 @needs_nodejs
-def test_a_pause_is_waited_for_longer_than_other_refusals(tmp_path: Path) -> None:
+def test_paused_error_is_retried_longer_than_other_errors(tmp_path: Path) -> None:
     folder = shutil.copytree(PAGE_DIR, tmp_path / "page")
     (folder / "package.json").write_text('{"type": "module"}')
     (folder / "waits.js").write_text(SCRIPT)

@@ -40,7 +40,7 @@ async def ask(world: MemoryWorld, path: str) -> tuple[int, Any]:
     return status, json.loads(text)
 
 
-async def test_peers_are_named_with_what_they_did_and_without_their_addresses(world: MemoryWorld) -> None:
+async def test_peers_are_listed_with_scores_and_bans_but_without_addresses(world: MemoryWorld) -> None:
     node = world.nodes["v0"].node
     node.scores.record_response(peer_id("g0"), "get_blocks", took_ms=7)
     node.scores.record_response(peer_id("g0"), "get_head", took_ms=3)
@@ -62,13 +62,13 @@ async def test_peers_are_named_with_what_they_did_and_without_their_addresses(wo
     assert "4002" not in json.dumps(found)
 
 
-async def test_members_are_named_as_the_directory_does(world: MemoryWorld) -> None:
+async def test_member_id_and_roles_come_from_the_membership_directory(world: MemoryWorld) -> None:
     status, text = await get(world.nodes["g0"].url, "/v1/peers")
     (member,) = [peer for peer in json.loads(text)["peers"] if peer["node_id"] == "v0"]
     assert (status, member["peer_id"], "validator" in member["roles"]) == (200, peer_id("v0"), True)
 
 
-async def test_providers_are_those_that_give_the_content_and_those_that_the_dht_names(world: MemoryWorld) -> None:
+async def test_providers_include_verified_holders_and_dht_results(world: MemoryWorld) -> None:
     block_hash = world.nodes["v0"].node.ledger.block_hash(1)
     stranger = world.network("g1")
     await stranger.start()
@@ -92,7 +92,7 @@ async def test_providers_are_those_that_give_the_content_and_those_that_the_dht_
 
 
 @pytest.mark.slow
-async def test_who_has_a_snapshot_is_found_also_without_a_connection(
+async def test_snapshot_provider_is_found_through_discovery_alone(
     world: MemoryWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     v0, g0 = (world.nodes[name].node for name in ("v0", "g0"))
@@ -109,7 +109,7 @@ async def test_who_has_a_snapshot_is_found_also_without_a_connection(
     assert [(peer["node_id"], peer["proved"]) for peer in json.loads(text)["providers"]] == [("v0", False)]
 
 
-async def test_a_wrong_answer_is_none_and_large_content_is_not_sent(world: MemoryWorld) -> None:
+async def test_holder_check_handles_large_blobs_and_bans_a_peer_for_a_malformed_response(world: MemoryWorld) -> None:
     large = bytes(3 * 1024 * 1024)
     v0, g0 = (world.nodes[name].node for name in ("v0", "g0"))
     await g0.ledger.store_blobs([large])
@@ -125,7 +125,7 @@ async def test_a_wrong_answer_is_none_and_large_content_is_not_sent(world: Memor
     assert v0.scores.is_banned(peer_id("g0"), GET_CONTENT, monotonic_ms())
 
 
-async def test_bad_hashes_and_too_many_questions_are_refused(
+async def test_invalid_hash_and_too_many_lookups_are_refused(
     world: MemoryWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     status, found = await ask(world, "/v1/providers/abc")

@@ -28,7 +28,7 @@ from tests.work import count_lines
 __all__ = ["http"]
 
 
-def moment_of(entries: dict[bytes, bytes]) -> StateView:
+def state_view_of(entries: dict[bytes, bytes]) -> StateView:
     tree = Tree.of(entries)
     return StateView(1, "", tree.root, tree)
 
@@ -39,11 +39,11 @@ def objects(count: int, value: str) -> dict[bytes, bytes]:
 
 @pytest.mark.parametrize("earlier_value", ["a", ""], ids=["changed", "created"])
 @pytest.mark.parametrize(("prefix", "position"), [("", 0.0), ("", 0.9), ("agent/", 0.0), ("zebra/", 0.0)])
-def test_a_page_of_differences_does_not_visit_the_others(earlier_value: str, prefix: str, position: float) -> None:
+def test_cost_of_a_diff_page_does_not_grow_with_the_state(earlier_value: str, prefix: str, position: float) -> None:
     def lines_for(count: int) -> int:
         earlier, later = (
-            moment_of(objects(count, earlier_value) if earlier_value else {}),
-            moment_of(objects(count, "b")),
+            state_view_of(objects(count, earlier_value) if earlier_value else {}),
+            state_view_of(objects(count, "b")),
         )
         after = f"object/{int(count * position):05d}" if position else ""
         return count_lines(lambda: later.entries(prefix, after=after, limit=5, max_bytes=2**20, since=earlier))
@@ -57,11 +57,13 @@ STATES = st.dictionaries(KEYS, st.sampled_from([encode_value(1), encode_value("x
 
 @pytest.mark.slow
 @given(STATES, STATES, st.text("abq", max_size=2), st.text("abq", max_size=3))
-def test_a_page_has_the_differences_in_its_range(
+def test_diff_page_has_exactly_the_changed_keys_in_its_range(
     earlier: dict[bytes, bytes], changes: dict[bytes, bytes], prefix: str, after: str
 ) -> None:
     for later in (changes, earlier | changes):
-        page = moment_of(later).entries(prefix, after=after, limit=999, max_bytes=2**20, since=moment_of(earlier))
+        page = state_view_of(later).entries(
+            prefix, after=after, limit=999, max_bytes=2**20, since=state_view_of(earlier)
+        )
         changed = [key.decode() for key in sorted(earlier | later) if earlier.get(key) != later.get(key)]
         assert [entry["key"] for entry in page["entries"]] == [
             key for key in changed if key > after and key.startswith(prefix)
@@ -73,7 +75,7 @@ def emitted(name: str, payload: Any) -> dict[str, Any]:
     return {"event_id": 1, "tick": 1, "kind": "module.emitted", "payload": said, "caused_by": ""}
 
 
-def test_an_event_filter_does_not_try_each_of_its_kinds() -> None:
+def test_cost_of_an_event_filter_does_not_grow_with_its_kinds() -> None:
     def lines_for(count: int) -> int:
         wanted = EventFilter.of(",".join(f"k{number}*" for number in range(count)), None)
         wanted.takes(emitted("lake.caught", {}))
@@ -83,13 +85,13 @@ def test_an_event_filter_does_not_try_each_of_its_kinds() -> None:
 
 
 @given(st.lists(st.sampled_from(["*", "lake.*", "lake.c*", "lake", "lake.caught", "module.*", "l*"]), min_size=1))
-def test_an_event_filter_takes_the_events_of_its_kinds(kinds: list[str]) -> None:
+def test_event_filter_matches_the_same_kinds_as_is_one_of(kinds: list[str]) -> None:
     for name in ("lake", "lake.caught", "lake.grown", "shop.sold"):
         event = emitted(name, {})
         assert EventFilter(tuple(kinds)).takes(event) == Event.from_json(event).is_one_of(kinds)
 
 
-def test_the_payload_is_not_searched_for_an_agent_that_is_known_to_be_concerned() -> None:
+def test_payload_is_not_searched_if_the_agent_is_the_actor() -> None:
     wanted, event = EventFilter(agent="ada"), emitted("lake.caught", list(range(1000)))
     assert count_lines(lambda: wanted.takes(event, "ada")) < 100
 
@@ -145,7 +147,7 @@ async def test_a_filter_with_many_kinds_searches_fewer_blocks_in_one_step(
     assert {call.args[2] - call.args[1] for call in search.call_args_list} == {1}
 
 
-def test_taking_a_place_does_not_visit_the_other_clients() -> None:
+def test_cost_of_taking_a_slot_does_not_grow_with_other_clients() -> None:
     places = ConcurrencyLimit("streams are open")
 
     def take_one() -> None:

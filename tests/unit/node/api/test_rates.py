@@ -58,7 +58,7 @@ def refused(node: RunningNode) -> str:
     return next((line for line in node.node.metrics.page().splitlines() if line.startswith(f"{name}{{")), "")
 
 
-async def test_who_is_too_fast_is_told_when_to_come_again_and_then_is_served(
+async def test_client_above_the_rate_gets_429_and_is_served_after_retry_after(
     alone: MemoryWorld, clock: list[int]
 ) -> None:
     (node,) = await alone.start("g0", **SLOW)
@@ -77,7 +77,7 @@ async def test_who_is_too_fast_is_told_when_to_come_again_and_then_is_served(
     assert actions[4].action_id not in node.node.mempool
 
 
-async def test_the_body_of_who_is_too_fast_is_not_waited_for(alone: MemoryWorld, clock: list[int]) -> None:
+async def test_rate_limited_request_is_refused_without_reading_its_body(alone: MemoryWorld, clock: list[int]) -> None:
     (node,) = await alone.start("g0", rate_limit_per_second=1)
     _, (one,) = registrations(1)
     assert await status(node, one) == 202
@@ -90,7 +90,7 @@ async def test_the_body_of_who_is_too_fast_is_not_waited_for(alone: MemoryWorld,
         assert response.status == 429
 
 
-async def test_every_action_of_a_request_counts_and_the_first_ones_are_taken(
+async def test_batch_is_charged_per_action_and_its_first_actions_are_accepted(
     alone: MemoryWorld, clock: list[int]
 ) -> None:
     (node,) = await alone.start("g0", **SLOW)
@@ -108,7 +108,7 @@ async def test_every_action_of_a_request_counts_and_the_first_ones_are_taken(
     assert ["error" in result for result in results] == [False] * 3 + [True] * 3
 
 
-async def test_what_is_no_action_or_was_taken_before_counts_as_well(alone: MemoryWorld, clock: list[int]) -> None:
+async def test_duplicates_and_malformed_bodies_count_against_the_limit(alone: MemoryWorld, clock: list[int]) -> None:
     (node,) = await alone.start("g0", **SLOW)
     _, (one, other) = registrations(2)
     assert [await status(node, one), await status(node, one)] == [202, 202]
@@ -117,14 +117,14 @@ async def test_what_is_no_action_or_was_taken_before_counts_as_well(alone: Memor
     assert await status(node, other) == 429
 
 
-async def test_an_empty_request_counts_as_one(alone: MemoryWorld, clock: list[int]) -> None:
+async def test_empty_batch_counts_as_one_action(alone: MemoryWorld, clock: list[int]) -> None:
     (node,) = await alone.start("g0", rate_limit_per_second=1)
     _, (one,) = registrations(1)
     assert await several(node, []) == []
     assert await status(node, one) == 429
 
 
-async def test_a_client_cannot_claim_to_be_another(alone: MemoryWorld, clock: list[int]) -> None:
+async def test_forwarded_headers_do_not_bypass_the_limit(alone: MemoryWorld, clock: list[int]) -> None:
     (node,) = await alone.start("g0", rate_limit_per_second=1)
     _, actions = registrations(2)
     forwarded = [{"X-Forwarded-For": f"192.0.2.{n}", "Forwarded": f"for=192.0.2.{n}"} for n in range(2)]
@@ -132,7 +132,7 @@ async def test_a_client_cannot_claim_to_be_another(alone: MemoryWorld, clock: li
     assert answers == [202, 429]
 
 
-async def test_reading_and_what_governance_has_signed_are_not_held_up(alone: MemoryWorld, clock: list[int]) -> None:
+async def test_reads_and_governance_requests_are_not_rate_limited(alone: MemoryWorld, clock: list[int]) -> None:
     (node,) = await alone.start("v0", rate_limit_per_second=1)
     _, actions = registrations(2)
     assert [await status(node, action) for action in actions][1:] == [429]
@@ -143,13 +143,13 @@ async def test_reading_and_what_governance_has_signed_are_not_held_up(alone: Mem
         assert response.status == 200, await response.text()
 
 
-async def test_without_a_limit_there_is_none(alone: MemoryWorld, clock: list[int]) -> None:
+async def test_there_is_no_rate_limit_by_default(alone: MemoryWorld, clock: list[int]) -> None:
     (node,) = await alone.start("g0")
     _, actions = registrations(300)
     assert [result["status"] for result in await several(node, actions)] == ["pooled"] * 300
 
 
-async def test_a_client_of_ours_keeps_to_the_rate_by_itself(alone: MemoryWorld) -> None:
+async def test_python_client_retries_rate_limited_actions_in_order(alone: MemoryWorld) -> None:
     (node,) = await alone.start("v0", rate_limit_per_second=100, rate_limit_burst=8)
     _, actions = registrations(30)
     async with node.client() as client:
@@ -158,7 +158,7 @@ async def test_a_client_of_ours_keeps_to_the_rate_by_itself(alone: MemoryWorld) 
     assert node.node.metrics.total("agentworld_actions_refused_total") > 0
 
 
-async def test_an_agent_has_a_limit_of_its_own_which_only_its_signature_uses_up(
+async def test_per_agent_limit_is_charged_only_for_valid_signatures(
     alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now = [1_000_000]

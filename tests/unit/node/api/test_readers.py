@@ -32,7 +32,7 @@ async def connect(url: URL) -> socket.socket:
 
 
 @pytest.mark.slow
-async def test_who_reads_nothing_is_cut_off_and_who_reads_slowly_is_not(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_stalled_reader_is_disconnected_and_a_slow_reader_is_not(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "STALL_POLL_SECONDS", 0.05)
     monkeypatch.setattr(limits, "STALL_TIMEOUT_SECONDS", 5.0)
     open_: set[str | None] = set()
@@ -68,7 +68,7 @@ async def test_who_reads_nothing_is_cut_off_and_who_reads_slowly_is_not(monkeypa
 
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
 @pytest.mark.parametrize("has_tls", [False, True], ids=["plain", "tls"])
-def test_a_connection_that_is_gone_is_forgotten(
+def test_closed_connection_is_no_longer_tracked(
     run: Callable[..., None], has_tls: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "STALL_POLL_SECONDS", 0.01)

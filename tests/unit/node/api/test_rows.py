@@ -81,7 +81,7 @@ async def test_rows_are_read_in_order_and_in_pages(town: RunningNode) -> None:
 @pytest.mark.slow
 @pytest.mark.real_time
 @needs_nodejs
-async def test_the_client_for_javascript_reads_and_proves_the_same(town: RunningNode, tmp_path: Path) -> None:
+async def test_javascript_client_reads_and_proves_rows(town: RunningNode, tmp_path: Path) -> None:
     program = f"""
 import {{ get, Prover, rows }} from "agent-world";
 const which = {{ gateway: "{town.url}", module: "town", table: "players" }};
@@ -100,7 +100,7 @@ console.log((await new Prover(genesis, "{town.url}").value("row/town/players/a b
     )
 
 
-async def told(town: RunningNode, *words: str) -> Any:
+async def inspect_rows(town: RunningNode, *words: str) -> Any:
     """Run ``inspect rows`` in both output formats, and return the JSON document and the text."""
 
     def both() -> tuple[Any, str]:
@@ -115,21 +115,21 @@ async def told(town: RunningNode, *words: str) -> Any:
 
 
 @pytest.mark.slow
-async def test_a_command_lists_tables_and_their_rows(town: RunningNode) -> None:
-    found, _ = await told(town)
+async def test_inspect_rows_lists_tables_and_their_rows(town: RunningNode) -> None:
+    found, _ = await inspect_rows(town)
     assert found["tables"] == [{"module": "town", "table": "players", "rows": 303}]
-    assert (await told(town, "town"))[0] == found
-    found, text = await told(town, "town", "players", "--begins", "p1", "--limit", "2")
+    assert (await inspect_rows(town, "town"))[0] == found
+    found, text = await inspect_rows(town, "town", "players", "--begins", "p1", "--limit", "2")
     assert (found["count"], found["rows"], found["next"]) == (303, {"p100": {"gold": 4}, "p101": {"gold": 4}}, "p101")
     assert "agentworld inspect rows town players --begins p1 --after p101 --gateway http" in text
     assert "not proved" in text
-    found, text = await told(town, "town", "players", "--after", "p298", "--height", str(town.height))
+    found, text = await inspect_rows(town, "town", "players", "--after", "p298", "--height", str(town.height))
     assert (found["rows"], found["next"]) == ({"p299": {"gold": 4}}, None)
     assert "rebuilt from journals" in text
-    assert (await told(town, "town", "nobody"))[0]["rows"] == {}
+    assert (await inspect_rows(town, "town", "nobody"))[0]["rows"] == {}
 
 
-async def test_a_world_says_what_can_be_done_in_it(town: RunningNode) -> None:
+async def test_description_and_submit_help_list_the_actions_of_modules(town: RunningNode) -> None:
     async with town.client() as client:
         said = await client.description()
     module = said["modules"]["town"]
@@ -152,7 +152,7 @@ async def test_a_world_says_what_can_be_done_in_it(town: RunningNode) -> None:
 
 
 @pytest.mark.slow
-async def test_the_description_is_built_again_only_for_other_modules(
+async def test_description_is_cached_while_the_modules_are_unchanged(
     town: RunningNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     read_artifact = Mock(wraps=description.read_artifact)

@@ -108,7 +108,7 @@ async def committed(http: Http, *actions: ActionEnvelope) -> list[dict[str, Any]
 
 
 class TestSubmit:
-    async def test_one_action_as_cbor_is_pooled_and_then_committed(self, http: Http) -> None:
+    async def test_single_cbor_action_is_pooled_and_then_committed(self, http: Http) -> None:
         action = agent("ada").act("agent.register", {"position": [0, 0]})
         status, body = await http.post("/v1/actions", encode(action))
         assert (status, body) in (
@@ -120,7 +120,7 @@ class TestSubmit:
         status, body = await http.get(f"/v1/actions/{action.action_id}")
         assert (status, body["status"], body["height"], body["ok"]) == (200, "committed", 1, True)
 
-    async def test_json_is_as_good_as_cbor(self, http: Http) -> None:
+    async def test_actions_are_accepted_as_json(self, http: Http) -> None:
         ada, bob = agent("ada"), agent("bob")
         one = ada.act("agent.register", {"position": [0, 0]})
         status, body = await http.post("/v1/actions?wait=committed", document(one))
@@ -131,7 +131,7 @@ class TestSubmit:
         assert [item["action_id"] for item in body["results"]] == [one.action_id, two.action_id]
         assert [item.get("duplicate", False) for item in body["results"]] == [True, False]
 
-    async def test_a_duplicate_gets_the_first_receipt_for_ever(self, http: Http, node: RunningNode) -> None:
+    async def test_duplicate_gets_the_original_receipt(self, http: Http, node: RunningNode) -> None:
         ada = agent("ada")
         register, move = ada.act("agent.register", {"position": [0, 0]}), ada.act("agent.move", {"to": [3, 4]})
         first = await committed(http, register, move)
@@ -141,7 +141,7 @@ class TestSubmit:
         assert again == [{**first[1], "duplicate": True}, {**first[0], "duplicate": True}]
         assert node.height == height, "duplicates make no block"
 
-    async def test_a_batch_answers_for_each_action(self, http: Http) -> None:
+    async def test_batch_has_one_result_per_action(self, http: Http) -> None:
         ada = agent("ada")
         good = ada.act("agent.register", {"position": [0, 0]})
         broken = dataclasses.replace(ada.act("agent.move", {"to": [1, 1]}), signature=bytes(64))
@@ -154,7 +154,7 @@ class TestSubmit:
         assert results[2]["error"]["code"] == "unauthorized"
         assert results[3]["duplicate"] is True
 
-    async def test_an_action_that_fails_is_committed_with_its_reason(self, http: Http) -> None:
+    async def test_failed_action_is_committed_with_its_error_code(self, http: Http) -> None:
         ada = agent("ada")
         receipts = await committed(
             http,
@@ -173,7 +173,7 @@ class TestSubmit:
             ({"nonce": 3}, 400, "hash_mismatch", "action_id"),
         ],
     )
-    async def test_what_was_changed_on_the_way_is_refused(
+    async def test_tampered_action_is_refused(
         self, http: Http, change: dict[str, Any], status: int, code: str, field: str
     ) -> None:
         action = dataclasses.replace(agent("ada").act("agent.register", {"position": [0, 0]}), **change)
@@ -192,7 +192,7 @@ class TestSubmit:
             ({"payload_cbor": b"\xff", "payload_hash": content_id(b"\xff")}, 400, "invalid_field", "payload_cbor"),
         ],
     )
-    async def test_what_is_signed_and_wrong_is_refused_with_the_field(
+    async def test_signed_but_invalid_action_is_refused_with_the_field(
         self, http: Http, change: dict[str, Any], status: int, code: str, field: str
     ) -> None:
         await committed(http, agent("bob").act("agent.register", {"position": [0, 0]}))
@@ -201,7 +201,7 @@ class TestSubmit:
         answer = await http.post("/v1/actions", encode(sign_action(action, signer(actor))))
         assert error_of(answer) == (status, code, field)
 
-    async def test_another_key_and_a_spent_nonce_are_refused(self, http: Http) -> None:
+    async def test_wrong_key_and_used_nonce_are_refused(self, http: Http) -> None:
         ada = agent("ada")
         register = ada.act("agent.register", {"position": [0, 0]})
         await committed(http, register)
@@ -235,12 +235,12 @@ class TestSubmit:
             (b"x", "application/octet-stream", 415, "unsupported"),
         ],
     )
-    async def test_bodies_that_are_no_action_are_refused(
+    async def test_body_that_is_not_an_action_is_refused(
         self, http: Http, body: bytes, kind: str, status: int, code: str
     ) -> None:
         assert error_of(await http.post("/v1/actions", body, kind=kind))[:2] == (status, code)
 
-    async def test_json_names_the_field_that_is_wrong(self, http: Http) -> None:
+    async def test_json_error_names_the_invalid_field(self, http: Http) -> None:
         good = document(agent("ada").act("agent.register", {"position": [0, 0]}))
         for field, value in (("signature", "zz"), ("nonce", "7"), ("nonce", -1), ("nonce", 1.5), ("payload_cbor", 7)):
             answer = await http.post("/v1/actions", {"actions": [{**good, field: value}]})
@@ -249,7 +249,7 @@ class TestSubmit:
             assert named is not None
             assert named.endswith(field), named
 
-    async def test_a_list_of_nothing_is_answered_with_nothing(self, http: Http) -> None:
+    async def test_empty_batch_gets_empty_results(self, http: Http) -> None:
         assert await http.post("/v1/actions", encode(Actions(()))) == (200, {"results": []})
 
     @pytest.mark.parametrize(
@@ -259,7 +259,7 @@ class TestSubmit:
             2,
         ),
     )
-    async def test_wrong_queries_are_refused(self, http: Http, query: str) -> None:
+    async def test_invalid_query_parameter_is_refused(self, http: Http, query: str) -> None:
         action = agent("ada").act("agent.register", {"position": [0, 0]})
         status, code, field = error_of(await http.post(f"/v1/actions?{query}", encode(action)))
         assert (status, code, field) == (400, "invalid_field", query.split("=", maxsplit=1)[0])
@@ -270,7 +270,7 @@ class TestSubmit:
             async with http.session.post(http.url + path, data=data, headers={"Content-Type": CBOR}) as response:
                 assert error_of((response.status, await response.json()))[:2] == (413, "too_large")
 
-    async def test_a_body_that_does_not_come_is_given_up(self, http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def test_stalled_body_times_out(self, http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(limits, "BODY_TIMEOUT_SECONDS", 0.05)
 
         async def never() -> AsyncIterator[bytes]:
@@ -281,14 +281,14 @@ class TestSubmit:
         async with request as response:
             assert error_of((response.status, await response.json()))[:2] == (504, "timed_out")
 
-    async def test_only_so_many_bodies_are_read_at_once(self, http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def test_concurrent_body_reads_are_limited(self, http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(limits, "MAX_CONCURRENT_BODIES", 0)
         answer = await http.post("/v1/actions", b"x")
         assert error_of(answer)[:2] == (503, "busy")
         assert answer[1]["error"]["retryable"] is True
 
     @needs_linux("the loopback address 127.0.0.2")
-    async def test_who_never_ends_its_bodies_holds_up_nobody_but_itself(
+    async def test_stalled_bodies_block_only_their_own_address(
         self, http: Http, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(limits, "MAX_CONCURRENT_BODIES", 4)
@@ -310,13 +310,13 @@ class TestSubmit:
                 writer.close()
 
 
-class TestWaiting:
+class TestWaitingForCommit:
     @pytest.fixture
     async def stuck(self, alone: MemoryWorld) -> RunningNode:
         """Start a gateway without its validator, so that accepted actions are never committed."""
         return (await alone.start("g0"))[0]
 
-    async def test_what_is_not_committed_in_time_gets_504_and_stays_pooled(self, stuck: RunningNode) -> None:
+    async def test_action_not_committed_in_time_gets_504_and_stays_pooled(self, stuck: RunningNode) -> None:
         action = agent("ada").act("agent.register", {"position": [0, 0]})
         async with aiohttp.ClientSession() as session:
             http = Http(session, stuck.url)
@@ -329,7 +329,7 @@ class TestWaiting:
             assert await http.get(f"/v1/actions/{action.action_id}") == (200, first)
         assert stuck.node.gateway._waiters.count == 0
 
-    async def test_clients_that_go_away_leave_nothing_behind(self, stuck: RunningNode) -> None:
+    async def test_disconnected_clients_leave_no_waiters(self, stuck: RunningNode) -> None:
         action = agent("ada").act("agent.register", {"position": [0, 0]})
         async with aiohttp.ClientSession() as session:
             requests = [
@@ -348,7 +348,7 @@ class TestWaiting:
             await asyncio.gather(*requests, return_exceptions=True)
         await eventually(lambda: stuck.node.gateway._waiters.count == 0)
 
-    async def test_who_waits_when_the_node_is_stopped_is_answered_and_not_cut_off(self, stuck: RunningNode) -> None:
+    async def test_waiting_client_gets_a_response_when_the_node_stops(self, stuck: RunningNode) -> None:
         action = agent("ada").act("agent.register", {"position": [0, 0]})
         async with aiohttp.ClientSession() as session:
             http = Http(session, stuck.url)
@@ -359,7 +359,7 @@ class TestWaiting:
         assert (status, body["action_id"], body["status"]) == (504, action.action_id, "pooled")
         assert stuck.node.gateway._waiters.count == 0
 
-    async def test_a_node_that_is_full_or_stopping_takes_nothing(self, stuck: RunningNode) -> None:
+    async def test_node_with_a_full_disk_refuses_actions(self, stuck: RunningNode) -> None:
         action = agent("ada").act("agent.register", {"position": [0, 0]})
         async with aiohttp.ClientSession() as session:
             http = Http(session, stuck.url)
@@ -368,7 +368,7 @@ class TestWaiting:
             stuck.node.ledger.persistence.full = False
             assert (await http.post("/v1/actions", encode(action)))[0] == 202
 
-    async def test_a_full_mempool_says_when_to_try_again(self, alone: MemoryWorld) -> None:
+    async def test_full_mempool_responds_with_retry_after(self, alone: MemoryWorld) -> None:
         (stuck,) = await alone.start("g0", mempool_max_actions=2, mempool_max_per_actor=1)
         agents, actions = registrations(3)
         async with aiohttp.ClientSession() as session:
@@ -392,7 +392,7 @@ class TestWaiting:
     @pytest.mark.parametrize(
         "limit", few_of(["mempool_max_actions", "mempool_max_per_actor", "mempool_max_per_source"])
     )
-    async def test_a_client_of_ours_comes_again_when_there_is_room(
+    async def test_python_client_retries_until_the_mempool_has_room(
         self, alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch, limit: str
     ) -> None:
         monkeypatch.setattr(mempool, "RETRY_AFTER_MS", 100)
@@ -418,7 +418,7 @@ class TestReading:
         status, body = await http.get("/v1/status")
         assert (status, body["head"]["height"], body["sync"]["state"]) == (200, 0, "in_sync")
 
-    async def test_blocks_and_head(self, http: Http, node: RunningNode) -> None:
+    async def test_blocks_and_head_are_served_as_cbor_and_json(self, http: Http, node: RunningNode) -> None:
         _, actions = registrations(2)
         await committed(http, actions[0])
         await committed(http, actions[1])
@@ -464,15 +464,15 @@ class TestReading:
             ("/nothing", 404, "not_found"),
         ],
     )
-    async def test_wrong_questions_get_typed_errors(self, http: Http, path: str, status: int, code: str) -> None:
+    async def test_invalid_request_gets_a_typed_error(self, http: Http, path: str, status: int, code: str) -> None:
         assert error_of(await http.get(path))[:2] == (status, code)
 
-    async def test_a_wrong_method_says_which_are_right(self, http: Http) -> None:
+    async def test_wrong_method_gets_405_with_an_allow_header(self, http: Http) -> None:
         async with http.session.delete(f"{http.url}/v1/head") as response:
             assert error_of((response.status, await response.json()))[:2] == (405, "unsupported")
             assert "GET" in response.headers["Allow"]
 
-    async def test_state_with_proof_and_blobs(self, http: Http, node: RunningNode) -> None:
+    async def test_state_proofs_and_blobs_are_served(self, http: Http, node: RunningNode) -> None:
         ada = agent("ada")
         await committed(http, ada.act("agent.register", {"position": [3, 4]}))
         status, body = await http.get("/v1/state/agent/ada?proof=1")
@@ -505,7 +505,7 @@ class TestReading:
             assert await client.state_entries("object/", most=3) == found[:3]
             assert await client.state_entries("nothing/") == []
 
-    async def test_everything_an_agent_may_store_can_be_read_as_json(self, http: Http) -> None:
+    async def test_unusual_agent_data_is_readable_as_json(self, http: Http) -> None:
         ada = agent("ada")
         data: Any = {
             "": None,
@@ -519,7 +519,7 @@ class TestReading:
         assert status == 200
         assert body["value"]["data"]["ключ"][1:3] == [1 - 2**53, 2**53 - 1]
 
-    async def test_integers_that_javascript_would_change_are_refused_and_old_ones_stay_numbers(
+    async def test_unsafe_javascript_integers_are_refused_but_stored_ones_stay_numbers(
         self, http: Http, node: RunningNode
     ) -> None:
         ada = agent("ada")
@@ -533,7 +533,7 @@ class TestReading:
         await eventually(lambda: node.node.ledger.receipt(big.action_id), what="the action")
         assert (await http.get("/v1/state/object/box"))[1]["value"]["data"] == {"n": [0, 2**53]}
 
-    async def test_directories_and_revocations(self, http: Http, node: RunningNode) -> None:
+    async def test_directories_and_revocations_are_served(self, http: Http, node: RunningNode) -> None:
         for name in ("latest", "1"):
             _, raw = await http.get(f"/v1/directories/{name}", accept=CBOR)
             assert decode(Directory, raw) == node.node.ledger.genesis.directory
@@ -542,14 +542,14 @@ class TestReading:
         assert decode(Revocations, raw).statements == ()
         assert (await http.get("/v1/revocations"))[1]["statements"] == []
 
-    async def test_the_status_is_signed_for_who_asks_so(self, http: Http, node: RunningNode) -> None:
+    async def test_status_is_signed_on_request(self, http: Http, node: RunningNode) -> None:
         async with GatewayClient(http.url) as client:
             document, signer = await client.signed_status()
         assert (document["peer_id"], document["node_id"]) == (signer, "v0")
         async with http.session.get(f"{http.url}/v1/status", headers={"Agentworld-Nonce": "n" * 65}) as response:
             assert error_of((response.status, await response.json()))[:2] == (400, "invalid_field")
 
-    async def test_status_probes_and_metrics(self, http: Http, node: RunningNode) -> None:
+    async def test_status_probes_and_metrics_are_served(self, http: Http, node: RunningNode) -> None:
         await committed(http, *registrations(2)[1])
         _, status = await http.get("/v1/status")
         assert status["signing"]["voting"] is True
@@ -566,7 +566,7 @@ class TestReading:
         assert "agentworld_actions_committed_total 2.0\n" in page
 
 
-class TestFollowing:
+class TestEventStream:
     async def read(self, response: aiohttp.ClientResponse, count: int) -> list[tuple[int, dict[str, Any]]]:
         found: list[tuple[int, dict[str, Any]]] = []
         number = 0
@@ -579,7 +579,7 @@ class TestFollowing:
                     break
         return found
 
-    async def test_blocks_are_followed_from_the_past_into_the_future_and_resumed(self, http: Http) -> None:
+    async def test_stream_covers_past_and_new_blocks_and_resumes_at_last_event_id(self, http: Http) -> None:
         agents, actions = registrations(2)
         await committed(http, actions[0])
         async with http.session.get(f"{http.url}/v1/events?from=1") as response:
@@ -593,7 +593,7 @@ class TestFollowing:
         async with http.session.get(f"{http.url}/v1/events", headers=headers) as response:
             assert [number for number, _ in await self.read(response, 1)] == [3]
 
-    async def test_without_a_start_it_begins_with_the_next_block(self, http: Http) -> None:
+    async def test_stream_starts_at_the_next_block_by_default(self, http: Http) -> None:
         _, actions = registrations(2)
         await committed(http, actions[0])
         async with http.session.get(f"{http.url}/v1/events") as response:
@@ -601,7 +601,7 @@ class TestFollowing:
             await committed(http, actions[1])
             assert [number for number, _ in await self.read(response, 1)] == [2]
 
-    async def test_streams_are_counted_and_end_when_the_node_stops(
+    async def test_streams_are_limited_and_end_when_the_node_stops(
         self, http: Http, node: RunningNode, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(limits, "MAX_STREAMS", 1)
@@ -611,13 +611,13 @@ class TestFollowing:
             node.node.stop()
             assert await response.content.read() == b"\n"
 
-    async def test_a_head_request_for_events_has_an_end(self, http: Http) -> None:
+    async def test_head_request_does_not_open_a_stream(self, http: Http) -> None:
         async with http.session.head(f"{http.url}/v1/events?from=1", timeout=aiohttp.ClientTimeout(10)) as response:
             assert (response.status, response.headers["X-Accel-Buffering"]) == (200, "no")
             assert await response.read() == b""
 
     @needs_linux("the loopback address 127.0.0.2")
-    async def test_one_address_has_half_of_the_places_and_who_leaves_gives_its_own_back(
+    async def test_one_address_gets_half_of_the_slots_and_a_disconnect_frees_its_slot(
         self, http: Http, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(limits, "MAX_STREAMS", 2)
@@ -634,7 +634,7 @@ class TestFollowing:
                     if response.status == 200:
                         break
 
-    async def test_a_block_that_cannot_be_read_ends_the_stream(self, http: Http, node: RunningNode) -> None:
+    async def test_unreadable_block_ends_the_stream_with_an_error(self, http: Http, node: RunningNode) -> None:
         _, actions = registrations(2)
         await committed(http, actions[0])
         await committed(http, actions[1])
@@ -653,8 +653,8 @@ class TestFollowing:
                 await anext(client.events(2))
 
 
-class TestControl:
-    async def test_the_next_directory_is_taken_and_then_committed(self, http: Http, node: RunningNode) -> None:
+class TestControlApi:
+    async def test_next_directory_is_accepted_and_then_committed(self, http: Http, node: RunningNode) -> None:
         directory = next_epoch(node.node.ledger.genesis.directory)
         status, body = await http.post("/control/v1/directories", encode(directory))
         assert (status, body["epoch"], body["status"]) == (200, 2, "waiting")
@@ -677,14 +677,14 @@ class TestControl:
             ),
         ],
     )
-    async def test_a_directory_that_does_not_follow_is_refused(
+    async def test_invalid_next_directory_is_refused(
         self, http: Http, node: RunningNode, make: Any, status: int, code: str
     ) -> None:
         answer = await http.post("/control/v1/directories", encode(make(node.node.ledger.genesis.directory)))
         assert error_of(answer)[:2] == (status, code)
         assert node.node.waiting_directory.get() is None
 
-    async def test_a_revocation_counts_when_it_is_answered(self, http: Http, node: RunningNode) -> None:
+    async def test_revocation_is_active_when_the_response_arrives(self, http: Http, node: RunningNode) -> None:
         statement = revocation(signer("eve").key_id)
         for _ in range(2):
             status, body = await http.post("/control/v1/revocations", encode(statement))
@@ -692,7 +692,7 @@ class TestControl:
         assert (await http.get("/v1/status"))[1]["revocations"]["key_ids"] == [statement.key_id]
         assert decode(Revocations, (await http.get("/v1/revocations", accept=CBOR))[1]).statements == (statement,)
 
-    async def test_revocations_need_governance_and_leave_it_able_to_act(self, http: Http) -> None:
+    async def test_revocation_needs_governance_and_revoking_its_last_key_needs_force(self, http: Http) -> None:
         forged = revocation(signer("eve").key_id, by="eve")
         assert error_of(await http.post("/control/v1/revocations", encode(forged)))[0] == 403
         last = encode(revocation(signer("gov").key_id))
@@ -708,13 +708,13 @@ class TestControl:
         answer = await http.post("/control/v1/directories", encode(directory))
         assert error_of(answer)[:2] == (403, "key_revoked")
 
-    async def test_garbage_is_refused(self, http: Http) -> None:
+    async def test_malformed_body_is_refused(self, http: Http) -> None:
         for path in ("/control/v1/directories", "/control/v1/revocations"):
             for body in (b"", b"garbage", encode(agent("ada").act("agent.register", {"position": [0, 0]}))):
                 assert error_of(await http.post(path, body))[:2] == (400, "malformed_encoding")
 
 
-class TestDocument:
+class TestApiContract:
     async def test_the_openapi_document_describes_exactly_the_routes(self, http: Http, node: RunningNode) -> None:
         status, body = await http.get("/openapi.json")
         assert (status, body) == (200, json.loads(json.dumps(openapi_document(OPERATIONS))))
@@ -729,7 +729,7 @@ class TestDocument:
         ids = [operation["operationId"] for methods in body["paths"].values() for operation in methods.values()]
         assert len(set(ids)) == len(ids)
 
-    async def test_what_nobody_expected_is_logged_and_told_without_details(
+    async def test_unexpected_exception_is_logged_and_returned_as_500_without_details(
         self, http: Http, node: RunningNode, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
     ) -> None:
         monkeypatch.setattr(node.node.ledger, "directory", lambda _epoch: 1 // 0)
@@ -740,6 +740,6 @@ class TestDocument:
         assert "ZeroDivisionError" in caplog.text
 
     @pytest.mark.slow
-    async def test_an_action_can_be_signed_with_what_the_documents_say(self) -> None:
+    async def test_generic_signing_reproduces_the_signature_of_an_action(self) -> None:
         action = agent("ada").act("agent.register", {"position": [0, 0]})
         assert sign(action, signer("ada")).signature == action.signature

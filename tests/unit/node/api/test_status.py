@@ -23,16 +23,16 @@ from tests.unit.node.running import MemoryWorld, eventually, get, memory_world
 assert consensus.consensus_app is not None, "importing it registers its commands"
 
 
-async def seen(world: MemoryWorld, name: str) -> dict[str, Any]:
+async def fetch_consensus(world: MemoryWorld, name: str) -> dict[str, Any]:
     async with world.nodes[name].client() as client:
         return await client.consensus()
 
 
-async def tells(world: MemoryWorld, name: str, message: str) -> dict[str, Any]:
+async def wait_for_verdict(world: MemoryWorld, name: str, message: str) -> dict[str, Any]:
     """Wait until a node's progress verdict has the given message, and return its consensus document."""
     progress = world.nodes[name].node.progress
     await eventually(lambda: progress.verdict().message == message, what=f"{name} says: {message}")
-    return await seen(world, name)
+    return await fetch_consensus(world, name)
 
 
 async def invoke(*words: str) -> Result:
@@ -40,13 +40,13 @@ async def invoke(*words: str) -> Result:
 
 
 @pytest.mark.slow
-async def test_an_idle_world(tmp_path: Path) -> None:
+async def test_idle_world_is_reported_as_idle(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path, others=("g0",))) as world:
         writer = await eventually(world.writer, what="a writer")
         await world.commit("v0", registrations(2)[1])
         v0 = world.nodes["v0"].node
         await eventually(lambda: v0.lease is not None and v0.lease.view == (1, writer), what="v0 sees the lease")
-        found = await tells(world, "v0", "idle: no actions wait")
+        found = await wait_for_verdict(world, "v0", "idle: no actions wait")
         assert found["verdict"] == {
             "state": "Idle", "message": "idle: no actions wait", "stalled": False, "waited_ms": 0,
         }  # fmt: skip
@@ -62,7 +62,7 @@ async def test_an_idle_world(tmp_path: Path) -> None:
             status = await client.status()
         assert status["consensus"] == {"state": "Idle", "message": "idle: no actions wait", "stalled": False}
 
-        observer = await tells(world, "g0", "idle: no actions wait")
+        observer = await wait_for_verdict(world, "g0", "idle: no actions wait")
         assert (observer["votes"], observer["step"]) == (False, None)
         shown = await invoke("--gateway", world.nodes["g0"].url)
         assert shown.exit_code == 0, shown.output
@@ -72,7 +72,7 @@ async def test_an_idle_world(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_too_few_validators_are_named_and_in_the_end_the_world_is_stalled(
+async def test_missing_quorum_names_absent_validators_and_becomes_a_stall(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with memory_world(Material(tmp_path), start=False) as world:
@@ -84,13 +84,13 @@ async def test_too_few_validators_are_named_and_in_the_end_the_world_is_stalled(
         async with world.nodes["v0"].client() as client:
             await client.submit(registrations(1)[1])
         message = "2 of 4 validators are in touch and 3 are needed: no v2, v3"
-        found = await tells(world, "v1", message)
+        found = await wait_for_verdict(world, "v1", message)
         assert found["verdict"]["state"] == "NoQuorum"
         assert [row["in_touch"] for row in found["validators"]] == [True, True, False, False]
         assert found["pool"] == {"actions": 1}
         now = progress_module.monotonic_ms
         monkeypatch.setattr(progress_module, "monotonic_ms", lambda: now() + 11_000)
-        found = await seen(world, "v1")
+        found = await fetch_consensus(world, "v1")
         assert found["verdict"]["stalled"] is True
         assert found["verdict"]["waited_ms"] >= 11_000
         assert "agentworld_stalled 1.0\n" in (await get(world.nodes["v1"].url, "/metrics"))[1]
@@ -99,12 +99,12 @@ async def test_too_few_validators_are_named_and_in_the_end_the_world_is_stalled(
 
         await world.start("v2")
         await world.height(1, "v0", "v1", "v2")
-        found = await tells(world, "v1", "idle: no actions wait")
+        found = await wait_for_verdict(world, "v1", "idle: no actions wait")
         assert found["verdict"]["stalled"] is False
 
 
 @pytest.mark.slow
-async def test_votes_that_are_missing_are_named(tmp_path: Path) -> None:
+async def test_missing_prevotes_are_reported_by_validator(tmp_path: Path) -> None:
     """One validator's engine is disabled, so it stays connected but sends no votes."""
     async with memory_world(Material(tmp_path), start=False) as world:
         await world.start("v0", "v1", "v2")
@@ -115,7 +115,7 @@ async def test_votes_that_are_missing_are_named(tmp_path: Path) -> None:
         async with world.nodes[other].client() as client:
             await client.submit(registrations(1)[1])
         missing = sorted(("v3", silent))
-        found = await tells(
+        found = await wait_for_verdict(
             world, other, f"waits for 1 more of 3 votes of the first phase (prevotes): {', '.join(missing)} missing"
         )
         assert found["verdict"]["state"] == "Prevotes"
@@ -131,14 +131,14 @@ async def test_votes_that_are_missing_are_named(tmp_path: Path) -> None:
         assert json.loads(as_json.output)["height"] == 1
 
 
-async def test_a_node_that_does_not_run_here_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unknown_local_node_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
     monkeypatch.delenv("AGENTWORLD_DATA", raising=False)
     result = await invoke("--node", "v9")
     assert result.exit_code == FAILED
 
 
-async def test_a_node_that_does_not_answer_is_named_after_a_few_seconds(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unresponsive_node_is_reported_after_a_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     """The kernel still accepts connections for a frozen process, which then never responds."""
     monkeypatch.setattr(consensus, "REQUEST_TIMEOUT_SECONDS", 0.2)
     async with silent_server() as url:
@@ -164,7 +164,7 @@ async def silent_server() -> AsyncIterator[str]:
         ended.set()
 
 
-def test_a_disk_is_as_full_as_df_says(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_disk_usage_ratio_matches_df(monkeypatch: pytest.MonkeyPatch) -> None:
     """Reserved space counts as neither used nor free."""
     node: Any = SimpleNamespace(config=SimpleNamespace(data_folder="/data"))
     monkeypatch.setattr(status.shutil, "disk_usage", lambda _: SimpleNamespace(total=250, used=30, free=60))

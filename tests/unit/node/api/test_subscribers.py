@@ -35,7 +35,7 @@ FILTERS = [
 ]
 
 
-def found(ledger: Ledger, wanted: EventFilter, start: int = 1) -> list[Any]:
+def search_blocks(ledger: Ledger, wanted: EventFilter, start: int = 1) -> list[Any]:
     """Return the blocks that match a filter, read in batches as a gateway reads them."""
     texts, height = [], start
     while height <= ledger.height:
@@ -47,7 +47,7 @@ def found(ledger: Ledger, wanted: EventFilter, start: int = 1) -> list[Any]:
 def check_all(ledger: Ledger) -> None:
     blocks = [ledger.block_events(height) for height in range(ledger.first_height, ledger.height + 1)]
     for wanted in FILTERS:
-        assert found(ledger, wanted, ledger.first_height) == [*filter(None, map(wanted.block, blocks))], wanted
+        assert search_blocks(ledger, wanted, ledger.first_height) == [*filter(None, map(wanted.block, blocks))], wanted
 
 
 @pytest.fixture(scope="module")
@@ -66,7 +66,7 @@ def chain() -> Chain:
 
 
 @pytest.mark.slow
-async def test_found_events_are_those_of_reading_all(tmp_path: Path, chain: Chain) -> None:
+async def test_indexed_search_matches_a_full_scan(tmp_path: Path, chain: Chain) -> None:
     ledger = opened(tmp_path, chain, keeps_history=True)
     await grow(ledger, chain, 30)
     check_all(ledger)
@@ -88,14 +88,14 @@ async def test_found_events_are_those_of_reading_all(tmp_path: Path, chain: Chai
     ledger.close()
 
 
-async def test_blocks_without_a_wanted_event_are_not_read(
+async def test_blocks_without_a_matching_event_are_not_read(
     tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ledger = opened(tmp_path, chain, keeps_history=True)
     await grow(ledger, chain)
     read = count_reads(ledger, monkeypatch)
-    assert [block["height"] for block in found(ledger, EventFilter.of("agent.registered", "dan"))] == [21]
-    assert found(ledger, EventFilter.of("lake.*", None)) == []
+    assert [block["height"] for block in search_blocks(ledger, EventFilter.of("agent.registered", "dan"))] == [21]
+    assert search_blocks(ledger, EventFilter.of("lake.*", None)) == []
     assert read == [21]
     ledger.close()
 
@@ -111,7 +111,7 @@ def count_reads(ledger: Ledger, monkeypatch: pytest.MonkeyPatch) -> list[int]:
     return read
 
 
-def test_events_of_modules_are_found_by_the_names_that_these_give() -> None:
+def test_renderer_filters_module_events_by_their_emitted_kind() -> None:
     def event(kind: str, cause: str, payload: dict[str, Any]) -> dict[str, Any]:
         return {"event_id": 1, "tick": 1, "caused_by": cause, "kind": kind, "payload": payload}
 
@@ -132,14 +132,14 @@ def test_events_of_modules_are_found_by_the_names_that_these_give() -> None:
             assert (None if shown is None else json.loads(shown)) == wanted.block(block), wanted
 
 
-def test_who_is_slow_gets_no_block_behind_the_last_that_he_wants() -> None:
+def test_slow_subscriber_gets_no_block_beyond_its_range() -> None:
     follower = subscribers.Subscriber(EventFilter(), 1, 2, try_retain=lambda _text: True)
     for height in (1, 2, 3):
         follower.deliver(height, BlockRenderer({"height": height, "outcomes": [], "events": []}))
     assert [height for height, _ in follower.queue] == [1, 2]
 
 
-def test_nothing_is_kept_for_an_agent_whose_client_takes_nothing() -> None:
+def test_nothing_is_queued_for_an_agent_stream_that_is_blocked_on_sending() -> None:
     follower = subscribers.Subscriber(EventFilter((), "ada"), 1, 9, try_retain=lambda _text: True)
     follower.is_sending = True
     moved = {"event_id": 1, "tick": 1, "caused_by": "", "kind": "agent.moved", "payload": {"agent_id": "ada"}}
@@ -147,8 +147,8 @@ def test_nothing_is_kept_for_an_agent_whose_client_takes_nothing() -> None:
     assert (follower.queue, follower.is_behind, follower.next_height) == ([], True, 1)
 
 
-class TestWaiting:
-    async def test_a_stream_of_an_agent_holds_no_memory_for_compression(self, http: Http) -> None:
+class TestLiveStreams:
+    async def test_agent_stream_is_not_compressed(self, http: Http) -> None:
         for query, encoding in (("", "gzip"), ("?agent=ada", None)):
             async with http.session.get(f"{http.url}/v1/events{query}", headers={"Accept-Encoding": "gzip"}) as answer:
                 assert answer.headers.get("Content-Encoding") == encoding
@@ -159,7 +159,7 @@ class TestWaiting:
         return [json.loads(line[6:]) for line in lines if line.startswith("data: ")]
 
     @pytest.mark.parametrize("most", [subscribers.MAX_QUEUED_BYTES, -1])
-    async def test_all_get_what_they_want_of_new_blocks(
+    async def test_each_subscriber_gets_the_new_blocks_that_match_its_filter(
         self, http: Http, monkeypatch: pytest.MonkeyPatch, most: int
     ) -> None:
         monkeypatch.setattr(subscribers, "MAX_QUEUED_BYTES", most)  # with -1, subscribers read from the ledger
@@ -170,7 +170,7 @@ class TestWaiting:
         for query, blocks in zip(queries, await asyncio.gather(*waiting), strict=True):
             assert blocks == (await http.get(f"/v1/events?from=2&to=5{query}"))[1]["blocks"], query
 
-    async def test_a_block_is_read_once_for_all_and_wakes_only_who_wants_it(
+    async def test_block_is_read_once_and_wakes_only_matching_subscribers(
         self, http: Http, node: RunningNode, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         read, woken = count_reads(node.node.ledger, monkeypatch), []
@@ -189,7 +189,7 @@ class TestWaiting:
         for answer in answers:
             answer.close()
 
-    async def test_a_program_hears_of_its_agent_alone(self, http: Http) -> None:
+    async def test_client_receives_only_the_events_of_its_agent(self, http: Http) -> None:
         async with GatewayClient(http.url) as client:
             waiting = asyncio.ensure_future(anext(client.events(1, wanted=EventFilter((), "bob"))))
             await walk(http, 2)
@@ -197,7 +197,7 @@ class TestWaiting:
             block = await asyncio.wait_for(waiting, PATIENCE)
         assert (block["height"], [event["kind"] for event in block["events"]]) == (3, ["agent.registered"])
 
-    async def test_a_program_that_looks_for_events_of_the_past_has_no_other_blocks_read(
+    async def test_client_search_of_past_events_reads_only_matching_blocks(
         self, http: Http, node: RunningNode, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         await walk(http, 2)

@@ -34,25 +34,25 @@ pytestmark = [
 
 
 @pytest.mark.slow
-async def test_the_programs_of_the_guide_act_in_one_world(node: RunningNode, tmp_path: Path) -> None:
+async def test_readme_examples_run_against_a_node(node: RunningNode, tmp_path: Path) -> None:
     programs = re.findall(r"```js\n(import .+?)```", (ROOT / CLIENT / "README.md").read_text(), re.DOTALL)
     printed = [await run(tmp_path, program.replace("http://127.0.0.1:8080", node.url)) for program in programs]
     block = node.node.ledger.block(node.height)
     assert printed == [(0, "ivy has moved in block 2\n"), (0, f"[ 3, 4 ] {block.state_root}\n")]
 
 
-async def test_the_package_has_its_file_without_a_script(tmp_path: Path) -> None:
+async def test_committed_bundle_matches_the_build_output(tmp_path: Path) -> None:
     shutil.copytree(PAGE_DIR, tmp_path / PAGE_DIR.relative_to(ROOT))
     client = tmp_path / CLIENT
     client.mkdir(parents=True)
     shutil.copy(ROOT / CLIENT / "build.js", client)
-    assert await node_says(client / "build.js") == (0, "")
+    assert await run_nodejs(client / "build.js") == (0, "")
     made = (client / "agentworld.js").read_text()
     assert made == (ROOT / CLIENT / "agentworld.js").read_text(), "run `node clients/typescript/build.js`"
 
 
 @pytest.mark.slow
-async def test_nothing_is_proved_from_another_genesis(node: RunningNode, tmp_path: Path) -> None:
+async def test_prover_refuses_a_gateway_with_another_genesis(node: RunningNode, tmp_path: Path) -> None:
     async with connect(node.url, key=signer("ada"), agent="ada") as ada:
         await ada.register()
     program = f"""
@@ -65,14 +65,14 @@ await new Prover("{"0" * 64}", "{node.url}").head();
 
 
 @pytest.mark.parametrize("gateway", ["", "localhost:8080"])
-async def test_who_names_no_address_is_told_so_at_once(tmp_path: Path, gateway: str) -> None:
+async def test_invalid_gateway_address_fails_immediately(tmp_path: Path, gateway: str) -> None:
     program = f'import {{ follow }} from "agent-world"; await follow({{ gateway: "{gateway}" }}).next();'
     status, printed = await run(tmp_path, program)
     assert status == 1
     assert "give one such as http://127.0.0.1:8080" in printed
 
 
-async def test_python_and_javascript_read_the_key_files_of_each_other(tmp_path: Path) -> None:
+async def test_python_and_javascript_read_each_others_key_files(tmp_path: Path) -> None:
     keys.save(signer("ada"), tmp_path / "ada.pem")
     program = f"""
 import {{ readFileSync, writeFileSync }} from "node:fs";
@@ -101,7 +101,7 @@ await ivy.act("agent.move", {{ to: [1, 1] }}).catch((error) => {{
 
 
 @pytest.mark.slow
-async def test_what_an_agent_does_counts_in_this_order(node: RunningNode, tmp_path: Path) -> None:
+async def test_concurrent_actions_of_an_agent_are_committed_in_call_order(node: RunningNode, tmp_path: Path) -> None:
     program = f"""
 import {{ Agent, get, makeKey }} from "agent-world";
 const ivy = new Agent({{ gateway: "{node.url}", world: "aurora", id: "ivy", ...(await makeKey()) }});
@@ -117,9 +117,7 @@ console.log((await get("{node.url}/v1/state/object/diary")).value.data[0]);
     assert await run(tmp_path, program) == (0, "true\n39\n")
 
 
-async def test_an_action_of_unknown_outcome_is_submitted_again_and_counts_once(
-    node: RunningNode, tmp_path: Path
-) -> None:
+async def test_action_with_unknown_outcome_is_resubmitted_and_committed_once(node: RunningNode, tmp_path: Path) -> None:
     async def hang_up(request: web.Request) -> web.Response:
         assert request.transport is not None
         request.transport.close()
@@ -139,7 +137,7 @@ console.log((await ivy.submit(action)).height, (await ivy.submit(action)).height
         assert await run(tmp_path, program) == (0, "1 1\n")
 
 
-async def test_large_numbers_are_right_in_answers_and_events(tmp_path: Path) -> None:
+async def test_large_integers_are_exact_in_responses_and_events(tmp_path: Path) -> None:
     said = {"gold": 2**60 + 1, "silver": 7}
 
     async def events(_request: web.Request) -> web.Response:
@@ -166,7 +164,7 @@ for await (const {{ events }} of follow({{ gateway: "{gateway}", from: 1 }})) {{
     assert printed == (0, f'{read} {read} {{"gold":1152921504606846977,"silver":7}}\n')
 
 
-async def test_who_follows_gets_each_block_once_though_the_stream_breaks_off(tmp_path: Path) -> None:
+async def test_follow_yields_each_block_once_across_broken_streams(tmp_path: Path) -> None:
     asked: list[str] = []
 
     async def stream(request: web.Request) -> web.StreamResponse:
@@ -198,7 +196,7 @@ for await (const {{ height }} of follow({{ gateway: "{server.make_url("/")}", fr
     assert asked == ["from=5&kind=lake.*", "from=8&kind=lake.*"]
 
 
-async def test_who_is_told_the_same_again_and_again_does_not_wait_for_ever(tmp_path: Path) -> None:
+async def test_retries_stop_when_the_same_error_repeats(tmp_path: Path) -> None:
     asked: list[str] = []
 
     async def busy(request: web.Request) -> web.Response:
@@ -216,7 +214,7 @@ async def test_who_is_told_the_same_again_and_again_does_not_wait_for_ever(tmp_p
     assert "is at height 5" in printed
 
 
-async def test_the_server_of_the_example_passes_on_what_is_for_the_gateway_alone(tmp_path: Path) -> None:
+async def test_example_server_proxies_only_api_requests_to_its_gateway(tmp_path: Path) -> None:
     asked: list[tuple[str, str]] = []
 
     async def answer(request: web.Request) -> web.Response:
@@ -260,10 +258,10 @@ async def run(folder: Path, program: str) -> tuple[int | None, str]:
     for name in ("package.json", "agentworld.js"):
         shutil.copy(ROOT / CLIENT / name, folder)
     (folder / "program.mjs").write_text(program)
-    return await node_says(folder / "program.mjs")
+    return await run_nodejs(folder / "program.mjs")
 
 
-async def node_says(program: Path) -> tuple[int | None, str]:
+async def run_nodejs(program: Path) -> tuple[int | None, str]:
     """Run a file with Node.js, and return its exit code and its combined stdout and stderr."""
     pipes = {"stdout": asyncio.subprocess.PIPE, "stderr": asyncio.subprocess.STDOUT}
     process = await asyncio.create_subprocess_exec("node", program, **pipes)
@@ -271,7 +269,7 @@ async def node_says(program: Path) -> tuple[int | None, str]:
     return process.returncode, printed.decode()
 
 
-async def test_a_directory_by_which_other_rules_count_is_signed_without_its_signatures(tmp_path: Path) -> None:
+async def test_javascript_hashes_directories_like_python_for_any_protocol_version(tmp_path: Path) -> None:
     for rules in (0, 3):
         directory = signed(dataclasses.replace(first_directory({"a": 1}), rules=rules, signatures=()), "gov")
         program = f"""
