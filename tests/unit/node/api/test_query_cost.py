@@ -20,7 +20,7 @@ from agentworld_core.world.tree import Tree
 from agentworld_node.api import events
 from agentworld_node.api.limits import ConcurrencyLimit
 from agentworld_node.ledger.state_view import StateView
-from tests.unit.node.api.test_looking import walk
+from tests.unit.node.api.test_history_queries import walk
 from tests.unit.node.api.test_server import Http, http
 from tests.unit.node.running import RunningNode
 from tests.work import count_lines

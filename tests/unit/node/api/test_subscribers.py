@@ -19,7 +19,7 @@ from agentworld_node.api.subscribers import BlockRenderer
 from agentworld_node.ledger.ledger import Ledger
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.world.agents import action, register
-from tests.unit.node.api.test_looking import walk
+from tests.unit.node.api.test_history_queries import walk
 from tests.unit.node.api.test_server import Http, committed, http
 from tests.unit.node.ledger.test_window import grow, opened
 from tests.unit.node.material import agent
