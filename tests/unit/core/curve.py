@@ -1,4 +1,4 @@
-"""Signatures that only arithmetic makes: with parts of small order in keys and points (RFC 8032, section 5.1)."""
+"""Builders of edge-case Ed25519 signatures, whose key or point R has a small-order component (RFC 8032, 5.1)."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ def _sign(data: bytes, *, key: bytes, commitment: bytes, secret: int, nonce: int
 
 
 def mixed_signatures(seed: int) -> list[tuple[bytes, bytes, bytes]]:
-    """Returns a key, a signature and data for each pair of small parts in the key and in the signature's point.
+    """Return a key, signature and data for each pair of small-order components in the key and in the point R.
 
-    All are right where the equation is multiplied by the cofactor; without that, those whose small parts cancel out.
+    All of them pass cofactored verification. Cofactorless verification accepts only those whose components cancel out.
     """
     rng = random.Random(seed)
     secret, nonce = rng.randrange(ORDER), rng.randrange(ORDER)
@@ -55,7 +55,9 @@ class CraftedSigner:
 
 
 def odd_encodings() -> list[bytes]:
-    """Returns points whose y is small, also written as y plus the prime, with either sign, and those of small order."""
+    """Return edge-case point encodings: small y, also non-canonical as y + p, with either sign, and small-order
+    points.
+    """
     low = [y for y in range(19) if point_at(y) is not None]
     found = [(y + more | sign << 255).to_bytes(32, "little") for y in low for more in (0, P) for sign in (0, 1)]
     return [*found, *map(encode_point, OF_SMALL_ORDER)]

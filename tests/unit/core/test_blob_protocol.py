@@ -1,4 +1,4 @@
-"""Questions for blobs: what fits an answer, what is a piece, and which answers are refused."""
+"""Tests for blob requests and responses: size limits, splitting large blobs into pieces, and response validation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The codec: one encoding a value, nothing else decodes."""
+"""Tests for the canonical CBOR codec: each value has exactly one encoding, and all other encodings are rejected."""
 
 import dataclasses
 import random
@@ -63,13 +63,13 @@ def test_a_hundred_thousand_random_values_are_canonical_cbor():
 
 
 def head(major: int, argument: int, width: int) -> bytes:
-    """Returns a CBOR head with a chosen, possibly not shortest, width of its argument."""
+    """Return a CBOR head whose argument has ``width`` bytes, which need not be the shortest form."""
     code = {1: 24, 2: 25, 4: 26, 8: 27}[width]
     return bytes([major << 5 | code]) + argument.to_bytes(width, "big")
 
 
 def wider(encoded: bytes) -> list[bytes]:
-    """Returns other CBOR encodings of the same small array: wider heads, indefinite length, tags, trailing bytes."""
+    """Return non-canonical encodings of a small array: wider heads, indefinite length, a tag, and trailing bytes."""
     first = encoded[0]
     major, argument = first >> 5, first & 31
     assert argument < 24
@@ -239,7 +239,7 @@ def test_a_list_above_its_limit_is_refused():
 
 @pytest.mark.parametrize("text", ["\ud800", "ok\udfff"])
 def test_text_that_is_not_unicode_is_refused_with_its_field(text):
-    """Half a surrogate pair comes out of JSON and of file names; UTF-8 cannot hold it."""
+    """Lone surrogates can come from JSON and from file names, but UTF-8 cannot encode them."""
     with pytest.raises(MalformedEncoding) as caught:
         encode(Revocation("w", "0" * 32, text, 0, "a", ()))
     assert caught.value.field == "reason"
@@ -252,7 +252,7 @@ def test_text_that_is_not_unicode_is_refused_with_its_field(text):
 @pytest.mark.slow
 @pytest.mark.parametrize("tiny", [b"\x80", b"\xa0", b"\x81" * 12 + b"\x80", b"\x98\x00", b"\x82\x61a\x80"])
 def test_what_would_cost_far_more_memory_than_it_has_bytes_is_refused_before_it_is_built(tiny):
-    """Four million empty lists in four mebibytes would need 300 MiB, and seconds in which nothing else runs."""
+    """Four million empty lists fit in 4 MiB, but decoding them would need 300 MiB and block the process for seconds."""
     count = 64 * 1024 // len(tiny)
     data = b"\x82\x18\x1f\x9a" + count.to_bytes(4, "big") + tiny * count
     tracemalloc.start()

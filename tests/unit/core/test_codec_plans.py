@@ -1,4 +1,7 @@
-"""The quick way of the codec and the way that names what is wrong have one meaning, and what is kept is never stale."""
+"""Tests that the codec's fast path agrees with its checked path, and that cached encodings are never stale.
+
+The checked path is the slower one that reports which field is invalid.
+"""
 
 from __future__ import annotations
 
@@ -86,7 +89,9 @@ def test_data_may_be_nested_as_deep_both_ways(leaf, around):
 
 
 def samples() -> list[Any]:
-    """Messages with everything inside that the codec knows: messages, sequences, optional fields, values."""
+    """Return messages that cover all codec features: nested messages, sequences, optional fields and free-form
+    values.
+    """
     chain = Chain()
     chain.commit(register("alice"))
     chain.commit()
@@ -198,7 +203,7 @@ def test_messages_decoded_in_a_list_keep_the_encoding_that_each_has_alone():
 
 @dataclasses.dataclass(frozen=True)
 class Appending:
-    """A message that has got two fields since its release; it is in no schema table."""
+    """A message with two fields that were appended after its release. It is not registered in the schema table."""
 
     SCHEMA_NUMBER: ClassVar[int] = 250
     SCHEMA_NAME: ClassVar[str] = "appending"

@@ -1,4 +1,4 @@
-"""Our dataclasses against those of the standard library."""
+"""Tests that our ``dataclass`` decorator behaves like the one in the standard library."""
 
 from __future__ import annotations
 
@@ -21,10 +21,12 @@ OPTIONS = [
 
 
 def declared(decorator, options):
-    """A class with a default, a factory, a field that does not count, and a check, as ``decorator`` makes it."""
+    """Apply ``decorator`` to a class with a default, a factory, a field excluded from comparison, and a post-init
+    check.
+    """
 
     class Fish:
-        """One of them."""
+        """A sample class."""
 
         name: str
         weight: int = 1
@@ -82,7 +84,7 @@ def test_hashes_by_the_fields_that_count():
     first = fish(name="perch", tags=(), caught="today")
     assert {first, fish(name="perch", tags=(), caught="yesterday")} == {first}
     with pytest.raises(TypeError):
-        hash(fish(name="perch"))  # with a list in it
+        hash(fish(name="perch"))  # the default tags are a list, which is not hashable
 
 
 @pytest.mark.parametrize("slots", [False, True])
@@ -115,7 +117,7 @@ def test_keeps_the_methods_that_a_class_has():
 
 @dataclass(frozen=True, slots=True)
 class Packed:
-    """A class that pickle finds by its name."""
+    """A module-level class, so that pickle can find it by name."""
 
     name: str
     weight: int = 1

@@ -1,4 +1,4 @@
-"""What nodes say on the DHT: which keys, how often, and which heads are believed."""
+"""Tests for discovery through the DHT: provider keys, the republish schedule, and verification of announced heads."""
 
 import dataclasses
 

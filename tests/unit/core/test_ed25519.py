@@ -1,4 +1,4 @@
-"""Which signatures count: OpenSSL's verdict on each, whatever else is asked first."""
+"""Tests that signature verification always gives OpenSSL's result, even if a faster library is tried first."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def test_what_counts_does_not_depend_on_the_library(name: str, quick: bool, monk
     if not quick:
         monkeypatch.setattr(signing, "_fast_verifier", lambda _library: None)
     *given, expected = SIGNATURES[name]
-    # The second verification finds the key in the cache of the native package.
+    # The second verification finds the key in the cache of the Rust extension.
     assert {verify_bytes(*given) for _ in range(2)} == {expected}
     if len(given[0]) == 32 and len(given[1]) == 64:
         assert openssl_accepts(*given) is expected

@@ -1,4 +1,4 @@
-"""Ids, names, hashing, errors and signing."""
+"""Tests for ids, topic and protocol names, hashing, error codes and signing."""
 
 import dataclasses
 
@@ -125,7 +125,7 @@ def test_invalid_unknown_and_repeated_signatures_are_not_counted():
     assert valid_signatures(signatures, public_keys, b"data") == {SIGNER.key_id: valid}
 
 
-# An X448 key of the wrong length, for which the library blames itself.
+# An X448 key of the wrong length, which the cryptography library reports as an internal error.
 SHORT_X448 = SIGNER.pem().replace(b"K2Vw", b"K2Vv")
 
 

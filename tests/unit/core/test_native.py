@@ -1,4 +1,4 @@
-"""The package of `native/` accepts nothing that Python would refuse, and makes the same of what it accepts."""
+"""Tests that the Rust extension accepts no input that the Python code rejects, and gives the same results."""
 
 from __future__ import annotations
 
@@ -72,7 +72,9 @@ class TestActions:
         assert verify_envelopes_natively(right, "another", ()) == []
 
     def test_what_it_does_not_accept_python_may(self) -> None:
-        """The identity, a point of small order, signs everything; OpenSSL says so, and its word is law."""
+        """The identity point, a small-order key, verifies any message. OpenSSL accepts it, and OpenSSL is
+        authoritative.
+        """
         key, signature, _, _ = SIGNATURES["under the identity, which signs everything"]
         draft = dataclasses.replace(register("ada"), public_key=key, signature=signature)
         odd = dataclasses.replace(draft, action_id=content_id(_unsigned(draft)))

@@ -1,4 +1,4 @@
-"""The native package gives OpenSSL's verdict on every signature, except that it refuses keys of small order."""
+"""Tests that the Rust extension gives OpenSSL's verdict on every signature, but rejects keys of small order."""
 
 import dataclasses
 import random

@@ -1,4 +1,4 @@
-"""Marks of peers: bans by subject, pauses that end, paces that follow, in bounded memory."""
+"""Tests for peer scores: bans per subject, backoff after failures, adaptive timeouts, and bounded memory."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from agentworld_core.peer_scores import DEFAULT_LATENCY, MAX_SCORED_PEERS, MIN_T
 
 
 def banned_for(scores: PeerScores, now: int) -> int:
-    """How many milliseconds from now on a peer is banned."""
+    """Return the remaining ban time of peer ``p`` in milliseconds, rounded up to whole seconds."""
     return next(wait for wait in range(1000, 10**6, 1000) if not scores.is_banned("p", "head", now + wait))
 
 

@@ -1,4 +1,4 @@
-"""Set reconciliation: two sets say exactly how they differ, at a cost that follows from the difference."""
+"""Tests that set reconciliation finds the exact difference of two sets, at a cost proportional to that difference."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ LABELS = st.sets(st.integers(0, 2**64 - 1), max_size=60)
 
 
 def compare(theirs: set[int], ours: set[int]) -> tuple[set[int], int]:
-    """Returns the difference of two sets, and how many cells of one had to be sent."""
-    # A shorter sketch is the beginning of a longer one.
+    """Return the symmetric difference of two sets, and the number of sketch cells that had to be sent to find it."""
+    # A shorter sketch is a prefix of a longer one, so each sketch is computed only once.
     sent, own = sketch(theirs, LONGEST), sketch(ours, LONGEST)
     size = 0
     while (size := next_size(size)) <= LONGEST:

@@ -1,4 +1,4 @@
-"""Documents signed with a key that is shared, by HMAC: they can be checked by hand, and no world of ours takes one."""
+"""Tests for documents signed with a shared HMAC key. Their signatures can be reproduced, but are never accepted."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from tests.unit.core.membership.worlds import WORLD, first_directory, signer, st
 from tests.unit.node.material import agent
 
 SELF_DESCRIBED = b"\xd9\xd9\xf7"
-"""What CBOR documents of that kind begin with."""
+"""The CBOR self-described tag, with which the HMAC-signed documents start."""
 
 
 @dataclasses.dataclass
 class HmacSigner:
-    """Signs with a shared key. Whoever can check a signature can also make one, hence it is no part of the product."""
+    """A signer with a shared key. It exists only in tests, because any verifier could also forge its signatures."""
 
     key: bytes
     key_id: str
@@ -60,7 +60,7 @@ def test_signatures_of_old_documents_are_reproduced(key: bytes, said: dict[str, 
 
 
 class Doubled(HmacSigner):
-    """Makes signatures as long as those that are right."""
+    """An HMAC signer whose signatures have the 64 bytes of an Ed25519 signature."""
 
     def sign(self, data: bytes) -> bytes:
         return 2 * super().sign(data)

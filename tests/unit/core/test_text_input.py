@@ -1,4 +1,4 @@
-"""Text is read as people save it: the same value as from the clean file, or an error that names place and remedy."""
+"""Tests for reading user-supplied text and JSON in common encodings, and for errors that give position and remedy."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""The golden vectors, read by an encoder and a decoder that share nothing with the project's.
+"""Tests for the golden wire vectors, using an encoder and a decoder that share no code with the project's codec.
 
-What is imported from the project is only asked to agree. Ed25519 is libsodium's here and OpenSSL's there.
+The project's code is only compared against the vectors. This file uses libsodium for Ed25519; the project uses OpenSSL.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ BY_NAME = {message.name: message.cls for message in all_messages().values()}
 
 
 class Given(ChainSource):
-    """A source that has these blocks and nothing else."""
+    """A block source that serves only the given bundles."""
 
     def __init__(self, bundles: list[BlockBundle]):
         self.bundles, self.blobs, self.asked = bundles, {}, []
@@ -48,7 +48,7 @@ def case_of(entry: dict[str, Any]) -> str:
     return f"{entry['name']}: {entry['case']}"
 
 
-# An implementation of docs/protocol/wire.md in thirty lines
+# An independent implementation of docs/protocol/wire.md
 
 
 def head(major: int, argument: int) -> bytes:
@@ -61,7 +61,7 @@ def head(major: int, argument: int) -> bytes:
 
 
 def written(value: dict[str, Any]) -> list[Any]:
-    """The number and the fields of a message, without those at its end that are absent for their values."""
+    """Return a message's schema number and field values, without trailing fields that have their ``absent`` value."""
     schema = SCHEMA[value["$message"]]
     fields = list(schema["fields"])
     while "absent" in fields[-1] and value[fields[-1]["name"]] == fields[-1]["absent"]:
@@ -70,7 +70,7 @@ def written(value: dict[str, Any]) -> list[Any]:
 
 
 def encoded(value: Any) -> bytes:
-    """Encodes what stands in the file."""
+    """Encode a value from the vector file as canonical CBOR."""
     if value is None or isinstance(value, bool):
         return {False: b"\xf4", True: b"\xf5", None: b"\xf6"}[value]
     if isinstance(value, int):
@@ -99,20 +99,20 @@ def unsigned(value: dict[str, Any]) -> dict[str, Any]:
 
 
 def covered(value: dict[str, Any]) -> bytes:
-    """What the signature of a message covers."""
+    """Return the bytes that the signature of a message covers."""
     name = value["$message"]
     return f"agentworld/v1/{name}/{value['world_id']}\0".encode() + encoded(unsigned(value))
 
 
 def votes_of(certificate: dict[str, Any]) -> list[dict[str, Any]]:
-    """The precommits that a certificate stands for."""
+    """Expand a certificate into its precommits."""
     shared = ("world_id", "height", "term", "attempt", "block_hash", "directory_epoch")
     common = {name: certificate[name] for name in shared}
     return [{**common, "phase": 2, **vote, "$message": "vote"} for vote in certificate["votes"]]
 
 
 def plain(value: Any) -> Any:
-    """What stands in the file as Python data; messages as lists."""
+    """Convert a value from the vector file to Python data, with messages as lists."""
     if isinstance(value, list):
         return [plain(item) for item in value]
     if not isinstance(value, dict):
@@ -126,7 +126,7 @@ def plain(value: Any) -> Any:
     return {key: plain(item) for key, item in value.items()}
 
 
-# The file agrees with itself and with the document
+# The vector file is consistent with itself and with wire.md
 
 
 @pytest.mark.parametrize("entry", FILE["messages"], ids=case_of)
@@ -174,7 +174,7 @@ def test_data_without_a_schema(entry: dict[str, Any]) -> None:
 
 
 def test_one_hash_names_actions_batches_blocks_and_all_that_they_refer_to() -> None:
-    """The hash table of the document, checked on the values that fit each other."""
+    """Check the table of hashes in wire.md against the vectors that reference each other."""
     values: dict[str, list[dict[str, Any]]] = {name: [] for name in SCHEMA}
     for entry in FILE["messages"]:
         values[entry["name"]].append(entry["value"])
@@ -216,7 +216,7 @@ def test_signatures_at_the_edge_are_judged_as_the_page_says(entry: dict[str, Any
 @pytest.mark.slow
 @pytest.mark.parametrize("entry", FILE["judged_blocks"], ids=lambda entry: entry["why"])
 async def test_blocks_are_judged_as_the_file_says(entry: dict[str, Any]) -> None:
-    """From the bytes alone, as `agentworld verify` reads them."""
+    """The blocks are verified from their bytes alone, as `agentworld verify` does."""
     genesis = next(item for item in FILE["messages"] if item["case"] == "the genesis document")
     blocks = [*FILE["blocks"][: entry["after"]], entry["bundle"]]
     for replay in (False, True):
@@ -255,7 +255,7 @@ def test_keys_hashes_and_wire_codes() -> None:
     assert set(FILE["wire_codes"]) == WIRE_CODES
 
 
-# The project agrees with the file
+# The project's codec agrees with the vector file
 
 
 @pytest.mark.parametrize("entry", FILE["messages"], ids=case_of)
