@@ -30,30 +30,30 @@ def ids(*blobs: bytes) -> tuple[str, ...]:
     return tuple(map(content_id, blobs))
 
 
-def ask(*blobs: bytes, whole: bytes | None = None) -> GetContents:
+def request_for(*blobs: bytes, whole: bytes | None = None) -> GetContents:
     return GetContents("aurora", ids(*blobs), None if whole is None else content_id(whole))
 
 
-class TestAnswers:
-    def test_what_is_missing_is_left_empty_and_the_rest_is_there(self) -> None:
+class TestBuildResponse:
+    def test_missing_blobs_are_returned_as_empty_entries(self) -> None:
         store = dict(zip(ids(*SMALL), SMALL, strict=True))
-        question = ask(b"one", b"nowhere", b"three")
+        question = request_for(b"one", b"nowhere", b"three")
         answer = build_contents(map(store.get, question.ids))
         assert answer.data == (b"one", b"", b"three")
         assert check_contents(question, answer) == {content_id(one): one for one in (b"one", b"three")}
 
-    def test_one_ends_where_it_is_full(self) -> None:
+    def test_response_ends_at_the_size_limit(self) -> None:
         blobs = [bytes([number]) * PIECE_BYTES for number in range(6)]
         answer = build_contents(blobs)
         assert sum(map(len, answer.data)) == MAX_RESPONSE_DATA_BYTES
         assert len(encode(answer)) <= MAX_BLOB_RESPONSE_BYTES
 
-    def test_the_largest_ones_are_within_the_limits(self) -> None:
+    def test_largest_request_and_response_fit_the_message_limits(self) -> None:
         assert len(encode(GetContents("a" * 63, ("a" * 64,) * MAX_IDS, "a" * 64))) <= MAX_BLOB_REQUEST_BYTES
         many = MAX_RESPONSE_DATA_BYTES // MAX_IDS
         assert len(encode(Contents((bytes(many),) * MAX_IDS, ("a" * 64,) * 64))) <= MAX_BLOB_RESPONSE_BYTES
 
-    def test_a_large_blob_ends_one_with_the_list_of_its_pieces(self) -> None:
+    def test_large_blob_ends_the_response_with_its_list_of_pieces(self) -> None:
         answer = build_contents([b"one", LARGE, b"two"])
         pieces = Pieces(LARGE)
         assert answer == Contents((b"one",), pieces.ids)
@@ -63,9 +63,9 @@ class TestAnswers:
         assert (len(equal.ids), len(equal.by_id)) == (2, 1)
 
 
-class TestChecks:
-    def test_the_empty_blob_needs_no_bytes(self) -> None:
-        assert check_contents(ask(b""), Contents((b"",), ())) == {content_id(b""): b""}
+class TestCheckResponse:
+    def test_empty_blob_is_not_treated_as_missing(self) -> None:
+        assert check_contents(request_for(b""), Contents((b"",), ())) == {content_id(b""): b""}
 
     @pytest.mark.parametrize(
         ("answer", "error"),
@@ -78,13 +78,13 @@ class TestChecks:
             (Contents((), ()), NotFound),
         ],
     )
-    def test_what_does_not_fit_the_question_is_refused(
+    def test_response_that_does_not_match_the_request_is_rejected(
         self, answer: Contents, error: type[HashMismatch | MalformedEncoding | NotFound]
     ) -> None:
         with pytest.raises(error):
-            check_contents(ask(b"one", b"two"), answer)
+            check_contents(request_for(b"one", b"two"), answer)
 
     @pytest.mark.slow
-    def test_a_piece_has_no_pieces(self) -> None:
+    def test_piece_list_in_response_to_a_piece_request_is_rejected(self) -> None:
         with pytest.raises(MalformedEncoding):
-            check_contents(ask(b"one", whole=LARGE), Contents((), ids(b"piece")))
+            check_contents(request_for(b"one", whole=LARGE), Contents((), ids(b"piece")))

@@ -53,7 +53,7 @@ def random_value(rng: random.Random, depth: int = 0) -> Any:
 
 
 @pytest.mark.slow
-def test_a_hundred_thousand_random_values_are_canonical_cbor():
+def test_random_values_match_canonical_cbor_and_round_trip():
     rng = random.Random(20_260_101)
     for _ in range(100_000):
         value = random_value(rng)
@@ -68,7 +68,7 @@ def head(major: int, argument: int, width: int) -> bytes:
     return bytes([major << 5 | code]) + argument.to_bytes(width, "big")
 
 
-def wider(encoded: bytes) -> list[bytes]:
+def non_canonical_encodings(encoded: bytes) -> list[bytes]:
     """Return non-canonical encodings of a small array: wider heads, indefinite length, a tag, and trailing bytes."""
     first = encoded[0]
     major, argument = first >> 5, first & 31
@@ -81,15 +81,15 @@ def wider(encoded: bytes) -> list[bytes]:
     return variants
 
 
-def test_other_encodings_of_the_same_message_are_refused():
+def test_non_canonical_encodings_of_a_message_are_rejected():
     encoded = encode(action())
     assert decode(ActionEnvelope, encoded) == action()
-    for variant in wider(encoded):
+    for variant in non_canonical_encodings(encoded):
         with pytest.raises(MalformedEncoding):
             decode(ActionEnvelope, variant)
 
 
-def test_every_mutation_that_decodes_to_the_same_value_is_refused():
+def test_mutated_encoding_never_decodes_to_the_original_message():
     rng = random.Random(7)
     encoded = encode(action(nonce=5))
     for position in range(len(encoded)):
@@ -132,17 +132,17 @@ def test_every_mutation_that_decodes_to_the_same_value_is_refused():
         ("c249010000000000000000", "big integer"),
     ],
 )
-def test_what_is_not_deterministic_cbor_is_refused(hexadecimal, why):
+def test_invalid_or_non_canonical_cbor_is_rejected(hexadecimal, why):
     with pytest.raises(MalformedEncoding):
         decode_value(bytes.fromhex(hexadecimal))
 
 
-def test_size_is_checked_before_any_work():
+def test_size_limit_is_checked_before_parsing():
     with pytest.raises(TooLarge):
         decode_value(b"\x5a\xff\xff\xff\xff" + bytes(100), limit=50)
 
 
-def test_depth_is_limited_both_ways():
+def test_nesting_depth_is_limited_in_encoding_and_decoding():
     deep: Any = 1
     for _ in range(30):
         deep = [deep]
@@ -174,7 +174,7 @@ def test_depth_is_limited_both_ways():
         ("payload_cbor", "text"),
     ],
 )
-def test_a_field_that_breaks_its_rule_is_named(field, value):
+def test_invalid_field_is_rejected_in_encoding_and_decoding(field, value):
     with pytest.raises(MalformedEncoding) as caught:
         encode(action(**{field: value}))
     assert caught.value.field == field
@@ -185,7 +185,7 @@ def test_a_field_that_breaks_its_rule_is_named(field, value):
 
 
 @pytest.mark.parametrize("field", ["payload_cbor", "signature", "public_key"])
-def test_bytes_are_byte_strings_and_no_lists_of_integers(field):
+def test_list_of_integers_is_rejected_in_a_bytes_field(field):
     plain = cbor2.loads(encode(action()))
     place = 1 + [item.name for item in dataclasses.fields(ActionEnvelope)].index(field)
     assert isinstance(plain[place], bytes)
@@ -194,7 +194,7 @@ def test_bytes_are_byte_strings_and_no_lists_of_integers(field):
         decode(ActionEnvelope, cbor2.dumps(plain))
 
 
-def test_nested_errors_carry_the_path():
+def test_error_in_a_nested_message_names_the_field_path():
     member = Member(member_id="a", peer_id="p", keys=(KeyEntry("bad", bytes(32), 1),), weight=1, roles=())
     directory = Directory("w", 1, "", (member,), "Byzantine", (), 1, (), 2, 0, None, None, ())
     with pytest.raises(MalformedEncoding) as caught:
@@ -202,7 +202,7 @@ def test_nested_errors_carry_the_path():
     assert caught.value.field == "members[0].keys[0].key_id"
 
 
-def test_another_message_or_another_number_of_fields_is_refused():
+def test_wrong_message_type_or_field_count_is_rejected():
     vote = Vote("w", 1, 1, 0, 1, None, 1, "a", "0" * 32, b"")
     with pytest.raises(MalformedEncoding):
         decode(ActionEnvelope, encode(vote))
@@ -224,7 +224,7 @@ def test_schema_numbers_are_unique_and_never_reused():
             world_id: str
 
 
-def test_every_message_of_the_wire_has_a_number_under_forty():
+def test_wire_message_numbers_are_ascending_and_below_40():
     numbers = [cls.SCHEMA_NUMBER for cls in schema_table().values() if cls.__module__ == messages.__name__]
     assert numbers == sorted(numbers)
     assert numbers[-1] < 40
@@ -238,7 +238,7 @@ def test_a_list_above_its_limit_is_refused():
 
 
 @pytest.mark.parametrize("text", ["\ud800", "ok\udfff"])
-def test_text_that_is_not_unicode_is_refused_with_its_field(text):
+def test_lone_surrogate_is_rejected_with_its_field(text):
     """Lone surrogates can come from JSON and from file names, but UTF-8 cannot encode them."""
     with pytest.raises(MalformedEncoding) as caught:
         encode(Revocation("w", "0" * 32, text, 0, "a", ()))
@@ -251,7 +251,7 @@ def test_text_that_is_not_unicode_is_refused_with_its_field(text):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("tiny", [b"\x80", b"\xa0", b"\x81" * 12 + b"\x80", b"\x98\x00", b"\x82\x61a\x80"])
-def test_what_would_cost_far_more_memory_than_it_has_bytes_is_refused_before_it_is_built(tiny):
+def test_input_with_too_many_containers_is_rejected_before_allocation(tiny):
     """Four million empty lists fit in 4 MiB, but decoding them would need 300 MiB and block the process for seconds."""
     count = 64 * 1024 // len(tiny)
     data = b"\x82\x18\x1f\x9a" + count.to_bytes(4, "big") + tiny * count
@@ -265,7 +265,7 @@ def test_what_would_cost_far_more_memory_than_it_has_bytes_is_refused_before_it_
 
 
 @pytest.mark.slow
-def test_large_messages_that_are_right_are_not_taken_for_that():
+def test_large_valid_messages_pass_the_container_limit():
     signatures = tuple(KeySignature(f"{i:032x}", b"") for i in range(64))
     statements = tuple(Revocation("w", f"{i:032x}", "", 0, "a", signatures[: i % 2]) for i in range(4096))
     actions = tuple(action(nonce=i, payload_cbor=b"\x80" * 500) for i in range(1000))

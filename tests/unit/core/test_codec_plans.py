@@ -38,7 +38,7 @@ pytestmark = pytest.mark.usefixtures("with_and_without_native")
 KEYS = ("b", "a", "aa", "é", "Z", "", "ab", "ключ", "e\u0301", "a" * 24, "10", "9", "😀")
 
 
-def test_the_kinds_of_maps_that_are_remembered_are_few_small_and_in_order(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_key_order_cache_is_bounded_and_holds_only_small_sorted_key_sets(monkeypatch: pytest.MonkeyPatch) -> None:
     remembered: set[tuple[str, ...]] = set()
     monkeypatch.setattr(codec_plans, "_ordered_key_cache", remembered)
     for number in range(3000):
@@ -57,7 +57,7 @@ def test_the_kinds_of_maps_that_are_remembered_are_few_small_and_in_order(monkey
 
 
 @pytest.mark.slow
-def test_maps_are_sorted_alike_in_whatever_order_they_come():
+def test_map_encoding_does_not_depend_on_insertion_order():
     chance = random.Random(15)
     for _ in range(2000):
         keys = chance.sample(KEYS, chance.randrange(len(KEYS)))
@@ -71,7 +71,7 @@ def test_maps_are_sorted_alike_in_whatever_order_they_come():
 @pytest.mark.parametrize(
     "around", [lambda inner: [inner], lambda inner: {"a": inner}, lambda inner: {"b": 1, "a": inner}]
 )
-def test_data_may_be_nested_as_deep_both_ways(leaf, around):
+def test_fast_and_checked_paths_have_the_same_depth_limit(leaf, around):
     for depth in range(MAX_DEPTH - 2, MAX_DEPTH + 3):
         value = leaf
         for _ in range(depth):
@@ -112,7 +112,7 @@ def samples() -> list[Any]:
 
 
 @pytest.mark.parametrize("message", samples(), ids=lambda message: type(message).__name__)
-def test_every_message_reads_back_as_it_was_written(message: Any):
+def test_messages_round_trip_identically_on_the_fast_and_checked_paths(message: Any):
     cls = type(message)
     plain = plain_of(message, cls, "")
     assert plan_of(cls).to_plain(message) == plain
@@ -126,7 +126,7 @@ def test_every_declared_message_has_a_plan():
         assert len(plan_of(cls).fields) == len(dataclasses.fields(cls))
 
 
-def test_an_error_inside_a_batch_is_named_with_its_path():
+def test_error_inside_a_sequence_names_the_field_path():
     good, bad = action(), action(nonce=-1)
     with pytest.raises(MalformedEncoding) as caught:
         encode(Actions((good, bad)))
@@ -139,13 +139,13 @@ def test_an_error_inside_a_batch_is_named_with_its_path():
     assert caught.value.field == "actions"
 
 
-def test_a_sequence_above_its_limit_is_named():
+def test_sequence_above_its_limit_is_rejected_with_its_field():
     with pytest.raises(MalformedEncoding) as caught:
         encode(Actions((action(),) * 4097))
     assert caught.value.field == "actions"
 
 
-def test_what_a_signature_covers_is_the_message_without_it():
+def test_signed_bytes_end_with_the_unsigned_message():
     for message in samples():
         if isinstance(message, BlockBundle) or not hasattr(message, "world_id"):
             continue
@@ -154,7 +154,7 @@ def test_what_a_signature_covers_is_the_message_without_it():
             assert signed_bytes(message).endswith(b"\0" + encode(without))
 
 
-def test_fields_set_for_an_encoding_are_those_of_a_replaced_message():
+def test_encode_with_equals_encoding_a_copy_with_replaced_fields():
     one = action()
     changes: dict[str, Any] = {"action_id": "", "signature": b""}
     expected = encode(dataclasses.replace(one, **changes))
@@ -165,7 +165,7 @@ def test_fields_set_for_an_encoding_are_those_of_a_replaced_message():
     assert encode_with(directory, {"signatures": ()}) == encode(dataclasses.replace(directory, signatures=()))
 
 
-def test_an_encoding_that_is_kept_belongs_to_its_message_alone():
+def test_cached_encoding_does_not_affect_copies_equality_or_hash():
     one = action()
     first = encode(one)
     assert encode(one) is first
@@ -177,7 +177,7 @@ def test_an_encoding_that_is_kept_belongs_to_its_message_alone():
     assert hash(one) == hash(action())
 
 
-def test_nothing_is_kept_of_a_message_that_can_still_change():
+def test_encoding_of_a_mutable_message_is_not_cached():
     batch = Chain().propose(register("alice")).batch
     actions = list(batch.actions)
     open_batch = dataclasses.replace(batch, actions=actions)  # type: ignore[arg-type]
@@ -186,7 +186,7 @@ def test_nothing_is_kept_of_a_message_that_can_still_change():
     assert encode(open_batch) != before
 
 
-def test_only_messages_without_values_keep_their_encoding():
+def test_only_messages_without_free_form_values_cache_their_encoding():
     keeping = [cls for cls in schema_table().values() if cls.KEEPS_ENCODING]
     assert ActionBatch in keeping
     assert [cls.__name__ for cls in keeping if plan_of(cls).has_values] == []
@@ -194,7 +194,7 @@ def test_only_messages_without_values_keep_their_encoding():
     assert not WorldEvent.KEEPS_ENCODING  # type: ignore[attr-defined]
 
 
-def test_messages_decoded_in_a_list_keep_the_encoding_that_each_has_alone():
+def test_messages_decoded_from_a_list_cache_their_own_encoding():
     first, second = action(), dataclasses.replace(action(), nonce=8)
     decoded = decode(Actions, encode(Actions((first, second)))).actions
     assert [encode(one) for one in decoded] == [encode(dataclasses.replace(one)) for one in (first, second)]
@@ -202,7 +202,7 @@ def test_messages_decoded_in_a_list_keep_the_encoding_that_each_has_alone():
 
 
 @dataclasses.dataclass(frozen=True)
-class Appending:
+class ExtendedMessage:
     """A message with two fields that were appended after its release. It is not registered in the schema table."""
 
     SCHEMA_NUMBER: ClassVar[int] = 250
@@ -216,16 +216,14 @@ class Appending:
 @pytest.mark.parametrize(
     ("value", "plain"),
     [
-        (Appending("a"), [250, "a"]),
-        (Appending("a", 3), [250, "a", 3]),
-        (Appending("a", 0, {"b": 1}), [250, "a", 0, {"b": 1}]),
+        (ExtendedMessage("a"), [250, "a"]),
+        (ExtendedMessage("a", 3), [250, "a", 3]),
+        (ExtendedMessage("a", 0, {"b": 1}), [250, "a", 0, {"b": 1}]),
     ],
 )
-def test_appended_fields_are_absent_while_they_and_all_behind_them_have_their_defaults(
-    value: Appending, plain: list[Any]
-) -> None:
+def test_trailing_appended_fields_with_default_values_are_omitted(value: ExtendedMessage, plain: list[Any]) -> None:
     assert encode(value) == cbor2.dumps(plain)
-    assert decode(Appending, cbor2.dumps(plain)) == value
+    assert decode(ExtendedMessage, cbor2.dumps(plain)) == value
 
 
 @pytest.mark.parametrize(
@@ -238,12 +236,12 @@ def test_appended_fields_are_absent_while_they_and_all_behind_them_have_their_de
         ([250, "a", 3, 4, 5], "has 4 fields; this version knows 3 of appending"),
     ],
 )
-def test_an_appended_field_leaves_a_message_one_encoding(plain: list[Any], says: str) -> None:
+def test_non_canonical_encoding_of_appended_fields_is_rejected(plain: list[Any], says: str) -> None:
     with pytest.raises(MalformedEncoding, match=says):
-        decode(Appending, cbor2.dumps(plain))
+        decode(ExtendedMessage, cbor2.dumps(plain))
 
 
-def test_only_last_fields_with_defaults_can_be_appended() -> None:
+def test_appended_fields_must_come_last() -> None:
     class Wrong:
         SCHEMA_NUMBER, SCHEMA_NAME, KEEPS_ENCODING = 251, "wrong", False
         size: Annotated[U64, APPENDED] = 0

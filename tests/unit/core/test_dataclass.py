@@ -20,7 +20,7 @@ OPTIONS = [
 ]
 
 
-def declared(decorator, options):
+def make_class(decorator, options):
     """Apply ``decorator`` to a class with a default, a factory, a field excluded from comparison, and a post-init
     check.
     """
@@ -41,9 +41,9 @@ def declared(decorator, options):
 
 
 @pytest.mark.parametrize("options", OPTIONS, ids=str)
-def test_is_as_in_the_standard_library(options):
+def test_behavior_matches_the_standard_library(options):
     def seen(decorator):
-        cls = declared(decorator, options)
+        cls = make_class(decorator, options)
         one = cls(name="perch", weight=2, caught="today")
         with pytest.raises(ValueError, match="weight"):
             cls(name="perch", weight=-1)
@@ -63,7 +63,7 @@ def test_is_as_in_the_standard_library(options):
 
 
 @pytest.mark.parametrize("kw_only", [False, True])
-def test_a_plain_one_with_slots_is_made_as_in_the_standard_library(kw_only):
+def test_constructor_of_a_slots_class_matches_the_standard_library(kw_only):
     def seen(decorator):
         @decorator(frozen=True, slots=True, kw_only=kw_only)
         class Fish:
@@ -79,8 +79,8 @@ def test_a_plain_one_with_slots_is_made_as_in_the_standard_library(kw_only):
     assert seen(dataclass) == seen(dataclasses.dataclass)
 
 
-def test_hashes_by_the_fields_that_count():
-    fish = declared(dataclass, {"frozen": True})
+def test_hash_uses_only_compared_fields():
+    fish = make_class(dataclass, {"frozen": True})
     first = fish(name="perch", tags=(), caught="today")
     assert {first, fish(name="perch", tags=(), caught="yesterday")} == {first}
     with pytest.raises(TypeError):
@@ -88,15 +88,15 @@ def test_hashes_by_the_fields_that_count():
 
 
 @pytest.mark.parametrize("slots", [False, True])
-def test_is_frozen(slots):
-    one = declared(dataclass, {"frozen": True, "slots": slots})(name="perch")
+def test_frozen_instance_rejects_assignment_and_deletion(slots):
+    one = make_class(dataclass, {"frozen": True, "slots": slots})(name="perch")
     with pytest.raises(dataclasses.FrozenInstanceError, match="weight"):
         one.weight = 3
     with pytest.raises(dataclasses.FrozenInstanceError, match="weight"):
         del one.weight
 
 
-def test_keeps_the_methods_that_a_class_has():
+def test_methods_defined_by_the_class_are_preserved():
     @dataclass(frozen=True)
     class Own:
         number: int
@@ -123,13 +123,13 @@ class Packed:
     weight: int = 1
 
 
-def test_is_copied_and_pickled():
+def test_instance_can_be_copied_and_pickled():
     one = Packed("perch", 2)
     assert copy.deepcopy(one) == one
     assert pickle.loads(pickle.dumps(one)) == one
 
 
-def test_is_a_base_of_the_standard_ones():
+def test_standard_dataclass_can_inherit_from_ours():
     @dataclasses.dataclass(frozen=True)
     class Large(Packed):
         length: int = 5
@@ -137,7 +137,7 @@ def test_is_a_base_of_the_standard_ones():
     assert Large("pike") == Large("pike", 1, 5)
 
 
-def test_classes_inherit():
+def test_subclasses_inherit_fields():
     @dataclass(frozen=True, kw_only=True)
     class First:
         name: str

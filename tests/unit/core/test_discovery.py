@@ -10,7 +10,7 @@ from tests.unit.core.ledger.chains import Chain, make_head
 from tests.unit.core.world.agents import register
 
 
-def test_blocks_are_provided_256_at_a_time_the_newest_first() -> None:
+def test_provider_keys_cover_256_blocks_each_and_list_the_newest_first() -> None:
     keys = keys_of_blocks("w1", 300, 1024)
     assert keys == [f"/aw/world/w1/blocks/{height}" for height in (1024, 768, 512, 256)]
     assert [key_of_block("w1", height) for height in (1, 255, 256)] == [
@@ -20,13 +20,13 @@ def test_blocks_are_provided_256_at_a_time_the_newest_first() -> None:
     ]
 
 
-def test_what_was_said_is_due_again_when_its_interval_has_passed() -> None:
+def test_key_is_republished_after_its_interval() -> None:
     said = RepublishSchedule()
     due = [said.due(["a"], now_ms, interval_ms=100, limit=9) for now_ms in (100, 150, 200, 201, 300)]
     assert due == [["a"], [], ["a"], [], ["a"]]
 
 
-def test_new_keys_come_first_then_those_that_have_waited_longest() -> None:
+def test_new_keys_are_published_first_and_then_the_most_overdue() -> None:
     said = RepublishSchedule()
     assert said.due(["a", "b", "c"], 0, interval_ms=100, limit=2) == ["a", "b"]
     assert said.due(["a", "b", "c"], 50, interval_ms=100, limit=2) == ["c"]
@@ -34,7 +34,7 @@ def test_new_keys_come_first_then_those_that_have_waited_longest() -> None:
     assert said.due(["c", "b", "a", "d"], 201, interval_ms=100, limit=2) == ["a", "c"]
 
 
-def test_a_head_counts_when_a_quorum_of_a_known_epoch_has_committed_it() -> None:
+def test_head_is_trusted_only_with_a_valid_certificate_of_a_known_epoch() -> None:
     chain = Chain()
     chain.commit(register("ada"))
     directory = {1: chain.genesis.directory}.get

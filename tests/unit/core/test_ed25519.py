@@ -44,7 +44,9 @@ SIGNATURES = {
 
 @pytest.mark.parametrize("name", SIGNATURES)
 @pytest.mark.parametrize("quick", [True, False], ids=["with a quicker library", "without"])
-def test_what_counts_does_not_depend_on_the_library(name: str, quick: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_verification_result_does_not_depend_on_the_library(
+    name: str, quick: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     if not quick:
         monkeypatch.setattr(signing, "_fast_verifier", lambda _library: None)
     *given, expected = SIGNATURES[name]
@@ -55,7 +57,7 @@ def test_what_counts_does_not_depend_on_the_library(name: str, quick: bool, monk
 
 
 @pytest.mark.parametrize("point", [_IDENTITY, _OF_ORDER_TWO, _OF_ORDER_FOUR])
-def test_keys_of_small_order_are_judged_as_openssl_judges_them(point: bytes) -> None:
+def test_small_order_keys_give_the_same_result_as_openssl(point: bytes) -> None:
     for number in range(16):
         data = bytes([number])
         for first in (_IDENTITY, _OF_ORDER_TWO, _OF_ORDER_FOUR):
@@ -63,14 +65,14 @@ def test_keys_of_small_order_are_judged_as_openssl_judges_them(point: bytes) -> 
             assert verify_bytes(*given) is openssl_accepts(*given)
 
 
-def test_a_library_that_accepts_more_is_not_asked() -> None:
+def test_library_that_accepts_more_than_openssl_is_not_used() -> None:
     assert strict(lambda _key, _signature, _data: True) is None
     assert strict(openssl_accepts) is openssl_accepts
     assert strict(None) is None
 
 
 @pytest.mark.slow
-def test_a_quicker_library_is_here_and_is_asked_first(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fast_library_is_tried_first_and_openssl_only_after_a_rejection(monkeypatch: pytest.MonkeyPatch) -> None:
     assert signing._fast_verifier(native.library) is not None
     asked: list[bytes] = []
 

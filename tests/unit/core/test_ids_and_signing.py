@@ -32,19 +32,19 @@ VOTE = Vote("w1", 1, 1, 0, 1, None, 1, "a", "0" * 32, b"")
 
 
 @pytest.mark.parametrize("good", ["a", "0", "a-b", "a" * 63, "world-1"])
-def test_ids_that_are_allowed(good):
+def test_valid_ids_are_accepted(good):
     assert ids.check_id(good, field="x") == good
 
 
 @pytest.mark.parametrize("bad", ["", "-a", "a-", "A", "a.b", "a/b", "..", "a" * 64, "a_b", "é", "a\n", None, 5, b"a"])
-def test_ids_that_are_refused_name_field_and_remedy(bad):
+def test_invalid_ids_are_rejected_with_field_and_remedy(bad):
     with pytest.raises(InvalidField) as caught:
         ids.check_id(bad, field="world_id")
     assert caught.value.field == "world_id"
     assert "lower-case" in str(caught.value)
 
 
-def test_topics_keys_and_protocols_of_a_world_have_these_names():
+def test_topic_dht_key_and_protocol_names_are_stable():
     suffixes = ["action", "block", "head", "event", "membership", "membership.revoke", "membership.reconcile"]
     assert [names.topic("w1", suffix) for suffix in suffixes] == [f"aw.w1.{suffix}" for suffix in suffixes]
     assert names.head_key("w1") == "/aw/world/w1/head"
@@ -55,11 +55,11 @@ def test_topics_keys_and_protocols_of_a_world_have_these_names():
         names.topic("a.b", "head")
 
 
-def test_the_peer_id_of_a_known_key():
+def test_peer_id_matches_a_known_value():
     assert names.peer_id_of(SIGNER.public_key) == "12D3KooWK99VoVxNE7XzyBwXEzW7xhK7Gpv85r9F3V3fyKSUKPH5"
 
 
-def test_the_content_id_of_a_known_text():
+def test_content_id_matches_a_known_value():
     assert content_id(b"hello-blob") == "aa5b020496d86b370c0e3da0be6ef9cf1b27c896f97c2ba73981ea9b6c99f417"
 
 
@@ -100,11 +100,11 @@ def test_a_signature_verifies_and_every_changed_field_breaks_it():
         verify(signed, OTHER.public_key)
 
 
-def test_signed_bytes_separate_message_and_world():
+def test_signed_bytes_start_with_the_message_type_and_world():
     assert signed_bytes(VOTE).startswith(b"agentworld/v1/vote/w1\0")
 
 
-def test_several_signatures_are_ordered_and_do_not_change_the_id():
+def test_signing_order_changes_neither_the_document_nor_its_id():
     statement = Revocation("w1", "0" * 32, "lost", 5, "ops", ())
     one = add_signature(add_signature(statement, SIGNER), OTHER)
     two = add_signature(add_signature(add_signature(statement, OTHER), SIGNER), SIGNER)
@@ -129,7 +129,7 @@ def test_invalid_unknown_and_repeated_signatures_are_not_counted():
 SHORT_X448 = SIGNER.pem().replace(b"K2Vw", b"K2Vv")
 
 
-def test_pem_round_trip_and_broken_pem():
+def test_pem_round_trips_and_invalid_pem_is_rejected():
     assert Ed25519Signer.from_pem(SIGNER.pem()).key_id == SIGNER.key_id
     for broken in (b"", b"nonsense", SIGNER.pem()[:-40], SIGNER.pem().replace(b"PRIVATE", b"PUBLIC"), SHORT_X448):
         with pytest.raises(InvalidField) as caught:
@@ -138,9 +138,9 @@ def test_pem_round_trip_and_broken_pem():
 
 
 @given(st.binary(max_size=80), st.binary(max_size=80))
-def test_any_bytes_are_a_bad_signature_not_a_crash(key, signature):
+def test_arbitrary_bytes_fail_verification_without_raising(key, signature):
     assert not verify_bytes(key, signature, b"data")
 
 
-def test_a_signer_never_prints_its_key():
+def test_signer_repr_does_not_reveal_the_private_key():
     assert SIGNER.seed.hex() not in repr(SIGNER)

@@ -25,7 +25,7 @@ if native.library is None:
     pytest.skip(NO_NATIVE, allow_module_level=True)
 
 
-def test_it_reads_and_writes_every_kind_of_message(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_extension_reads_and_writes_every_message_type(monkeypatch: pytest.MonkeyPatch) -> None:
     samples = [value for _, value in world_samples(SmallWorld())] + [smallest(one) for one in all_messages().values()]
     assert {type(sample) for sample in samples} == set(schema_table().values())
     for sample in samples:
@@ -36,7 +36,7 @@ def test_it_reads_and_writes_every_kind_of_message(monkeypatch: pytest.MonkeyPat
         assert native.write_message(dataclasses.replace(sample)) == encoded
 
 
-def test_messages_inside_keep_their_encodings() -> None:
+def test_nested_messages_cache_their_encodings() -> None:
     bundle = SmallWorld().bundle
     read = native.read_message(BlockBundle, encode(bundle))
     for one in (read.block, read.batch, *read.batch.actions):
@@ -44,19 +44,19 @@ def test_messages_inside_keep_their_encodings() -> None:
     assert read.batch.actions[0]._content_id == envelope_id(dataclasses.replace(bundle.batch.actions[0]))
 
 
-def test_a_message_with_a_rule_that_it_does_not_know_is_left_to_python() -> None:
+def test_extension_rejects_a_schema_with_an_unknown_rule() -> None:
     form = ("int", ["a prime number"])
     with pytest.raises(ValueError, match="a prime number"):
         native.library.MessageCodec(ActionBatch, 10, [(ActionBatch.height, form)], [], None, None)
 
 
-def test_a_package_for_other_code_is_not_used() -> None:
+def test_extension_with_another_interface_version_is_not_used() -> None:
     assert native.usable(native.library) is native.library
     assert native.usable(SimpleNamespace(INTERFACE=native.INTERFACE + 1)) is None
 
 
-class TestActions:
-    def test_right_ones_are_accepted_and_no_others(self) -> None:
+class TestActionVerification:
+    def test_only_valid_actions_are_accepted(self) -> None:
         right = [register(f"a{number}") for number in range(3)]
         wrong = [
             dataclasses.replace(right[0], signature=right[1].signature),
@@ -71,7 +71,7 @@ class TestActions:
         assert accepted == [envelope_id(one) for one in right[:2]]
         assert verify_envelopes_natively(right, "another", ()) == []
 
-    def test_what_it_does_not_accept_python_may(self) -> None:
+    def test_python_can_accept_an_action_that_the_extension_rejects(self) -> None:
         """The identity point, a small-order key, verifies any message. OpenSSL accepts it, and OpenSSL is
         authoritative.
         """
@@ -87,7 +87,7 @@ def _unsigned(action: ActionEnvelope) -> bytes:
     return encode(dataclasses.replace(action, action_id="", signature=b""))
 
 
-def test_what_has_no_encoding_is_refused_alike() -> None:
+def test_mutated_values_encode_or_fail_the_same_with_and_without_the_extension() -> None:
     rng = random.Random(7)
     samples = [value for _, value in world_samples(SmallWorld())]
     for _ in range(2000):

@@ -38,7 +38,7 @@ def check_verdict(key, signature, data):
     return expected
 
 
-def test_known_edge_cases():
+def test_known_edge_cases_get_the_expected_verdict():
     cases = [signature[:3] for signature in SIGNATURES.values()]
     cases += [case for seed in range(3) for case in mixed_signatures(seed)]
     cases += [
@@ -57,7 +57,9 @@ SMALL_COMPONENTS = st.integers(0, 7)
 
 @pytest.mark.slow
 @given(secret=SCALARS, nonce=SCALARS, in_key=SMALL_COMPONENTS, in_commitment=SMALL_COMPONENTS, data=st.binary())
-def test_components_of_small_order_and_scalars_that_are_not_canonical(secret, nonce, in_key, in_commitment, data):
+def test_small_order_components_match_openssl_and_non_canonical_scalars_fail(
+    secret, nonce, in_key, in_commitment, data
+):
     signer = CraftedSigner(secret, nonce, in_key=in_key, in_commitment=in_commitment)
     # The small components cancel out for about one message in eight, so both verdicts occur.
     for suffix in range(16):
@@ -67,7 +69,7 @@ def test_components_of_small_order_and_scalars_that_are_not_canonical(secret, no
 
 
 @given(seed=st.binary(min_size=32, max_size=32), data=st.binary(), bit=st.integers(0, 96 * 8 - 1))
-def test_a_valid_signature_and_the_same_with_one_bit_changed(seed, data, bit):
+def test_valid_signature_verifies_and_any_flipped_bit_fails(seed, data, bit):
     signer = Ed25519Signer(seed)
     signature = signer.sign(data)
     assert check_verdict(signer.public_key, signature, data)

@@ -11,7 +11,7 @@ def banned_for(scores: PeerScores, now: int) -> int:
 
 
 class TestBans:
-    def test_each_one_is_longer_up_to_a_limit(self) -> None:
+    def test_ban_duration_doubles_up_to_a_limit(self) -> None:
         scores, now, lengths = PeerScores(), 0, []
         for _ in range(7):
             scores.ban("p", "head", now, why="forged")
@@ -19,7 +19,7 @@ class TestBans:
             now += lengths[-1]
         assert lengths == [10_000, 20_000, 40_000, 80_000, 160_000, 320_000, 320_000]
 
-    def test_one_counts_for_its_subject_alone_and_says_why(self) -> None:
+    def test_ban_applies_to_one_peer_and_subject_and_records_its_reason(self) -> None:
         scores = PeerScores()
         scores.ban("p", "head", 0, why="forged")
         assert scores.is_banned("p", "head", 1)
@@ -27,7 +27,7 @@ class TestBans:
         assert not scores.is_banned("q", "head", 1)
         assert scores.score("p").bans["head"].why == "forged"
 
-    def test_what_is_long_ago_is_forgiven(self) -> None:
+    def test_old_bans_do_not_lengthen_a_new_one(self) -> None:
         scores = PeerScores()
         for _ in range(5):
             scores.ban("p", "head", 0, why="forged")
@@ -36,8 +36,8 @@ class TestBans:
         assert banned_for(scores, 10**6) == 10_000
 
 
-class TestChoice:
-    def test_peers_without_trouble_come_first_and_banned_ones_last(self) -> None:
+class TestRankingAndTimeouts:
+    def test_peers_without_penalties_rank_first_and_banned_peers_last(self) -> None:
         scores = PeerScores()
         scores.ban("banned", "head", 100_000, why="forged")
         scores.ban("was banned", "head", 0, why="forged")
@@ -51,7 +51,7 @@ class TestChoice:
             "banned",
         ]
 
-    def test_a_pause_ends_by_itself_or_with_an_answer(self) -> None:
+    def test_backoff_ends_after_its_delay_or_on_a_response(self) -> None:
         scores = PeerScores()
         for _ in range(3):
             scores.record_failure("p", "get", 0, waited_ms=0, why="silent")
@@ -60,7 +60,7 @@ class TestChoice:
         scores.record_response("p", "get", took_ms=100)
         assert not scores.penalty_rank("p", 3900)[1]
 
-    def test_patience_follows_the_answers_of_each_peer_to_each_request(self) -> None:
+    def test_timeout_adapts_to_the_latency_per_peer_and_request_type(self) -> None:
         scores = PeerScores()
         unknown = DEFAULT_LATENCY.mean_ms + 4 * DEFAULT_LATENCY.deviation_ms
         assert scores.timeout_ms("p", "get") == unknown
@@ -71,7 +71,7 @@ class TestChoice:
         assert 2000 <= scores.timeout_ms("p", "get much") < 2100
         assert scores.timeout_ms("q", "get") == unknown
 
-    def test_waiting_in_vain_makes_patience_longer_until_there_is_an_answer(self) -> None:
+    def test_timeout_grows_after_each_timeout_until_a_response_arrives(self) -> None:
         scores = PeerScores()
         scores.record_response("p", "get", took_ms=10)
         scores.record_failure("p", "get", 0, waited_ms=0, why="the connection broke")
@@ -84,7 +84,7 @@ class TestChoice:
         assert scores.timeout_ms("p", "get") == MIN_TIMEOUT_MS
 
 
-def test_memory_does_not_grow_with_the_number_of_strangers() -> None:
+def test_number_of_scored_peers_is_bounded() -> None:
     scores = PeerScores()
     for number in range(3 * MAX_SCORED_PEERS):
         scores.ban(f"stranger-{number}", "head", number, why="forged")

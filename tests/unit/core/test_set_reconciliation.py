@@ -45,7 +45,7 @@ def test_the_difference_of_any_two_sets_is_found(common: set[int], theirs: set[i
 
 
 @pytest.mark.slow
-def test_ten_thousand_items_that_differ_in_d_cost_two_and_a_half_labels_of_sixteen_bytes_for_each_difference() -> None:
+def test_transfer_size_is_at_most_40_bytes_per_difference_plus_a_constant() -> None:
     chance = random.Random(5)
     common = {chance.getrandbits(64) for _ in range(10_000)}
     for differences in (1, 20, 400):
@@ -55,17 +55,17 @@ def test_ten_thousand_items_that_differ_in_d_cost_two_and_a_half_labels_of_sixte
         assert cells * CELL_BYTES + differences * LABEL_BYTES <= 2.5 * differences * 16 + 1024
 
 
-def test_a_longer_sketch_begins_with_the_shorter_one() -> None:
+def test_shorter_sketch_is_a_prefix_of_a_longer_one() -> None:
     assert sketch(range(100), 500)[:32] == sketch(range(100), 32)
 
 
-def test_random_cells_are_never_taken_for_a_difference() -> None:
+def test_random_cells_do_not_decode() -> None:
     chance = random.Random(7)
     for size in (1, 32, 2_000):
         assert decode_sketch([chance.getrandbits(96) for _ in range(size)]) is None
 
 
-def test_cut_cells_are_refused_and_sketches_have_an_end() -> None:
+def test_truncated_cells_are_rejected_and_the_sketch_size_is_capped() -> None:
     with pytest.raises(MalformedEncoding, match="whole numbers of 12 bytes"):
         unpack_integers(b"x" * 13, CELL_BYTES)
     assert next_size(MAX_CELLS) == MAX_CELLS

@@ -53,13 +53,15 @@ class HmacSigner:
         ),
     ],
 )
-def test_signatures_of_old_documents_are_reproduced(key: bytes, said: dict[str, object], signature: str) -> None:
+def test_hmac_signatures_of_legacy_documents_are_reproduced(
+    key: bytes, said: dict[str, object], signature: str
+) -> None:
     members = {"validators": ["seq-1", "seq-2", "seq-3", "seq-4"], "quorum_threshold": 3}
     document = {"world_id": "w1", "requester_id": "seq-1", **said, **({} if "key_id" in said else members)}
     assert HmacSigner(key, "k1").sign(SELF_DESCRIBED + encode_value(document)).hex() == signature
 
 
-class Doubled(HmacSigner):
+class FullLengthHmacSigner(HmacSigner):
     """An HMAC signer whose signatures have the 64 bytes of an Ed25519 signature."""
 
     def sign(self, data: bytes) -> bytes:
@@ -68,22 +70,24 @@ class Doubled(HmacSigner):
 
 FIRST = first_directory({"a": 1})
 NEXT = next_directory(FIRST, DirectoryChanges(), now_ms=2000)
-SAID = RevocationCheckpoint(WORLD, "a", 1000, 0, "0" * 64, "", b"")
+CHECKPOINT = RevocationCheckpoint(WORLD, "a", 1000, 0, "0" * 64, "", b"")
 ACTION = agent("a").act("agent.move", {"to": [0, 0]})
 
 
-@pytest.mark.parametrize("kind", [HmacSigner, Doubled])
+@pytest.mark.parametrize("kind", [HmacSigner, FullLengthHmacSigner])
 @pytest.mark.parametrize(
     ("name", "offer"),
     [
         ("gov", lambda shared: check_next_directory(FIRST, add_signature(NEXT, shared))),
         ("gov", lambda shared: check_revocation(add_signature(statement("a" * 32), shared), FIRST, forced=True)),
-        ("a", lambda shared: check_checkpoint(sign(SAID, shared), FIRST, ())),
+        ("a", lambda shared: check_checkpoint(sign(CHECKPOINT, shared), FIRST, ())),
         ("a", lambda shared: verify(sign(ACTION, shared), shared.public_key)),
     ],
     ids=["directory", "revocation", "checkpoint", "action"],
 )
-def test_no_policy_takes_them(kind: type[HmacSigner], name: str, offer: Callable[[Signer], None]) -> None:
+def test_hmac_signatures_are_rejected_for_every_document_type(
+    kind: type[HmacSigner], name: str, offer: Callable[[Signer], None]
+) -> None:
     known = signer(name)
     with pytest.raises((InvalidSignature, MalformedEncoding)):
         offer(kind(known.public_key, known.key_id, known.public_key))

@@ -22,23 +22,23 @@ VALUES = st.recursive(
 
 @pytest.mark.slow
 @given(VALUES, st.sampled_from(["utf-8", "utf-8-sig", "utf-16", "utf-32"]), st.sampled_from(["\n", "\r\n", "\r"]))
-def test_encoding_and_line_ends_change_nothing(value: Any, encoding: str, line_end: str) -> None:
+def test_json_parses_the_same_in_any_unicode_encoding_and_line_ending(value: Any, encoding: str, line_end: str) -> None:
     text = json.dumps(value, ensure_ascii=encoding == "utf-16", indent="\t").replace("\n", line_end)
     assert parse_json(text.encode(encoding), field="file") == value
 
 
 @given(st.text(st.sampled_from('{}[]",:\\ \n/1.eE-+truefalsn0aud8'), max_size=24))
-def test_whatever_is_read_means_what_json_says(text: str) -> None:
+def test_accepted_input_parses_the_same_as_with_the_json_module(text: str) -> None:
     with suppress(InvalidField):
         assert parse_json(text, field="file") == json.loads(text)
 
 
-def test_utf_16_without_a_mark_and_joined_files_are_read() -> None:
+def test_utf_16_without_bom_and_concatenated_files_with_boms_are_read() -> None:
     assert parse_json("[1]".encode("utf-16-le"), field="file") == [1]
     assert decode_text("\ufeffa\r\n\ufeffb".encode(), field="file") == "a\nb"
 
 
-def test_another_encoding_is_refused_at_its_first_character() -> None:
+def test_legacy_encodings_and_other_file_formats_are_rejected_with_a_hint() -> None:
     with pytest.raises(InvalidField) as caught:
         decode_text('{\n"text": "Grüße"}'.encode("cp1252"), field="file")
     assert "line 2, column 12" in caught.value.message
@@ -80,14 +80,14 @@ def test_another_encoding_is_refused_at_its_first_character() -> None:
         ("[" * 100_000, "", "too deep"),
     ],
 )
-def test_what_is_refused_has_its_place_and_remedy(text: str, place: str, says: str) -> None:
+def test_invalid_json_is_rejected_with_position_and_remedy(text: str, place: str, says: str) -> None:
     with pytest.raises(InvalidField) as caught:
         parse_json(text, field="file")
     assert place in caught.value.message
     assert says in str(caught.value)
 
 
-def test_a_stream_has_a_document_on_each_line_or_on_several() -> None:
+def test_stream_yields_single_line_and_multi_line_documents_with_line_numbers() -> None:
     text = '{"a": "x\u2028\u2029\x85y"}\r\n\n{\n"a": 2}\n[3]'
     assert list(parse_json_stream(text.encode(), field="file")) == [
         (1, {"a": "x\u2028\u2029\x85y"}),

@@ -37,7 +37,7 @@ SCHEMA: dict[str, dict[str, Any]] = {entry["name"]: entry for entry in FILE["sch
 BY_NAME = {message.name: message.cls for message in all_messages().values()}
 
 
-class Given(ChainSource):
+class FixedBlockSource(ChainSource):
     """A block source that serves only the given bundles."""
 
     def __init__(self, bundles: list[BlockBundle]):
@@ -60,7 +60,7 @@ def head(major: int, argument: int) -> bytes:
     raise AssertionError(argument)
 
 
-def written(value: dict[str, Any]) -> list[Any]:
+def wire_fields(value: dict[str, Any]) -> list[Any]:
     """Return a message's schema number and field values, without trailing fields that have their ``absent`` value."""
     schema = SCHEMA[value["$message"]]
     fields = list(schema["fields"])
@@ -85,7 +85,7 @@ def encoded(value: Any) -> bytes:
     if "$int" in value:
         return encoded(int(value["$int"]))
     if "$message" in value:
-        return encoded(written(value))
+        return encoded(wire_fields(value))
     entries = sorted((encoded(key), encoded(item)) for key, item in value.items())
     return head(5, len(entries)) + b"".join(key + item for key, item in entries)
 
@@ -98,7 +98,7 @@ def unsigned(value: dict[str, Any]) -> dict[str, Any]:
     return {**value, "signatures": []} if "signatures" in value else {**value, "signature": {"$bytes": ""}}
 
 
-def covered(value: dict[str, Any]) -> bytes:
+def bytes_to_sign(value: dict[str, Any]) -> bytes:
     """Return the bytes that the signature of a message covers."""
     name = value["$message"]
     return f"agentworld/v1/{name}/{value['world_id']}\0".encode() + encoded(unsigned(value))
@@ -122,7 +122,7 @@ def plain(value: Any) -> Any:
     if "$int" in value:
         return int(value["$int"])
     if "$message" in value:
-        return [plain(item) for item in written(value)]
+        return [plain(item) for item in wire_fields(value)]
     return {key: plain(item) for key, item in value.items()}
 
 
@@ -130,7 +130,7 @@ def plain(value: Any) -> Any:
 
 
 @pytest.mark.parametrize("entry", FILE["messages"], ids=case_of)
-def test_a_message_has_this_encoding_and_content_id(entry: dict[str, Any]) -> None:
+def test_message_vector_has_the_stated_encoding_and_content_id(entry: dict[str, Any]) -> None:
     data = bytes.fromhex(entry["encoding"])
     assert encoded(entry["value"]) == data
     assert content_id(data) == entry["content_id"]
@@ -139,21 +139,21 @@ def test_a_message_has_this_encoding_and_content_id(entry: dict[str, Any]) -> No
 
 
 @pytest.mark.parametrize("entry", [entry for entry in FILE["messages"] if "signatures" in entry], ids=case_of)
-def test_a_signature_covers_these_bytes_and_can_be_made_again(entry: dict[str, Any]) -> None:
+def test_signature_vector_covers_the_stated_bytes_and_is_reproducible(entry: dict[str, Any]) -> None:
     value = entry["value"]
     carriers = votes_of(value) if entry["name"] == "certificate" else [value] * len(entry["signatures"])
     assert len(carriers) == len(entry["signatures"])
     for signature, carrier in zip(entry["signatures"], carriers, strict=True):
         data = bytes.fromhex(signature["signed_bytes"])
         key = SigningKey(bytes.fromhex(signature["seed"]))
-        assert data == covered(carrier)
+        assert data == bytes_to_sign(carrier)
         assert bytes(key.verify_key).hex() == signature["public_key"]
         assert blake3(bytes(key.verify_key)).digest()[:16].hex() == signature["key_id"]
         assert key.sign(data).signature.hex() == signature["signature"]
         assert signature["signature"] in entry["encoding"]
 
 
-def test_every_message_has_a_vector_and_every_signed_one_a_signed_vector() -> None:
+def test_every_message_type_has_a_vector_and_signed_types_have_a_signed_one() -> None:
     cases = [entry["name"] for entry in FILE["messages"]]
     signed = {entry["name"] for entry in FILE["messages"] if "signatures" in entry}
     assert set(cases) == set(SCHEMA)
@@ -164,7 +164,7 @@ def test_every_message_has_a_vector_and_every_signed_one_a_signed_vector() -> No
 
 
 @pytest.mark.parametrize("entry", FILE["values"], ids=lambda entry: entry["encoding"][:40])
-def test_data_without_a_schema(entry: dict[str, Any]) -> None:
+def test_schemaless_value_has_the_stated_encoding_and_content_id(entry: dict[str, Any]) -> None:
     data = bytes.fromhex(entry["encoding"])
     assert encoded(entry["value"]) == data
     assert content_id(data) == entry["content_id"]
@@ -173,7 +173,7 @@ def test_data_without_a_schema(entry: dict[str, Any]) -> None:
     assert decode_value(data) == plain(entry["value"])
 
 
-def test_one_hash_names_actions_batches_blocks_and_all_that_they_refer_to() -> None:
+def test_hash_references_between_vectors_are_consistent() -> None:
     """Check the table of hashes in wire.md against the vectors that reference each other."""
     values: dict[str, list[dict[str, Any]]] = {name: [] for name in SCHEMA}
     for entry in FILE["messages"]:
@@ -200,7 +200,7 @@ def test_one_hash_names_actions_batches_blocks_and_all_that_they_refer_to() -> N
 
 
 @pytest.mark.parametrize("entry", FILE["unverifiable"], ids=lambda entry: entry["why"])
-def test_these_signatures_do_not_verify(entry: dict[str, str]) -> None:
+def test_invalid_signature_vectors_do_not_verify(entry: dict[str, str]) -> None:
     key, data, signature = (bytes.fromhex(entry[name]) for name in ("public_key", "signed_bytes", "signature"))
     with pytest.raises(BadSignatureError):
         VerifyKey(key).verify(data, signature)
@@ -208,20 +208,20 @@ def test_these_signatures_do_not_verify(entry: dict[str, str]) -> None:
 
 
 @pytest.mark.parametrize("entry", FILE["edge_signatures"], ids=lambda entry: entry["why"])
-def test_signatures_at_the_edge_are_judged_as_the_page_says(entry: dict[str, Any]) -> None:
+def test_edge_case_signatures_have_the_stated_result(entry: dict[str, Any]) -> None:
     key, data, signature = (bytes.fromhex(entry[name]) for name in ("public_key", "signed_bytes", "signature"))
     assert verify_bytes(key, signature, data) is entry["verifies"]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("entry", FILE["judged_blocks"], ids=lambda entry: entry["why"])
-async def test_blocks_are_judged_as_the_file_says(entry: dict[str, Any]) -> None:
+async def test_block_vectors_are_accepted_or_rejected_as_stated(entry: dict[str, Any]) -> None:
     """The blocks are verified from their bytes alone, as `agentworld verify` does."""
     genesis = next(item for item in FILE["messages"] if item["case"] == "the genesis document")
     blocks = [*FILE["blocks"][: entry["after"]], entry["bundle"]]
     for replay in (False, True):
         verifier = Verifier(decode(Genesis, bytes.fromhex(genesis["encoding"])), replay=replay)
-        source = Given([decode(BlockBundle, bytes.fromhex(block)) for block in blocks])
+        source = FixedBlockSource([decode(BlockBundle, bytes.fromhex(block)) for block in blocks])
         if entry["replays" if replay else "valid"]:
             assert (await verifier.verify(source, up_to=len(blocks))).height == len(blocks)
         else:
@@ -231,20 +231,20 @@ async def test_blocks_are_judged_as_the_file_says(entry: dict[str, Any]) -> None
 
 
 @pytest.mark.parametrize("entry", FILE["wrong_genesis"], ids=lambda entry: entry["why"])
-def test_a_wrong_genesis_begins_no_world(entry: dict[str, Any]) -> None:
+def test_invalid_genesis_vectors_are_rejected(entry: dict[str, Any]) -> None:
     with pytest.raises(VerificationFailed) as caught:
         Verifier(decode(Genesis, bytes.fromhex(entry["genesis"])))
     assert (caught.value.place, caught.value.cause_code) == (f"genesis.{entry['place']}", entry["code"])
 
 
-async def test_the_archive_holds_the_blocks_of_the_file() -> None:
+async def test_sample_archive_contains_the_block_vectors() -> None:
     path = DOCS / FILE["archive"]["file"]
     assert content_id(path.read_bytes()) == FILE["archive"]["archive_hash"]
     with ArchiveSource(path) as source:
         assert [encode(bundle).hex() for bundle in await source.blocks(1)] == FILE["blocks"]
 
 
-def test_keys_hashes_and_wire_codes() -> None:
+def test_key_hash_and_wire_code_vectors_are_correct() -> None:
     for entry in FILE["hashes"]:
         assert content_id(bytes.fromhex(entry["bytes"])) == entry["content_id"]
     for entry in FILE["keys"]:
@@ -259,7 +259,7 @@ def test_keys_hashes_and_wire_codes() -> None:
 
 
 @pytest.mark.parametrize("entry", FILE["messages"], ids=case_of)
-def test_the_project_reads_and_writes_the_vector(entry: dict[str, Any]) -> None:
+def test_codec_round_trips_each_message_vector(entry: dict[str, Any]) -> None:
     data = bytes.fromhex(entry["encoding"])
     message = decode(BY_NAME[entry["name"]], data)
     assert encode(message) == data
@@ -269,7 +269,7 @@ def test_the_project_reads_and_writes_the_vector(entry: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize("entry", FILE["refusals"], ids=lambda entry: f"{entry['decode_as']}: {entry['why']}")
-def test_these_encodings_are_refused(entry: dict[str, Any]) -> None:
+def test_codec_rejects_invalid_encodings_with_the_stated_code(entry: dict[str, Any]) -> None:
     data = bytes.fromhex(entry["encoding"])
     limit = {"limit": entry["limit"]} if "limit" in entry else {}
     read = decode_value if entry["decode_as"] == "value" else functools.partial(decode, BY_NAME[entry["decode_as"]])
@@ -278,7 +278,7 @@ def test_these_encodings_are_refused(entry: dict[str, Any]) -> None:
     assert caught.value.code == entry["code"]
 
 
-def test_the_worked_example_of_the_document_is_a_vector() -> None:
+def test_worked_example_in_the_docs_matches_its_vector() -> None:
     text = (DOCS / "wire.md").read_text(encoding="utf-8")
     example = text[text.index("## A worked example") : text.index("## Gossip")]
     entry = next(entry for entry in FILE["messages"] if entry["name"] == "action")
@@ -291,7 +291,7 @@ def test_the_worked_example_of_the_document_is_a_vector() -> None:
     assert signature[64:] in example
 
 
-def test_the_expressions_of_the_document_are_those_that_hold() -> None:
+def test_id_patterns_in_the_docs_match_the_code() -> None:
     text = (DOCS / "wire.md").read_text(encoding="utf-8")
     said = dict(re.findall(r"^\| (id|kind|content id|key id) \| `([^`]+)`", text, flags=re.MULTILINE))
     assert said == {
