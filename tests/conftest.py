@@ -35,6 +35,7 @@ RERUN_WITH_NATIVE = (
 for _name in (
     *("AGENTWORLD_DATA", "AGENTWORLD_DEBUG", "AGENTWORLD_GATEWAY", "AGENTWORLD_SHARE_AT"),
     *("COLUMNS", "FORCE_COLOR", "GITHUB_ACTIONS", "PY_COLORS", "PYTHONUNBUFFERED"),
+    "KUBERNETES_SERVICE_HOST",  # In a pod, the operator would connect to the real API server instead of a test server.
 ):
     os.environ.pop(_name, None)
 
