@@ -1,4 +1,4 @@
-"""The bucket of a lost world, as people name it and give its key."""
+"""Parsing the bucket URL and finding the credentials for a restore."""
 
 from __future__ import annotations
 

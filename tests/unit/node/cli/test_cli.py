@@ -1,4 +1,4 @@
-"""The commands of the command line against a node that runs, and against gateways that do not do what they should."""
+"""The main CLI commands, run against a real node and against misbehaving gateways."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def test_a_command_to_try_next_names_a_gateway_only_where_this_one_was_given_ano
 
 
 class Background:
-    """Something asynchronous that runs in a thread of its own while commands run in the test's."""
+    """An event loop in a background thread, so that nodes keep running while commands block the test's thread."""
 
     def __init__(self) -> None:
         self.loop = asyncio.new_event_loop()
@@ -88,7 +88,7 @@ def material(tmp_path: Path) -> Material:
 
 @pytest.fixture
 def node(background: Background, material: Material, monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
-    """A world of one validator that commits what it gets, and is the gateway of the commands."""
+    """Run a world with one validator, and make it the default gateway of the commands."""
     world = MemoryWorld(material)
 
     async def start() -> Node:
@@ -108,7 +108,7 @@ def ada(tmp_path: Path) -> tuple[str, ...]:
 
 
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Lets commands give up at once, where a person would want them to try again."""
+    """Disable the gateway client's retries, so that commands fail immediately."""
     make = gateway_module.GatewayClient.__init__
     monkeypatch.setattr(
         gateway_module.GatewayClient, "__init__", lambda self, url: make(self, url, patience=0, request_timeout=5)
@@ -686,7 +686,7 @@ class TestMain:
 
 
 class background_gateway:  # noqa: N801 - used like a function
-    """A scripted gateway in the background."""
+    """A context manager that runs a scripted gateway on the background event loop."""
 
     def __init__(self, background: Background, *answers: Any, worlds: Sequence[bytes] = ()):
         self._background = background

@@ -1,4 +1,4 @@
-"""``kubectl agentworld``: what it asks kubectl for, what it says of a World, and what it says when kubectl refuses."""
+"""The ``kubectl agentworld`` plugin: its kubectl calls, its output, and its handling of kubectl errors."""
 
 from __future__ import annotations
 
@@ -57,13 +57,13 @@ elif words[0] == "annotate" and found["after"]:
 
 
 class Cluster:
-    """A ``kubectl`` on PATH that answers from files, and notes how it was called."""
+    """A fake ``kubectl`` on PATH that answers from files and records its calls."""
 
     def __init__(self, home: Path):
         self._home = home
         self.says: dict[str, Any] = {"objects": {}, "refuses": {}, "port": 1, "after": None}
         self.operator: dict[str, Any] = {"holderIdentity": "agent-world-7d9-x2x", "renewTime": lease_time()}
-        """The Lease by which an operator shows that it works here."""
+        """The spec of the Lease that shows that an operator is live in this namespace."""
         (home / "kubectl").write_text(KUBECTL)
         (home / "kubectl").chmod(0o755)
 
@@ -85,7 +85,7 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Cluster:
 
 
 def objects(harness: Harness) -> dict[str, list[Any]]:
-    """Everything of a simulated cluster, by the names that kubectl has for its kinds."""
+    """Return the objects of a simulated cluster, keyed by kubectl resource name."""
     names = {"World": "worlds.agentworld.dev", "Pod": "pods", "Event": "events"}
     names |= {"Validator": "validators.agentworld.dev", "MembershipKey": "membershipkeys.agentworld.dev"}
     return {
@@ -298,11 +298,11 @@ def test_a_refusal_says_what_to_do(
         assert says in " ".join(refused.stderr.split())
 
 
-# One party of a shared world
+# Commands for a party of a shared world
 
 
 def sign(cluster: Cluster, harness: Harness, home: Path, *words: str) -> Result:
-    """Types the command, and lets the simulated cluster have what it has patched."""
+    """Run ``kubectl agentworld sign``, and apply its patch to the simulated cluster if it succeeds."""
     secrets = [harness.kube.read("Secret", name) for name in harness.kube.names("Secret")]
     config = harness.kube.read("ConfigMap", "aurora-unsigned")
     cluster.says["objects"] = {**objects(harness), "secrets": secrets, "configmap": config}

@@ -1,4 +1,4 @@
-"""What ``agentworld dev`` shows of a world in which much happens."""
+"""Throttling and grouping of repeated lines in the output of ``agentworld dev``."""
 
 from __future__ import annotations
 

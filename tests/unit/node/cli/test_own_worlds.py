@@ -1,4 +1,4 @@
-"""Which world a command means when little is said, and ``init``, ``list`` and ``reset`` without a world that runs."""
+"""Choosing a local world from defaults, and the commands ``init``, ``list`` and ``reset`` on stopped worlds."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def invoke(*words: object, text: str | None = None) -> Result:
 
 @pytest.fixture
 def base(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The default place of worlds, empty; the current folder is another empty one."""
+    """Return the empty default directory for worlds, and change into an empty project directory."""
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
     monkeypatch.delenv(DATA_VARIABLE, raising=False)
     (tmp_path / "project").mkdir()
@@ -51,7 +51,7 @@ def base(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def make(folder: Path, name: str = "aurora") -> WorldDir:
-    """Puts a world that has run into a folder."""
+    """Create the directory of a stopped world, with manifests, keys and a genesis."""
     home = WorldDir(folder)
     home.prepare()
     home.save_manifests(item.manifest for item in minimal_manifests(name).manifests)

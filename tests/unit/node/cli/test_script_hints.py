@@ -1,4 +1,4 @@
-"""What the text of a script tells people who try it."""
+"""Hints derived from the source of a rule script: an example action and a fingerprint of the initial state."""
 
 from __future__ import annotations
 

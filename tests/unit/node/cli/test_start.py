@@ -1,4 +1,4 @@
-"""What the command line imports, lists and says before it does anything."""
+"""CLI startup and exit: lazy imports, the command registry, interrupts and unusable output streams."""
 
 from __future__ import annotations
 
@@ -113,7 +113,7 @@ def test_every_command_is_listed_and_loaded_whole() -> None:
 def test_the_base_package_alone_says_what_to_install(module: str, extra: str) -> None:
     result = python("-S", "-m", module, "--help")  # -S: without installed packages
     assert result.returncode == 1
-    # Which program installs it depends on what this machine has.
+    # The suggested installer depends on the tools on this machine.
     assert re.search(rf'in a checkout of agent-world: .*pip install .*"\.\[{extra}\]"', result.stderr), result.stderr
     assert "Traceback" not in result.stderr
 
@@ -139,7 +139,7 @@ main()
 
 @pytest.mark.slow
 def test_the_end_of_the_interpreter_does_not_change_the_exit_code_of_a_node_with_a_bucket() -> None:
-    # The handler stands for a thread of obstore that meets this end.
+    # The atexit handler simulates an obstore thread that aborts during interpreter shutdown.
     aborting = """
 import atexit, os, sys
 import obstore

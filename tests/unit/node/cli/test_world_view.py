@@ -1,4 +1,4 @@
-"""What people are shown of a world on this machine."""
+"""The text that the CLI shows for a local world."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``agentworld alerts`` and ``agentworld dead-letters`` against a validator, in words and as JSON."""
+"""``agentworld alerts`` and ``agentworld dead-letters`` against a validator, with text and JSON output."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ async def answer(node: RunningNode, *words: object) -> Any:
 
 @pytest.fixture
 async def letters(alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch) -> RunningNode:
-    """A validator with three dead letters and its keys where a pod has them."""
+    """Run a validator with three dead letters, and let the commands find its keys as they would in its pod."""
     alone.material.write_settings({"replay": {"suspend": True}})
     (node,) = await alone.start("v0")
     monkeypatch.setattr(alert_requests, "POD_KEY_DIR", Path(node.node.config.key_folder))

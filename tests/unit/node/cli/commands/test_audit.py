@@ -1,4 +1,4 @@
-"""``agentworld audit`` and ``agentworld directory``: what an auditor proves with them, and what they find wrong."""
+"""``agentworld audit`` and ``agentworld directory``: exporting and verifying the audit log and membership history."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ LEAKED = signer("leaked").key_id
 
 @pytest.fixture
 async def world(tmp_path: Path) -> AsyncIterator[MemoryWorld]:
-    """A validator whose second epoch is in force from height 4 on, and who knows a revocation."""
+    """Run a validator that has one revocation, and whose second epoch is active from height 4."""
     async with memory_world(Material(tmp_path, validators=("v0",))) as made:
         await made.commit("v0", registrations(1)[1])
         async with made.nodes["v0"].client() as client:

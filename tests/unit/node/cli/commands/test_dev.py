@@ -1,4 +1,4 @@
-"""``agentworld dev``: which world it is for, and what one governance key does at each save."""
+"""``agentworld dev``: choosing the world, and activating each saved version with a single governance key."""
 
 from __future__ import annotations
 

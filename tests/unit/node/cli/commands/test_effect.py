@@ -1,4 +1,4 @@
-"""``agentworld effect`` against a node whose module asks for something outside of the world."""
+"""``agentworld effect`` against a node whose module requests an external effect."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ SUBSCRIPTIONS = [
 
 
 def courier(given: dict[str, Any]) -> Any:
-    """A reducer that asks for a letter for each action, and remembers the last receipt."""
+    """Act as a reducer that requests a mail effect for each action and stores the last receipt as its state."""
     if "action" in given:
         return {"effects": [{"kind": "mail.send", "params": PARAMS, "cap_ref": "post", "ref": "letter"}]}
     told = given["event"]["payload"]
@@ -49,7 +49,7 @@ def running(background: Background, material: Material, monkeypatch: pytest.Monk
     sandbox = FakeSandbox()
     sandbox.add(CODE, courier)
     world.sandbox_of = lambda _name: sandbox
-    monkeypatch.setattr("agentworld_sandbox.WasmSandbox", lambda: sandbox)  # the one that publish asks
+    monkeypatch.setattr("agentworld_sandbox.WasmSandbox", lambda: sandbox)  # `module publish` checks the code with it
 
     async def start() -> RunningNode:
         return (await world.start())[0]
@@ -62,7 +62,7 @@ def running(background: Background, material: Material, monkeypatch: pytest.Monk
 
 @pytest.fixture
 def node(running: RunningNode, gov: tuple[str, str], ada: tuple[str, ...], tmp_path: Path) -> Node:
-    """A node of a world with a courier, where one letter waits for its receipt."""
+    """Return a node with the courier module active and one effect waiting for its receipt."""
     node = running.node
     given = manifest("courier", "", kind="reducer", subscriptions=SUBSCRIPTIONS, required_caps=["post"])
     del given["wasm_hash"]

@@ -1,4 +1,4 @@
-"""``agentworld evidence check`` of what a status holds: two signed messages alone, as text, by pipe or in a file."""
+"""``agentworld evidence check`` with bare equivocation evidence, as base64 or bytes, from a pipe or a file."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What ``agentworld follow`` says of an event."""
+"""The one-line descriptions of events that ``agentworld follow`` prints."""
 
 from __future__ import annotations
 

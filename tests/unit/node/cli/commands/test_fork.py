@@ -1,4 +1,4 @@
-"""``agentworld fork`` makes the folder of a world that has not begun, from any source, whole or not at all."""
+"""``agentworld fork`` atomically creates the directory of a new world from the state of another."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def invoke(*words: object) -> Result:
 
 @pytest.fixture(scope="module")
 def archive(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Three blocks of a world with a counter and no beats."""
+    """Return an archive with three blocks of a world that has a counter module and no beats."""
     world = World(COUNTER, name="aurora", beat_ms=0)
     ada = world.agent("ada")
     ada.act("counter.add", by=5)

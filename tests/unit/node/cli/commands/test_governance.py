@@ -1,4 +1,4 @@
-"""``agentworld governance``: a document goes from a node to people without a network, and back."""
+"""``agentworld governance``: preparing a document, signing it offline, and submitting it."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ async def test_governance_is_changed_with_signatures_that_were_given_apart(world
     assert "You are asked to sign directory epoch 2" in shown.output
     assert f"governance key {signer('new').key_id}" in shown.output
     assert "governance threshold" in shown.output
-    # No world of this machine could keep it, so the file is all there is.
+    # No local world could collect the signatures, so they exist only in the file.
     waits = await answer("submit", file, exit_code=FAILED)
     assert waits["missing"] == f"1 more of {signer('new').key_id}"
     await answer("sign", copy, "--key", "new.pem")

@@ -1,4 +1,4 @@
-"""``agentworld module``: what an author of a module sees when trying it."""
+"""The offline ``agentworld module`` commands: ``check``, ``run``, ``compare`` and ``build``."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from agentworld_node.cli.commands import module as modules
 from tests.unit.sandbox.wat import module
 
 COMMANDS = modules
-"""They register themselves when they are imported."""
+"""Importing the module registers its commands."""
 EXAMPLE = Path(__file__).parents[5] / "examples" / "modules" / "counter"
 
 
@@ -100,7 +100,7 @@ def test_run_lets_rules_read_a_world_and_keeps_their_rows_there(tmp_path: Path) 
 
 
 def batch_answering(body: str) -> bytes:
-    """A module that says the same to every call, ``a0``, and to a batch what the body says."""
+    """Return a module that answers each single call with the byte ``a0``, and runs ``body`` for a batch."""
     data = '(data (i32.const 0) "\\a0\\81\\41\\a0\\81\\41\\a1\\83\\41\\a0\\41\\a0\\41\\a0")'
     entry = f'(func (export "reduce_batch") (param $at i32) (param $len i32) (result i64) {body})'
     return module("(call $pack (i32.const 0) (i32.const 1))", extra=data + entry)

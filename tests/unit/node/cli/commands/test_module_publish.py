@@ -1,4 +1,4 @@
-"""Python rules after their first day: published again, reverted, renamed and deactivated."""
+"""Updating published Python rules: republishing, reverting, renaming and deactivating."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def test_dev_reports_the_modules_and_tables_that_its_files_no_longer_have(
     here: str, ada: tuple[str, ...], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def run_dev(file: Path, *, prune: bool = False) -> list[dict[str, Any]]:
-        """Take one save of a file as the command does, and return the JSON output."""
+        """Process one save of a file as ``agentworld dev`` does, and return the JSON output."""
 
         async def run() -> None:
             async with dev._open_session(f"http://{here}", "lake", Output.json) as workshop, asyncio.timeout(300):

@@ -1,4 +1,4 @@
-"""``agentworld network doctor``: each thing that can be wrong between nodes is found, with what to do."""
+"""``agentworld network doctor`` reports each kind of connectivity problem with a remedy."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ BAN = {"subject": "head", "reason": "is forged", "ends_in_ms": 9_000}
     ("status", "found", "causes"),
     [
         (WELL, document(peer("v1"), peer("v2")), []),
-        (WELL, document(), []),  # a validator that is alone
+        (WELL, document(), []),  # the only node of its world
         (WELL, document(peer("v1"), heard_by=None, inbound=10), []),
         (WELL, document(peer("v1"), peer("v2", connected=False)), ["no connection with v2"]),
         (BEHIND, document(), ["no peer is listed, and none is connected"]),

@@ -1,4 +1,4 @@
-"""Command ``observe``: its errors name what was typed."""
+"""Errors of ``agentworld observe`` name the option that the user typed."""
 
 from __future__ import annotations
 

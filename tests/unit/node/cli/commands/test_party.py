@@ -1,4 +1,4 @@
-"""``agentworld card``, ``found`` and ``join`` as far as they need no running world."""
+"""``agentworld card``, ``found`` and ``join``, in the cases that need no running world."""
 
 from __future__ import annotations
 

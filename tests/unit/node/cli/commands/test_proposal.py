@@ -1,4 +1,4 @@
-"""``agentworld module`` and ``agentworld proposal`` against a node that runs the example modules for real."""
+"""``agentworld module`` and ``agentworld proposal`` against a node that runs the example modules in wasmtime."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.unit.node.cli.test_cli import Background, ada, background, invoke, li
 from tests.unit.node.material import Material, signer
 from tests.unit.node.running import MemoryWorld
 
-__all__ = ["ada", "background", "material", "proposal"]  # fixtures and commands that are there once imported
+__all__ = ["ada", "background", "material", "proposal"]  # imported for the fixtures and to register commands
 
 EXAMPLES = Path(__file__).parents[5] / "examples/modules"
 COUNTER = EXAMPLES / "counter/counter.wasm"
@@ -55,7 +55,7 @@ def gov(tmp_path: Path) -> tuple[str, str]:
 
 @pytest.fixture
 def here(node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
-    """The address by which a person may call the world, which runs on this machine with its governance key."""
+    """Register the node as a local world with its governance key, and return its address as a user would type it."""
     folder = tmp_path / "aurora"
     save(signer("gov"), folder / "keys" / "aurora-governance" / "g1.pem")
     world = local_worlds.LocalWorld("aurora", folder, True, f"http://127.0.0.1:{node.http_port}")
@@ -64,7 +64,7 @@ def here(node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
 
 
 def done(*words: object) -> dict[str, Any]:
-    """Runs a command that must succeed and returns its JSON document."""
+    """Run a command that must succeed, and return its JSON output."""
     result = invoke(*words, "--output", "json")
     assert result.exit_code == 0, result.output
     return dict(lines(result)[0])

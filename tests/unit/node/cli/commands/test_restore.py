@@ -1,4 +1,4 @@
-"""``agentworld directory restore``: what governance signed comes back from any copy, and the report names a refusal."""
+"""``agentworld directory restore`` resubmits signed membership directories from a copy, and reports refusals."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``agentworld revocations status`` in words: who does not know the same revoked keys, and since when."""
+"""The summary of a node's revocation comparison in the CLI's status output."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the commands make of the description of a world: early refusals, fields, types, and changes for clients."""
+"""Commands that use a world's description: payload checks, ``name=value`` fields, types and API changes."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def propose(folder: Path, rules: str, version: str, gov: tuple[str, str]) -> int
 
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A busy machine takes longer to compile rules than the commands wait."""
+    """Raise the commands' timeout, because a loaded machine may need longer than the default to compile rules."""
     monkeypatch.setattr(proposals, "connect", lambda url, **given: connect(url, **given | {"patience": 600}))
 
 

@@ -1,4 +1,4 @@
-"""The auditor's commands on data folders, without any node; nothing in a folder is changed by reading it."""
+"""``verify``, ``inspect``, ``diff``, ``export``, ``import`` and ``compare`` on data directories, without a node."""
 
 from __future__ import annotations
 
@@ -48,13 +48,13 @@ def chain() -> Chain:
 
 @pytest.fixture(scope="module")
 def data(chain: Chain, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The data folder of a node that has stopped; tests only read it."""
+    """Return the data directory of a stopped node. Tests share it and must not modify it."""
     return fill(tmp_path_factory.mktemp("node") / "data", chain)
 
 
 @pytest.fixture(scope="module")
 def forked(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The data folder of a node that has another block 8."""
+    """Return the data directory of a node that has a different block 8."""
     other = a_chain(last=[action("ada", "agent.move", {"to": [3, 3]}, 4)])
     return fill(tmp_path_factory.mktemp("fork") / "data", other)
 
@@ -69,7 +69,7 @@ def document(result: Result) -> Any:
 
 
 def written(folder: Path, chain: Chain, bundles: list[Any], blobs: dict[str, bytes] | None = None) -> Path:
-    """A data folder with these blocks, whatever they are worth."""
+    """Write a data directory with the given blocks, without validating them."""
     folder.mkdir(exist_ok=True)
     with WorldFile(folder / "world.sqlite") as world:
         world.put([encode(chain.genesis), *chain.blobs.values(), *(blobs or {}).values()])
@@ -248,7 +248,7 @@ class TestArchives:
 
 
 class TestCompare:
-    """`agentworld compare` finds where two sources part."""
+    """``agentworld compare`` finds the first height at which two sources diverge."""
 
     def test_what_is_the_same(self, data: Path) -> None:
         found = document(invoke("compare", data, "--source", data, "-o", "json"))
