@@ -89,7 +89,7 @@ CASES = {
     ),
     "agentworld reset": (
         "node/cli/test_own_worlds.py",
-        "test_a_project_does_not_delete_the_world_of_another_one",
+        "test_reset_does_not_delete_the_world_of_another_project_unless_named",
     ),
 }
 

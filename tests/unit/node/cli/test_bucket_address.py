@@ -18,12 +18,12 @@ def _no_variables(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("folder", ["my backups/größe", "my%20backups/gr%C3%B6%C3%9Fe"])
-def test_an_address_counts_as_typed_and_as_browsers_copy_it(folder: str) -> None:
+def test_bucket_url_is_accepted_plain_or_percent_encoded(folder: str) -> None:
     store, world_id = _parse_bucket_url(f"http://127.0.0.1:9000/worlds/{folder}/aurora", "")
     assert (store.bucket, store.prefix, world_id) == ("worlds", "my backups/größe", "aurora")
 
 
-def test_the_usual_variables_name_key_and_place(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_aws_environment_variables_provide_credentials_region_and_endpoint(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(InvalidField, match="or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"):
         _find_credentials([])
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", "id")

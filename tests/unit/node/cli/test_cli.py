@@ -41,7 +41,7 @@ def invoke(*words: object, text: str | None = None) -> Result:
     return CliRunner().invoke(app, [str(word) for word in words], input=text)
 
 
-def test_a_command_to_try_next_names_a_gateway_only_where_this_one_was_given_another(
+def test_suggested_command_includes_the_gateway_only_if_it_is_not_the_default(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv("AGENTWORLD_GATEWAY", "http://a:1")
@@ -107,7 +107,7 @@ def ada(tmp_path: Path) -> tuple[str, ...]:
     return ("--key", str(path), "--agent", "ada")
 
 
-def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
+def disable_retries(monkeypatch: pytest.MonkeyPatch) -> None:
     """Disable the gateway client's retries, so that commands fail immediately."""
     make = gateway_module.GatewayClient.__init__
     monkeypatch.setattr(
@@ -119,7 +119,7 @@ def lines(result: Result) -> list[Any]:
     return [json.loads(line) for line in result.stdout.splitlines()]
 
 
-class TestSubmitting:
+class TestSubmit:
     def test_actions_are_committed_and_shown(self, node: Node, ada: tuple[str, ...]) -> None:
         result = invoke("submit", *ada, "agent.register", '{"position": [0, 0]}', "agent.move", '{"to": [3, 4]}')
         assert result.exit_code == 0, result.output
@@ -142,7 +142,7 @@ class TestSubmitting:
         assert invoke("submit", *ada, "--file", "-", text=more).exit_code == 0
         assert node.ledger.chain.tree.get(b"agent/ada") is not None
 
-    def test_a_refusal_is_shown_and_is_exit_code_1(self, node: Node, ada: tuple[str, ...]) -> None:
+    def test_refused_action_is_shown_and_exits_with_1(self, node: Node, ada: tuple[str, ...]) -> None:
         result = invoke("submit", *ada, "agent.move", '{"to": [1, 1]}')
         assert result.exit_code == FAILED
         assert "unauthorized" in result.stdout
@@ -167,7 +167,7 @@ class TestSubmitting:
             (("agent.move", "[1, 1]"), "must be an object"),
         ],
     )
-    def test_what_cannot_be_an_action_is_told(
+    def test_invalid_arguments_are_reported(
         self, node: Node, ada: tuple[str, ...], words: tuple[str, ...], says: str
     ) -> None:
         result = invoke("submit", *ada, *words, text="")
@@ -188,12 +188,14 @@ class TestSubmitting:
             "{",
         ],
     )
-    def test_lines_that_are_no_actions_are_named(self, node: Node, ada: tuple[str, ...], text: str) -> None:
+    def test_invalid_line_in_a_file_is_reported_with_its_number(
+        self, node: Node, ada: tuple[str, ...], text: str
+    ) -> None:
         good = '{"kind": "agent.register", "payload": {"position": [0, 0]}}\n'
         result = invoke("submit", *ada, "--file", "-", text=good + text)
         assert (result.exit_code, "line 2" in result.stderr) == (FAILED, True)
 
-    def test_what_is_refused_is_told_with_what_would_be_right(self, node: Node, ada: tuple[str, ...]) -> None:
+    def test_refusal_includes_a_remedy(self, node: Node, ada: tuple[str, ...]) -> None:
         invoke("submit", *ada, "agent.register", '{"position": [0, 0]}')
         for words, remedy in (
             (("agent.mvoe", "{}"), "agent.move, object.create"),
@@ -204,7 +206,7 @@ class TestSubmitting:
             assert (result.exit_code, remedy in result.stdout) == (FAILED, True), result.stdout
 
     @pytest.mark.slow
-    def test_a_command_without_an_answer_says_how_to_repeat_it_and_then_counts_once(
+    def test_unknown_outcome_prints_a_nonce_that_makes_the_retry_idempotent(
         self, node: Node, background: Background, ada: tuple[str, ...], material: Material
     ) -> None:
         invoke("submit", *ada, "agent.register", '{"position": [0, 0]}')
@@ -218,15 +220,15 @@ class TestSubmitting:
         assert node.ledger.chain.tree.get(b"mail/ada/" + b"1".zfill(20)) is not None
         assert node.ledger.chain.tree.get(b"mail/ada/" + b"2".zfill(20)) is None
 
-    def test_a_number_that_is_no_time_in_microseconds_is_told(self, node: Node, ada: tuple[str, ...]) -> None:
+    def test_nonce_in_nanoseconds_is_refused_with_a_hint(self, node: Node, ada: tuple[str, ...]) -> None:
         result = invoke("submit", *ada, "agent.register", "--nonce", time.time_ns())
         assert (result.exit_code, "date +%s%6N" in result.stderr) == (FAILED, True)
 
-    def test_keys_that_are_none_are_told(self, node: Node, tmp_path: Path) -> None:
+    def test_missing_key_file_is_reported(self, node: Node, tmp_path: Path) -> None:
         result = invoke("submit", "--key", tmp_path / "none", "--agent", "ada", "agent.move")
         assert (result.exit_code, "no such key file" in result.stderr) == (FAILED, True)
 
-    def test_who_names_no_agent_and_no_key_acts_as_a_new_agent_of_their_own(
+    def test_agent_and_key_default_to_a_new_agent_named_after_the_user(
         self, node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
@@ -237,20 +239,20 @@ class TestSubmitting:
         assert node.ledger.chain.tree.get(b"agent/zoe-miller") is not None
 
 
-class TestReading:
-    def test_an_address_that_is_no_gateway_is_no_world_without_blocks(self, node: Node) -> None:
+class TestReadCommands:
+    def test_wrong_gateway_path_is_an_error_and_not_an_empty_world(self, node: Node) -> None:
         result = invoke("head", "--gateway", f"http://127.0.0.1:{node.http_port}/elsewhere")
         assert (result.exit_code, "path" in result.stderr) == (FAILED, True), result.output
 
     @pytest.mark.parametrize("problem", ["beat_problem", "action_problem"])
-    def test_status_reports_what_the_leader_cannot_execute(
+    def test_status_reports_beats_and_actions_that_the_proposer_cannot_execute(
         self, node: Node, problem: str, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(type(node.omissions), problem, "too slow in module terrain")
         shown = invoke("status", "--gateway", f"http://127.0.0.1:{node.http_port}").stdout
         assert "too slow in module terrain" in shown
 
-    def test_head_status_and_keys(self, node: Node, ada: tuple[str, ...]) -> None:
+    def test_head_status_revocations_and_keys_are_shown(self, node: Node, ada: tuple[str, ...]) -> None:
         assert "no block has been committed yet" in invoke("head").stdout
         assert lines(invoke("head", "-o", "json")) == [None]
         invoke("submit", *ada, "agent.register", '{"position": [0, 0]}')
@@ -280,7 +282,7 @@ class TestReading:
         (rows,) = lines(invoke("keys", "list", "-o", "json"))
         assert [row["key_id"] for row in rows if row["state"] == "revoked"] == [statement.key_id]
 
-    def test_blocks_are_followed_from_the_past(self, node: Node, ada: tuple[str, ...]) -> None:
+    def test_follow_starts_at_a_past_height(self, node: Node, ada: tuple[str, ...]) -> None:
         invoke("submit", *ada, "agent.register", '{"position": [0, 0]}')
         invoke("submit", *ada, "agent.move", '{"to": [1, 1]}')
         result = invoke("follow", "--from", 1, "--count", 2, "-o", "json")
@@ -288,7 +290,7 @@ class TestReading:
         assert [document["height"] for document in lines(result)] == [1, 2]
         assert invoke("follow", "--from", 2, "--count", 1).stdout.startswith("2 ")
 
-    def test_who_follows_sees_the_newest_block_at_once_and_what_happened_in_it(
+    def test_follow_starts_with_the_newest_block_and_describes_its_events(
         self, node: Node, ada: tuple[str, ...]
     ) -> None:
         invoke("submit", *ada, "agent.register", '{"position": [0, 0]}')
@@ -301,11 +303,11 @@ class TestReading:
         result = invoke("follow", "--from", 1, "--count", 1, "--agent", "ada", "--kind", "agent.m*", "-o", "json")
         assert [event["kind"] for event in lines(result)[0]["events"]] == ["agent.moved"]
 
-    def test_nobody_waits_for_an_agent_that_there_cannot_be(self, node: Node) -> None:
+    def test_follow_refuses_an_invalid_agent_id(self, node: Node) -> None:
         result = invoke("follow", "--agent", "Ada", "--no-follow")
         assert (result.exit_code, "--agent: is not an id (got 'Ada'); use" in result.stderr) == (1, True)
 
-    def test_the_past_can_be_read_to_its_end(self, node: Node, ada: tuple[str, ...]) -> None:
+    def test_follow_stops_at_the_head_or_at_the_given_height(self, node: Node, ada: tuple[str, ...]) -> None:
         assert "no block has been committed yet" in invoke("follow", "--no-follow").stderr
         for words in (("agent.register", '{"position": [0, 0]}'), ("agent.move", '{"to": [1, 1]}')):
             invoke("submit", *ada, *words)
@@ -319,7 +321,7 @@ class TestReading:
             assert (result.exit_code, [document["height"] for document in lines(result)]) == (0, heights)
         assert "--to: is before --from" in invoke("follow", "--from", 2, "--to", 1).stderr
 
-    def test_the_past_is_a_table_for_other_programs(self, node: Node, ada: tuple[str, ...]) -> None:
+    def test_events_prints_csv_json_or_excel(self, node: Node, ada: tuple[str, ...]) -> None:
         for words in (
             ("agent.register", '{"position": [0, 0]}'),
             ("object.create", '{"object_id": "lamp", "data": "é,1"}'),
@@ -336,7 +338,7 @@ class TestReading:
         assert "nothing like this has happened" in nothing.stderr, "a mistyped kind is not taken for an answer"
         assert invoke("events", "lake.caught", "-o", "excel").stdout == "\ufeffheight,time_ms,event\n"
 
-    def test_text_of_agents_is_no_formula_in_a_table(self, node: Node, ada: tuple[str, ...]) -> None:
+    def test_events_escapes_spreadsheet_formulas_in_agent_text(self, node: Node, ada: tuple[str, ...]) -> None:
         said = ["=1+1", "+49 170", "-x", "@x", "\t=1", "\r=1", "\n=1", "＝1", "b", "a\r\nb", -5, ["=1"]]
         invoke("submit", *ada, "agent.register", '{"position": [-3, 0]}')
         for body in said:
@@ -358,7 +360,7 @@ class TestReading:
             ("\n", r"\n"),
         ],
     )
-    def test_text_of_agents_does_not_control_a_terminal(
+    def test_control_characters_in_agent_text_are_escaped(
         self, node: Node, ada: tuple[str, ...], character: str, shown: str
     ) -> None:
         text = f"a{character}]0;title"
@@ -379,35 +381,35 @@ class TestReading:
         (row,) = lines(invoke("events", "message.sent", "-o", "json"))
         assert row["body"] == text
 
-    def test_a_gateway_needs_no_scheme(self, node: Node) -> None:
+    def test_gateway_address_needs_no_scheme(self, node: Node) -> None:
         for words in (("head",), ("inspect", "state", "meta")):
             result = invoke(*words, "--gateway", f"localhost:{node.http_port}")
             assert result.exit_code == 0, result.output
 
-    def test_a_height_that_is_far_ahead_is_said_to_be_waited_for(
+    def test_follow_reports_that_it_waits_for_a_future_height(
         self, background: Background, material: Material, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        impatient(monkeypatch)
+        disable_retries(monkeypatch)
         answers = web.json_response({"head": {"height": 3}}), web.Response(body=b"")
         with background_gateway(background, *answers, worlds=[encode(material.genesis)]) as gateway:
             result = invoke("follow", "--from", 99, "--gateway", gateway.url)
         assert "the newest height is 3; waiting for 99" in result.stderr
         assert invoke("follow", "--from", 0).exit_code == USAGE
 
-    def test_a_stream_that_ends_is_exit_code_3(
+    def test_closed_stream_exits_with_3(
         self, background: Background, material: Material, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        impatient(monkeypatch)
+        disable_retries(monkeypatch)
         answers = web.json_response({"head": {"height": 3}}), web.Response(body=b"")
         with background_gateway(background, *answers, worlds=[encode(material.genesis)]) as gateway:
             result = invoke("follow", "--from", 2, "--gateway", gateway.url)
         assert (result.exit_code, "closed the stream" in result.stderr) == (NO_ANSWER, True)
 
-    def test_nobody_is_missed_while_nothing_is_decided(self, node: Node) -> None:
+    def test_consensus_status_lists_no_missing_votes_while_idle(self, node: Node) -> None:
         shown = invoke("consensus", "status").stdout
         assert ("ok idle" in shown, "missing" in shown) == (True, False), shown
 
-    def test_the_network_is_shown_and_judged(self, node: Node, ada: tuple[str, ...]) -> None:
+    def test_network_commands_show_peers_providers_and_problems(self, node: Node, ada: tuple[str, ...]) -> None:
         invoke("submit", *ada, "agent.register", '{"position": [0, 0]}')
         assert "v0 has no peers" in invoke("network", "peers").stdout
         result = invoke("network", "doctor")
@@ -426,7 +428,7 @@ class TestReading:
         assert "stranger is banned from head for" in result.stdout
         assert ": is [forged]; see that it runs" in result.stdout
 
-    def test_version_and_help(self) -> None:
+    def test_version_help_and_usage_errors_are_printed(self) -> None:
         assert invoke("version").stdout.startswith("agentworld ")
         assert set(lines(invoke("version", "-o", "json"))[0]) == {"version"}
         text = invoke("--help").stdout
@@ -448,8 +450,8 @@ class TestReading:
         assert invoke("head", "--output", "yaml").exit_code == USAGE
 
 
-class TestVerifying:
-    def test_a_right_world_is_verified_and_its_store_used_again(
+class TestVerify:
+    def test_valid_world_is_verified_and_the_block_store_is_reused(
         self, node: Node, ada: tuple[str, ...], tmp_path: Path
     ) -> None:
         invoke("submit", *ada, "agent.register", '{"position": [0, 0]}')
@@ -461,24 +463,26 @@ class TestVerifying:
         assert result.exit_code == 0
         assert "0 read, 1 from the store" in result.stdout
 
-    def test_a_wrong_one_is_exit_code_4_with_the_height(self, node: Node, ada: tuple[str, ...], tmp_path: Path) -> None:
+    def test_wrong_genesis_exits_with_4_and_reports_the_height(
+        self, node: Node, ada: tuple[str, ...], tmp_path: Path
+    ) -> None:
         invoke("submit", *ada, "agent.register", '{"position": [0, 0]}')
         result = invoke("verify", "--genesis", "a" * 64)
         assert (result.exit_code, "height 0" in result.stderr) == (NOT_VERIFIED, True)
         result = invoke("verify", "--genesis", "a" * 64, "-o", "json")
         assert json.loads(result.stderr)["error"]["height"] == 0
 
-    def test_a_height_that_is_not_there_yet_is_exit_code_3(self, node: Node) -> None:
+    def test_future_height_exits_with_3(self, node: Node) -> None:
         assert invoke("verify", "--height", 7).exit_code == NO_ANSWER
         assert invoke("verify", "--height", -1).exit_code == USAGE
 
-    def test_two_states_that_do_not_differ_are_said_not_to(self, node: Node, ada: tuple[str, ...]) -> None:
+    def test_diff_of_equal_states_reports_no_change(self, node: Node, ada: tuple[str, ...]) -> None:
         invoke("submit", *ada, "agent.register", '{"position": [0, 0]}')
         result = invoke("diff", 1, 1)
         assert (result.exit_code, "nothing changed" in result.stdout) == (0, True)
         assert "nothing changed" not in invoke("diff", 0, 1).stdout
 
-    def test_a_folder_that_cannot_be_made_is_named(self, node: Node, tmp_path: Path) -> None:
+    def test_unusable_store_directory_is_named_in_the_error(self, node: Node, tmp_path: Path) -> None:
         (tmp_path / "file").touch()
         for folder in (tmp_path / "file" / "store", Path("/proc/store")):
             result = invoke("verify", "--store", folder)
@@ -486,8 +490,8 @@ class TestVerifying:
             assert result.stderr.startswith("error (invalid_field) store: cannot be used: ")
 
 
-class TestInspecting:
-    def test_a_node_proves_what_it_shows(self, node: Node, ada: tuple[str, ...]) -> None:
+class TestInspect:
+    def test_inspect_shows_verified_agents_receipts_blocks_and_segments(self, node: Node, ada: tuple[str, ...]) -> None:
         (receipt,) = lines(invoke("submit", *ada, "agent.register", '{"position": [2, 3]}', "-o", "json"))
         (found,) = lines(invoke("inspect", "agent", "ada", "-o", "json"))
         assert (found["value"]["position"], found["state_root"]) == ([2, 3], node.ledger.chain.state_root)
@@ -499,7 +503,7 @@ class TestInspecting:
         assert segment["height"] == 1
         assert lines(invoke("inspect", "state", "meta", "--height", 0, "-o", "json"))[0]["value"]["tick"] == 0
 
-    def test_what_is_not_there_is_proved_too(self, node: Node, ada: tuple[str, ...]) -> None:
+    def test_missing_agent_block_or_receipt_exits_with_1(self, node: Node, ada: tuple[str, ...]) -> None:
         result = invoke("inspect", "agent", "nobody")
         assert (result.exit_code, "there is no agent nobody: " in result.stderr) == (FAILED, True)
         assert invoke("inspect", "block", 7).exit_code == FAILED
@@ -507,7 +511,7 @@ class TestInspecting:
 
 
 class TestKeys:
-    def test_a_key_is_made_shown_and_not_overwritten(self, tmp_path: Path) -> None:
+    def test_key_is_generated_shown_and_not_overwritten(self, tmp_path: Path) -> None:
         path = tmp_path / "ada.pem"
         (made,) = lines(invoke("keys", "generate", path, "-o", "json"))
         (shown,) = lines(invoke("keys", "show", path, "-o", "json"))
@@ -520,27 +524,27 @@ class TestKeys:
         assert other["key_id"] != made["key_id"]
         assert "key id" in invoke("keys", "show", path).stdout
 
-    def test_what_is_no_key_is_told_as_json_on_request(self, tmp_path: Path) -> None:
+    def test_missing_key_file_is_reported_as_json_on_request(self, tmp_path: Path) -> None:
         result = invoke("keys", "show", tmp_path / "none", "-o", "json")
         assert result.exit_code == FAILED
         assert result.stdout == ""
         assert json.loads(result.stderr)["error"]["code"] == "not_found"
 
 
-class TestWrongGateways:
+class TestMisbehavingGateways:
     @pytest.fixture(autouse=True)
     def hurry(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        impatient(monkeypatch)
+        disable_retries(monkeypatch)
 
     @pytest.mark.parametrize("words", [("head",), ("status",), ("verify",), ("keys", "list"), ("follow",)])
-    def test_nobody_there_is_exit_code_3(self, words: tuple[str, ...], silent_address: str) -> None:
+    def test_unreachable_gateway_exits_with_3(self, words: tuple[str, ...], silent_address: str) -> None:
         result = invoke(*words, "--gateway", f"http://{silent_address}")
         assert result.exit_code == NO_ANSWER
         assert f"no answer from http://{silent_address}" in result.stderr
         assert "Traceback" not in result.output
 
     @pytest.mark.parametrize("address", ["nonsense", "ftp://host", "http://", "http://host:99999", "http://host:x"])
-    def test_what_is_no_address_is_told(self, address: str) -> None:
+    def test_invalid_gateway_address_is_reported(self, address: str) -> None:
         result = invoke("head", "--gateway", address)
         assert result.exit_code == FAILED
         assert f"gateway: is not the address of a gateway (got '{address}')" in result.stderr
@@ -556,7 +560,7 @@ class TestWrongGateways:
             (hang_up, NO_ANSWER),
         ],
     )
-    def test_errors_of_the_gateway_are_told_in_one_sentence(
+    def test_gateway_error_is_printed_to_stderr_with_the_right_exit_code(
         self, background: Background, words: tuple[str, ...], answer: Any, code: int
     ) -> None:
         with background_gateway(background, answer) as gateway:
@@ -565,13 +569,13 @@ class TestWrongGateways:
         assert result.stderr.startswith("error ")
         assert result.stdout == ""
 
-    def test_garbage_is_told_too(self, background: Background) -> None:
+    def test_malformed_response_is_reported_as_an_error(self, background: Background) -> None:
         with background_gateway(background, web.Response(body=b"garbage")) as gateway:
             for words in (("head",), ("status",), ("verify",), ("keys", "list")):
                 result = invoke(*words, "--gateway", gateway.url)
                 assert (result.exit_code, result.stderr.startswith("error ")) == (FAILED, True)
 
-    def test_an_action_that_is_not_committed_in_time_is_exit_code_3(
+    def test_action_not_committed_in_time_exits_with_3(
         self, background: Background, ada: tuple[str, ...], material: Material
     ) -> None:
         async def answer(request: web.Request) -> web.StreamResponse:
@@ -584,14 +588,14 @@ class TestWrongGateways:
             assert invoke(*words).exit_code == NO_ANSWER
             assert invoke(*words, "--no-wait").exit_code == 0
 
-    def test_gateways_that_no_list_names_are_connected_all_the_same(self, background: Background) -> None:
+    def test_status_counts_connected_peers_that_are_not_listed(self, background: Background) -> None:
         verdict = ProgressVerdict(state="Idle", message="idle")
         said = NodeStatus(node_id="v0", connected_peers=("12D4",), expected_peers=0, progress=verdict)
         with background_gateway(background, web.json_response(said.to_json())) as gateway:
             shown = invoke("status", "--gateway", gateway.url).stdout
         assert "1 connected, 0 listed" in shown
 
-    def test_who_got_no_answer_is_unknown_and_the_receipts_of_others_are_shown(
+    def test_unanswered_action_is_shown_as_unknown_next_to_the_other_receipts(
         self,
         background: Background,
         ada: tuple[str, ...],
@@ -610,7 +614,7 @@ class TestWrongGateways:
         assert lost.split()[1:4] == ["unknown", "-", "gateway_unreachable:"]
 
     @pytest.mark.parametrize("text", ["[red]x[/red]", "[/x]", "\\\\[/x]"])
-    def test_what_others_say_is_no_markup(
+    def test_text_from_the_gateway_is_not_interpreted_as_markup(
         self, background: Background, ada: tuple[str, ...], material: Material, text: str
     ) -> None:
         results = web.json_response({"results": [{"error": {"code": text, "message": text}}]})
@@ -626,8 +630,8 @@ class TestWrongGateways:
         assert result.stderr.strip() == f"error ({text}) {text}"
 
 
-class TestNode:
-    def test_settings_that_are_wrong_are_exit_code_1(self, material: Material, tmp_path: Path) -> None:
+class TestNodeCommand:
+    def test_invalid_configuration_exits_with_1(self, material: Material, tmp_path: Path) -> None:
         good = material.config("v0").to_dict()
         path = tmp_path / "node.json"
         cases: list[tuple[Any, str]] = [
@@ -656,7 +660,7 @@ class TestNode:
         assert "is not a level" in invoke("node", "--config", path, "--log-level", "loud").stderr
         assert invoke("node").exit_code == USAGE
 
-    def test_yaml_is_as_good_as_json(self, material: Material, tmp_path: Path) -> None:
+    def test_configuration_can_be_yaml(self, material: Material, tmp_path: Path) -> None:
         config = material.config("v0")
         path = tmp_path / "node.yml"
         path.write_text(json.dumps(config.to_dict(), indent=2))
@@ -664,7 +668,7 @@ class TestNode:
 
 
 class TestMain:
-    def test_what_nobody_expected_is_one_sentence_unless_more_is_asked_for(
+    def test_unexpected_exception_shows_a_traceback_only_in_debug_mode(
         self, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
     ) -> None:
         monkeypatch.setattr("agentworld_node.cli.app.app", lambda: 1 // 0)
@@ -677,7 +681,7 @@ class TestMain:
         with pytest.raises(ZeroDivisionError):
             main()
 
-    def test_an_interrupt_is_exit_code_130(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_keyboard_interrupt_exits_with_130(self, monkeypatch: pytest.MonkeyPatch) -> None:
         def interrupt(_self: object, *_rest: object) -> None:
             raise KeyboardInterrupt
 
@@ -700,7 +704,7 @@ class background_gateway:  # noqa: N801 - used like a function
         self._background.do(self._context.__aexit__(None, None, None))
 
 
-def test_a_pasted_hash_may_have_capitals_and_spaces() -> None:
+def test_genesis_hash_may_have_uppercase_letters_and_surrounding_whitespace() -> None:
     pasted = f" {'AB' * 32}\n"
     assert "--peer" in invoke("observe", "--world", "aurora", "--genesis-hash", pasted, "--peer", "nowhere").stderr
     result = invoke("verify", "nowhere", "--genesis-hash", pasted)

@@ -99,7 +99,7 @@ def world(name: str = "aurora", **status: Any) -> dict[str, Any]:
 
 
 @pytest.mark.slow
-async def test_status_says_what_the_operator_and_a_node_know(cluster: Cluster, node: RunningNode) -> None:
+async def test_status_combines_the_operator_status_and_a_node_status(cluster: Cluster, node: RunningNode) -> None:
     harness = await running(4)
     harness.nodes.unreachable = ["aurora-3"]
     await harness.settle()
@@ -118,7 +118,7 @@ async def test_status_says_what_the_operator_and_a_node_know(cluster: Cluster, n
     assert document["local_world"]["conditions"] == harness.world["conditions"]
 
 
-async def test_status_without_a_node_says_what_the_operator_knows(cluster: Cluster) -> None:
+async def test_status_without_a_running_node_shows_the_operator_status(cluster: Cluster) -> None:
     cluster.says["objects"] = {**objects(await running(1)), "pods": []}
     shown = await asyncio.to_thread(cluster.invoke, "status")
     assert shown.exit_code == NO_ANSWER
@@ -126,7 +126,7 @@ async def test_status_without_a_node_says_what_the_operator_knows(cluster: Clust
     assert "no node of the World runs; `kubectl describe aw aurora` says why" in " ".join(shown.stderr.split())
 
 
-async def test_without_an_operator_its_news_are_told_as_old_and_the_pods_say_what_runs(
+async def test_status_without_an_operator_is_marked_stale_and_uses_pod_states(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     harness = await running(4)
@@ -146,7 +146,7 @@ async def test_without_an_operator_its_news_are_told_as_old_and_the_pods_say_wha
         assert "All but what runs is shown as it was then" in says
 
 
-def test_an_operator_that_renews_its_lease_works_whatever_the_clock_here_says(
+def test_operator_that_renews_its_lease_is_live_despite_clock_skew(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster.says["objects"] = {"worlds.agentworld.dev": [world()]}
@@ -158,7 +158,7 @@ def test_an_operator_that_renews_its_lease_works_whatever_the_clock_here_says(
     assert "one at a time" in cluster.invoke("roll").stdout
 
 
-def test_a_world_that_no_operator_has_seen_says_what_to_check(cluster: Cluster) -> None:
+def test_world_that_no_operator_has_seen_gets_a_troubleshooting_hint(cluster: Cluster) -> None:
     cluster.operator = {}
     cluster.says["objects"] = {"worlds.agentworld.dev": [world()]}
     for command in ("status", "roll"):
@@ -169,7 +169,7 @@ def test_a_world_that_no_operator_has_seen_says_what_to_check(cluster: Cluster) 
     cluster.says["refuses"] = {}
 
 
-def test_the_writer_is_shown_and_moved(cluster: Cluster) -> None:
+def test_writer_shows_and_transfers_the_sequencer(cluster: Cluster) -> None:
     def moved(reason: str, message: str) -> dict[str, Any]:
         event = {"metadata": {"name": "new"}, "reason": reason, "message": message, "lastTimestamp": "2026-01-01"}
         return {"worlds.agentworld.dev": [world(sequencer={"holder": "aurora-2", "term": 4})], "events": [event]}
@@ -184,7 +184,7 @@ def test_the_writer_is_shown_and_moved(cluster: Cluster) -> None:
     assert (refused.exit_code, "does not go to x" in refused.stderr) == (FAILED, True)
 
 
-def test_a_transfer_that_waits_says_for_what(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_transfer_timeout_reports_what_blocks_it(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(kubectl_commands, "TRANSFER_TIMEOUT_SECONDS", 0)
     row = {"type": "Progressing", "status": "True", "reason": "WriterTransfer", "message": "nobody has the Lease"}
     waiting = world(conditions=[row])
@@ -204,7 +204,7 @@ def test_a_transfer_that_waits_says_for_what(cluster: Cluster, monkeypatch: pyte
         ({"hibernated": True}, "hibernated is set"),
     ],
 )
-def test_a_roll_that_does_not_begin_says_what_it_waits_for(
+def test_blocked_roll_reports_the_spec_field_that_blocks_it(
     cluster: Cluster, spec: dict[str, Any], says: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(kubectl_commands, "unix_ms", lambda: START_MS)
@@ -215,7 +215,7 @@ def test_a_roll_that_does_not_begin_says_what_it_waits_for(
     assert any("restarted-at=" in call for call in cluster.calls)
 
 
-def test_roll_asks_the_operator_and_logs_name_their_pods(cluster: Cluster) -> None:
+def test_roll_annotates_the_world_and_logs_are_prefixed_with_the_pod(cluster: Cluster) -> None:
     cluster.says["objects"] = {"worlds.agentworld.dev": [world()]}
     assert "one at a time" in cluster.invoke("roll").stdout
     asked = "annotate --overwrite worlds.agentworld.dev/aurora agentworld.dev/restarted-at=20"
@@ -226,7 +226,7 @@ def test_roll_asks_the_operator_and_logs_name_their_pods(cluster: Cluster) -> No
     assert "logs pod/aurora-0 " in cluster.calls[-1]
 
 
-def test_a_world_is_made_again_where_there_is_none_of_its_name(
+def test_restore_applies_manifests_only_if_the_world_does_not_exist(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     secret = {"kind": "Secret", "metadata": {"name": "s3", "namespace": "lost"}}
@@ -253,7 +253,7 @@ def test_a_world_is_made_again_where_there_is_none_of_its_name(
 
 
 @pytest.mark.slow
-def test_kubectl_finds_the_plugin() -> None:
+def test_plugin_entry_point_runs() -> None:
     scripts = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]["scripts"]
     module, _, function = scripts["kubectl-agentworld"].partition(":")
     command = f"import sys; sys.argv[0] = 'kubectl-agentworld'; from {module} import {function}; {function}()"
@@ -288,7 +288,7 @@ FORBIDDEN = 'Error from server (Forbidden): worlds is forbidden: User "ada" cann
         (has("aurora", "borealis"), [], "the current namespace has several Worlds; name aurora or borealis"),
     ],
 )  # fmt: skip
-def test_a_refusal_says_what_to_do(
+def test_kubectl_and_world_lookup_errors_include_a_remedy(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, given: Callable[..., None], words: list[str], says: str
 ) -> None:
     given(cluster, monkeypatch)
@@ -313,7 +313,7 @@ def sign(cluster: Cluster, harness: Harness, home: Path, *words: str) -> Result:
 
 
 @pytest.mark.slow
-async def test_a_party_signs_by_the_command_in_its_condition(cluster: Cluster, tmp_path: Path) -> None:
+async def test_party_signs_with_the_command_suggested_in_its_condition(cluster: Cluster, tmp_path: Path) -> None:
     harness = await parties.founder()
     assert "nothing waits" in sign(cluster, harness, tmp_path).output
     harness.nodes.propose(removal_changes(harness.nodes.chain[-1], ["eve"]), "ada")
@@ -330,7 +330,7 @@ async def test_a_party_signs_by_the_command_in_its_condition(cluster: Cluster, t
 
 
 @pytest.mark.slow
-async def test_founders_pass_the_genesis_round_and_each_hands_it_in(cluster: Cluster, tmp_path: Path) -> None:
+async def test_founder_signs_a_genesis_file_and_the_world_becomes_ready(cluster: Cluster, tmp_path: Path) -> None:
     harness, file = await parties.with_card(), tmp_path / "genesis.cbor"
     draft = parties.unsigned_genesis(parties.own_card(harness), *map(parties.card, ("ada", "bob")))
     while draft.lacks():
@@ -346,7 +346,7 @@ async def test_founders_pass_the_genesis_round_and_each_hands_it_in(cluster: Clu
 
 
 @pytest.mark.slow
-async def test_the_status_of_a_party_has_the_others(cluster: Cluster) -> None:
+async def test_status_of_a_party_lists_the_validators_of_other_parties(cluster: Cluster) -> None:
     harness = await parties.founder()
     harness.nodes.away = ["bob-0"]
     await harness.settle()

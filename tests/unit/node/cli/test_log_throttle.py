@@ -11,7 +11,7 @@ from agentworld_node.cli.event_lines import problem_key, styled_event
 from agentworld_node.cli.log_throttle import INTERVAL_SECONDS, MAX_KINDS, LineThrottle
 
 
-def test_what_comes_again_is_counted_and_told_after_a_pause() -> None:
+def test_repeated_lines_are_counted_and_summarized_after_the_interval() -> None:
     repeats: LineThrottle[str] = LineThrottle()
     lines = [f"supper of day {day} failed: KeyError: 'age'" for day in range(1, 560)]
     assert [line for line in lines if repeats.is_shown(line, line, now=0.0, limit=1)] == lines[:1]
@@ -24,13 +24,13 @@ def test_what_comes_again_is_counted_and_told_after_a_pause() -> None:
     assert repeats.is_shown(lines[0], lines[0], now=2 * INTERVAL_SECONDS, limit=1), "the next rules begin from one"
 
 
-def test_a_few_of_a_kind_are_shown_where_that_is_asked_for() -> None:
+def test_lines_of_one_kind_are_shown_up_to_the_limit() -> None:
     repeats: LineThrottle[int] = LineThrottle()
     assert [repeats.is_shown("lake.caught", fish, now=0.0, limit=3) for fish in range(5)] == [True] * 3 + [False] * 2
     assert repeats.is_shown("lake.grown", 0, now=0.0, limit=3)
 
 
-def test_a_world_with_ever_other_events_takes_no_more_and_more_memory() -> None:
+def test_number_of_tracked_kinds_is_bounded() -> None:
     repeats: LineThrottle[str] = LineThrottle()
     for number in range(3 * MAX_KINDS):
         kind = "".join(chr(ord("a") + int(digit)) for digit in str(number))
@@ -52,7 +52,7 @@ def test_a_world_with_ever_other_events_takes_no_more_and_more_memory() -> None:
         ("agent.registered", {"agent_id": "ada", "position": [1, 2]}, None, ""),
     ],
 )
-def test_trouble_is_the_same_for_all_who_meet_with_it(
+def test_problem_key_does_not_depend_on_the_actor(
     kind: str, payload: dict[str, Any], trouble: str | None, style: str
 ) -> None:
     found = problem_key({"kind": kind, "payload": payload})
@@ -62,7 +62,7 @@ def test_trouble_is_the_same_for_all_who_meet_with_it(
     assert styled_event({"kind": kind, "payload": payload}).style == style
 
 
-def test_a_failure_is_the_same_trouble_whichever_row_was_read() -> None:
+def test_problem_key_does_not_depend_on_the_last_row_read() -> None:
     def trouble(line: int, key: str) -> str | None:
         detail = format_failure(
             [("town.py", line, "pay")], "KeyError: 'age'", f"last row read: rows('people')[{key!r}]"

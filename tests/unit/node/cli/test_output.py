@@ -8,7 +8,7 @@ from rich.console import Console
 from agentworld_node.cli import output
 
 
-def test_what_is_printed_can_be_copied_from_a_narrow_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_values_are_not_wrapped_or_truncated_in_a_narrow_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     written = io.StringIO()
     narrow = Console(file=written, width=20, soft_wrap=True, force_terminal=True, color_system=None)
     monkeypatch.setattr(output, "console", narrow)
@@ -24,6 +24,6 @@ def test_what_is_printed_can_be_copied_from_a_narrow_terminal(monkeypatch: pytes
 
 
 @pytest.mark.slow
-def test_a_long_cell_does_not_fill_the_other_rows_with_blanks() -> None:
+def test_long_cell_does_not_widen_its_column() -> None:
     rows = output.rows_text(["Key", "What", "Height"], [["a", "x" * 400, 1], ["b", "moved", 2]]).plain.splitlines()
     assert rows == ["Key  What   Height", f"a    {'x' * 400}  1", "b    moved  2"]

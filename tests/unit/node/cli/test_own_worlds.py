@@ -50,7 +50,7 @@ def base(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "share" / "agentworld"
 
 
-def make(folder: Path, name: str = "aurora") -> WorldDir:
+def create_world_dir(folder: Path, name: str = "aurora") -> WorldDir:
     """Create the directory of a stopped world, with manifests, keys and a genesis."""
     home = WorldDir(folder)
     home.prepare()
@@ -66,14 +66,16 @@ def names(choice: WorldChoice) -> list[str]:
     return [item.resource.name for item in choice.reading.manifests]
 
 
-class TestChoosing:
-    def test_where_nothing_is_a_small_world_begins(self, base: Path) -> None:
+class TestWorldChoice:
+    def test_minimal_world_is_chosen_if_no_world_exists(self, base: Path) -> None:
         choice = choose_world(None, [], None)
         assert (choice.folder, names(choice)) == (base / "aurora", ["aurora", "aurora-0-signing"])
 
     @pytest.mark.parametrize("text", ["", '{"format": 2, "manifests": []}', None], ids=["empty", "newer", "missing"])
-    def test_a_world_whose_manifests_cannot_be_read_is_no_empty_place(self, base: Path, text: str | None) -> None:
-        home = make(base / "aurora")
+    def test_world_with_unreadable_manifests_is_not_replaced_by_a_minimal_one(
+        self, base: Path, text: str | None
+    ) -> None:
+        home = create_world_dir(base / "aurora")
         path = home.folder / "world.json"
         path.unlink() if text is None else path.write_text(text)
         for choice in (
@@ -84,10 +86,10 @@ class TestChoosing:
             assert choice == WorldChoice(base / "aurora"), "a small world in its place would take validators out"
         assert "aurora" in invoke("list").stdout
 
-    def test_the_only_world_goes_on_and_several_are_listed(self, base: Path) -> None:
-        make(base / "borealis", "borealis")
+    def test_only_world_is_chosen_and_several_worlds_need_a_name(self, base: Path) -> None:
+        create_world_dir(base / "borealis", "borealis")
         assert choose_world(None, [], None) == WorldChoice(base / "borealis")
-        make(base / "aurora")
+        create_world_dir(base / "aurora")
         with pytest.raises(AgentWorldError, match="`agentworld up aurora` or `agentworld up borealis`"):
             choose_world(None, [], None)
         assert choose_world("aurora", [], None) == WorldChoice(base / "aurora")
@@ -97,7 +99,7 @@ class TestChoosing:
         with pytest.raises(AgentWorldError, match=r"agentworld up -f 'my world\.yaml'"):
             choose_world("my world.yaml", [], None)
 
-    def test_apply_takes_the_manifest_of_the_current_folder(self, base: Path) -> None:
+    def test_apply_defaults_to_the_manifest_in_the_current_directory(self, base: Path) -> None:
         Path("world.yaml").write_text("scene: a file of another program")
         refused = invoke("apply")
         assert (refused.exit_code, "no world.yaml in this folder" in refused.stderr) == (FAILED, True)
@@ -105,19 +107,19 @@ class TestChoosing:
         invoke("init", "mars")
         assert "agentworld/mars" in invoke("apply").stderr, "it looks for the supervisor of that world"
 
-    def test_why_a_supervisor_ended_is_one_error(self, tmp_path: Path) -> None:
+    def test_supervisor_exit_reason_is_reported_as_one_error(self, tmp_path: Path) -> None:
         (tmp_path / "out").write_text("error (invalid_field) --port: is taken by another program\n")
         assert str(_exit_error(tmp_path / "out")).startswith("the supervisor ended: --port: is taken")
 
-    def test_how_a_world_is_watched_is_said_once_it_has_nodes(self, base: Path) -> None:
+    def test_observe_command_is_suggested_once_the_world_has_nodes(self, base: Path) -> None:
         state = WorldState(world="aurora", world_id="aurora", genesis_hash="ab", gateway="", data=str(base / "aurora"))
         assert observe_command(state) == ""
-        peers = make(base / "aurora").peers_file
+        peers = create_world_dir(base / "aurora").peers_file
         peers.write_text('[{"node_id": "aurora-0", "peer_id": "12D", "addresses": ["127.0.0.1:7"], "roles": []}]')
         assert observe_command(state).endswith("--world aurora --genesis-hash ab --peer 127.0.0.1:7")
 
-    def test_the_manifest_of_the_current_folder_counts_more_than_a_world_that_is_there(self, base: Path) -> None:
-        make(base / "borealis", "borealis")
+    def test_manifest_in_the_current_directory_takes_precedence_over_an_existing_world(self, base: Path) -> None:
+        create_world_dir(base / "borealis", "borealis")
         Path("world.yaml").write_text("scene: a file of another program")
         assert choose_world(None, [], None).folder == base / "borealis"
         Path("world.yaml").unlink()
@@ -126,17 +128,19 @@ class TestChoosing:
         assert (choice.folder, names(choice)) == (base / "mars", ["mars", "mars-0-signing"])
         assert choose_world(None, [], base / "borealis").files == (), "a folder that is named is left as it is"
 
-    def test_a_name_counts_more_than_the_environment(self, base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-        make(base / "aurora")
+    def test_world_name_takes_precedence_over_the_environment(
+        self, base: Path, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        create_world_dir(base / "aurora")
         monkeypatch.setenv(DATA_VARIABLE, "/elsewhere")
         assert choose_world("aurora", [], Path("/elsewhere")).folder == base / "aurora"
         with pytest.raises(AgentWorldError, match="is said twice"):
             choose_world("aurora", [], Path("/somewhere"))
 
-    def test_a_world_of_another_project_is_noticed(self, base: Path, tmp_path: Path) -> None:
+    def test_world_of_another_project_is_detected(self, base: Path, tmp_path: Path) -> None:
         invoke("init")
         first = choose_world(None, [], None)
-        make(first.folder)
+        create_world_dir(first.folder)
         record_world(first.folder, first.project)
         assert conflicting_project(choose_world(None, [], None)) == ""
         second = tmp_path / "second"
@@ -153,7 +157,7 @@ class TestChoosing:
             "the first project is gone, so it was moved"
         )
 
-    def test_another_terminal_is_told_where_the_command_is(
+    def test_next_steps_for_another_terminal_export_the_virtualenv_path(
         self, base: Path, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
     ) -> None:
         monkeypatch.setenv("PATH", str(tmp_path))
@@ -170,7 +174,7 @@ class TestChoosing:
         ("running", "told"),
         [(True, "does not answer yet; try again"), (False, "is stopped; start it: agentworld up aurora")],
     )
-    def test_why_the_gateway_of_a_world_here_is_silent(
+    def test_unreachable_local_gateway_is_explained_as_starting_or_stopped(
         self, base: Path, monkeypatch: pytest.MonkeyPatch, running: bool, told: str
     ) -> None:
         world = LocalWorld("aurora", base / "aurora", running, "http://127.0.0.1:8080")
@@ -179,7 +183,9 @@ class TestChoosing:
         local_worlds.explain_unreachable(error)
         assert told in str(error)
 
-    def test_why_a_node_here_is_silent(self, base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_unreachable_local_port_is_attributed_to_its_gateway_or_node(
+        self, base: Path, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
         world = LocalWorld("aurora", base / "aurora", True, "http://127.0.0.1:8080")
         monkeypatch.setattr(local_worlds, "local_worlds", lambda: [world])
         folder = world.folder / "nodes" / "aurora-1"
@@ -195,7 +201,9 @@ class TestChoosing:
             local_worlds.explain_unreachable(error)
             assert told in str(error)
 
-    def test_status_says_why_a_world_does_not_come_up(self, base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_status_shows_supervisor_problems_when_the_gateway_is_unreachable(
+        self, base: Path, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
         async def silent(_client: GatewayClient) -> dict[str, Any]:
             raise GatewayUnreachable("no answer")
 
@@ -209,9 +217,9 @@ class TestChoosing:
         assert (result.exit_code, "no answer" in result.stderr) == (NO_ANSWER, True)
         assert "the log is damaged" in result.stdout
 
-    def test_a_small_world_belongs_to_the_folder_in_which_it_was_begun(self, base: Path, tmp_path: Path) -> None:
+    def test_minimal_world_belongs_to_the_project_in_which_it_was_started(self, base: Path, tmp_path: Path) -> None:
         first = choose_world(None, [], None)
-        make(first.folder)
+        create_world_dir(first.folder)
         record_world(first.folder, first.project)
         invoke("init")
         assert conflicting_project(choose_world(None, [], None)) == "", "its manifests were written later"
@@ -221,15 +229,17 @@ class TestChoosing:
         assert conflicting_project(choose_world(None, [second], None)) == str(Path.cwd())
 
     @pytest.mark.parametrize("block_file", ["log/0.wal", "world.sqlite"])
-    def test_the_data_of_a_node_is_no_world(self, base: Path, tmp_path: Path, block_file: str) -> None:
+    def test_node_data_directory_is_refused_as_a_world_directory(
+        self, base: Path, tmp_path: Path, block_file: str
+    ) -> None:
         (tmp_path / "restored" / block_file).parent.mkdir(parents=True)
         (tmp_path / "restored" / block_file).touch()
         with pytest.raises(AgentWorldError, match="look at it: `agentworld verify "):
             choose_world(None, [], tmp_path / "restored")
 
 
-class TestKeeping:
-    def test_manifests_are_written_once(self, base: Path) -> None:
+class TestInitListAndReset:
+    def test_init_does_not_overwrite_manifests(self, base: Path) -> None:
         assert invoke("init").exit_code == 0
         written = Path("world.yaml").read_text()
         again = invoke("init", "mars")
@@ -237,7 +247,7 @@ class TestKeeping:
         assert "is there already" in again.stderr
         assert "is not an id" in invoke("init", "My World").stderr
 
-    def test_a_full_disk_leaves_no_half_of_the_manifests(self, base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_init_leaves_no_partial_file_on_a_full_disk(self, base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         def full(_descriptor: int) -> None:
             raise OSError(errno.ENOSPC, "No space left on device")
 
@@ -246,10 +256,10 @@ class TestKeeping:
         assert (refused.exit_code, list(Path.cwd().iterdir())) == (FAILED, [])
         assert "No space left on device" in refused.stderr
 
-    def test_worlds_are_listed_wherever_they_are(self, base: Path, tmp_path: Path) -> None:
+    def test_list_includes_worlds_outside_the_default_directory(self, base: Path, tmp_path: Path) -> None:
         assert "`agentworld up` makes one" in invoke("list").stdout
-        make(base / "aurora")
-        make(tmp_path / "a place", "mars")
+        create_world_dir(base / "aurora")
+        create_world_dir(tmp_path / "a place", "mars")
         record_world(tmp_path / "a place", "")
         (base / "stray").mkdir()
         (base / "notes.txt").touch()
@@ -262,8 +272,8 @@ class TestKeeping:
         with pytest.raises(AgentWorldError, match="no world runs here"):
             only_running_world_dir()
 
-    def test_a_world_begins_anew_with_its_manifests_and_nothing_else(self, base: Path) -> None:
-        home = make(base / "aurora")
+    def test_reset_asks_for_confirmation_and_keeps_manifests_and_unrelated_files(self, base: Path) -> None:
+        home = create_world_dir(base / "aurora")
         (home.folder / "notes.txt").write_text("mine")
         shutil.copytree(home.folder / "keys", home.folder / "keys-old")
         manifests = home.manifests()
@@ -278,7 +288,7 @@ class TestKeeping:
         assert "notes.txt" in done.stdout
         assert "agentworld up aurora" in done.stdout
 
-    def test_nothing_but_a_world_is_ever_deleted(self, base: Path, tmp_path: Path) -> None:
+    def test_reset_refuses_a_directory_that_is_not_a_world(self, base: Path, tmp_path: Path) -> None:
         for folder, text in ((tmp_path / "home", None), (tmp_path / "game", '{"kind": "World"}')):
             folder.mkdir()
             keys.save(keys.generate(), folder / "keys" / "mine.pem")
@@ -287,8 +297,8 @@ class TestKeeping:
             result = invoke("reset", "--yes", "--data", folder)
             assert (result.exit_code, (folder / "keys" / "mine.pem").exists()) == (FAILED, True)
 
-    def test_a_project_does_not_delete_the_world_of_another_one(self, base: Path) -> None:
-        home = make(base / "aurora")
+    def test_reset_does_not_delete_the_world_of_another_project_unless_named(self, base: Path) -> None:
+        home = create_world_dir(base / "aurora")
         invoke("init")
         result = invoke("reset", "--yes")
         assert (result.exit_code, home.genesis_file.exists()) == (FAILED, True)
@@ -304,7 +314,7 @@ class TestKeeping:
         (["node aurora-0 stops at height 9"], False),
     ],
 )
-def test_whoever_stops_a_world_hears_what_its_bucket_lacks(tmp_path: Path, said: list[str], *, lacks: bool) -> None:
+def test_down_warns_if_the_bucket_is_missing_blocks(tmp_path: Path, said: list[str], *, lacks: bool) -> None:
     for number, words in enumerate(said):
         log = tmp_path / "nodes" / f"aurora-{number}" / "log"
         log.parent.mkdir(parents=True)

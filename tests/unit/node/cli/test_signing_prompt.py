@@ -64,20 +64,20 @@ def mislabelled_revocation(founders: Founders) -> Draft:
     return Draft(document=revocation, current=forged, names={key_id: "ada"})
 
 
-def test_the_owner_of_a_revoked_key_comes_from_the_own_directory(founders: Founders) -> None:
+def test_owner_of_a_revoked_key_comes_from_the_local_directory(founders: Founders) -> None:
     founders["bo"].home.save_genesis(founders.complete("ada", "bo", "cy").document)
     output = sign(mislabelled_revocation(founders))
     assert f"the revocation of key cy ({founders['cy'].signer.key_id})" in output
     assert 'warning: the file attributes this key to "ada"' in output
 
 
-def test_without_an_own_directory_the_owner_is_unverified(founders: Founders) -> None:
+def test_owner_is_marked_unverified_without_a_local_directory(founders: Founders) -> None:
     output = sign(mislabelled_revocation(founders))
     assert f'the revocation of key {founders["cy"].signer.key_id} ("ada", unverified)' in output
     assert "cannot verify whose key this is" in output
 
 
-def test_missing_signers_are_not_named_by_the_file(founders: Founders) -> None:
+def test_names_of_missing_signers_are_not_taken_from_the_file(founders: Founders) -> None:
     draft = change(founders, DirectoryChanges(governance_threshold=2))
     output = sign(dataclasses.replace(draft, names={founders["cy"].signer.key_id: "mallory"}))
     assert "mallory" not in output
@@ -111,7 +111,7 @@ def test_missing_signatures_of_a_replacement_leave_out_the_lost_key(founders: Fo
     assert founders.signed("ada", "cy", draft=draft).missing() == "di must sign; bo signs by joining"
 
 
-def test_join_tells_signers_from_parties_that_are_only_listed(
+def test_join_distinguishes_signers_from_parties_that_are_only_listed(
     founders: Founders, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     draft = founders.complete("ada", "bo", "cy")

@@ -37,14 +37,14 @@ def python(*words: str, cwd: Path | None = None, **variables: str) -> subprocess
 
 
 @pytest.mark.parametrize("words", few_of([("--help",), ("version",), ("--version",)]))
-def test_what_is_asked_for_first_imports_nothing_heavy(words: tuple[str, ...]) -> None:
+def test_help_and_version_import_no_heavy_dependencies(words: tuple[str, ...]) -> None:
     result = python("-c", SHOW_IMPORTS, *words)
     assert (result.returncode, result.stderr.strip()) == (0, "imported:")
     assert "agentworld" in result.stdout
 
 
 @pytest.mark.slow
-def test_the_client_does_without_what_only_nodes_and_worlds_need() -> None:
+def test_submit_does_not_import_node_dependencies() -> None:
     result = python("-c", "import agentworld_node.cli.commands.submit, sys; print(*sys.modules)")
     assert not {"yaml", "agentworld_core.planning.topology", "wasmtime", "libp2p"} & set(result.stdout.split())
 
@@ -66,7 +66,7 @@ def test_a_short_command_imports_only_what_it_uses(tmp_path: Path) -> None:
         (["node", "--config", "node.json", "--roles", "storage"], "", None),
     ],
 )
-def test_a_node_starts_without_the_parser_where_only_its_configuration_is_named(
+def test_node_bypasses_the_argument_parser_if_only_config_is_given(
     words: list[str], drain: str, seconds: int | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     started: list[Any] = []
@@ -95,12 +95,12 @@ print(memory_mib(os.getpid(), "RssAnon") - before)
 """
 
 
-def test_memory_of_large_objects_is_given_back_though_small_ones_came_after_them() -> None:
+def test_tuned_malloc_returns_the_memory_of_large_objects_between_small_ones() -> None:
     assert float(python("-c", LARGE_AND_SMALL, cwd=ROOT).stdout) < 16
 
 
 @pytest.mark.slow
-def test_every_command_is_listed_and_loaded_whole() -> None:
+def test_registry_lists_every_command_and_loads_its_subcommands() -> None:
     for name in MODULES.values():
         importlib.import_module(name)
     groups = [str(group.name) for group in app.registered_groups]
@@ -110,7 +110,7 @@ def test_every_command_is_listed_and_loaded_whole() -> None:
 
 
 @pytest.mark.parametrize(("module", "extra"), [("agentworld_node", "node"), ("agentworld_operator", "operator")])
-def test_the_base_package_alone_says_what_to_install(module: str, extra: str) -> None:
+def test_missing_dependencies_are_reported_with_the_extra_to_install(module: str, extra: str) -> None:
     result = python("-S", "-m", module, "--help")  # -S: without installed packages
     assert result.returncode == 1
     # The suggested installer depends on the tools on this machine.
@@ -121,7 +121,7 @@ def test_the_base_package_alone_says_what_to_install(module: str, extra: str) ->
 @pytest.mark.parametrize(
     "module", few_of(["agentworld_node.cli.commands.head", "agentworld_client.util.extras", "typer"])
 )
-def test_ctrl_c_while_a_command_is_still_loaded_ends_it_without_a_word(module: str) -> None:
+def test_ctrl_c_during_imports_exits_silently_with_130(module: str) -> None:
     press = f"""
 import sys
 from agentworld_node.cli import main
@@ -138,7 +138,7 @@ main()
 
 
 @pytest.mark.slow
-def test_the_end_of_the_interpreter_does_not_change_the_exit_code_of_a_node_with_a_bucket() -> None:
+def test_interpreter_shutdown_cannot_change_the_exit_code_after_importing_obstore() -> None:
     # The atexit handler simulates an obstore thread that aborts during interpreter shutdown.
     aborting = """
 import atexit, os, sys
@@ -154,7 +154,7 @@ main()
 
 
 @pytest.mark.slow
-def test_what_a_terminal_cannot_show_is_shown_in_another_way(tmp_path: Path) -> None:
+def test_characters_that_the_terminal_cannot_encode_are_escaped(tmp_path: Path) -> None:
     folder = tmp_path / "Grüße"
     folder.mkdir()
     result = python("-m", "agentworld_node", "init", cwd=folder, PYTHONIOENCODING="ascii")
@@ -172,7 +172,7 @@ def test_what_a_terminal_cannot_show_is_shown_in_another_way(tmp_path: Path) -> 
         pytest.param("list >&- 2>&-", 0, marks=pytest.mark.slow),
     ],
 )
-def test_output_that_nobody_can_take_is_no_reason_for_a_traceback(tmp_path: Path, words: str, code: int) -> None:
+def test_closed_or_full_stdout_causes_no_traceback(tmp_path: Path, words: str, code: int) -> None:
     command = f'exec "$0" -m agentworld_node {words}'
     run = "import subprocess, sys; sys.exit(subprocess.call(['sh', '-c', sys.argv[1], sys.executable]))"
     result = python("-c", run, command, XDG_DATA_HOME=str(tmp_path))

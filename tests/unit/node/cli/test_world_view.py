@@ -15,7 +15,7 @@ NAMES = ("ada-0", "ada-1", "ada-2", "bo-0")
 
 
 @pytest.mark.parametrize("runs", NAMES[:3])
-def test_an_observer_is_sent_to_a_node_that_answers_here(tmp_path, runs):
+def test_observe_command_uses_a_running_local_node_as_peer(tmp_path, runs):
     ids = [peer_id_of(bytes.fromhex(content_id(name.encode()))) for name in NAMES]
     rows = [{"node_id": name, "peer_id": id_, "addresses": [f"{name}:1"]} for name, id_ in zip(NAMES, ids, strict=True)]
     (tmp_path / "peers.json").write_text(json.dumps(rows))

@@ -40,7 +40,7 @@ async def letters(alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch) -> Runnin
 
 
 @pytest.mark.slow
-async def test_dead_letters_are_shown_sent_again_and_dropped(letters: RunningNode) -> None:
+async def test_dead_letters_are_listed_shown_replayed_and_dropped(letters: RunningNode) -> None:
     first, second, third = [letter["number"] for letter in await answer(letters, "dead-letters", "list")]
     shown = (await run(letters, "dead-letters", "list")).output
     assert "there was no room to wait" in shown
@@ -59,7 +59,7 @@ async def test_dead_letters_are_shown_sent_again_and_dropped(letters: RunningNod
 
 
 @pytest.mark.slow
-async def test_a_list_says_what_it_leaves_out_and_letters_of_one_sink_can_be_dropped(
+async def test_dead_letters_are_paginated_and_can_be_dropped_by_sink(
     letters: RunningNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(dead_letters, "PAGE_SIZE", 2)
@@ -94,7 +94,7 @@ async def test_alerts_are_counted_and_sinks_tested(letters: RunningNode, monkeyp
     assert (await run(letters, "alerts", "test", "--key", key)).exit_code == 0
 
 
-async def test_a_gateway_names_who_can_be_asked(alone: MemoryWorld) -> None:
+async def test_alerts_list_on_a_gateway_suggests_a_validator(alone: MemoryWorld) -> None:
     await alone.start("v0")
     (gateway,) = await alone.start("g0")
     result = await run(gateway, "alerts", "list")

@@ -47,7 +47,7 @@ async def answer(world: MemoryWorld, *words: object) -> Any:
 
 
 @pytest.mark.slow
-async def test_a_log_is_exported_and_checked_anywhere(world: MemoryWorld, tmp_path: Path) -> None:
+async def test_exported_log_verifies_and_tampering_is_detected(world: MemoryWorld, tmp_path: Path) -> None:
     file = tmp_path / "audit-of-v0.jsonl"
     exported = await answer(world, "audit", "export", file)
     assert exported["entries"] == exported["last_sequence"] == 3
@@ -70,7 +70,7 @@ async def test_a_log_is_exported_and_checked_anywhere(world: MemoryWorld, tmp_pa
     assert (empty.exit_code, "there are no entries to verify" in empty.output) == (NOT_VERIFIED, True)
 
 
-async def test_the_last_entries_are_shown_in_words(world: MemoryWorld) -> None:
+async def test_tail_prints_the_last_entries_as_text(world: MemoryWorld) -> None:
     result = await run(world, "audit", "tail", "-n", 2, "--no-follow")
     first, second = result.output.splitlines()
     assert f"revocation key_id {LEAKED}" in first
@@ -78,7 +78,7 @@ async def test_the_last_entries_are_shown_in_words(world: MemoryWorld) -> None:
     assert "applied (spring) asked by" in second
 
 
-async def test_new_entries_are_followed(world: MemoryWorld, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_tail_follows_new_entries(world: MemoryWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(audit, "POLL_SECONDS", 0.01)
     said: list[dict[str, Any]] = []
     monkeypatch.setattr(audit, "print_json", said.append)
@@ -94,7 +94,7 @@ async def test_new_entries_are_followed(world: MemoryWorld, monkeypatch: pytest.
     assert said[-1]["about"]["key_id"] == "a" * 32
 
 
-async def test_who_could_sign_at_a_height_is_proven_from_the_genesis(world: MemoryWorld) -> None:
+async def test_directory_verify_proves_the_signers_of_a_height_from_the_genesis(world: MemoryWorld) -> None:
     genesis = world.material.genesis
     before = await answer(world, "directory", "verify", "--height", 2, "--genesis", genesis_hash(genesis))
     assert (before["epoch"], before["signers"]) == (1, ["v0"])

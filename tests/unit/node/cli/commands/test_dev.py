@@ -36,7 +36,7 @@ __all__ = ["ada", "background", "here", "material", "node"]  # fixtures
 @pytest.mark.parametrize(
     ("version", "after"), [("1.0.3", "1.0.4"), ("1.0.9", "1.0.10"), ("1.0.0-rc", "1.0.0-rc.1"), ("7", "7.1")]
 )
-def test_versions_grow_by_themselves(version: str, after: str) -> None:
+def test_next_version_increments_the_patch_number_or_appends_one(version: str, after: str) -> None:
     assert next_version(version) == after
 
 
@@ -63,7 +63,7 @@ async def test_a_migration_is_announced_before_the_world_starts(
     assert notice.startswith(f"{data} will be migrated to data format 2. This cannot be undone")
 
 
-def test_rules_are_for_their_own_world_or_the_one_that_all_commands_mean(
+def test_dev_uses_the_world_of_its_script_or_the_one_at_the_default_gateway(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     own, other = dev_world_dir(tmp_path / "Fischmärkte.py"), dev_world_dir(tmp_path / "a" / "Fischmärkte.py")
@@ -80,7 +80,7 @@ def test_rules_are_for_their_own_world_or_the_one_that_all_commands_mean(
     assert running_gateway(own) is None, "a world of another port is left alone"
 
 
-def test_a_world_that_one_key_of_this_machine_cannot_change_is_refused(
+def test_dev_refuses_a_world_that_one_local_key_cannot_govern(
     node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refused(*words: object) -> str:
@@ -103,7 +103,7 @@ def test_a_world_that_one_key_of_this_machine_cannot_change_is_refused(
 
 
 @pytest.mark.slow
-def test_one_key_puts_a_module_into_force_in_a_few_blocks_and_leaves_no_proposal_open(
+def test_enact_activates_a_module_in_a_few_blocks_and_leaves_no_proposal_open(
     node: Node, background: Background
 ) -> None:
     code, given = COUNTER.read_bytes(), json.loads(MANIFEST.read_text())
@@ -125,7 +125,7 @@ def test_one_key_puts_a_module_into_force_in_a_few_blocks_and_leaves_no_proposal
     assert done("module", "show", "counter")["manifest"]["version"] == "1.0.1"
 
 
-def test_actions_of_one_kind_do_not_hide_those_of_another() -> None:
+def test_actions_are_throttled_per_kind() -> None:
     workshop = dev._DevSession(GatewayClient("http://127.0.0.1:1"), "", [agent("ada"), agent("bob")], Output.table)
 
     def is_shown(kind: str) -> bool:

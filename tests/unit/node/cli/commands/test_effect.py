@@ -20,7 +20,7 @@ from agentworld_node.cli.app import FAILED
 from agentworld_node.cli.commands import effect, proposal
 from agentworld_node.node import Node
 from tests.unit.core.world.modules.governed import FakeSandbox, manifest
-from tests.unit.node.cli.commands.test_proposal import done, gov, put_into_force
+from tests.unit.node.cli.commands.test_proposal import approve_and_apply, done, gov
 from tests.unit.node.cli.test_cli import Background, ada, background, invoke, material
 from tests.unit.node.material import WORLD, Material, signer
 from tests.unit.node.running import MemoryWorld, RunningNode
@@ -78,7 +78,7 @@ def node(running: RunningNode, gov: tuple[str, str], ada: tuple[str, ...], tmp_p
     words = ("capability.grant", json.dumps(grant), "policy.set", json.dumps(rules))
     assert invoke("submit", *act, *words).exit_code == 0
     done("module", "publish", tmp_path / "courier.wasm", "--manifest", tmp_path / "courier.json", *gov)
-    put_into_force(1, gov)
+    approve_and_apply(1, gov)
     assert invoke("submit", *ada, "agent.register", '{"position": [0, 0]}', "mail.post", "{}").exit_code == 0
     return node
 
@@ -95,7 +95,7 @@ def memory(node: Node) -> bytes:
 
 
 @pytest.mark.slow
-def test_an_effect_is_shown_settled_once_and_handed_back(node: Node, worker: tuple[str, str]) -> None:
+def test_effect_is_shown_settled_once_and_its_receipt_reaches_the_module(node: Node, worker: tuple[str, str]) -> None:
     (waiting,) = done("effect", "list")["effects"]
     assert (waiting["intent"], waiting["kind"], waiting["ref"]) == (1, "mail.send", "letter")
     shown = done("effect", "show", 1)
@@ -114,14 +114,14 @@ def test_an_effect_is_shown_settled_once_and_handed_back(node: Node, worker: tup
 
 
 @pytest.mark.slow
-def test_a_failure_is_told_to_people_too(node: Node, gov: tuple[str, str]) -> None:
+def test_effect_can_be_settled_as_failed(node: Node, gov: tuple[str, str]) -> None:
     told = invoke("effect", "settle", 1, '{"status": "failed", "result": null}', *gov)
     assert "Effect 1 is settled as failed at height" in told.stdout, told.output
     assert b"letter failed None None" in memory(node)
 
 
 @pytest.mark.slow
-def test_what_is_no_receipt_is_told(node: Node, worker: tuple[str, str]) -> None:
+def test_invalid_receipt_is_refused(node: Node, worker: tuple[str, str]) -> None:
     for receipt, says in (
         ("{", "RECEIPT"),
         ("[]", "RECEIPT"),
@@ -137,14 +137,16 @@ def test_what_is_no_receipt_is_told(node: Node, worker: tuple[str, str]) -> None
 
 
 @pytest.mark.slow
-def test_another_key_is_refused_by_the_world(node: Node, ada: tuple[str, ...]) -> None:
+def test_receipt_from_an_unauthorized_key_is_refused(node: Node, ada: tuple[str, ...]) -> None:
     result = invoke("effect", "settle", 1, '{"status": "done", "result": 1}', *ada[:2])
     assert (result.exit_code, "unauthorized" in result.stderr) == (FAILED, True), result.output
     assert memory(node) == b""
 
 
 @pytest.mark.slow
-def test_a_worker_of_its_own(node: Node, running: RunningNode, background: Background) -> None:
+def test_effect_worker_api_reads_parameters_and_settles_once(
+    node: Node, running: RunningNode, background: Background
+) -> None:
     async def work() -> None:
         async with running.client() as client:
             (waiting,) = await waiting_effects(client)

@@ -39,8 +39,8 @@ def says(result: Result) -> str:
     return " ".join(result.output.split())
 
 
-class TestKey:
-    def test_what_kubectl_prints_is_proven_by_the_key_of_the_validator(self) -> None:
+class TestWithPublicKey:
+    def test_base64_evidence_is_verified_with_the_validator_key(self) -> None:
         result = check("-", "--public-key", KEY, "--output", "json", stdin=text(proof()))
         assert result.exit_code == 0, result.output
         facts = json.loads(result.output)
@@ -49,17 +49,17 @@ class TestKey:
         assert facts["keys"] == [signer("v1").key_id]
         assert "genesis" not in facts, "nothing is known of one"
 
-    def test_a_file_does_as_well_wrapped_or_as_bytes(self, tmp_path: Path) -> None:
+    def test_file_may_hold_base64_wrapped_base64_or_bytes(self, tmp_path: Path) -> None:
         file = tmp_path / "proof"
         whole = text(proof())
         for data in (whole.encode(), "\n".join([whole[:76], whole[76:], ""]).encode(), encode(proof())):
             file.write_bytes(data)
             assert check(file, "--public-key", KEY).exit_code == 0
 
-    def test_bytes_are_read_from_standard_input_too(self) -> None:
+    def test_bytes_are_read_from_standard_input(self) -> None:
         assert check("-", "--public-key", KEY, stdin=encode(proof())).exit_code == 0
 
-    def test_a_proof_under_two_keys_takes_both(self) -> None:
+    def test_evidence_signed_with_two_keys_needs_both(self) -> None:
         votes = [
             sign(
                 draft_vote(
@@ -90,23 +90,23 @@ class TestKey:
             Equivocation(proof().first, proof(height=6).second),
         ],
     )
-    def test_what_proves_nothing_is_refused(self, item: Equivocation) -> None:
+    def test_invalid_evidence_is_refused(self, item: Equivocation) -> None:
         refused = check("-", "--public-key", KEY, stdin=text(item))
         assert (refused.exit_code, "nothing is proven" in says(refused)) == (NOT_VERIFIED, True)
 
-    def test_the_key_of_another_proves_nothing(self) -> None:
+    def test_key_of_another_validator_fails_verification(self) -> None:
         refused = check("-", "--public-key", signer("v2").public_key.hex(), stdin=text(proof()))
         assert refused.exit_code == NOT_VERIFIED
         assert signer("v1").key_id in says(refused)
 
     @pytest.mark.parametrize("key", ["", "xyz", "ab" * 31, "é" * 64])
-    def test_what_is_no_key_is_refused_by_name(self, key: str) -> None:
+    def test_malformed_public_key_is_refused(self, key: str) -> None:
         refused = check("-", "--public-key", key, stdin=text(proof()))
         assert (refused.exit_code, "--public-key" in says(refused)) == (FAILED, True)
 
 
-class TestRefused:
-    def test_two_messages_alone_need_somebody_who_says_whose_keys_they_are(self) -> None:
+class TestInvalidUsage:
+    def test_bare_evidence_needs_a_public_key_or_a_source(self) -> None:
         refused = check("-", stdin=text(proof()))
         assert refused.exit_code == FAILED
         assert "--public-key" in says(refused)
@@ -121,7 +121,7 @@ class TestRefused:
             (["--source", "x"], EvidenceFile(GENESIS, (), proof())),
         ],
     )
-    def test_options_without_a_meaning(self, words: list[str], item: Equivocation | EvidenceFile) -> None:
+    def test_conflicting_options_are_refused(self, words: list[str], item: Equivocation | EvidenceFile) -> None:
         refused = check("-", *words, stdin=text(item))
         assert (refused.exit_code, words[0] in says(refused)) == (FAILED, True)
 
@@ -138,12 +138,12 @@ class TestRefused:
             (b"\xff\xfe", "holds no proof"),
         ],
     )
-    def test_what_is_no_proof_is_told_as_such(self, stdin: str | bytes, why: str) -> None:
+    def test_input_that_is_not_evidence_is_reported(self, stdin: str | bytes, why: str) -> None:
         refused = check("-", "--public-key", KEY, stdin=stdin)
         assert (refused.exit_code, why in says(refused)) == (FAILED, True), refused.output
 
 
-def test_a_saved_file_may_come_as_text_or_by_pipe() -> None:
+def test_evidence_file_is_read_from_a_pipe_as_base64_or_bytes() -> None:
     file = EvidenceFile(GENESIS, (), proof())
     for stdin in (text(file), text(file).encode("utf-16"), encode(file)):
         result = check("-", "--genesis", genesis_hash(GENESIS), stdin=stdin)

@@ -46,10 +46,10 @@ from agentworld_node.cli.event_lines import _PROBLEM_COLORS, event_line
         ("agent.moved", None, "agent.moved null"),
     ],
 )
-def test_events_are_told_in_words_or_as_they_are(kind: str, payload: Any, says: str) -> None:
+def test_event_is_described_as_a_sentence_or_falls_back_to_json(kind: str, payload: Any, says: str) -> None:
     assert event_line({"kind": kind, "payload": payload}) == says
 
 
 @pytest.mark.slow
-def test_only_events_that_there_are_have_words() -> None:
+def test_sentences_colors_and_hidden_kinds_refer_to_existing_event_kinds() -> None:
     assert {*(kind.split()[0] for kind in SENTENCES), *_PROBLEM_COLORS, *HIDDEN_KINDS} <= set(EVENT_KINDS)

@@ -44,7 +44,7 @@ def archive(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.slow
-def test_the_folder_has_all_that_a_world_begins_with(archive: Path, tmp_path: Path) -> None:
+def test_fork_creates_the_initial_state_and_manifests(archive: Path, tmp_path: Path) -> None:
     folder = tmp_path / "test"
     (tmp_path / "lake.py").write_text(RULES)
     words = [
@@ -75,7 +75,7 @@ def test_the_folder_has_all_that_a_world_begins_with(archive: Path, tmp_path: Pa
 
 
 @pytest.mark.slow
-def test_rules_of_another_name_leave_the_old_ones_in_force_and_that_is_said(archive: Path, tmp_path: Path) -> None:
+def test_module_replaces_only_the_one_of_its_name_and_kept_modules_are_listed(archive: Path, tmp_path: Path) -> None:
     (tmp_path / "lake.py").write_text(RULES)
     words = ["fork", "--source", archive, "--module"]
     beside = invoke(*words, tmp_path / "lake.py", "--as", "one", "--data", tmp_path / "one").stdout
@@ -86,7 +86,7 @@ def test_rules_of_another_name_leave_the_old_ones_in_force_and_that_is_said(arch
     assert "old rules" not in instead
 
 
-def test_what_cannot_be_made_leaves_nothing(archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_fork_leaves_no_files(archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     words = ["--source", archive, "--data", tmp_path / "new"]
     assert "would count in both" in invoke("fork", "--as", "aurora", *words).stderr
     assert invoke("fork", "--as", "No name", *words).exit_code == FAILED
@@ -97,7 +97,7 @@ def test_what_cannot_be_made_leaves_nothing(archive: Path, tmp_path: Path, monke
     assert not [*tmp_path.iterdir()]
 
 
-def test_a_world_that_starts_over_begins_with_the_same(archive: Path, tmp_path: Path) -> None:
+def test_reset_of_a_fork_keeps_its_origin_state(archive: Path, tmp_path: Path) -> None:
     assert invoke("fork", "--as", "test", "--source", archive, "--data", tmp_path / "test").exit_code == 0
     result = invoke("reset", "--data", tmp_path / "test", "--yes", "-o", "json")
     assert json.loads(result.stdout)["left"] == []
@@ -105,7 +105,7 @@ def test_a_world_that_starts_over_begins_with_the_same(archive: Path, tmp_path: 
 
 
 @pytest.mark.slow
-def test_both_futures_are_compared(archive: Path, tmp_path: Path) -> None:
+def test_compare_shows_the_actions_of_a_fork_and_its_origin(archive: Path, tmp_path: Path) -> None:
     world = World(COUNTER, name="aurora", beat_ms=0)
     world.agent("ada").act("counter.add", by=5)
     future = world.fork("test")

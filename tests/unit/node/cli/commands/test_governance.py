@@ -41,7 +41,7 @@ async def answer(*words: object, exit_code: int = 0) -> Any:
     return json.loads(result.output)
 
 
-async def test_governance_is_changed_with_signatures_that_were_given_apart(world: MemoryWorld, tmp_path: Path) -> None:
+async def test_separately_signed_copies_are_merged_to_change_governance(world: MemoryWorld, tmp_path: Path) -> None:
     new = signer("new").public_key.hex()
     prepared = await answer("prepare", "directory", "--add-key", new, "--threshold", 2, "--reason", "two of us")
     file, copy = tmp_path / "directory-2.cbor", tmp_path / "copy.cbor"
@@ -60,7 +60,9 @@ async def test_governance_is_changed_with_signatures_that_were_given_apart(world
 
 
 @pytest.mark.slow
-async def test_a_key_is_revoked_and_the_wrong_key_may_not_sign(world: MemoryWorld, tmp_path: Path) -> None:
+async def test_revocation_is_submitted_and_a_non_governance_key_may_not_sign(
+    world: MemoryWorld, tmp_path: Path
+) -> None:
     await answer("prepare", "revoke", LEAKED, "--reason", "stolen", "--out", "leaked.cbor")
     refused = await run("sign", "leaked.cbor", "--key", "new.pem")
     assert refused.exit_code == FAILED
@@ -75,7 +77,7 @@ async def test_a_key_is_revoked_and_the_wrong_key_may_not_sign(world: MemoryWorl
         assert [item.key_id for item in (await client.revocations()).statements] == [LEAKED]
 
 
-async def test_a_world_takes_what_is_signed_in_its_own_folder(world: MemoryWorld, tmp_path: Path) -> None:
+async def test_file_signed_inside_a_world_directory_needs_no_submit(world: MemoryWorld, tmp_path: Path) -> None:
     folder = tmp_path / "agentworld" / "aurora"
     (folder / "keys").mkdir(parents=True)
     (folder / "genesis.cbor").write_bytes(b"")
@@ -87,7 +89,7 @@ async def test_a_world_takes_what_is_signed_in_its_own_folder(world: MemoryWorld
     assert "next: agentworld governance submit own.cbor" in (await run("sign", "own.cbor", "--key", "gov.pem")).output
 
 
-async def test_whoever_revokes_a_key_that_nobody_trusts_is_told(world: MemoryWorld) -> None:
+async def test_revoking_an_untrusted_key_prints_a_warning(world: MemoryWorld) -> None:
     says = "The world trusts no key with this id"
     for key_id, warned in ((signer("v0").key_id, False), ("ab" * 16, True)):
         prepared = await run("prepare", "revoke", key_id, "--out", "lost.cbor")
@@ -107,7 +109,7 @@ async def test_whoever_revokes_a_key_that_nobody_trusts_is_told(world: MemoryWor
         (("submit", "nothing.cbor"), "cannot be read"),
     ],
 )
-async def test_wrong_words_are_refused(world: MemoryWorld, words: tuple[object, ...], says: str) -> None:
+async def test_invalid_arguments_are_refused(world: MemoryWorld, words: tuple[object, ...], says: str) -> None:
     result = await run(*words)
     assert (result.exit_code, says in result.output) == (FAILED, True), result.output
     assert world.nodes["v0"].node.ledger.chain.directories[-1].directory.epoch == 1

@@ -26,7 +26,7 @@ def invoke(*words: object) -> Result:
     return CliRunner().invoke(app, ["module", *(str(word) for word in words)])
 
 
-def test_check_prints_what_the_manifest_must_name() -> None:
+def test_check_prints_the_hash_size_and_entry_points() -> None:
     result = invoke("check", EXAMPLE / "counter.wasm", "-o", "json")
     manifest = json.loads((EXAMPLE / "manifest.json").read_text())
     assert json.loads(result.stdout) == {
@@ -38,7 +38,7 @@ def test_check_prints_what_the_manifest_must_name() -> None:
     assert manifest["wasm_hash"] in invoke("check", EXAMPLE / "counter.wasm").stdout
 
 
-def test_check_says_what_is_wrong(tmp_path: Path) -> None:
+def test_check_reports_an_invalid_module(tmp_path: Path) -> None:
     for name, content, words in (("text", b"(module)", "binary"), ("other", module(), "call")):
         (tmp_path / name).write_bytes(content)
         result = invoke("check", tmp_path / name, "--entry", "call")
@@ -80,7 +80,7 @@ def pay(state, action):
 
 
 @pytest.mark.slow
-def test_run_lets_rules_read_a_world_and_keeps_their_rows_there(tmp_path: Path) -> None:
+def test_run_reads_a_world_file_and_writes_changed_rows_back(tmp_path: Path) -> None:
     (rules := tmp_path / "town.py").write_text(TOWN)
     action = {"action_id": "a1", "actor_id": "ada", "kind": "town.pay", "payload": {}}
     call = {"ctx": {"module_id": "town"}, "action": {"$cbor": action}}
@@ -116,14 +116,14 @@ def batch_answering(body: str) -> bytes:
         ("(unreachable)", "reduce_batch: trap"),
     ],
 )
-def test_compare_compares_a_batch_with_calls_of_their_own(tmp_path: Path, answer: str, words: str) -> None:
+def test_compare_checks_batch_outputs_against_single_calls(tmp_path: Path, answer: str, words: str) -> None:
     (tmp_path / "m.wasm").write_bytes(batch_answering(answer))
     result = invoke("compare", tmp_path / "m.wasm", "-i", EXAMPLE / "input.json", "--items", 2)
     assert words in result.stdout + result.stderr
     assert (result.exit_code == 0) == (words == "the same outputs")
 
 
-def test_compare_gives_a_reducer_the_state_of_the_item_before(tmp_path: Path) -> None:
+def test_compare_passes_the_state_from_one_item_to_the_next(tmp_path: Path) -> None:
     words = ("compare", EXAMPLE / "counter.wasm", "-i", EXAMPLE / "input.json", "-o", "json", "--items", 30)
     shown = json.loads(invoke(*words).stdout)
     assert (shown["items"], shown["answers"]) == (30, 30)
@@ -134,7 +134,7 @@ def test_compare_gives_a_reducer_the_state_of_the_item_before(tmp_path: Path) ->
     assert "--input" in refused.stderr
 
 
-def test_run_takes_and_gives_bytes_as_they_are(tmp_path: Path) -> None:
+def test_run_passes_binary_input_and_output_through(tmp_path: Path) -> None:
     (tmp_path / "echo.wasm").write_bytes(module())
     (tmp_path / "input.bin").write_bytes(b"\xff\xfe no document")
     result = invoke("run", tmp_path / "echo.wasm", "-i", tmp_path / "input.bin", "-o", "json")
@@ -142,13 +142,13 @@ def test_run_takes_and_gives_bytes_as_they_are(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["INPUT.JSON", "input.txt", "input"])
-def test_json_is_known_by_its_beginning_too(tmp_path: Path, name: str) -> None:
+def test_json_input_is_detected_by_content_regardless_of_file_name(tmp_path: Path, name: str) -> None:
     (tmp_path / name).write_bytes((EXAMPLE / "input.json").read_text().encode("utf-16"))
     result = invoke("run", EXAMPLE / "counter.wasm", "-i", tmp_path / name, "-o", "json")
     assert json.loads(result.stdout)["output"]["emits"][0]["payload"]["total"] == 5
 
 
-def test_run_says_how_a_call_failed(tmp_path: Path) -> None:
+def test_run_reports_why_a_call_failed(tmp_path: Path) -> None:
     run = ("run", EXAMPLE / "counter.wasm", "-i", EXAMPLE / "input.json")
     for more, reason in ((("--fuel", 5), "out_of_fuel"), (("--entry", "call"), "exports")):
         result = invoke(*run, *more)
@@ -164,14 +164,14 @@ def test_run_says_how_a_call_failed(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "text", ["", "{", '{"a": 1.5}', '{"$hex": "0"}', '{"$hex": 1}', "[1e400]", "[" * 100_000, "[NaN]"]
 )
-def test_an_input_that_stands_for_nothing_is_refused(tmp_path: Path, text: str) -> None:
+def test_invalid_json_input_is_refused(tmp_path: Path, text: str) -> None:
     (tmp_path / "input.json").write_text(text)
     result = invoke("run", EXAMPLE / "counter.wasm", "-i", tmp_path / "input.json")
     assert result.exit_code == FAILED
     assert "--input" in result.stderr
 
 
-def test_a_state_needs_an_input_that_is_a_map(tmp_path: Path) -> None:
+def test_state_option_requires_a_map_as_input(tmp_path: Path) -> None:
     for name, content in (("a.json", b"[1]"), ("a.bin", b"\x01"), ("b.bin", b"\xff")):
         (tmp_path / name).write_bytes(content)
         result = invoke("run", EXAMPLE / "counter.wasm", "-i", tmp_path / name, "--state", tmp_path / "state")
@@ -195,21 +195,21 @@ def test_a_state_needs_an_input_that_is_a_map(tmp_path: Path) -> None:
         encode_value([1, {"x": b""}]),
     ],
 )
-def test_the_json_form_of_a_value_stands_for_that_value(value: Any) -> None:
+def test_values_round_trip_through_their_json_form(value: Any) -> None:
     assert json_values.parse(json.dumps(json_values.render(value)), field="x") == value
 
 
-def test_an_integer_of_more_than_64_bits_has_no_form() -> None:
+def test_integer_above_64_bits_is_refused() -> None:
     with pytest.raises(InvalidField):
         json_values.parse(str(2**64), field="x")
 
 
-def test_the_hash_is_that_of_the_file() -> None:
+def test_check_prints_the_content_hash_of_the_file() -> None:
     assert content_id((EXAMPLE / "counter.wasm").read_bytes()) in invoke("check", EXAMPLE / "counter.wasm").stdout
 
 
 @pytest.mark.slow
-def test_rules_in_python_are_built_where_a_genesis_looks_for_them(tmp_path: Path) -> None:
+def test_build_writes_the_wasm_file_and_manifest_of_a_python_script(tmp_path: Path) -> None:
     script = tmp_path / "My lake.py"
     script.write_text('from agentworld import on\n\n@on("lake.fish")\ndef fish(state, action):\n    return 7\n')
     result = invoke("build", script, "--into", tmp_path / "built")

@@ -13,7 +13,7 @@ from agentworld_node.cli.app import FAILED
 from agentworld_node.cli.commands import dev
 from agentworld_node.cli.formats import Output
 from agentworld_node.node import Node
-from tests.unit.node.cli.commands.test_proposal import done, gov, here, node, put_into_force
+from tests.unit.node.cli.commands.test_proposal import approve_and_apply, done, gov, here, node
 from tests.unit.node.cli.test_cli import ada, background, invoke, material
 
 __all__ = ["ada", "background", "gov", "here", "material", "node"]  # fixtures
@@ -42,13 +42,15 @@ def test_a_rule_for_an_unknown_event_is_reported_once(node: Node, gov: tuple[str
     assert "agent.moved" in warning["message"]
 
 
-def test_rules_can_be_published_again_and_again(node: Node, gov: tuple[str, str], tmp_path: Path) -> None:
+def test_republishing_assigns_versions_and_reuses_registered_ones(
+    node: Node, gov: tuple[str, str], tmp_path: Path
+) -> None:
     lake = tmp_path / "lake.py"
 
     def publish(table: str, *options: str) -> dict[str, Any]:
         lake.write_text(RULES.format(table=table))
         answer = done("module", "publish", lake, *options, *gov)
-        put_into_force(answer["proposal"], gov)
+        approve_and_apply(answer["proposal"], gov)
         return answer
 
     assert publish("nets")["version"] == "1.0.0"
@@ -76,7 +78,7 @@ def test_rules_can_be_published_again_and_again(node: Node, gov: tuple[str, str]
     changes = done("proposal", "show", proposed["proposal"])["for_clients"]
     assert changes == ["lake: the table boats is no longer used; its rows stay in the state"]
 
-    put_into_force(done("module", "deactivate", "lake", "--reason", "dry", *gov)["proposal"], gov)
+    approve_and_apply(done("module", "deactivate", "lake", "--reason", "dry", *gov)["proposal"], gov)
     assert active_versions() == {}
     assert "is not active" in invoke("module", "deactivate", "lake", "--reason", "dry", *gov).stderr
 

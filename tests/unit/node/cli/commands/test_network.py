@@ -58,7 +58,9 @@ BAN = {"subject": "head", "reason": "is forged", "ends_in_ms": 9_000}
         (WELL, document(peer("v1"), heard_by=0), ["no peer takes part in lookups, so only listed peers are found"]),
     ],
 )
-def test_each_trouble_is_told_once(status: NodeStatus, found: dict[str, Any], causes: list[str]) -> None:
+def test_each_problem_is_reported_once_with_a_remedy(
+    status: NodeStatus, found: dict[str, Any], causes: list[str]
+) -> None:
     told = list(find_problems(status, found))
     assert [finding.cause for finding in told] == causes
     assert all(finding.remedy for finding in told)

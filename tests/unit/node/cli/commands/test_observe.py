@@ -9,7 +9,7 @@ from typer.testing import CliRunner
 from agentworld_node.cli.app import app
 
 
-def test_a_missing_genesis_is_named_by_its_option(tmp_path: Path) -> None:
+def test_missing_genesis_file_error_names_the_option(tmp_path: Path) -> None:
     missing = tmp_path / "genesis.cbor"
     typed = ["--world", "aurora", "--genesis-hash", "ab" * 32, "--peer", "127.0.0.1:1", "--genesis", str(missing)]
     result = CliRunner().invoke(app, ["observe", *typed, "--data-folder", str(tmp_path / "data")])

@@ -51,7 +51,7 @@ def refused(*words: object, exit_code: int = FAILED) -> str:
     return " ".join(result.output.split())
 
 
-def test_a_card_is_the_same_each_time_and_keeps_its_keys_at_another_address() -> None:
+def test_card_is_stable_and_keeps_its_keys_when_the_address_changes() -> None:
     first = card("ada", "--address", "ada.example:4001")
     assert card("ada") == first
     moved = card("ada", "--address", "ada.example:4002", "--address", "[2001:db8::1]:4002")
@@ -67,7 +67,7 @@ def test_a_card_is_the_same_each_time_and_keeps_its_keys_at_another_address() ->
         *("198.18.0.256:4001", "198.18.1:4001", "[fe80::1]:4001", "[1:2]:4001", "0.0.0.1:4001"),
     ],
 )
-def test_a_wrong_address_makes_nothing(address: str, tmp_path: Path) -> None:
+def test_invalid_address_is_refused_and_creates_no_files(address: str, tmp_path: Path) -> None:
     message = refused("card", "ada", "--address", address)
     assert "--address" in message
     assert "host:port" in message
@@ -127,13 +127,13 @@ def test_a_reply_that_quotes_another_card_is_refused() -> None:
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_a_card_is_read_as_mail_and_editors_leave_it(encoding: str, tmp_path: Path) -> None:
+def test_card_is_read_when_wrapped_quoted_or_reencoded(encoding: str, tmp_path: Path) -> None:
     text = card("ada")["card"]
     (tmp_path / "mail").write_bytes("".join(f"> {line}\r\n" for line in textwrap.wrap(text, 70)).encode(encoding))
     assert load_card("mail") == load_card(text) == load_card("ada.card")
 
 
-def test_a_card_that_was_cut_or_changed_is_refused() -> None:
+def test_truncated_or_modified_card_is_refused() -> None:
     text = card("ada", "--address", "ada.example:4001")["card"]
     whole, other = read_card(text, field=""), read_card(card("bo")["card"], field="")
     member = whole.members[0]
@@ -155,7 +155,7 @@ VALUES = st.recursive(
 
 
 @given(VALUES)
-def test_whatever_a_text_holds_it_is_refused_in_words(value: Any) -> None:
+def test_arbitrary_token_content_raises_invalid_field(value: Any) -> None:
     assert encode_value(value)
     with pytest.raises(InvalidField):
         read_card(party_cards._encode_token(party_cards.CARD, value), field="CARD")
@@ -163,7 +163,7 @@ def test_whatever_a_text_holds_it_is_refused_in_words(value: Any) -> None:
         read_invitation(party_cards._encode_token(party_cards.INVITATION, [value, value, [value]]), field="INVITATION")
 
 
-def test_parties_that_are_all_elsewhere_get_a_genesis_to_sign(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_found_without_a_local_party_writes_a_genesis_to_sign(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("ada", "bo", "cy"):
         card(name, "--address", f"{name}.example:4001")
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "laptop"))
@@ -176,11 +176,13 @@ def test_parties_that_are_all_elsewhere_get_a_genesis_to_sign(tmp_path: Path, mo
     assert not read_draft((tmp_path / "genesis.cbor").read_bytes(), file="").lacks()
 
 
-def test_parties_that_cannot_reach_each_other_found_nothing() -> None:
+def test_found_is_refused_if_no_party_has_an_address() -> None:
     assert "none has an address" in refused("found", "shared", card("ada")["card"], card("bo")["card"])
 
 
-def test_a_party_without_a_world_is_told_how_to_get_one(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_join_reports_unreachable_peers_invalid_invitations_and_ambiguous_parties(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     card("ada")
     monkeypatch.setattr(shared_genesis, "RESPONSE_TIMEOUT_SECONDS", 0.3)
     nowhere = Invitation(world_id="shared", genesis_hash="0" * 64, peers=[f"127.0.0.1:{free_port()}"]).text()
@@ -190,7 +192,7 @@ def test_a_party_without_a_world_is_told_how_to_get_one(monkeypatch: pytest.Monk
     assert "name one of ada, bo" in refused("join", nowhere)
 
 
-def test_who_joins_again_is_sent_to_her_party_and_gets_no_second_one(
+def test_joining_again_points_to_the_existing_party_and_creates_no_second_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(shared_genesis, "RESPONSE_TIMEOUT_SECONDS", 0.3)
@@ -224,7 +226,7 @@ def test_a_founder_that_returns_with_rotated_keys_is_not_told_to_replace_itself(
     assert ("--replace" in result.output, "prepare admit" in result.output) == (not has_own_keys, not has_own_keys)
 
 
-def test_founders_with_one_address_are_warned(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_founders_with_the_same_address_get_a_warning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     texts = [card(name, "--address", "127.0.0.1:4001")["card"] for name in ("ada", "bo")]
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "laptop"))
     assert "several validators have the address 127.0.0.1:4001" in run("found", "shared", *texts).output

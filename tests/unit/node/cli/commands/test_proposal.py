@@ -70,7 +70,7 @@ def done(*words: object) -> dict[str, Any]:
     return dict(lines(result)[0])
 
 
-def put_into_force(number: int, gov: tuple[str, str]) -> None:
+def approve_and_apply(number: int, gov: tuple[str, str]) -> None:
     assert done("proposal", "shadow", number, *gov)["status"] == "ok"
     assert done("proposal", "approve", number, *gov, "--agent", "second")["state"] == "approved"
     assert done("proposal", "apply", number, *gov)["state"] == "applied"
@@ -85,7 +85,7 @@ def count(node: Node) -> Any:
 
 
 @pytest.mark.slow
-def test_a_module_is_published_acts_and_is_upgraded(
+def test_module_is_published_called_upgraded_and_rolled_back(
     node: Node, gov: tuple[str, str], ada: tuple[str, ...], tmp_path: Path
 ) -> None:
     assert "no module is active" in invoke("module", "list").stdout
@@ -124,15 +124,15 @@ def test_a_module_is_published_acts_and_is_upgraded(
     (tmp_path / "newer.json").write_text(json.dumps(newer))
     upgrade = done("module", "publish", COUNTER, "--manifest", tmp_path / "newer.json", *gov)
     assert upgrade == {"artifact": published["artifact"], "proposal": 2}
-    put_into_force(2, gov)
+    approve_and_apply(2, gov)
     assert done("module", "show", "counter")["manifest"]["version"] == "1.1.0"
     assert invoke("submit", *ada, "counter.add", '{"by": 1}').exit_code == 0
     assert count(node) == [8, 3]
     assert done("module", "publish", COUNTER, "--manifest", MANIFEST, *gov)["proposal"] == 3
-    put_into_force(3, gov)
+    approve_and_apply(3, gov)
     assert done("module", "show", "counter")["manifest"]["version"] == "1.0.0", "a version is put into force again"
     assert done("module", "rollback", "counter", "--reason", "a mistake", *gov)["proposal"] == 4
-    put_into_force(4, gov)
+    approve_and_apply(4, gov)
     assert done("module", "show", "counter")["manifest"]["version"] == "1.1.0"
     assert count(node) == [8, 3], "with the state that it had then"
     (tmp_path / "other.json").write_text(json.dumps({**newer, "name": "Another"}))
@@ -149,7 +149,7 @@ def test_a_module_is_published_acts_and_is_upgraded(
 
 
 @pytest.mark.slow
-def test_each_step_says_the_next_one_which_works_as_printed(node: Node, here: str, ada: tuple[str, ...]) -> None:
+def test_each_step_prints_a_next_command_that_works(node: Node, here: str, ada: tuple[str, ...]) -> None:
     said = invoke("module", "publish", COUNTER, "--manifest", MANIFEST, "--gateway", here)
     steps = []
     while "next: agentworld " in said.stdout:
@@ -168,24 +168,24 @@ def test_the_state_limit_is_changed_by_a_proposal(node: Node, gov: tuple[str, st
     refused = invoke("proposal", "state-limit", "256MB", *gov)
     assert refused.exit_code != 0
     assert "256Mi" in refused.output
-    put_into_force(done("proposal", "state-limit", "1.5Gi", *gov)["proposal"], gov)
+    approve_and_apply(done("proposal", "state-limit", "1.5Gi", *gov)["proposal"], gov)
     assert state_limit(node.ledger.chain.tree) == 1536 * 1024 * 1024
 
 
-def test_without_a_world_here_the_key_must_be_given(node: Node) -> None:
+def test_key_is_required_without_a_local_world(node: Node) -> None:
     result = invoke("proposal", "create", MANIFEST)
     assert (result.exit_code, "--key: is required" in result.stderr) == (FAILED, True), result.output
 
 
 @pytest.mark.slow
-def test_the_list_of_modules_says_which_of_them_fail(
+def test_module_list_reports_failed_calls(
     node: Node, gov: tuple[str, str], ada: tuple[str, ...], tmp_path: Path
 ) -> None:
     manifest = json.loads(MANIFEST.read_text())
     manifest["limits"]["max_gas"] = 10
     (tmp_path / "manifest.json").write_text(json.dumps(manifest))
     done("module", "publish", COUNTER, "--manifest", tmp_path / "manifest.json", *gov)
-    put_into_force(1, gov)
+    approve_and_apply(1, gov)
     invoke("submit", *ada, "agent.register", '{"position": [0, 0]}')
     invoke("submit", *ada, "counter.add", '{"by": 5}')
 
@@ -196,7 +196,7 @@ def test_the_list_of_modules_says_which_of_them_fail(
 
 
 @pytest.mark.slow
-def test_a_proposal_whose_shadow_fails_says_why_and_can_be_rejected(
+def test_failed_dry_run_reports_the_reasons_and_the_proposal_can_be_rejected(
     node: Node, gov: tuple[str, str], tmp_path: Path
 ) -> None:
     manifest = {
@@ -225,7 +225,7 @@ def test_a_proposal_whose_shadow_fails_says_why_and_can_be_rejected(
         ({"module_id": "Counter"}, "manifest.module_id"),
     ],
 )
-def test_a_manifest_that_no_world_would_take_is_named_before_anything_is_sent(
+def test_invalid_manifest_is_refused_before_anything_is_sent(
     node: Node, gov: tuple[str, str], tmp_path: Path, change: dict[str, Any], says: str
 ) -> None:
     (tmp_path / "wrong.json").write_text(json.dumps({**json.loads(MANIFEST.read_text()), **change}))
@@ -234,7 +234,9 @@ def test_a_manifest_that_no_world_would_take_is_named_before_anything_is_sent(
     assert node.ledger.height == 0
 
 
-def test_what_is_no_module_does_not_come_onto_the_ledger(node: Node, gov: tuple[str, str], tmp_path: Path) -> None:
+def test_file_that_is_not_webassembly_is_refused_before_anything_is_sent(
+    node: Node, gov: tuple[str, str], tmp_path: Path
+) -> None:
     (tmp_path / "counter.c").write_text("int reduce;")
     manifest = {**json.loads(MANIFEST.read_text()), "wasm_hash": content_id(b"int reduce;")}
     (tmp_path / "manifest.json").write_text(json.dumps(manifest))
@@ -244,9 +246,7 @@ def test_what_is_no_module_does_not_come_onto_the_ledger(node: Node, gov: tuple[
 
 
 @pytest.mark.slow
-def test_a_subscription_that_is_probably_a_mistake_is_a_warning(
-    node: Node, gov: tuple[str, str], tmp_path: Path
-) -> None:
+def test_suspicious_subscription_gets_a_warning(node: Node, gov: tuple[str, str], tmp_path: Path) -> None:
     kinds = ["agent.move", "agent.moved", "agent.*", "*", "counter.changed"]
     subscriptions = [{"event_kinds": kinds}, {"action_kinds": ["counter.*", "counter.add", "*"]}]
     manifest = {**json.loads(MANIFEST.read_text()), "subscriptions": subscriptions}
@@ -269,19 +269,21 @@ def test_a_subscription_that_is_probably_a_mistake_is_a_warning(
         (("proposal", "create", str(MANIFEST)), "changes"),
     ],
 )
-def test_what_cannot_be_done_is_told(node: Node, gov: tuple[str, str], words: tuple[str, ...], says: str) -> None:
+def test_invalid_file_or_proposal_number_is_reported(
+    node: Node, gov: tuple[str, str], words: tuple[str, ...], says: str
+) -> None:
     result = invoke(*words, *gov)
     assert (result.exit_code, says in result.stderr) == (FAILED, True), result.output
 
 
-def test_another_key_than_governance_is_refused_before_anything_is_sent(node: Node, ada: tuple[str, ...]) -> None:
+def test_non_governance_key_is_refused_before_anything_is_sent(node: Node, ada: tuple[str, ...]) -> None:
     result = invoke("module", "publish", COUNTER, "--manifest", MANIFEST, "--key", ada[1])
     assert (result.exit_code, "no governance key" in result.stderr) == (FAILED, True), result.output
     assert node.ledger.height == 0
 
 
 @pytest.mark.parametrize("words", [("module", "show", "nothing"), ("proposal", "show", "3")])
-def test_what_is_not_there_is_told(node: Node, words: tuple[str, ...]) -> None:
+def test_unknown_module_or_proposal_is_not_found(node: Node, words: tuple[str, ...]) -> None:
     result = invoke(*words)
     assert result.exit_code == FAILED
     assert "not_found" in result.stderr

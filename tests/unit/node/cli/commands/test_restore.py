@@ -23,7 +23,7 @@ async def restore(world: MemoryWorld, source: object) -> tuple[int, list[dict[st
 
 
 @pytest.mark.slow
-async def test_epochs_that_a_world_has_lost_come_back_from_any_copy(tmp_path: Path) -> None:
+async def test_lost_epochs_are_restored_from_a_gateway_or_data_directory(tmp_path: Path) -> None:
     places = [tmp_path / "copy", tmp_path / "lost"]
     for place in places:
         place.mkdir()

@@ -8,7 +8,7 @@ from agentworld_node.cli.node_status import describe_revocation_sync
 NOON = 1_767_268_800_000
 
 
-def test_who_does_not_agree_is_named_with_since_when() -> None:
+def test_member_that_is_not_in_sync_is_listed_with_its_state_and_time() -> None:
     same, other = (MemberRevocations(node_id=name, state="in_sync", since_ms=NOON) for name in ("v1", "v2"))
     assert describe_revocation_sync(Reconciliation()) == "not compared by this node"
     assert describe_revocation_sync(Reconciliation(compared_ms=NOON, members=(same, other))) == "all agree"

@@ -15,7 +15,7 @@ from agentworld_node.cli import proposals
 from agentworld_node.cli.app import FAILED
 from agentworld_node.node import Node
 from tests.described import HARBOUR
-from tests.unit.node.cli.commands.test_proposal import done, gov, node, put_into_force
+from tests.unit.node.cli.commands.test_proposal import approve_and_apply, done, gov, node
 from tests.unit.node.cli.test_cli import ada, background, invoke, material
 from tests.unit.node.material import signer
 
@@ -38,12 +38,12 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def harbour(node: Node, gov: tuple[str, str], ada: tuple[str, ...], tmp_path: Path) -> Node:
-    put_into_force(propose(tmp_path, HARBOUR, "1.0.0", gov), gov)
+    approve_and_apply(propose(tmp_path, HARBOUR, "1.0.0", gov), gov)
     done("submit", *ada, "agent.register", "position=[0, 0]")
     return node
 
 
-def test_submit_takes_fields_and_sends_nothing_when_a_module_would_refuse_one(
+def test_submit_parses_fields_and_sends_nothing_if_a_module_would_refuse_one(
     harbour: Node, ada: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fields = ("to=south", "name=12", "slow=true", 'crew=["a=b"]', "depth=-3", "more=007")
@@ -71,7 +71,7 @@ def test_submit_takes_fields_and_sends_nothing_when_a_module_would_refuse_one(
     assert "committed" in invoke("submit", *ada, "harbour.fish", "nets=50").stdout
 
 
-def test_a_proposal_says_what_changes_for_clients(harbour: Node, gov: tuple[str, str], tmp_path: Path) -> None:
+def test_proposal_lists_the_api_changes_for_clients(harbour: Node, gov: tuple[str, str], tmp_path: Path) -> None:
     rules = HARBOUR
     for old, new in (
         ("range(1, 11)", "range(1, 6)"),
@@ -117,7 +117,9 @@ def test_a_proposal_says_what_changes_for_clients(harbour: Node, gov: tuple[str,
         assert done("proposal", "show", number)["for_clients"][0].startswith(f"harbour: {says}")
 
 
-def test_a_program_acts_in_order_and_by_the_newest_rules(harbour: Node, gov: tuple[str, str], tmp_path: Path) -> None:
+def test_client_keeps_action_order_and_validates_against_upgraded_rules(
+    harbour: Node, gov: tuple[str, str], tmp_path: Path
+) -> None:
     async def live() -> None:
         async with connect(key=signer("ada"), agent="ada") as ada:
             first, second = await asyncio.gather(ada.act("harbour.fish", nets=1), ada.act("agent.move", to=[1, 1]))
@@ -126,13 +128,13 @@ def test_a_program_acts_in_order_and_by_the_newest_rules(harbour: Node, gov: tup
                 await ada.act("harbour.fish", nets=15)
             assert harbour.ledger.chain.height == second.height
             rules = HARBOUR.replace("range(1, 11)", "range(1, 21)")
-            await asyncio.to_thread(lambda: put_into_force(propose(tmp_path, rules, "1.1.0", gov), gov))
+            await asyncio.to_thread(lambda: approve_and_apply(propose(tmp_path, rules, "1.1.0", gov), gov))
             assert (await ada.act("harbour.fish", nets=15)).results == {"harbour": 15}
 
     asyncio.run(live())
 
 
-def test_types_of_a_world_are_those_of_its_files(harbour: Node, tmp_path: Path) -> None:
+def test_types_from_a_world_equal_the_types_from_its_script(harbour: Node, tmp_path: Path) -> None:
     for language in ("python", "typescript"):
         text = invoke("types", language).stdout
         assert "how many nets the boat casts" in text

@@ -68,7 +68,7 @@ def document(result: Result) -> Any:
     return json.loads(result.stdout)
 
 
-def written(folder: Path, chain: Chain, bundles: list[Any], blobs: dict[str, bytes] | None = None) -> Path:
+def write_data_dir(folder: Path, chain: Chain, bundles: list[Any], blobs: dict[str, bytes] | None = None) -> Path:
     """Write a data directory with the given blocks, without validating them."""
     folder.mkdir(exist_ok=True)
     with WorldFile(folder / "world.sqlite") as world:
@@ -81,14 +81,16 @@ def written(folder: Path, chain: Chain, bundles: list[Any], blobs: dict[str, byt
 
 class TestVerify:
     @pytest.mark.parametrize("words", [(), ("--replay",)])
-    def test_a_folder_is_verified_and_not_touched(self, data: Path, chain: Chain, words: tuple[str, ...]) -> None:
+    def test_data_directory_is_verified_without_being_modified(
+        self, data: Path, chain: Chain, words: tuple[str, ...]
+    ) -> None:
         before = contents(data)
         report = document(invoke("verify", data, *words, "--genesis-hash", genesis_hash(chain.genesis), "-o", "json"))
         assert (report["height"], report["state_root"]) == (8, chain.state.state_root)
         assert report["replayed"] == bool(words)
         assert contents(data) == before
 
-    def test_only_some_heights(self, data: Path, chain: Chain) -> None:
+    def test_height_range_limits_the_verification(self, data: Path, chain: Chain) -> None:
         report = document(invoke("verify", data, "--from", 5, "--to", 7, "-o", "json"))
         assert (report["from_height"], report["height"]) == (4, 7)
         assert report["state_root"] == chain.bundles[6].block.state_root
@@ -98,26 +100,24 @@ class TestVerify:
         assert invoke("verify", data, "--from", 0).exit_code == USAGE
         assert invoke("verify", data, "--genesis-hash", "abc").exit_code == USAGE
 
-    def test_another_genesis_is_exit_code_4(self, data: Path) -> None:
+    def test_wrong_genesis_exits_with_4(self, data: Path) -> None:
         result = invoke("verify", data, "--genesis-hash", "a" * 64, "-o", "json")
         assert result.exit_code == NOT_VERIFIED
         error = json.loads(result.stderr)["error"]
         assert (error["height"], error["place"]) == (0, "genesis")
 
-    def test_a_log_with_a_changed_block_is_exit_code_4_with_height_and_field(
-        self, tmp_path: Path, chain: Chain
-    ) -> None:
-        folder = written(tmp_path, chain, [*chain.bundles[:4], with_fields(chain.bundles[4], "block", tick=9)])
+    def test_tampered_block_exits_with_4_and_reports_height_and_field(self, tmp_path: Path, chain: Chain) -> None:
+        folder = write_data_dir(tmp_path, chain, [*chain.bundles[:4], with_fields(chain.bundles[4], "block", tick=9)])
         result = invoke("verify", folder, "-o", "json")
         error = json.loads(result.stderr)["error"]
         assert (result.exit_code, error["height"]) == (NOT_VERIFIED, 5)
         assert error["place"] == "certificate.block_hash"
 
-    def test_a_wrong_result_is_found_by_replay_alone_and_names_the_action(self, tmp_path: Path, chain: Chain) -> None:
+    def test_wrong_result_is_detected_only_by_replay_and_names_the_action(self, tmp_path: Path, chain: Chain) -> None:
         move = action("bob", "agent.move", {"to": [8, 8]}, 4)
         receipt = dataclasses.replace(chain.executions[0].receipts[0], position=0, message="forged")
         bundle, blobs = forged(chain, [move], receipt=receipt)
-        folder = written(tmp_path, chain, [*chain.bundles, bundle], blobs)
+        folder = write_data_dir(tmp_path, chain, [*chain.bundles, bundle], blobs)
         assert document(invoke("verify", folder, "-o", "json"))["height"] == 9
         result = invoke("verify", folder, "--replay", "-o", "json")
         error = json.loads(result.stderr)["error"]
@@ -125,17 +125,17 @@ class TestVerify:
         assert error["difference"]["position"] == 0
         assert move.action_id in invoke("verify", folder, "--replay").stderr
 
-    def test_a_damaged_block_is_told(self, tmp_path: Path, chain: Chain) -> None:
-        folder = written(tmp_path, chain, list(chain.bundles))
+    def test_corrupt_block_is_reported(self, tmp_path: Path, chain: Chain) -> None:
+        folder = write_data_dir(tmp_path, chain, list(chain.bundles))
         flip_blob(folder, block_hash_of(chain.bundles[4].block))
         result = invoke("verify", folder, "-o", "json")
         assert (result.exit_code, json.loads(result.stderr)["error"]["code"]) == (FAILED, BlobCorrupt.code)
 
-    def test_what_is_no_source_is_told(self, tmp_path: Path) -> None:
+    def test_missing_or_empty_source_is_reported(self, tmp_path: Path) -> None:
         for place in (tmp_path / "none", tmp_path):
             result = invoke("verify", place)
             assert (result.exit_code, result.stderr.startswith("error ")) == (FAILED, True)
-        written(tmp_path / "empty", a_chain(), [])
+        write_data_dir(tmp_path / "empty", a_chain(), [])
         result = invoke("verify", tmp_path / "empty")
         assert (result.exit_code, "no block yet" in result.stderr) == (FAILED, True)
 
@@ -155,7 +155,7 @@ class TestInspect:
         ]
 
     @pytest.mark.slow
-    def test_everything_in_a_folder_is_shown_with_its_proof(self, data: Path, chain: Chain) -> None:
+    def test_every_kind_of_item_is_shown_with_its_proof(self, data: Path, chain: Chain) -> None:
         before = contents(data)
         for kind, name, says in self.questions(chain):
             result = invoke("inspect", kind, name, "--source", data, "--genesis-hash", genesis_hash(chain.genesis))
@@ -164,7 +164,7 @@ class TestInspect:
             assert document(invoke("inspect", kind, name, "--source", data, "-o", "json"))["proof"]
         assert contents(data) == before
 
-    def test_a_height_of_the_past(self, data: Path) -> None:
+    def test_height_option_reads_a_past_state(self, data: Path) -> None:
         found = document(invoke("inspect", "object", "lamp", "--height", 5, "--source", data, "-o", "json"))
         assert (found["height"], found["value"]["data"]) == (5, {"lit": False})
         result = invoke("inspect", "object", "lamp", "--height", 3, "--source", data)
@@ -178,19 +178,19 @@ class TestInspect:
             ("object", "none"), ("receipt", "a" * 64), ("receipt", "1"), ("snapshot", "1"), ("segment", "a" * 64),
         ],
     )  # fmt: skip
-    def test_what_is_not_there_or_no_id_is_one_sentence(self, data: Path, kind: str, name: str) -> None:
+    def test_missing_item_or_invalid_id_is_an_error_without_traceback(self, data: Path, kind: str, name: str) -> None:
         result = invoke("inspect", kind, name, "--source", data)
         assert (result.exit_code, result.stdout) == (FAILED, "")
         assert result.stderr.startswith("error ")
         assert "Traceback" not in result.stderr
 
-    def test_another_genesis_is_exit_code_4(self, data: Path) -> None:
+    def test_wrong_genesis_exits_with_4(self, data: Path) -> None:
         result = invoke("inspect", "block", 1, "--source", data, "--genesis-hash", "b" * 64)
         assert result.exit_code == NOT_VERIFIED
 
 
 class TestDiff:
-    def test_what_changed_is_shown_with_the_event_that_did_it(self, data: Path, chain: Chain) -> None:
+    def test_changed_keys_and_values_are_shown(self, data: Path, chain: Chain) -> None:
         result = invoke("diff", 3, 8, "--source", data, "--genesis-hash", genesis_hash(chain.genesis))
         assert result.exit_code == 0, result.output
         assert "position: [0, 0] → [5, 5]" in result.stdout
@@ -201,7 +201,7 @@ class TestDiff:
         assert (found["from_height"], found["to_root"]) == (3, chain.state.state_root)
         assert {item["group"] for item in found["keys"]} == {"agent", "object", "meta", "near", "nonce"}
 
-    def test_heights_that_are_not_there_and_other_worlds(self, data: Path) -> None:
+    def test_invalid_heights_and_wrong_genesis_have_distinct_exit_codes(self, data: Path) -> None:
         assert invoke("diff", 1, 99, "--source", data).exit_code == NO_ANSWER
         assert invoke("diff", 1, -1, "--source", data).exit_code == USAGE
         assert invoke("diff", 1, 2, "--source", data, "--genesis-hash", "c" * 64).exit_code == NOT_VERIFIED
@@ -210,7 +210,7 @@ class TestDiff:
 
 class TestArchives:
     @pytest.mark.slow
-    def test_a_folder_is_exported_verified_imported_and_verified_again(
+    def test_data_directory_is_exported_verified_imported_and_verified_again(
         self, data: Path, chain: Chain, tmp_path: Path
     ) -> None:
         archive, trust = tmp_path / "world.tar", ("--genesis-hash", genesis_hash(chain.genesis))
@@ -228,7 +228,7 @@ class TestArchives:
         result = invoke("import", tmp_path / "five.tar", "--data", tmp_path / "five")
         assert "a world goes on from its own folder" in result.stdout
 
-    def test_what_cannot_be_exported(self, data: Path, tmp_path: Path) -> None:
+    def test_failed_export_writes_nothing(self, data: Path, tmp_path: Path) -> None:
         (tmp_path / "mine").write_text("mine")
         assert invoke("export", tmp_path / "mine", "--source", data).exit_code == FAILED
         assert invoke("export", tmp_path / "world.tar", "--source", data, "--height", 99).exit_code == NO_ANSWER
@@ -236,7 +236,7 @@ class TestArchives:
         assert invoke("export", tmp_path / "world.tar", "--source", data, *wrong).exit_code == NOT_VERIFIED
         assert [path.name for path in tmp_path.iterdir()] == ["mine"]
 
-    def test_a_file_that_is_no_archive_is_named_and_nothing_is_written(self, tmp_path: Path) -> None:
+    def test_invalid_archive_is_reported_and_nothing_is_written(self, tmp_path: Path) -> None:
         (tmp_path / "world.tar").write_bytes(b"garbage" * 200)
         for words in (("verify",), ("import", "--data", tmp_path / "data")):
             result = invoke(*words, tmp_path / "world.tar", "-o", "json")
@@ -250,12 +250,12 @@ class TestArchives:
 class TestCompare:
     """``agentworld compare`` finds the first height at which two sources diverge."""
 
-    def test_what_is_the_same(self, data: Path) -> None:
+    def test_identical_sources_agree(self, data: Path) -> None:
         found = document(invoke("compare", data, "--source", data, "-o", "json"))
         assert found == {"agreed": 8, "compared": 8, "probes": 1, "divergence": None, "outcome": None}
         assert "The same up to height 8" in invoke("compare", data, "-s", data).stdout
 
-    def test_what_is_not(self, data: Path, forked: Path) -> None:
+    def test_different_batches_are_reported_with_height_and_position(self, data: Path, forked: Path) -> None:
         result = invoke("compare", forked, "--source", data, "--replay", "-o", "json")
         assert result.exit_code == NOT_VERIFIED
         found = json.loads(result.stdout)["divergence"]
@@ -270,14 +270,16 @@ class TestCompare:
         assert invoke("compare", forked, "--source", data, "--to", 9).exit_code == NO_ANSWER
 
     @pytest.mark.slow
-    def test_another_result(self, data: Path, chain: Chain, tmp_path: Path) -> None:
+    def test_different_results_identify_the_action_and_the_wrong_source(
+        self, data: Path, chain: Chain, tmp_path: Path
+    ) -> None:
         moves = [action("ada", "agent.move", {"to": [9, 9]}, 5), action("bob", "agent.move", {"to": [8, 8]}, 4)]
         longer = a_chain()
         longer.commit(*moves)
         right = fill(tmp_path / "right", longer)
         event = next(item for item in longer.executions[-1].events if item.caused_by == moves[1].action_id)
         bundle, blobs = forged(chain, moves, event=dataclasses.replace(event, tick=77))
-        wrong = written(tmp_path / "wrong", chain, [*chain.bundles, bundle], blobs)
+        wrong = write_data_dir(tmp_path / "wrong", chain, [*chain.bundles, bundle], blobs)
         result = invoke("compare", wrong, "--source", right, "--replay", "-o", "json")
         assert result.exit_code == NOT_VERIFIED, result.output
         found = json.loads(result.stdout)["divergence"]
