@@ -88,7 +88,7 @@ CASES = {
         "test_it_resumes_and_a_finished_run_is_not_reused",
     ),
     "agentworld reset": (
-        "node/cli/test_own_worlds.py",
+        "node/cli/test_local_worlds.py",
         "test_reset_does_not_delete_the_world_of_another_project_unless_named",
     ),
 }

@@ -22,7 +22,7 @@ from agentworld_core.membership.parties import removal_changes
 from agentworld_core.planning.topology import TRANSFER_TO
 from agentworld_node.cli import kubectl_commands, operator_liveness
 from agentworld_node.cli.app import FAILED, NO_ANSWER
-from tests.unit.node.cli.test_start import ROOT, python
+from tests.unit.node.cli.test_startup import ROOT, python
 from tests.unit.node.running import RunningNode
 from tests.unit.operator import parties
 from tests.unit.operator.harness import START_MS, Harness, running
