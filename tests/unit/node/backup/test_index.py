@@ -1,4 +1,4 @@
-"""Pages of a bucket say which blocks it has; no node replaces what another has noted."""
+"""The bucket's index pages list its blocks, and no node overwrites the entries of another node."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from agentworld_node.backup import index as bucket_index
 from agentworld_node.backup.index import BucketIndex, DivergentHistory
 from tests.unit.node.material import settings_of
 
-pytestmark = pytest.mark.real_time  # the store has threads of its own
+pytestmark = pytest.mark.real_time  # the object store runs its own threads
 
 GENESIS = "ab" * 32
 
@@ -41,7 +41,10 @@ def store() -> ObjectStore:
 def node(
     store: ObjectStore, height: int, *, first: int = 1, history: str = "", sealed: SealedKeys | None = None
 ) -> BucketIndex:
-    """A node with the blocks from one height to another, which are others in another history."""
+    """Return the index of a node that has blocks ``first`` to ``height``.
+
+    Each ``history`` gives different block ids.
+    """
     ledger: Any = SimpleNamespace(
         genesis_hash=GENESIS,
         first_height=first,
@@ -83,7 +86,7 @@ async def test_a_write_that_crossed_another_is_made_again(store: ObjectStore) ->
         await put(written, data)
         if written == name:
             store.put = put  # type: ignore[method-assign]
-            await put(name, older)  # of a node that had read the page before
+            await put(name, older)  # a delayed write from a node that read the page earlier
 
     store.put = put_and_lose  # type: ignore[method-assign]
     await node(store, 7).append_through(7)

@@ -1,4 +1,4 @@
-"""What is wrong with a bucket is said in one sentence, without anything of its key."""
+"""The object store client explains each bucket error in one sentence, and never reveals the credentials."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ KEY_ID, KEY = "AKIDEXAMPLE", "very-secret"
 
 
 class Store:
-    """An empty bucket that answers whatever the test wants, and notes what it was asked."""
+    """A fake S3 server that records requests and returns the response that the test sets."""
 
     def __init__(self) -> None:
         self.answer: Callable[[], web.Response] = web.Response
@@ -74,7 +74,7 @@ def refusal(status: int, code: str) -> Callable[[], web.Response]:
 
 
 async def problem(spec: ObjectStoreSpec, secrets: Path) -> str:
-    """What is said of a bucket that does not take a blob."""
+    """Return the error message of a failed upload, after checking that it contains no credentials."""
     with pytest.raises(NotAvailable) as caught, open_store(spec, secrets_from_directory(secrets), "aurora") as bucket:
         await bucket.put("ab/abcd", b"data")
     assert KEY_ID not in str(caught.value)

@@ -42,7 +42,7 @@ def use_small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class PruningWorld:
-    """One validator with a snapshot every three blocks, of which it retains one, and a bucket in memory."""
+    """A world with one validator and an in-memory bucket. The validator snapshots every third block and retains one."""
 
     def __init__(self, world: MemoryWorld, store: MemoryStore):
         self.world = world
@@ -126,7 +126,7 @@ def store(monkeypatch: pytest.MonkeyPatch) -> MemoryStore:
 
 @pytest.fixture
 async def unpruned(alone: MemoryWorld, store: MemoryStore, tmp_path: Path) -> PruningWorld:
-    """Ten blocks, all uploaded, with pruning off."""
+    """Return a world with ten uploaded blocks and pruning disabled."""
     write_key(tmp_path)
     world = PruningWorld(alone, store)
     world.configure(prune=False)
@@ -138,7 +138,7 @@ async def unpruned(alone: MemoryWorld, store: MemoryStore, tmp_path: Path) -> Pr
 
 @pytest.fixture
 async def pruned(unpruned: PruningWorld) -> PruningWorld:
-    """Ten blocks, of which the first eight are pruned."""
+    """Return a world with ten blocks, of which the first eight are pruned."""
     unpruned.configure()
     await unpruned.pruned_through(8)
     return unpruned

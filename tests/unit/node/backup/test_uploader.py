@@ -1,4 +1,4 @@
-"""Nodes that store all blocks put what a bucket lacks, and read from it what no peer has."""
+"""Storage nodes upload the data that the bucket is missing, and read from the bucket the data that no peer has."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ SPEC = ObjectStoreSpec(bucket="worlds", endpoint="http://127.0.0.1:1", secret_re
 
 @pytest.fixture
 def store(monkeypatch: pytest.MonkeyPatch) -> MemoryStore:
-    """The bucket, in memory."""
+    """Return an in-memory store that replaces the S3 bucket."""
     store = MemoryStore()
     monkeypatch.setattr("obstore.store.S3Store", lambda *_, **__: store)
     monkeypatch.setattr(uploader, "MAX_POLL_SECONDS", 0.05)
@@ -44,7 +44,7 @@ def store(monkeypatch: pytest.MonkeyPatch) -> MemoryStore:
 
 @pytest.fixture
 async def filling(alone: MemoryWorld, store: MemoryStore, tmp_path: Path) -> RunningNode:
-    """A validator with seven blocks, two of them with a snapshot, and a bucket that has all of it."""
+    """Return a validator that has uploaded all of its seven blocks, including two snapshots."""
     (node,) = await alone.start("v0")
     await grow(alone, "v0", 7)
     write_key(tmp_path)
@@ -64,7 +64,7 @@ def use(node: RunningNode, secrets: Path, spec: ObjectStoreSpec | None = SPEC, *
 
 
 def names(store: MemoryStore) -> set[str]:
-    """The blobs in the bucket, whose folders have two letters."""
+    """Return the object names of the bucket's blobs, which have a two-character prefix."""
     return {name for item in obstore.list(store).collect() if (name := item["path"])[2] == "/"}
 
 
@@ -196,7 +196,7 @@ async def test_new_blocks_go_to_the_bucket_before_the_old_ones_are_back(
     another = dataclasses.replace(SPEC, prefix="another")
     use(again, tmp_path, another, sealed=SealedKeys(name="1-ab", data="YWJj"))
     for item in obstore.list(store).collect():
-        store.delete(item["path"])  # with no turn for the node, which would take what is left for the other bucket
+        store.delete(item["path"])  # synchronously, or the node would take the remaining objects for the new bucket's
     says = "no block is in the bucket yet: nodes have to fetch the older ones first"
     await eventually(lambda: copy.lag_reason == says, what="what is missing is said")
     assert not copy.is_complete
@@ -270,7 +270,7 @@ async def test_a_world_that_goes_back_to_a_block_takes_none_after_it_and_fills_a
         for node in await world.start("v0", "v1", "v2"):
             use(node, tmp_path, other)
         await world.commit("v1", registrations(1, prefix="later")[1])
-        await world.start("v3")  # late, and without a bucket of its own
+        await world.start("v3")  # starts late, and has no bucket to upload to
         await world.height(10)
         for running in world.nodes.values():
             ledger = running.node.ledger
@@ -304,7 +304,7 @@ async def test_validators_that_have_all_lost_their_blocks_go_on_together_from_th
         for name in world.material.names:
             await world.nodes[name].stop()
             shutil.rmtree(world.material.node_folder(name) / "data")
-        world.material.write_settings({"reached": reached})  # a note that may be older than the bucket
+        world.material.write_settings({"reached": reached})  # the recorded height may be lower than the bucket's
         for node in await world.start(*world.material.names):
             use(node, tmp_path)
         await world.height(12)
@@ -340,7 +340,7 @@ async def test_a_member_that_comes_back_late_with_newer_blocks_than_the_bucket_k
         for name in ("v1", "v2", "v3"):
             ledger = world.nodes[name].node.ledger
             await eventually(lambda ledger=ledger: ledger.height == 3, what="what the bucket has")
-        # They know each other's heads, are a quorum, and have work.
+        # The three validators know each other's heads, form a quorum, and have a pending action.
         acting = asyncio.create_task(world.commit("v1", registrations(1, prefix="later")[1]))
         await asyncio.sleep(2 * ANNOUNCE_SECONDS)
         await world.start("v0")

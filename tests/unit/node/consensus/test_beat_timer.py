@@ -1,4 +1,4 @@
-"""When time alone makes a block, whatever the clocks say."""
+"""The beat (a periodic timer event) triggers blocks on schedule, regardless of the wall clock."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ async def test_when_its_time_has_come_a_beat_makes_a_block_whatever_the_clocks_s
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(executor_module, "CLOCK_RETRY_SECONDS", 0.01)
-    monkeypatch.setattr(clock, "unix_ms", lambda: -3_600_000)  # an hour before the world began
+    monkeypatch.setattr(clock, "unix_ms", lambda: -3_600_000)  # an hour before the genesis
     monkeypatch.setattr(executor_module, "unix_ms", clock.unix_ms)
     async with rig(tmp_path / "me", a_chain()) as it, rig(tmp_path / "other", a_chain()) as other:
         maker, judge = executor(it, tmp_path / "me"), executor(other, tmp_path / "other")

@@ -60,7 +60,7 @@ class BusyWorld:
 
 @pytest.fixture
 async def busy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[BusyWorld]:
-    # No timer admits the deferred actions, so the tests show that the other ways are enough.
+    # Disable the timers that admit deferred actions, so that the tests show that the other triggers are enough.
     monkeypatch.setattr(deferred_module, "STALL_MS", 600_000)
     monkeypatch.setattr(gateway_module, "DEFERRED_POLL_SECONDS", 600)
     monkeypatch.setattr(previews, "MISSING_ACTION_RETRIES", 3000)
@@ -81,7 +81,7 @@ async def test_followers_execute_a_large_block_before_it_is_proposed(
     busy: BusyWorld, monkeypatch: pytest.MonkeyPatch, has_late_follower: bool
 ) -> None:
     if has_late_follower:
-        # It gives no verdict, and learns from the votes of the others that the block is decided.
+        # This follower never validates the proposal. It learns of the decision from the other validators' votes.
         late = busy.followers[0]
 
         async def let_consensus_commit_first(block: WorldBlock) -> None:

@@ -1,4 +1,4 @@
-"""The exchange of large proposals between peers in one process, and nodes that are offered what is wrong."""
+"""Compact proposals (offers): fetching their batches from peers, and rejecting invalid offers."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def large() -> ProposalOffer:
 
 
 class Exchange:
-    """One exchange under test, and peers that answer as the test says; the stranger is no member."""
+    """The exchange under test, with scripted peers. All peers except ``stranger`` are members."""
 
     def __init__(self, tasks: asyncio.TaskGroup):
         hub = MemoryHub()
@@ -135,7 +135,7 @@ class TestExchange:
         assert it.whole == [("pa", DATA), ("pb", DATA)], "what is known is not fetched again"
         assert it.outcomes() == {"fetched": 4}
         for _ in range(MAX_CONCURRENT_READS):
-            await it.content._read_slots.acquire()  # the history is being read, as much of it as may be
+            await it.content._read_slots.acquire()  # simulate history reads that occupy all slots
         question = GetContents(WORLD, (offer.block.action_root, "a" * 64), None)
         assert await it.ask(GET_CONTENT, question) == encode(Contents((DATA,), ()))
         assert it.outcomes() == {"fetched": 4, "served": 4}
@@ -298,7 +298,7 @@ class TestOffersToNodes:
 async def test_one_that_gives_no_whole_batches_holds_up_its_own_rounds_at_most(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, gives: str
 ) -> None:
-    """All propose in turn. Nodes of earlier releases give parts alone."""
+    """The validators propose in turn. Nodes of earlier releases serve batches only in parts."""
     monkeypatch.setattr(offers_module, "MAX_FULL_PROPOSAL_BYTES", 1024)
     leaseless = dataclasses.replace(PARAMETERS, leaseless=True)
     async with memory_world(Material(tmp_path, parameters=leaseless)) as world:

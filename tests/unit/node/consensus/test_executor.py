@@ -1,4 +1,4 @@
-"""Making and judging blocks on immutable chain states, whatever happens beside it."""
+"""The executor builds and validates blocks on immutable chain states, even while other blocks are committed."""
 
 from __future__ import annotations
 

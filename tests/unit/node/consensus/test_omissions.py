@@ -1,4 +1,4 @@
-"""Running nodes survive actions and beats that cannot be executed, and tell the sender and the operator."""
+"""Running nodes survive actions and beats that cannot be executed, and report them to the sender and the operator."""
 
 from __future__ import annotations
 
@@ -99,7 +99,10 @@ async def test_an_action_that_comes_back_is_reported_again(tmp_path: Path, monke
 async def test_a_copy_that_was_still_under_way_does_not_bring_the_action_back(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The follower would wait for a block that never comes, and as a leader commit what the sender has given up."""
+    """Otherwise the follower would wait for a block that never comes, and as a leader it would commit the action.
+
+    By then, the sender has already been told that the action failed.
+    """
     monkeypatch.setattr(gateway_module, "LATE_COPY_MS", 600_000)
     async with costly_world(tmp_path) as (world, ada, _), world.nodes["g0"].client() as client:
         failing, other = ada.act("job.run", {"fail": True}), agent("bob").act("agent.register", {"position": [0, 0]})
@@ -115,7 +118,7 @@ async def test_a_notice_from_a_validator_that_did_not_propose_the_block_is_ignor
         gateway, action = world.nodes["g0"].node, ada.act("job.run", {})
         proposer_id = gateway.ledger.block(gateway.ledger.height).proposer_id
         other_id = next(name for name in world.material.validators if name != proposer_id)
-        gateway.mempool.add(action)  # on this node alone, so that no block takes it
+        gateway.mempool.add(action)  # only on this node, so that no block includes it
         notice = encode(Omissions(gateway.ledger.height, (Omission(action.action_id, None, True),)))
         heard: list[str] = []
         name = topic(WORLD, "consensus.omissions")

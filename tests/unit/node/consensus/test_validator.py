@@ -1,4 +1,4 @@
-"""Deciding blocks among nodes of which one does what the test says."""
+"""Consensus among running nodes, where the test controls one of the four validators."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def refused(node: RunningNode, kind: str) -> dict[str, int]:
 
 
 def hurry(world: MemoryWorld) -> None:
-    """Lets rounds without a decision pass quickly."""
+    """Shorten the consensus timeouts, so that rounds without a decision end quickly."""
     quick = Timeouts(propose_ms=300, propose_step_ms=50, vote_ms=100, vote_step_ms=50)
     for one in world.nodes.values():
         engine = one.node.validator.engine
@@ -43,7 +43,7 @@ def hurry(world: MemoryWorld) -> None:
 
 
 class Fourth:
-    """The fourth validator, in the hands of the test."""
+    """The fourth validator, whose messages the test sends."""
 
     def __init__(self, world: MemoryWorld, network: MemoryNetwork):
         self.world = world
@@ -169,7 +169,7 @@ class TestMessages:
         await stranger.stop()
 
     @pytest.mark.slow
-    @pytest.mark.real_time  # it is computing that could hold the others up
+    @pytest.mark.real_time  # the flood could delay the other nodes through CPU time, which virtual time does not count
     async def test_a_flood_of_a_member_holds_nobody_up(self, world: MemoryWorld, fourth: Fourth) -> None:
         flooding = True
 
@@ -235,9 +235,10 @@ class TestMessages:
 class TestRepeatedProposals:
     @pytest.fixture
     async def two(self, tmp_path: Path) -> AsyncIterator[MemoryWorld]:
-        """Two of four validators vote: nothing is decided, and what is proposed is repeated.
+        """Yield a world in which only two of four validators vote, so that proposals are repeated and never decided.
 
-        The third answers for its revocations, without which nobody votes, and takes no part in the consensus.
+        A third validator takes no part in consensus. It only compares revocations, because no node votes until it has
+        compared them with a quorum.
         """
         async with memory_world(Material(tmp_path), start=False) as made:
             (silent,) = await made.start("v2", roles=("validator", "storage"))
@@ -331,7 +332,9 @@ class TestTime:
     async def test_a_writer_whose_clock_is_ahead_gives_way_to_another(
         self, world: MemoryWorld, fourth: Fourth, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
     ) -> None:
-        """By an hour: its blocks get no verdict, so the round ends without one and it yields the lease."""
+        """The clock is an hour ahead. The sequencer's blocks get no verdict, so the round fails and it yields the
+        lease.
+        """
         hurry(world)
         name = world.writer() or ""
         ahead = world.nodes[name]

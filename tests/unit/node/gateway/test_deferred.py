@@ -1,4 +1,4 @@
-"""A follower in a busy world does not check gossip at once, but answers its clients as if it did."""
+"""A follower in a busy world defers the verification of gossip, but answers its clients as if it did not."""
 
 from __future__ import annotations
 
@@ -173,7 +173,7 @@ async def test_the_reason_is_reported_when_a_deferred_action_can_no_longer_be_co
 
 
 async def test_a_node_without_the_first_blocks_does_not_report_a_used_nonce(follower: Follower) -> None:
-    """The action may be in one of the missing blocks. A client that was told otherwise would act twice."""
+    """The action may be in one of the missing blocks. A client that got ``nonce_used`` would act twice."""
     old = move("a0", x=2)
     await follower.commit(*map(move, AGENTS))
     follower.it.ledger.retention.first = 2

@@ -1,4 +1,4 @@
-"""A light client beside a flood, on the whole way from a gateway to a validator's batch."""
+"""A client with few actions is not starved by a flood, anywhere between a gateway and a validator's batch."""
 
 from __future__ import annotations
 

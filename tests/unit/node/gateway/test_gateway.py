@@ -1,4 +1,4 @@
-"""How actions come into a node: from clients and from gossip, each once, until they are committed or cannot be."""
+"""The gateway admits each action once, from clients or gossip, and tracks it until it is committed or dropped."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ async def send(network: MemoryNetwork, *actions: ActionEnvelope) -> None:
 
 
 class HeldCheck:
-    """Lets the verifier of a rig begin and holds it there; ``turns`` has how many actions each turn checked."""
+    """Block a rig's verifier until ``go_on`` is set. ``turns`` records the number of actions in each call."""
 
     def __init__(self, it: Rig):
         self.turns: list[int] = []
@@ -162,7 +162,7 @@ class TestGossip:
             await send(peers["liar"], register("bob"), wrong, register("dan"))
             await peers["garbage"].publish(TOPIC, b"garbage")
             await send(peers["b"], register("ada"), register("fay"))
-            # Every network has a queue of its own, which delivers in the next turns of the event loop.
+            # Each network has its own queue, which delivers messages during the next iterations of the event loop.
             await eventually(lambda: it.network.counters()["delivered"] == 5)
             held.go_on.set()
             await eventually(lambda: register("fay").action_id in it.mempool)
@@ -319,7 +319,7 @@ class TestSubmission:
             role = it.gateway()
             await role.submit([register(f"a{number}") for number in range(5)])
             assert len(it.verifier) == 3
-            # Also for what is refused, of which there may be any number.
+            # The limit also applies to rejected actions, because clients can send any number of them.
             results = await role.submit([move(f"b{number}") for number in range(5)])
             assert all(isinstance(result, Unauthorized) for result in results)
             assert len(it.verifier) == 3
@@ -343,7 +343,7 @@ class TestSubmission:
         async with rig(tmp_path) as it:
             role = it.gateway()
             await role.submit([register("ada")])
-            # The id does not cover the signature, so this is a copy of what waits.
+            # The id does not cover the signature, so this looks like a duplicate of the pending action.
             copy = dataclasses.replace(register("ada"), signature=bytes(64))
             held = HeldCheck(it)
             request = asyncio.create_task(role.submit([copy, register("bob")]))

@@ -1,4 +1,4 @@
-"""What the gateway takes from one source, for how long it keeps it, and how many threads check it."""
+"""The gateway's limits: actions per source, expiry of pending actions, and the number of verification threads."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class TestSources:
             assert isinstance(first[2], Busy)
             (other,) = await role.submit([register("b")], source="192.0.2.2")
             assert isinstance(other, Accepted)
-            # A duplicate needs no place.
+            # A duplicate needs no slot in the mempool.
             (again,) = await role.submit([register("a0")], source="192.0.2.1")
             assert isinstance(again, Accepted)
 
@@ -49,7 +49,7 @@ class TestSources:
             role = it.gateway()
             await role.submit([register("own")], source="192.0.2.1")
             loud, quiet = await it.peer("peer-loud"), await it.peer("peer-quiet")
-            # What this node has already does not count for the peer that repeats it.
+            # An action that is already pending does not count toward the quota of the peer that repeats it.
             await send(loud, register("own"), register("a"), register("b"), register("c"), register("d"))
             await eventually(lambda: it.refused("action") == {"busy": 2})
             await send(quiet, register("c"))
@@ -98,7 +98,8 @@ class TestExpiry:
             heard = listen(await it.peer("peer-a"))
             await eventually(lambda: heard.count(register("bob")) >= 3)
             assert register("ada") not in heard
-            # Again, and only once: here it is pooled, and its first copy may come back in a block.
+            # The resubmitted action runs only once, even if its first copy still reaches a block while this one is
+            # pending.
             (again,) = await role.submit([register("ada")])
             assert isinstance(again, Accepted)
             assert (again.receipt.accepted_at_ms, again.duplicate) == (now[0], False)
@@ -158,7 +159,7 @@ class TestWorkers:
         def verify_together(key: bytes, signature: bytes, data: bytes) -> bool:
             name = threading.current_thread().name
             if name not in met:
-                # Nobody goes on before three threads have come here.
+                # Block until three threads have arrived.
                 meeting.wait()
                 met.add(name)
             return verify_bytes(key, signature, data)

@@ -1,4 +1,4 @@
-"""The file that keeps waiting actions over a clean stop: whole or not at all, and never a reason not to start."""
+"""The file that preserves pending actions across a restart is written atomically, and never prevents a start."""
 
 from __future__ import annotations
 
@@ -131,7 +131,7 @@ def test_a_power_cut_at_any_step_leaves_the_old_file_or_the_new_one(tmp_path: Pa
         disk.crash()
         found = file.load()
         assert found in ((NEW,) if finished else (OLD, NEW))
-        # What was left of the attempt is in nobody's way.
+        # Leftovers of the interrupted write do not block the next one.
         file.write(NEW)
         assert file.load() == NEW
     assert operation > 4

@@ -1,4 +1,4 @@
-"""A clean stop loses nothing: what waits is written down, taken up again at the next start, and committed."""
+"""A clean shutdown loses no action: pending actions are saved, restored at the next start, and committed."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def kept(*names: str) -> list[SavedAction]:
 async def test_what_could_not_be_committed_before_a_stop_is_committed_after_it(
     tmp_path: Path, validators: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A gateway that reaches nobody is stopped twice; then it meets the validators."""
+    """The gateway is stopped twice while no validator runs. The validators start together with its third run."""
     monkeypatch.setattr(gateway_module, "REPEAT_SECONDS", 0.1)
     material = Material(tmp_path, validators=validators, others=("g0",))
     agents, actions = registrations(3)
@@ -63,7 +63,7 @@ async def test_what_could_not_be_committed_before_a_stop_is_committed_after_it(
         await world.start(*validators, "g0")
         last = world.nodes["g0"].node
         await eventually(lambda: all(last.ledger.receipt(one.action_id) for one in actions), what="the receipts")
-        # Who sends one again hears that it counts already.
+        # A client that resubmits an action learns that it is already committed.
         async with world.nodes["g0"].client() as client:
             (receipt,) = await client.submit(actions[:1])
         assert (receipt["status"], receipt["duplicate"]) == ("committed", True)
@@ -117,7 +117,7 @@ async def test_the_file_is_there_until_everything_in_it_is_in_the_pool_and_twice
         await pool.run()
         assert not file.path.exists()
         assert from_source(it.mempool, "client 192.0.2.1") == 2
-        # A crash before the file was gone: it is taken up again.
+        # After a crash before the file was deleted, the same actions are restored again.
         file.path.write_bytes(before)
         pool = keeper(role, file)
         await pool.restore()
@@ -194,7 +194,7 @@ async def test_what_finds_no_room_is_taken_up_when_there_is_some_and_is_in_no_da
         assert [entry.action for entry in it.mempool] == everything[:3]
         assert [one.action for one in file.load()] == everything
         it.tasks.create_task(pool.run())
-        # Stopped now, it would keep what waits and what has found no room, in their order.
+        # A shutdown at this point saves both the admitted actions and the remaining ones, in order.
         await pool.save()
         assert [one.action for one in file.load()] == everything
         it.mempool.remove([register("ada").action_id, register("bob").action_id])

@@ -1,4 +1,4 @@
-"""New actions wait for a block execution that is starved of CPU, and for no other."""
+"""The admission of new actions waits for a block execution only if that execution is starved of CPU."""
 
 import asyncio
 
