@@ -69,7 +69,7 @@ CASES = {
     ),
     "remove this object from the bucket": (
         "node/backup/test_uploader.py",
-        "test_other_bytes_are_not_taken",
+        "test_an_object_with_the_wrong_hash_is_ignored_with_a_warning",
     ),
     "with --votes-lost": (
         "node/maintenance/test_repair.py",

@@ -61,14 +61,14 @@ async def noted(store: ObjectStore) -> int:
     return sum(map(len, pages))
 
 
-async def test_all_blocks_are_listed(store: ObjectStore) -> None:
+async def test_all_appended_blocks_are_indexed(store: ObjectStore) -> None:
     index = node(store, 10)
     await index.load()
     await index.append_through(10)
     assert (index.height, await noted(store)) == (10, 10)
 
 
-async def test_a_node_that_is_behind_takes_nothing_back(store: ObjectStore) -> None:
+async def test_a_lagging_node_does_not_shorten_the_index(store: ObjectStore) -> None:
     await node(store, 10).append_through(10)
     behind = node(store, 7)
     await behind.load()
@@ -76,7 +76,7 @@ async def test_a_node_that_is_behind_takes_nothing_back(store: ObjectStore) -> N
     assert (behind.height, behind.tip, await noted(store)) == (7, 10, 10)
 
 
-async def test_a_write_that_crossed_another_is_made_again(store: ObjectStore) -> None:
+async def test_a_page_overwritten_by_a_concurrent_write_is_written_again(store: ObjectStore) -> None:
     await node(store, 6).append_through(6)
     name, put = page_name(GENESIS, 6), store.put
     older = await store.get(name)
@@ -94,7 +94,7 @@ async def test_a_write_that_crossed_another_is_made_again(store: ObjectStore) ->
 
 
 @pytest.mark.parametrize(("first", "height"), [(10, 11), (8, 14), (9, 9), (2, 22)])
-async def test_a_node_without_the_old_blocks_lists_new_ones(store: ObjectStore, first: int, height: int) -> None:
+async def test_a_node_without_old_blocks_appends_new_ones(store: ObjectStore, first: int, height: int) -> None:
     await node(store, 10).append_through(10)
     index = node(store, height, first=first)
     await index.load()
@@ -106,14 +106,14 @@ async def test_a_node_without_the_old_blocks_lists_new_ones(store: ObjectStore, 
 
 
 @pytest.mark.parametrize("there", [0, 10])
-async def test_no_block_is_listed_behind_a_gap(store: ObjectStore, there: int) -> None:
+async def test_blocks_are_not_appended_after_a_gap(store: ObjectStore, there: int) -> None:
     await node(store, there).append_through(there)
     index = node(store, 14, first=11)
     await index.load()
     assert (index.can_append, index.height) == (False, there)
 
 
-async def test_a_page_that_was_removed_is_a_gap(store: ObjectStore) -> None:
+async def test_a_deleted_page_is_treated_as_a_gap(store: ObjectStore) -> None:
     await node(store, 10).append_through(10)
     index = node(store, 14, first=10)
     await index.load()
@@ -123,14 +123,14 @@ async def test_a_page_that_was_removed_is_a_gap(store: ObjectStore) -> None:
 
 
 @pytest.mark.parametrize("height", [3, 9, 14])
-async def test_two_histories_do_not_mix(store: ObjectStore, height: int) -> None:
+async def test_a_divergent_history_is_rejected(store: ObjectStore, height: int) -> None:
     await node(store, 10).append_through(10)
     with pytest.raises(DivergentHistory, match="has other blocks of this world, from height"):
         await node(store, height, history="other").load()
     assert await noted(store) == 10
 
 
-async def test_the_bucket_has_keys_once_they_were_put(store: ObjectStore) -> None:
+async def test_has_keys_is_true_after_the_key_backup_is_uploaded(store: ObjectStore) -> None:
     index = node(store, 1, sealed=SealedKeys(name="1-ab", data="YWJj"))
     assert not index.has_keys
     await index.upload_documents()
@@ -138,7 +138,7 @@ async def test_the_bucket_has_keys_once_they_were_put(store: ObjectStore) -> Non
     assert await store.get(f"{GENESIS}/keys/1-ab.age") == b"abc"
 
 
-async def test_of_several_worlds_a_person_names_one(store: ObjectStore) -> None:
+async def test_find_genesis_needs_a_hash_if_the_bucket_has_several_worlds(store: ObjectStore) -> None:
     with pytest.raises(NotFound, match="there is no such world in the bucket"):
         await find_genesis(store)
     await node(store, 1).append_through(1)
@@ -149,13 +149,13 @@ async def test_of_several_worlds_a_person_names_one(store: ObjectStore) -> None:
     assert await find_genesis(store, "cd" * 32) == "cd" * 32
 
 
-async def test_an_empty_page_is_named(store: ObjectStore) -> None:
+async def test_an_empty_page_is_reported_by_name(store: ObjectStore) -> None:
     await store.put(page_name(GENESIS, 1), b"")
     with pytest.raises(InvalidField, match=r"blocks/000000000001: is an empty list of blocks"):
         await BucketSource(store, GENESIS).tip()
 
 
-async def test_what_is_too_large_for_its_kind_is_not_read(store: ObjectStore) -> None:
+async def test_oversized_objects_are_rejected(store: ObjectStore) -> None:
     source = BucketSource(store, GENESIS)
     large = "ef" * 32
     await store.put(f"ef/{large}", b"x" * (DEFAULT_LIMIT + 1))
@@ -171,7 +171,9 @@ async def test_what_is_too_large_for_its_kind_is_not_read(store: ObjectStore) ->
 
 
 @pytest.mark.slow
-async def test_many_documents_are_not_all_read(store: ObjectStore, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_total_size_of_key_backups_and_revocations_is_limited(
+    store: ObjectStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(bucket_source, "MAX_DOCUMENTS_BYTES", 1000)
     source = BucketSource(store, GENESIS)
     for number in range(20):

@@ -112,14 +112,14 @@ async def problem(spec: ObjectStoreSpec, secrets: Path) -> str:
         (lambda: web.Response(text="<html>hello</html>"), "gives answers that make no sense; correct endpoint"),
     ],
 )
-async def test_a_refusal_is_explained(
+async def test_s3_errors_are_explained_with_a_remedy(
     store: Store, secrets: Path, answer: Callable[[], web.Response], says: str
 ) -> None:
     store.answer = answer
     assert (await problem(spec(store.url), secrets)).startswith(says)
 
 
-async def test_a_bucket_with_object_lock_gets_the_checksums_that_it_wants(store: Store, secrets: Path) -> None:
+async def test_uploads_send_checksums_to_a_bucket_with_object_lock(store: Store, secrets: Path) -> None:
     wants = "Content-MD5 OR x-amz-checksum- HTTP header is required for Put Object requests with Object Lock parameters"
     blob_id, taken = "ab" * 32, dict[str, bytes]()
 
@@ -164,12 +164,12 @@ async def test_a_bucket_with_object_lock_gets_the_checksums_that_it_wants(store:
     assert last == page
 
 
-async def test_a_server_that_is_away_is_named(secrets: Path, unused_tcp_port: int) -> None:
+async def test_an_unreachable_endpoint_is_reported(secrets: Path, unused_tcp_port: int) -> None:
     away = spec(f"http://127.0.0.1:{unused_tcp_port}")
     assert (await problem(away, secrets)).startswith("cannot be reached; correct endpoint")
 
 
-async def test_a_certificate_of_nobody_known_is_named(secrets: Path, tmp_path: Path) -> None:
+async def test_an_untrusted_certificate_is_reported(secrets: Path, tmp_path: Path) -> None:
     key, name = ec.generate_private_key(ec.SECP256R1()), x509.Name([])
     now = datetime.datetime.now(datetime.UTC)
     unsigned = x509.CertificateBuilder(name, name, key.public_key(), 1, now, now + datetime.timedelta(days=1))
@@ -188,7 +188,7 @@ async def test_a_certificate_of_nobody_known_is_named(secrets: Path, tmp_path: P
     assert says.startswith("has a certificate that is not trusted here; let")
 
 
-async def test_only_the_manifest_says_where_the_bucket_is_and_with_which_key(
+async def test_aws_environment_variables_do_not_override_the_manifest(
     store: Store, secrets: Path, monkeypatch: pytest.MonkeyPatch, unused_tcp_port: int
 ) -> None:
     monkeypatch.setenv("AWS_ENDPOINT_URL_S3", f"http://127.0.0.1:{unused_tcp_port}")
@@ -206,7 +206,7 @@ async def test_only_the_manifest_says_where_the_bucket_is_and_with_which_key(
     assert "X-Amz-Security-Token" not in put.headers
 
 
-async def test_a_changed_key_is_used_before_the_old_one_is_refused(store: Store, secrets: Path) -> None:
+async def test_rotated_credentials_are_used_before_the_old_ones_are_rejected(store: Store, secrets: Path) -> None:
     store.answer = lambda: web.Response(headers={"ETag": "x"})
     key_id = secrets / "s3_accessKeyId"
 
@@ -224,14 +224,14 @@ async def test_a_changed_key_is_used_before_the_old_one_is_refused(store: Store,
         await put_until_it_is_gone()
 
 
-async def test_without_a_key_nothing_is_sent(store: Store, tmp_path: Path) -> None:
+async def test_no_request_is_sent_without_credentials(store: Store, tmp_path: Path) -> None:
     says = "gets no key; name a Secret with accessKeyId and secretAccessKey in secretRef"
     assert await problem(ObjectStoreSpec(bucket="worlds", endpoint=store.url), tmp_path) == says
     assert await problem(spec(store.url), tmp_path) == says
     assert store.requests == []
 
 
-def test_a_bucket_may_stand_in_the_host_name() -> None:
+def test_virtual_hosted_style_puts_the_bucket_in_the_host_name() -> None:
     assert ObjectStoreSpec(bucket="worlds").url == "https://s3.us-east-1.amazonaws.com"
     assert spec("https://oss.example.com/", path_style=False).url == "https://worlds.oss.example.com"
 
@@ -250,17 +250,17 @@ def test_a_bucket_may_stand_in_the_host_name() -> None:
         ("http://127.0.0.1:9000", "us-east-1"),
     ],
 )
-def test_the_region_is_that_of_the_host(endpoint: str, region: str) -> None:
+def test_the_signing_region_defaults_to_the_region_in_the_endpoint(endpoint: str, region: str) -> None:
     assert spec(endpoint).signing_region == region
     assert spec(endpoint, region="own").signing_region == "own"
 
 
-def test_a_region_alone_names_the_host() -> None:
+def test_the_default_endpoint_is_derived_from_the_region() -> None:
     assert ObjectStoreSpec(bucket="worlds", region="eu-west-1").url == "https://s3.eu-west-1.amazonaws.com"
     assert ObjectStoreSpec(bucket="worlds", region="cn-north-1").url == "https://s3.cn-north-1.amazonaws.com.cn"
 
 
-async def test_a_server_that_sends_more_than_it_says_is_cut_off(secrets: Path) -> None:
+async def test_a_response_longer_than_its_content_length_is_aborted_at_the_limit(secrets: Path) -> None:
     head = (
         b"HTTP/1.1 200 OK\r\nLast-Modified: Tue, 22 Dec 2026 10:00:00 GMT\r\nETag: x\r\nContent-Length: 5\r\n"
         b"Transfer-Encoding: chunked\r\n\r\n"

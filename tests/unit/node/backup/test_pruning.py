@@ -144,7 +144,7 @@ async def pruned(unpruned: PruningWorld) -> PruningWorld:
     return unpruned
 
 
-async def test_a_world_does_not_prune_unless_it_asks_to(unpruned: PruningWorld) -> None:
+async def test_nothing_is_pruned_unless_pruning_is_enabled(unpruned: PruningWorld) -> None:
     node = unpruned.validator.node
     await node.pruner._run_once()
     assert node.ledger.first_height == 1
@@ -170,7 +170,7 @@ async def test_a_gateway_without_access_to_the_bucket_serves_pruned_history(prun
     assert (await get(gateway.url, "/v1/state?height=2"))[0] == 200
 
 
-async def test_a_gateway_prunes_blocks_that_are_partly_on_a_storage_node_and_partly_in_the_bucket(
+async def test_a_gateway_may_prune_blocks_split_between_a_storage_node_and_the_bucket(
     pruned: PruningWorld,
 ) -> None:
     gateway = await pruned.start("g0", roles=("gateway",))
@@ -226,7 +226,7 @@ async def test_nothing_is_pruned_if_the_bucket_drops_writes(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", ["emptied", "replaced", "removed", "unreachable", "hanging"])
-async def test_a_failed_bucket_suspends_pruning_until_it_is_back(pruned: PruningWorld, fault: str) -> None:
+async def test_a_bucket_failure_suspends_pruning_until_the_bucket_recovers(pruned: PruningWorld, fault: str) -> None:
     gateway = await pruned.start("g0", roles=("gateway",))
     await pruned.world.height(10)
     objects, node = pruned.objects(), pruned.validator.node
@@ -347,7 +347,7 @@ async def test_a_storage_node_does_not_fetch_pruned_history(
 
 
 @pytest.mark.slow
-async def test_a_storage_node_that_was_away_catches_up_through_pruned_blocks(unpruned: PruningWorld) -> None:
+async def test_a_restarted_storage_node_catches_up_through_pruned_blocks(unpruned: PruningWorld) -> None:
     await unpruned.start("g0", roles=("storage",))
     await unpruned.world.height(10)
     await unpruned.world.nodes["g0"].stop()
@@ -397,7 +397,7 @@ async def test_a_pruned_action_has_no_receipt_and_is_never_executed_again(unprun
 
 
 @pytest.mark.slow
-async def test_a_new_action_whose_nonce_another_program_has_used_is_still_signed_again(pruned: PruningWorld) -> None:
+async def test_a_new_action_with_a_used_nonce_is_still_signed_again(pruned: PruningWorld) -> None:
     late = agent("a0").act("agent.move", {"to": [7, 7]})
     await pruned.world.commit("v0", [agent("a0").act("agent.move", {"to": [8, 8]})])
     (receipt,) = await pruned.world.commit("v0", [late])

@@ -73,7 +73,7 @@ def held(node: RunningNode) -> set[str]:
 
 
 @pytest.mark.slow
-async def test_a_bucket_gets_what_there_is_and_then_each_new_block(
+async def test_existing_blobs_and_then_new_blocks_are_uploaded(
     alone: MemoryWorld, store: MemoryStore, filling: RunningNode
 ) -> None:
     assert names(store) == held(filling)
@@ -92,7 +92,7 @@ def comparing_always(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("comparing_always")
-async def test_what_somebody_removed_is_put_again(store: MemoryStore, filling: RunningNode) -> None:
+async def test_a_deleted_object_is_uploaded_again(store: MemoryStore, filling: RunningNode) -> None:
     removed = min(names(store))
     await store.delete_async(removed)
     await eventually(lambda: removed in names(store), what="the removed object")
@@ -109,7 +109,7 @@ async def test_a_node_without_peers_gets_lost_blobs_from_the_bucket(store: Memor
 
 
 @pytest.mark.slow
-async def test_other_bytes_are_not_taken(
+async def test_an_object_with_the_wrong_hash_is_ignored_with_a_warning(
     store: MemoryStore, filling: RunningNode, caplog: pytest.LogCaptureFixture
 ) -> None:
     blob_id = "ab" * 32
@@ -119,7 +119,7 @@ async def test_other_bytes_are_not_taken(
     assert f"ab/{blob_id}: has other bytes than its name says; remove this object" in caplog.text
 
 
-async def test_a_bucket_in_trouble_is_named_and_holds_up_nobody(
+async def test_a_bucket_error_is_reported_and_does_not_block_commits(
     alone: MemoryWorld, store: MemoryStore, tmp_path: Path
 ) -> None:
     (node,) = await alone.start("v0")
@@ -139,7 +139,7 @@ async def test_a_bucket_in_trouble_is_named_and_holds_up_nobody(
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("height", "is_damaged"), [(3, False), (7, False), (7, True)])
-async def test_a_node_without_blocks_takes_them_from_the_bucket_when_nobody_has_them(
+async def test_a_node_without_blocks_restores_from_the_bucket_if_no_peer_has_them(
     alone: MemoryWorld,
     store: MemoryStore,
     tmp_path: Path,
@@ -174,7 +174,7 @@ async def test_a_node_without_blocks_takes_them_from_the_bucket_when_nobody_has_
 
 
 @pytest.mark.slow
-async def test_new_blocks_go_to_the_bucket_before_the_old_ones_are_back(
+async def test_new_blocks_are_uploaded_before_the_backfill_finishes(
     alone: MemoryWorld, store: MemoryStore, filling: RunningNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(bucket_fallback, "RETRY_DELAY_SECONDS", 0.05)
@@ -204,7 +204,7 @@ async def test_new_blocks_go_to_the_bucket_before_the_old_ones_are_back(
 
 
 @pytest.mark.slow
-async def test_a_node_that_ends_puts_its_last_blocks(
+async def test_a_node_uploads_its_last_blocks_at_shutdown(
     alone: MemoryWorld, store: MemoryStore, filling: RunningNode, tmp_path: Path
 ) -> None:
     use(filling, tmp_path, None)
@@ -216,7 +216,7 @@ async def test_a_node_that_ends_puts_its_last_blocks(
     assert store_knows(store, last)
 
 
-async def test_a_bucket_that_does_not_answer_does_not_keep_a_node_from_ending(
+async def test_an_unresponsive_bucket_does_not_block_shutdown(
     alone: MemoryWorld,
     store: MemoryStore,
     filling: RunningNode,
@@ -232,7 +232,7 @@ async def test_a_bucket_that_does_not_answer_does_not_keep_a_node_from_ending(
     assert "the bucket lacks the blocks after 7, up to 9: it did not take them within 0.05 s" in caplog.text
 
 
-async def test_blocks_that_do_not_get_there_are_missing_after_a_minute(
+async def test_the_backup_is_incomplete_once_uploads_exceed_the_maximum_lag(
     alone: MemoryWorld, store: MemoryStore, filling: RunningNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     silent = asyncio.Event()
@@ -246,7 +246,7 @@ async def test_blocks_that_do_not_get_there_are_missing_after_a_minute(
 
 
 @pytest.mark.slow
-async def test_a_world_that_goes_back_to_a_block_takes_none_after_it_and_fills_a_bucket_of_its_own(
+async def test_a_point_in_time_restore_ignores_later_blocks_and_uploads_to_a_new_bucket(
     store: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(bucket_fallback, "RETRY_DELAY_SECONDS", 0.05)
@@ -290,7 +290,7 @@ def store_knows(store: MemoryStore, block_hash: str | None) -> bool:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("reached", [12, 1])
-async def test_validators_that_have_all_lost_their_blocks_go_on_together_from_the_bucket(
+async def test_validators_that_all_lost_their_blocks_recover_from_the_bucket(
     store: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, reached: int
 ) -> None:
     monkeypatch.setattr(bucket_fallback, "RETRY_DELAY_SECONDS", 0.05)
@@ -315,7 +315,7 @@ async def test_validators_that_have_all_lost_their_blocks_go_on_together_from_th
 
 
 @pytest.mark.slow
-async def test_a_member_that_comes_back_late_with_newer_blocks_than_the_bucket_keeps_them(
+async def test_blocks_newer_than_the_bucket_survive_if_their_holder_returns_late(
     store: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(bucket_fallback, "RETRY_DELAY_SECONDS", 0.05)

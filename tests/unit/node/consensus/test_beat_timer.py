@@ -34,7 +34,7 @@ def a_chain(*, listens: bool = True) -> Chain:
     return Chain(genesis, sandbox=sandbox)
 
 
-async def test_when_its_time_has_come_a_beat_makes_a_block_whatever_the_clocks_say(
+async def test_a_due_beat_produces_a_valid_block_even_if_the_wall_clock_is_wrong(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(executor_module, "CLOCK_RETRY_SECONDS", 0.01)
@@ -63,7 +63,7 @@ async def test_when_its_time_has_come_a_beat_makes_a_block_whatever_the_clocks_s
                 await one.ledger.apply(bundle)
 
 
-async def test_a_node_that_was_away_for_longer_than_a_beat_does_not_wait_for_one() -> None:
+async def test_a_beat_is_due_immediately_after_a_downtime_longer_than_its_interval() -> None:
     timer, told = BeatTimer(), asyncio.Event()
     state = dataclasses.replace(a_chain().state, time_ms=-(10**9))  # the next beat is due in days
     timer.start(state, told.set, passed_ms=2 * 10**9)
@@ -73,7 +73,7 @@ async def test_a_node_that_was_away_for_longer_than_a_beat_does_not_wait_for_one
     assert timer.due_ms == 0
 
 
-async def test_where_no_module_asks_for_beats_none_is_due() -> None:
+async def test_no_timer_starts_if_no_module_subscribes_to_beats() -> None:
     timer = BeatTimer()
     timer.start(a_chain(listens=False).state, lambda: None, passed_ms=10**9)
     assert timer._timer is None

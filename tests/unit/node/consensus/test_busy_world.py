@@ -21,7 +21,7 @@ from agentworld_node.consensus import previews
 from agentworld_node.consensus.executor import MIN_PREVIEW_ACTIONS
 from agentworld_node.gateway import gateway as gateway_module
 from agentworld_node.node import Node
-from tests.unit.node.consensus.test_validator import hurry, refused
+from tests.unit.node.consensus.test_validator import refused, shorten_timeouts
 from tests.unit.node.material import WORLD, Material, registrations
 from tests.unit.node.running import MemoryWorld, eventually, memory_world
 
@@ -109,7 +109,9 @@ async def test_followers_execute_a_large_block_before_it_is_proposed(
 
 
 @pytest.mark.parametrize("lie", ["order", "time", "unknown action", "duplicate action"])
-async def test_a_false_preview_changes_nothing(busy: BusyWorld, monkeypatch: pytest.MonkeyPatch, lie: str) -> None:
+async def test_a_false_preview_is_discarded_and_the_block_is_committed(
+    busy: BusyWorld, monkeypatch: pytest.MonkeyPatch, lie: str
+) -> None:
     publish_preview = busy.leader.executor.publish_preview
 
     async def publish_a_lie(preview: BlockPreview) -> None:
@@ -150,12 +152,14 @@ async def test_deferred_actions_that_the_leader_ignores_are_committed(
     busy: BusyWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The followers time out against the leader although their mempools are empty."""
-    hurry(busy.world)
+    shorten_timeouts(busy.world)
     actions = await busy.defer_unproposed(monkeypatch)
     await busy.committed(actions)
 
 
-async def test_a_failing_check_at_a_stop_loses_no_own_action(busy: BusyWorld, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_own_actions_are_saved_even_if_verification_fails_at_shutdown(
+    busy: BusyWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
     await busy.defer_unproposed(monkeypatch)
     node, own = busy.followers[0], registrations(1, prefix="own")[1]
     await node.gateway.submit(own)

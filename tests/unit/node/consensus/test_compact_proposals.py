@@ -33,7 +33,7 @@ from agentworld_node.sync.peer_requests import PeerRequester
 from tests.memory_network import MemoryHub, MemoryNetwork
 from tests.unit.core.consensus.bench import R, proposal
 from tests.unit.core.membership.worlds import WORLD
-from tests.unit.node.consensus.test_validator import Fourth, refused
+from tests.unit.node.consensus.test_validator import ScriptedValidator, refused
 from tests.unit.node.material import PARAMETERS, Material, agent, signer
 from tests.unit.node.running import PATIENCE, MemoryWorld, eventually, memory_world
 
@@ -126,7 +126,7 @@ async def in_pieces(_peer_id: str, _payload: bytes) -> bytes:
 
 
 class TestExchange:
-    async def test_what_was_offered_is_fetched_handed_on_whole_and_served(self, it: Exchange) -> None:
+    async def test_an_offered_batch_is_fetched_once_delivered_and_served(self, it: Exchange) -> None:
         offer = large()
         it.answer("pa", right)
         it.exchange.receive_offer("pa", offer)
@@ -144,7 +144,7 @@ class TestExchange:
         ("handler", "is_wrong"),
         [(nothing, False), (refusing, False), (silent, False), (too_much, True), (another, True), (in_pieces, True)],
     )
-    async def test_another_member_is_asked_when_who_offered_does_not_give(
+    async def test_another_member_is_asked_if_the_offering_peer_does_not_deliver(
         self, it: Exchange, handler: RequestHandler, is_wrong: bool
     ) -> None:
         it.answer("pa", handler)
@@ -158,7 +158,7 @@ class TestExchange:
             with pytest.raises(HashMismatch):
                 it.exchange.receive_offer("pa", large())
 
-    async def test_who_has_it_later_is_asked_while_another_is_silent(self, it: Exchange) -> None:
+    async def test_a_peer_that_offers_later_is_asked_while_the_first_is_unresponsive(self, it: Exchange) -> None:
         it.answer("pa", silent)
         it.answer("pb", nothing)
         it.exchange.receive_offer("pa", large())
@@ -169,7 +169,7 @@ class TestExchange:
         await eventually(lambda: it.whole)
         assert asyncio.get_running_loop().time() - began < 3
 
-    async def test_when_nobody_gives_it_rests_until_it_is_offered_again(self, it: Exchange) -> None:
+    async def test_a_failed_fetch_is_retried_only_after_a_new_offer(self, it: Exchange) -> None:
         it.answer("pa", refusing)
         it.answer("pb", nothing)
         it.exchange.receive_offer("pa", large())
@@ -180,7 +180,9 @@ class TestExchange:
         it.exchange.receive_offer("pa", large())
         await eventually(lambda: it.whole)
 
-    def test_what_is_small_or_cannot_be_offered_is_sent_whole(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_no_offer_is_created_for_a_small_proposal_or_beyond_the_offer_limits(
+        self, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
         network = MemoryHub().network("me")
         exchange = OfferExchange(
             content=BlobExchange(world_id=WORLD, requester=PeerRequester(network)),
@@ -210,7 +212,7 @@ class TestOlderNodes:
             it.answer(name, nothing)
 
     @pytest.mark.parametrize("serves_content", [False, True])
-    async def test_their_batches_come_in_parts(self, it: Exchange, serves_content: bool) -> None:
+    async def test_their_batches_are_fetched_in_parts(self, it: Exchange, serves_content: bool) -> None:
         self.add(it, "pa", serves_content=serves_content, how=lambda part: encode(Part(part)))
         it.answer("pb", nothing)
         it.exchange.receive_offer("pa", large())
@@ -220,14 +222,14 @@ class TestOlderNodes:
         assert "pb" not in it.asked
 
     @pytest.mark.parametrize("how", [lambda part: encode(Part(part[1:])), lambda part: part])
-    async def test_who_gives_wrong_parts_is_banned(self, it: Exchange, how: Callable[[bytes], bytes]) -> None:
+    async def test_a_peer_that_serves_wrong_parts_is_banned(self, it: Exchange, how: Callable[[bytes], bytes]) -> None:
         self.add(it, "pa", serves_content=False, how=how)
         it.exchange.receive_offer("pa", large())
         await eventually(lambda: it.outcomes() == {"wrong": 4, "refused": 4})
         with pytest.raises(HashMismatch):
             it.exchange.receive_offer("pa", large())
 
-    async def test_they_get_parts_of_what_is_here(self, it: Exchange) -> None:
+    async def test_parts_of_known_batches_are_served_to_them(self, it: Exchange) -> None:
         it.answer("pa", right)
         it.exchange.receive_offer("pa", large())
         await eventually(lambda: it.whole)
@@ -250,10 +252,10 @@ async def world(tmp_path: Path) -> AsyncIterator[MemoryWorld]:
 
 class TestOffersToNodes:
     @pytest.mark.slow
-    async def test_wrong_offers_are_counted_and_nothing_is_fetched(self, world: MemoryWorld) -> None:
+    async def test_invalid_offers_are_counted_and_not_fetched(self, world: MemoryWorld) -> None:
         network = world.network("v3")
         await network.start()
-        fourth = Fourth(world, network)
+        fourth = ScriptedValidator(world, network)
         vote = fourth.vote(block="a" * 64)
         good = large()
         directory = world.material.genesis.directory
@@ -295,7 +297,7 @@ class TestOffersToNodes:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("gives", ["parts", "nothing"])
-async def test_one_that_gives_no_whole_batches_holds_up_its_own_rounds_at_most(
+async def test_a_proposer_that_serves_no_whole_batches_fails_at_most_its_own_rounds(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, gives: str
 ) -> None:
     """The validators propose in turn. Nodes of earlier releases serve batches only in parts."""

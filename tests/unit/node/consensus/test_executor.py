@@ -80,7 +80,7 @@ def proposed(it: Rig, block: Any, batch: Any) -> ProposalBody:
     return dataclasses.replace(body, proposal=sign(body.proposal, signer(block.proposer_id)))
 
 
-async def test_a_proposed_action_is_replaced_only_by_a_copy_that_is_equal_in_every_byte(tmp_path: Path) -> None:
+async def test_a_proposed_action_is_replaced_only_by_an_identical_pending_action(tmp_path: Path) -> None:
     async with rig(tmp_path / "data") as it:
         waiting = register("ada")
         it.mempool.add(waiting)
@@ -92,7 +92,7 @@ async def test_a_proposed_action_is_replaced_only_by_a_copy_that_is_equal_in_eve
 
 
 class TestBuilding:
-    async def test_waiting_actions_become_a_signed_block_that_others_accept(self, tmp_path: Path) -> None:
+    async def test_pending_actions_become_a_signed_block_that_other_validators_accept(self, tmp_path: Path) -> None:
         async with rig(tmp_path / "me") as it, rig(tmp_path / "other", it.chain) as other:
             mine, theirs = executor(it, tmp_path / "me"), executor(other, tmp_path / "other")
             it.mempool.add(register("ada"))
@@ -109,7 +109,7 @@ class TestBuilding:
                 assert await ledger.apply(bundle, execution=execution)
             assert it.ledger.chain.state_root == other.ledger.chain.state_root
 
-    async def test_nothing_is_built_without_work_key_lease_or_for_another_height(self, tmp_path: Path) -> None:
+    async def test_no_block_is_built_without_work_key_or_lease_or_at_the_wrong_height(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             holds = True
             maker = executor(it, tmp_path, may_write=lambda: holds)
@@ -135,7 +135,7 @@ class TestBuilding:
             assert (block.term, block.attempt, batch.actions) == (2, 1, (register("ada"),))
             assert await theirs.validate(proposed(it, block, batch)) is True
 
-    async def test_only_the_newest_round_is_built_after_a_build_that_outlasted_others(self, tmp_path: Path) -> None:
+    async def test_only_the_newest_waiting_round_is_built_after_a_slow_build(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             maker = executor(it, tmp_path)
             for number in range(32):  # enough to be built in a thread
@@ -153,7 +153,7 @@ class TestBuilding:
             blocks = await asyncio.gather(*builds)
             assert [block is not None for block in blocks] == [True, False, False, True]
 
-    async def test_a_chain_that_moves_on_meanwhile_does_no_harm(
+    async def test_a_commit_during_a_build_does_not_affect_the_build(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         async with rig(tmp_path) as it:
@@ -168,7 +168,7 @@ class TestBuilding:
             assert made[0].height == 1
             assert await maker.validate(proposed(it, *made)) is None
 
-    async def test_a_directory_that_cannot_be_carried_is_left_out(self, tmp_path: Path) -> None:
+    async def test_an_expired_membership_directory_is_left_out_of_the_block(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             maker = executor(it, tmp_path)
             first = it.chain.genesis.directory
@@ -197,7 +197,9 @@ class TestBuilding:
             assert not maker.has_work()
 
     @pytest.mark.slow
-    async def test_a_block_fits_into_one_message_whatever_the_world_allows(self, tmp_path: Path) -> None:
+    async def test_a_proposal_fits_into_one_message_even_if_the_world_allows_larger_batches(
+        self, tmp_path: Path
+    ) -> None:
         roomy = dataclasses.replace(PARAMETERS, max_batch_bytes=8 * 2**20, max_batch_actions=512)
         chain = Chain(make_genesis(parameters=roomy))
         async with rig(tmp_path, chain) as it:
@@ -213,8 +215,8 @@ class TestBuilding:
             assert len(encode(proposed(it, *made))) <= PROPOSAL_BYTES + 1024
 
 
-class TestJudging:
-    async def test_a_wrong_block_is_refused_and_the_log_says_why(
+class TestValidation:
+    async def test_an_invalid_block_is_rejected_and_the_reason_is_logged(
         self, tmp_path: Path, caplog: pytest.LogCaptureFixture
     ) -> None:
         async with rig(tmp_path) as it:
@@ -223,7 +225,7 @@ class TestJudging:
             assert await judge.validate(proposed(it, wrong.block, wrong.batch)) is False
             assert "state_root" in caplog.text
 
-    async def test_a_block_from_the_future_has_to_wait_and_few_may(
+    async def test_a_limited_number_of_blocks_with_future_timestamps_wait_for_the_clock(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(executor_module, "CLOCK_RETRY_SECONDS", 0.01)
@@ -240,7 +242,7 @@ class TestJudging:
             verdicts = await asyncio.gather(*waiting)
             assert sum(verdict is not None for verdict in verdicts) == executor_module.MAX_FUTURE_BLOCKS
 
-    async def test_after_clocks_are_put_right_a_block_may_have_the_time_of_its_parent_and_none_after_it(
+    async def test_after_the_clock_is_set_back_only_the_parent_timestamp_is_accepted_immediately(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         async with rig(tmp_path / "me") as it, rig(tmp_path / "other", it.chain) as other:
@@ -261,7 +263,7 @@ class TestJudging:
             await eventually(lambda: judge.proposer_ahead == later.block.proposer_id, what="a block that waits")
             waiting.cancel()
 
-    async def test_when_its_height_is_over_it_gets_no_verdict(
+    async def test_a_waiting_block_gets_no_verdict_once_its_height_is_committed(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(executor_module, "CLOCK_RETRY_SECONDS", 0.01)
@@ -286,7 +288,7 @@ class TestJudging:
 
 
 class TestKeyring:
-    async def test_the_active_key_signs_if_it_counts_else_the_newest_that_does(self, tmp_path: Path) -> None:
+    async def test_the_signer_falls_back_to_a_valid_key_and_is_none_once_that_is_revoked(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             folder = tmp_path / "keys"
             ring = NodeKeyring(
@@ -302,12 +304,12 @@ class TestKeyring:
             assert ring.signer_at(1) is None
             assert ring.revocations.key_ids == {signer("a").key_id}
 
-    async def test_who_is_no_member_has_no_signer(self, tmp_path: Path) -> None:
+    async def test_a_non_member_has_no_signer(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             assert keyring(it, tmp_path / "keys", name="stranger").signer_at(1) is None
 
 
-async def test_a_block_that_is_decided_while_it_is_judged_is_executed_once(
+async def test_a_block_decided_during_its_validation_is_executed_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with rig(tmp_path / "me") as it, rig(tmp_path / "other", it.chain) as other:
@@ -339,7 +341,7 @@ async def test_a_block_that_is_decided_while_it_is_judged_is_executed_once(
         assert other.verifier.is_verified(envelope_id(register("ada")))
 
 
-async def test_a_block_that_fails_its_judgement_has_no_execution(tmp_path: Path) -> None:
+async def test_a_block_that_fails_validation_has_no_execution(tmp_path: Path) -> None:
     async with rig(tmp_path / "me") as it:
         mine = executor(it, tmp_path / "me")
         it.mempool.add(register("ada"))

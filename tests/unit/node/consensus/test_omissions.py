@@ -22,7 +22,7 @@ from agentworld_core.world.state import MAX_PROTOCOL_VERSION, BeatRecord
 from agentworld_node.consensus import beat_timer
 from agentworld_node.gateway import gateway as gateway_module
 from tests.unit.core.ledger.costly import ALL_FUEL, MODULES, CostlySandbox
-from tests.unit.node.consensus.test_validator import hurry
+from tests.unit.node.consensus.test_validator import shorten_timeouts
 from tests.unit.node.material import PARAMETERS, WORLD, Material, agent
 from tests.unit.node.running import MemoryWorld, eventually, get, memory_world
 
@@ -85,7 +85,7 @@ async def test_an_action_that_raises_is_set_aside_and_the_others_are_committed(t
         assert 'agentworld_actions_set_aside_total{cause="error",module="jobs"}' in pages
 
 
-async def test_an_action_that_comes_back_is_reported_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_resubmitted_failing_action_is_reported_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(gateway_module, "LATE_COPY_MS", 100)
     monkeypatch.setattr(gateway_module, "REPEAT_SECONDS", 0.2)
     async with costly_world(tmp_path) as (world, ada, _), world.nodes["g0"].client() as client:
@@ -96,7 +96,7 @@ async def test_an_action_that_comes_back_is_reported_again(tmp_path: Path, monke
             await eventually(lambda: not any(len(running.node.mempool) for running in world.nodes.values()))
 
 
-async def test_a_copy_that_was_still_under_way_does_not_bring_the_action_back(
+async def test_a_late_gossip_copy_does_not_readmit_an_action_that_was_set_aside(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise the follower would wait for a block that never comes, and as a leader it would commit the action.
@@ -174,7 +174,7 @@ async def test_a_leader_that_keeps_failing_hands_over_the_lease(
 
 async def test_a_validator_votes_for_a_block_that_it_finishes_after_the_propose_timeout(tmp_path: Path) -> None:
     async with costly_world(tmp_path) as (world, ada, _):
-        hurry(world)
+        shorten_timeouts(world)
         finish, writer = threading.Event(), world.writer()
         followers = [world.nodes[name].node for name in world.material.validators if name != writer]
         for node in followers:

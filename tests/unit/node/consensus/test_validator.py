@@ -34,7 +34,7 @@ def refused(node: RunningNode, kind: str) -> dict[str, int]:
     return {dict(labels)["code"]: count for labels, count in series.items() if dict(labels)["topic"] == kind}
 
 
-def hurry(world: MemoryWorld) -> None:
+def shorten_timeouts(world: MemoryWorld) -> None:
     """Shorten the consensus timeouts, so that rounds without a decision end quickly."""
     quick = Timeouts(propose_ms=300, propose_step_ms=50, vote_ms=100, vote_step_ms=50)
     for one in world.nodes.values():
@@ -42,7 +42,7 @@ def hurry(world: MemoryWorld) -> None:
         engine.settings = dataclasses.replace(engine.settings, timeouts=quick)
 
 
-class Fourth:
+class ScriptedValidator:
     """The fourth validator, whose messages the test sends."""
 
     def __init__(self, world: MemoryWorld, network: MemoryNetwork):
@@ -76,17 +76,17 @@ async def world(tmp_path: Path) -> AsyncIterator[MemoryWorld]:
 
 
 @pytest.fixture
-async def fourth(world: MemoryWorld) -> AsyncIterator[Fourth]:
+async def fourth(world: MemoryWorld) -> AsyncIterator[ScriptedValidator]:
     network = world.network("v3")
     await network.start()
-    yield Fourth(world, network)
+    yield ScriptedValidator(world, network)
     await network.stop()
 
 
 class TestMessages:
     @pytest.mark.slow
-    async def test_a_pair_of_votes_that_contradict_each_other_is_evidence(
-        self, world: MemoryWorld, fourth: Fourth
+    async def test_conflicting_votes_are_recorded_as_evidence_once(
+        self, world: MemoryWorld, fourth: ScriptedValidator
     ) -> None:
         await fourth.send(fourth.vote(block="a" * 64), fourth.vote(block="b" * 64))
         await eventually(lambda: all(len(one.node.ledger.evidence) for one in world.nodes.values()))
@@ -115,8 +115,8 @@ class TestMessages:
         assert len(node.node.ledger.evidence) == 1
 
     @pytest.mark.slow
-    async def test_a_vote_under_the_own_key_from_elsewhere_is_told_in_the_status(
-        self, world: MemoryWorld, fourth: Fourth
+    async def test_a_vote_signed_elsewhere_with_the_nodes_own_key_is_reported_in_the_status(
+        self, world: MemoryWorld, fourth: ScriptedValidator
     ) -> None:
         vote = sign(dataclasses.replace(fourth.vote(block="a" * 64), validator_id="v0"), signer("v0"))
         await fourth.send(vote)
@@ -128,7 +128,7 @@ class TestMessages:
         node.node.validator._foreign_vote = dataclasses.replace(vote, key_id="0" * 32)
         assert node.node.validator.foreign_vote is None, "no directory trusts that key"
 
-    async def test_wrong_votes_are_counted_and_refused(self, world: MemoryWorld, fourth: Fourth) -> None:
+    async def test_invalid_votes_are_counted_and_rejected(self, world: MemoryWorld, fourth: ScriptedValidator) -> None:
         good = fourth.vote()
         for vote in (
             dataclasses.replace(good, signature=bytes(64)),
@@ -154,8 +154,8 @@ class TestMessages:
         await eventually(lambda: refused(world.nodes["v0"], "proposal") == {"malformed_encoding": 1})
         await world.commit("v1", registrations(3)[1])
 
-    async def test_who_is_no_member_is_not_heard_on_the_topics_of_consensus(
-        self, world: MemoryWorld, fourth: Fourth
+    async def test_consensus_messages_from_non_members_are_rejected(
+        self, world: MemoryWorld, fourth: ScriptedValidator
     ) -> None:
         stranger = world.hub.network("stranger")
         stranger.set_peers([])
@@ -170,7 +170,9 @@ class TestMessages:
 
     @pytest.mark.slow
     @pytest.mark.real_time  # the flood could delay the other nodes through CPU time, which virtual time does not count
-    async def test_a_flood_of_a_member_holds_nobody_up(self, world: MemoryWorld, fourth: Fourth) -> None:
+    async def test_a_message_flood_from_a_member_does_not_stop_commits(
+        self, world: MemoryWorld, fourth: ScriptedValidator
+    ) -> None:
         flooding = True
 
         async def flood() -> None:
@@ -191,8 +193,8 @@ class TestMessages:
             assert len(node.node.validator._inbox) <= 300
 
     @pytest.mark.parametrize("kind", few_of(["vote", "proposal", "offer"]))
-    async def test_a_queue_that_a_member_has_filled_keeps_no_other_task_waiting(
-        self, world: MemoryWorld, fourth: Fourth, kind: str
+    async def test_draining_a_full_inbox_yields_to_other_tasks(
+        self, world: MemoryWorld, fourth: ScriptedValidator, kind: str
     ) -> None:
         inbox = world.nodes["v0"].node.validator._inbox
         await eventually(lambda: len(inbox) == 0)
@@ -205,8 +207,8 @@ class TestMessages:
         assert turns >= 200 / INPUTS_PER_YIELD
 
     @pytest.mark.slow
-    async def test_what_is_said_of_the_height_after_next_is_kept_for_it_in_bounds(
-        self, world: MemoryWorld, fourth: Fourth
+    async def test_votes_for_a_future_height_are_buffered_up_to_a_limit(
+        self, world: MemoryWorld, fourth: ScriptedValidator
     ) -> None:
         node = world.nodes["v0"]
         for attempt in range(50):
@@ -217,8 +219,8 @@ class TestMessages:
         await world.commit("v0", registrations(1)[1])
         await eventually(lambda: not node.node.validator._buffered)
 
-    async def test_a_proposal_with_another_batch_is_refused_and_the_right_one_decided(
-        self, world: MemoryWorld, fourth: Fourth
+    async def test_a_proposal_with_a_tampered_batch_does_not_stop_commits(
+        self, world: MemoryWorld, fourth: ScriptedValidator
     ) -> None:
         await world.commit("v0", registrations(1)[1])
         await eventually(lambda: fourth.proposals)
@@ -249,7 +251,7 @@ class TestRepeatedProposals:
             yield made
 
     @pytest.mark.slow
-    async def test_one_is_decoded_once_and_counts_no_more_once_its_key_is_revoked(
+    async def test_a_repeated_proposal_is_decoded_once_and_rejected_after_its_key_is_revoked(
         self, two: MemoryWorld, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         decoded: list[bytes] = []
@@ -281,8 +283,8 @@ class TestRepeatedProposals:
 
 class TestKeys:
     @pytest.mark.slow
-    async def test_a_revoked_key_is_refused_at_once_and_after_the_rotation_it_votes_again(
-        self, world: MemoryWorld, fourth: Fourth
+    async def test_votes_signed_with_a_revoked_key_are_rejected_immediately(
+        self, world: MemoryWorld, fourth: ScriptedValidator
     ) -> None:
         node = world.nodes["v0"]
         async with node.client() as client:
@@ -295,7 +297,9 @@ class TestKeys:
         await world.commit("v0", registrations(3)[1])
 
     @pytest.mark.slow
-    async def test_the_world_goes_on_through_a_rotation(self, world: MemoryWorld, fourth: Fourth) -> None:
+    async def test_blocks_are_committed_across_a_key_rotation(
+        self, world: MemoryWorld, fourth: ScriptedValidator
+    ) -> None:
         material = world.material
         await world.commit("v0", registrations(1)[1])
         writer = world.nodes[world.writer() or "v0"]
@@ -329,13 +333,17 @@ class TestKeys:
 
 class TestTime:
     @pytest.mark.slow
-    async def test_a_writer_whose_clock_is_ahead_gives_way_to_another(
-        self, world: MemoryWorld, fourth: Fourth, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    async def test_a_sequencer_whose_clock_is_ahead_is_replaced(
+        self,
+        world: MemoryWorld,
+        fourth: ScriptedValidator,
+        monkeypatch: pytest.MonkeyPatch,
+        caplog: pytest.LogCaptureFixture,
     ) -> None:
         """The clock is an hour ahead. The sequencer's blocks get no verdict, so the round fails and it yields the
         lease.
         """
-        hurry(world)
+        shorten_timeouts(world)
         name = world.writer() or ""
         ahead = world.nodes[name]
         real = executor_module.unix_ms
@@ -359,7 +367,7 @@ class TestTime:
 
 class TestRestart:
     @pytest.mark.slow
-    async def test_all_killed_and_started_again_they_go_on_from_the_same_head(self, tmp_path: Path) -> None:
+    async def test_validators_resume_from_the_same_head_after_all_are_killed(self, tmp_path: Path) -> None:
         async with memory_world(Material(tmp_path)) as world:
             await eventually(world.writer, what="a writer")
             agents, actions = registrations(10)
@@ -388,7 +396,7 @@ class TestRestart:
             await world.commit("v3", [agents[0].act("agent.move", {"to": [0, 7]})])
 
     @pytest.mark.slow
-    async def test_the_head_that_a_node_tells_is_signed_and_certified(self, world: MemoryWorld) -> None:
+    async def test_the_announced_head_names_its_announcer_and_has_a_certificate(self, world: MemoryWorld) -> None:
         await world.commit("v0", registrations(1)[1])
         async with world.nodes["v0"].client() as client:
             head = await client.head()

@@ -65,7 +65,7 @@ async def follower(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIter
         yield made
 
 
-async def test_actions_that_are_committed_first_are_never_checked(follower: Follower) -> None:
+async def test_actions_committed_while_deferred_are_never_verified(follower: Follower) -> None:
     check, moves = HeldCheck(follower.it), [move(name) for name in AGENTS]
     await follower.hear(*moves)
     assert len(follower.it.deferred) == len(moves)
@@ -97,7 +97,7 @@ async def test_deferred_actions_enter_the_mempool_in_order(
 
 
 @pytest.mark.parametrize(("limit", "value"), [("MAX_ACTIONS", 2), ("MAX_BYTES", 2 * len(encode(move("a0"))))])
-async def test_actions_over_the_limit_are_checked_at_once_and_do_not_overtake(
+async def test_actions_over_the_limit_are_verified_immediately_and_keep_their_order(
     follower: Follower, monkeypatch: pytest.MonkeyPatch, limit: str, value: int
 ) -> None:
     monkeypatch.setattr(deferred_module, limit, value)
@@ -108,7 +108,7 @@ async def test_actions_over_the_limit_are_checked_at_once_and_do_not_overtake(
     assert (len(follower.it.deferred), follower.pooled) == (0, moves)
 
 
-def test_a_slow_execution_extends_the_deferring_but_does_not_restart_it() -> None:
+def test_a_slow_execution_extends_the_deferral_but_does_not_restart_it() -> None:
     deferred, entry = DeferredActions(), GossipedAction(move("a0"), "peer-x", 1, 0)
     deferred.note_block(AGENTS, 0)
     deferred.defer([entry], 0)
@@ -160,7 +160,7 @@ async def test_an_unrelated_request_leaves_the_actions_deferred(follower: Follow
     assert len(follower.it.deferred) == 1
 
 
-async def test_the_reason_is_reported_when_a_deferred_action_can_no_longer_be_committed(follower: Follower) -> None:
+async def test_the_reason_is_reported_when_a_deferred_action_cannot_be_committed(follower: Follower) -> None:
     loser, failing = move("a0", x=2), move("a1", 2)
     await follower.hear(loser, failing)
     await follower.commit(*map(move, AGENTS))
@@ -209,7 +209,7 @@ async def test_a_forged_action_gets_its_peer_banned_and_is_never_reported(follow
 
 
 @pytest.mark.parametrize("forgery", [forged(move("a0")), forged(move("a0", x=2))], ids=["same id", "same nonce"])
-async def test_a_forged_action_does_not_shut_out_the_genuine_one(follower: Follower, forgery: ActionEnvelope) -> None:
+async def test_a_forged_action_does_not_block_the_genuine_one(follower: Follower, forgery: ActionEnvelope) -> None:
     await follower.hear(forgery, peer_id="peer-liar")
     await follower.hear(move("a0"))
     entry = await follower.gateway.receipt(move("a0").action_id)

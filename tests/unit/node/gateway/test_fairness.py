@@ -48,7 +48,9 @@ def next_batch(it: Rig) -> tuple[ActionEnvelope, ...]:
 
 
 @pytest.mark.parametrize(("per_request", "source"), [(1, OTHER), (70, OTHER), (70, FLOODER)])
-async def test_a_validator_tells_the_clients_of_a_gateway_apart(tmp_path: Path, per_request: int, source: str) -> None:
+async def test_a_validator_schedules_the_clients_of_a_gateway_fairly(
+    tmp_path: Path, per_request: int, source: str
+) -> None:
     async with gateway_and_validator(tmp_path) as (gateway, validator):
         announced: list[bytes] = []
         validator.network.subscribe(ORIGINS, lambda _peer, payload: announced.append(payload))
@@ -63,7 +65,7 @@ async def test_a_validator_tells_the_clients_of_a_gateway_apart(tmp_path: Path, 
         assert not any(b"192.0.2" in payload for payload in announced)
 
 
-async def test_the_keys_of_a_gateway_that_announces_nothing_take_turns(tmp_path: Path) -> None:
+async def test_signing_keys_take_turns_if_a_gateway_announces_no_origins(tmp_path: Path) -> None:
     async with rig(tmp_path) as it:
         it.mempool.batch_limits = BatchLimits(max_actions=8)
         it.gateway()
@@ -94,7 +96,7 @@ async def test_the_registration_of_a_governance_key_enters_a_full_mempool_and_go
 
 
 @pytest.mark.parametrize("source", [OTHER, FLOODER])
-async def test_a_flood_does_not_delay_the_repetition_of_a_lost_action(
+async def test_a_flood_does_not_delay_the_rebroadcast_of_a_lost_action(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, source: str
 ) -> None:
     monkeypatch.setattr(gateway_module, "REPEAT_SECONDS", 3600)
@@ -108,7 +110,7 @@ async def test_a_flood_does_not_delay_the_repetition_of_a_lost_action(
         assert [[entry.action for entry in group] for group in groups] == expected
 
 
-async def test_a_restart_keeps_the_senders(tmp_path: Path) -> None:
+async def test_senders_are_still_scheduled_fairly_after_a_restart(tmp_path: Path) -> None:
     file = MempoolFile(tmp_path / "pool.cbor", "aurora")
     async with rig(tmp_path) as it:
         role = it.gateway()

@@ -70,7 +70,7 @@ class HeldCheck:
 
 
 class TestGossip:
-    async def test_actions_of_others_are_pooled_once(self, tmp_path: Path) -> None:
+    async def test_gossiped_actions_enter_the_mempool_once(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             it.gateway()
             peer = await it.peer("peer-gateway")
@@ -84,7 +84,7 @@ class TestGossip:
             assert it.verifier.is_verified(envelope_id(register("ada")))
             assert not it.verifier.is_verified(register("ada").action_id)
 
-    async def test_what_is_in_a_block_is_not_pooled_again(self, tmp_path: Path) -> None:
+    async def test_a_committed_action_does_not_enter_the_mempool_again(self, tmp_path: Path) -> None:
         chain = Chain()
         chain.commit(register("ada"))
         async with rig(tmp_path, chain) as it:
@@ -106,7 +106,7 @@ class TestGossip:
             (encode(Actions((action("ada", "agent.move", {"to": [1, 1]}, 1, world="mars"),))), "wrong_world"),
         ],
     )
-    async def test_what_no_honest_node_passes_on_is_counted_and_its_author_left_alone(
+    async def test_invalid_gossip_is_counted_and_its_sender_is_banned(
         self, tmp_path: Path, payload: bytes, code: str
     ) -> None:
         async with rig(tmp_path) as it:
@@ -120,7 +120,7 @@ class TestGossip:
             await eventually(lambda: len(it.mempool) == 1)
             assert [entry.action for entry in it.mempool] == [register("bob")]
 
-    async def test_who_knows_less_of_the_state_is_no_liar(self, tmp_path: Path) -> None:
+    async def test_a_peer_is_not_banned_for_actions_that_fail_only_against_the_state(self, tmp_path: Path) -> None:
         chain = Chain()
         chain.commit(register("ada"))
         async with rig(tmp_path, chain) as it:
@@ -134,7 +134,7 @@ class TestGossip:
             await eventually(lambda: len(it.mempool) == 1)
 
     @pytest.mark.parametrize(("limit", "value"), [("MAX_QUEUED_BYTES", 3 * 300), ("MAX_QUEUED_MESSAGES", 3)])
-    async def test_what_waits_to_be_checked_is_bounded_in_messages_and_bytes(
+    async def test_the_gossip_queue_is_bounded_in_messages_and_bytes(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit: str, value: int
     ) -> None:
         async with rig(tmp_path) as it:
@@ -150,7 +150,7 @@ class TestGossip:
             held.go_on.set()
             await eventually(lambda: it.refused("action") == {"busy": 47, "malformed_encoding": 3})
 
-    async def test_what_waits_is_checked_together_and_each_message_for_itself(self, tmp_path: Path) -> None:
+    async def test_queued_messages_are_verified_in_one_batch_but_rejected_individually(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             it.gateway()
             held = HeldCheck(it)
@@ -181,7 +181,7 @@ class TestGossip:
                 await send(peers[struck], register("guy"))
             await eventually(lambda: it.refused("action").get("busy") == 2)
 
-    async def test_a_turn_takes_what_fits_beside_the_oldest_and_that_in_any_case(
+    async def test_a_batch_has_the_oldest_message_and_as_many_others_as_fit(
         self, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(gossip_queue, "MAX_VERIFY_BATCH_BYTES", 100)
@@ -194,9 +194,7 @@ class TestGossip:
 
 
 class TestSubmission:
-    async def test_others_hear_what_was_taken_under_the_id_of_its_receipt_and_nothing_that_was_refused(
-        self, tmp_path: Path
-    ) -> None:
+    async def test_only_accepted_actions_are_gossiped(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             role = it.gateway()
             heard = listen(await it.peer("peer-a"))
@@ -214,7 +212,7 @@ class TestSubmission:
             await eventually(lambda: heard)
             assert [item.action_id for item in heard] == [taken.receipt.action.action_id] == [register("bob").action_id]
 
-    async def test_actions_are_passed_on_in_pieces_that_fit(self, tmp_path: Path) -> None:
+    async def test_gossip_is_split_into_messages_within_the_size_limit(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             role = it.gateway()
             peer = await it.peer("peer-a")
@@ -228,7 +226,7 @@ class TestSubmission:
             await eventually(lambda: len(sizes) >= 4)
             assert max(sizes) <= gateway_module.MAX_GOSSIP_BYTES
 
-    async def test_own_actions_are_repeated_until_they_are_committed(
+    async def test_own_actions_are_rebroadcast_until_they_are_committed(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(gateway_module, "REPEAT_SECONDS", 0.02)
@@ -245,7 +243,7 @@ class TestSubmission:
             assert heard.count(register("ada")) <= count + 1
             assert [one.action for one in role.pending_actions() if one.own] == [register("bob")]
 
-    async def test_a_turn_repeats_only_so_much_and_the_longest_waiting_first(
+    async def test_each_rebroadcast_is_limited_and_starts_with_the_longest_waiting_action(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(gateway_module, "REPEAT_SECONDS", 0.02)
@@ -276,7 +274,7 @@ class TestSubmission:
             (third,) = await role.submit([action("ada", "agent.move", {"to": [2, 2]}, 2)])
             assert isinstance(third, Accepted), "its registration waits in the mempool"
 
-    async def test_when_work_is_refused_known_actions_still_get_their_receipts(self, tmp_path: Path) -> None:
+    async def test_duplicates_still_get_receipts_while_the_disk_is_full(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             role = it.gateway()
             await role.submit([register("ada")])
@@ -324,7 +322,7 @@ class TestSubmission:
             assert all(isinstance(result, Unauthorized) for result in results)
             assert len(it.verifier) == 3
 
-    async def test_what_was_refused_for_the_state_is_known_to_be_signed_rightly(
+    async def test_a_valid_signature_is_cached_even_if_the_state_rejects_the_action(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         async with rig(tmp_path) as it:
@@ -337,7 +335,7 @@ class TestSubmission:
             assert isinstance(forged, InvalidSignature)
             assert not it.verifier.is_verified(envelope_id(dataclasses.replace(move("bob"), signature=bytes(64))))
 
-    async def test_a_copy_whose_original_is_dropped_meanwhile_is_not_taken_without_a_check(
+    async def test_a_duplicate_is_not_admitted_unverified_if_its_original_is_dropped(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         async with rig(tmp_path) as it:
@@ -356,7 +354,7 @@ class TestSubmission:
             assert [entry.action for entry in it.mempool] == [register("bob")]
             assert not it.verifier.is_verified(envelope_id(copy))
 
-    async def test_what_a_checked_block_held_is_not_verified_again(
+    async def test_actions_verified_in_a_block_are_not_verified_again(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         async with rig(tmp_path) as it:
@@ -367,7 +365,7 @@ class TestSubmission:
             assert isinstance(known, Accepted)
             assert isinstance(strange, InvalidSignature)
 
-    async def test_the_index_is_asked_once_and_only_about_spent_nonces_and_keys_without_a_record(
+    async def test_the_index_is_queried_once_and_only_for_used_nonces_and_unknown_keys(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         chain = Chain()
@@ -393,7 +391,7 @@ class TestSubmission:
             assert asked == [[one.action_id for one in (*done, register("eve"))]]
             assert committed([register("ada").action_id, "a" * 64]) == {register("ada").action_id}
 
-    async def test_the_id_of_a_committed_action_opens_no_door_to_another(self, tmp_path: Path) -> None:
+    async def test_an_action_that_reuses_a_committed_id_is_rejected(self, tmp_path: Path) -> None:
         chain = Chain()
         chain.commit(register("ada"))
         async with rig(tmp_path, chain) as it:
@@ -404,7 +402,7 @@ class TestSubmission:
             assert isinstance(result, HashMismatch)
             assert len(it.mempool) == 0
 
-    async def test_the_actors_that_are_remembered_are_bounded_and_those_of_the_head(
+    async def test_the_actor_cache_is_bounded_and_follows_the_head(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(deduplicator, "MAX_CACHED_ACTORS", 10)
@@ -443,8 +441,8 @@ class TestSubmission:
             assert (cached.ok, cached.height) == (True, 2)
 
 
-class TestAcceptance:
-    async def test_a_receipt_says_when_this_node_first_took_the_action_as_long_as_it_waits(
+class TestAcceptanceTime:
+    async def test_a_pending_receipt_keeps_the_time_of_the_first_acceptance(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         chain, now = Chain(), [1234]
@@ -463,7 +461,7 @@ class TestAcceptance:
             await it.apply(*chain.bundles)
             assert await role.receipt(action_id) == it.ledger.receipt(action_id), "which is the same at every node"
 
-    async def test_what_came_by_gossip_was_accepted_when_this_node_took_it(
+    async def test_a_gossiped_action_has_the_time_at_which_this_node_accepted_it(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         now = [1234]
@@ -480,7 +478,7 @@ class TestAcceptance:
 
 
 class TestOutcome:
-    async def test_those_who_wait_get_the_receipt_when_the_block_is_committed(self, tmp_path: Path) -> None:
+    async def test_waiters_get_the_receipt_when_the_block_is_committed(self, tmp_path: Path) -> None:
         chain = Chain()
         async with rig(tmp_path, chain) as it:
             role = it.gateway()
@@ -495,7 +493,7 @@ class TestOutcome:
             assert len(it.mempool) == 0
             assert it.metrics.total("agentworld_actions_committed_total") == 1
 
-    async def test_who_waits_is_let_go_with_what_is_known_and_nobody_waits_any_more(self, tmp_path: Path) -> None:
+    async def test_release_waiters_returns_pending_receipts_to_current_and_later_waiters(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it, asyncio.timeout(PATIENCE):
             role = it.gateway()
             ada, bob = await role.submit([register("ada"), register("bob")])
@@ -505,7 +503,7 @@ class TestOutcome:
             assert await asyncio.gather(*waiting) == [[ada, bob], [bob]]
             assert await role.wait_committed([ada], seconds=3600) == [ada]
 
-    async def test_an_action_that_lost_its_nonce_is_dropped_and_whoever_waits_is_told_why(self, tmp_path: Path) -> None:
+    async def test_an_action_that_lost_its_nonce_is_dropped_and_waiters_get_the_reason(self, tmp_path: Path) -> None:
         chain = Chain()
         chain.commit(register("ada"))
         async with rig(tmp_path, chain) as it:
@@ -523,7 +521,7 @@ class TestOutcome:
             assert len(it.mempool) == 0
             assert dict(role._own_actions) == {}
 
-    async def test_of_what_waits_only_that_is_dropped_which_a_block_has_spoilt(self, tmp_path: Path) -> None:
+    async def test_a_commit_drops_only_the_pending_actions_that_it_invalidates(self, tmp_path: Path) -> None:
         chain = Chain()
         chain.commit(register("ada"))
         async with rig(tmp_path, chain) as it:
@@ -538,13 +536,13 @@ class TestOutcome:
             with pytest.raises(Unauthorized):
                 await role.receipt(rival.action_id)
 
-    async def test_what_is_unknown_is_not_found(self, tmp_path: Path) -> None:
+    async def test_the_receipt_of_an_unknown_action_raises_not_found(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             role = it.gateway()
             with pytest.raises(NotFound):
                 await role.receipt("a" * 64)
 
-    async def test_an_action_that_is_committed_while_it_is_checked_is_not_pooled(
+    async def test_an_action_committed_during_verification_does_not_enter_the_mempool(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         chain = Chain()

@@ -30,7 +30,7 @@ from tests.unit.node.running import MemoryWorld, eventually
 
 
 class TestSources:
-    async def test_one_address_with_many_actors_cannot_take_all_places(self, tmp_path: Path) -> None:
+    async def test_one_address_with_many_actors_cannot_fill_the_mempool(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             it.mempool.limits = MempoolLimits(max_actions=4, max_per_source=2)
             role = it.gateway()
@@ -43,7 +43,7 @@ class TestSources:
             (again,) = await role.submit([register("a0")], source="192.0.2.1")
             assert isinstance(again, Accepted)
 
-    async def test_a_peer_has_its_share_and_is_no_liar_when_it_has_more(self, tmp_path: Path) -> None:
+    async def test_a_peer_is_limited_to_its_quota_but_not_banned_for_exceeding_it(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             it.mempool.limits = MempoolLimits(max_actions=10, max_per_source=2)
             role = it.gateway()
@@ -59,7 +59,7 @@ class TestSources:
             await send(loud, register("d"))
             await eventually(lambda: register("d").action_id in it.mempool)
 
-    async def test_over_http_the_source_is_the_address_of_the_client(self, alone: MemoryWorld) -> None:
+    async def test_the_source_of_an_http_request_is_the_client_address(self, alone: MemoryWorld) -> None:
         (stuck,) = await alone.start("g0", mempool_max_per_source=2)
         _, actions = registrations(3)
         async with stuck.client(patience=0) as client:
@@ -69,7 +69,7 @@ class TestSources:
 
 
 class TestExpiry:
-    async def test_who_waits_is_told_and_it_is_neither_repeated_nor_proposed_and_may_be_submitted_again(
+    async def test_an_expired_action_is_reported_and_dropped_and_can_be_resubmitted(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(gateway_module, "REPEAT_SECONDS", 0.02)
@@ -108,7 +108,7 @@ class TestExpiry:
             assert isinstance(await role.receipt(register("ada").action_id), Receipt)
             assert [entry.action for entry in it.mempool] == [register("bob")]
 
-    async def test_a_node_drops_what_its_configuration_says(
+    async def test_actions_expire_after_the_configured_time(
         self, alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(gateway_module, "REPEAT_SECONDS", 0.02)
@@ -128,7 +128,7 @@ class TestWorkers:
     @pytest.mark.slow
     @pytest.mark.parametrize("workers", [1, 2, 3, 8])
     @pytest.mark.parametrize("count", [1, 7, 16, 41])
-    async def test_outcomes_are_in_the_order_of_the_request_however_many_threads_there_are(
+    async def test_results_keep_the_request_order_with_any_number_of_threads(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, workers: int, count: int
     ) -> None:
         monkeypatch.setattr(gateway_module, "unix_ms", lambda: 1234)
@@ -150,7 +150,7 @@ class TestWorkers:
                     assert isinstance(result, expected)
                 assert it.verifier.is_verified(envelope_id(one)) == (expected is not InvalidSignature)
 
-    async def test_the_signatures_of_one_request_are_checked_by_as_many_threads_as_there_may_be_at_once(
+    async def test_the_signatures_of_one_request_are_verified_by_all_threads_in_parallel(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         meeting = threading.Barrier(3, timeout=30)
@@ -172,7 +172,7 @@ class TestWorkers:
             assert len(met) == 3
             assert threading.current_thread().name not in met
 
-    async def test_what_is_verified_is_known_at_once_while_others_are_still_being_checked(
+    async def test_each_verified_action_is_cached_before_the_request_finishes(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         actions = [register(f"a{number}") for number in range(16)]
@@ -193,7 +193,7 @@ class TestWorkers:
             await request
             assert it.verifier.is_verified(envelope_id(actions[-1]))
 
-    async def test_what_it_remembers_is_bounded_with_many_threads_too(
+    async def test_the_verifier_cache_is_bounded_with_several_threads(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(action_verifier, "MAX_CACHED_ACTIONS", 5)
@@ -202,13 +202,15 @@ class TestWorkers:
             await role.submit([register(f"a{number}") for number in range(64)])
             assert len(it.verifier) == 5
 
-    async def test_it_forgets_what_is_committed(self, alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def test_committed_actions_are_evicted_from_the_verifier_cache(
+        self, alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
         monkeypatch.setattr(action_verifier, "CACHED_COMMITTED_ACTIONS", 2)
         (node,) = await alone.start("v0")
         await alone.commit("v0", registrations(40)[1])
         assert len(node.node.verifier) == 2
 
-    async def test_the_threads_end_with_the_node(self, alone: MemoryWorld) -> None:
+    async def test_the_threads_stop_with_the_node(self, alone: MemoryWorld) -> None:
         before = set(threading.enumerate())
 
         def threads() -> set[str]:
@@ -225,7 +227,7 @@ class TestWorkers:
         ("setting", "cores", "expected"),
         [(0, 2, 2), (0, 64, MAX_DEFAULT_WORKERS), (0, None, 1), (1, 64, 1), (12, 2, 12)],
     )
-    def test_without_a_setting_there_is_one_for_each_core_up_to_eight(
+    def test_the_default_is_one_thread_per_core_up_to_a_maximum(
         self, monkeypatch: pytest.MonkeyPatch, setting: int, cores: int | None, expected: int
     ) -> None:
         monkeypatch.setattr("os.cpu_count", lambda: cores)

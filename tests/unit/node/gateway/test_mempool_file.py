@@ -36,7 +36,7 @@ def item(**changes: object) -> dict[str, object]:
     return {**right, "accepted_at_ms": 5, **changes}
 
 
-def test_what_is_written_is_read_back_and_stays_until_it_is_removed(tmp_path: Path) -> None:
+def test_saved_actions_are_loaded_until_the_file_is_removed(tmp_path: Path) -> None:
     file = MempoolFile(tmp_path / "pool.cbor", "aurora")
     assert file.load() == []
     file.write(OLD)
@@ -72,7 +72,7 @@ def test_what_is_written_is_read_back_and_stays_until_it_is_removed(tmp_path: Pa
         lambda data: document(actions=7),
     ],
 )
-def test_what_is_damaged_or_foreign_is_set_aside_with_a_warning_that_names_it(
+def test_a_damaged_or_foreign_file_is_set_aside_with_a_warning(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, spoil: Callable[[bytes], bytes]
 ) -> None:
     file = MempoolFile(tmp_path / "pool.cbor", "aurora")
@@ -86,7 +86,7 @@ def test_what_is_damaged_or_foreign_is_set_aside_with_a_warning_that_names_it(
         assert file.load() == []
 
 
-def test_a_file_of_a_newer_version_is_kept_for_that(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_file_with_a_newer_format_is_set_aside_as_newer(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     file = MempoolFile(tmp_path / "pool.cbor", "aurora")
     file.path.write_bytes(document(format="agentworld-pool-2"))
     assert file.load() == []
@@ -94,7 +94,7 @@ def test_a_file_of_a_newer_version_is_kept_for_that(tmp_path: Path, caplog: pyte
     assert (tmp_path / "pool.cbor.newer-1").exists()
 
 
-def test_a_file_that_cannot_be_read_or_moved_is_told_and_raises_nothing(
+def test_a_file_that_cannot_be_read_or_moved_only_logs_a_warning(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     disk = CrashDisk(tmp_path)
@@ -137,7 +137,7 @@ def test_a_power_cut_at_any_step_leaves_the_old_file_or_the_new_one(tmp_path: Pa
     assert operation > 4
 
 
-def test_when_the_disk_refuses_the_old_file_stays(tmp_path: Path) -> None:
+def test_a_failed_write_keeps_the_old_file(tmp_path: Path) -> None:
     disk = CrashDisk(tmp_path)
     file = MempoolFile(tmp_path / "pool.cbor", "aurora", files=disk)
     file.write(OLD)
@@ -147,7 +147,7 @@ def test_when_the_disk_refuses_the_old_file_stays(tmp_path: Path) -> None:
     assert file.load() == OLD
 
 
-def test_store_check_counts_what_waits_and_tells_a_damaged_file_without_touching_it(tmp_path: Path) -> None:
+def test_store_check_counts_saved_actions_and_reports_a_damaged_file_without_moving_it(tmp_path: Path) -> None:
     Ledger.open(tmp_path, Chain().genesis).close()
     assert (check(tmp_path).waiting, check(tmp_path).pool_problem) == (0, "")
     file = MempoolFile(tmp_path / "pool.cbor", "aurora")

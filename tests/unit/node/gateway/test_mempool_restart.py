@@ -40,7 +40,7 @@ def kept(*names: str) -> list[SavedAction]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("validators", [("v0",), ("v0", "v1", "v2")])
-async def test_what_could_not_be_committed_before_a_stop_is_committed_after_it(
+async def test_actions_pending_at_shutdown_are_committed_after_a_restart(
     tmp_path: Path, validators: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The gateway is stopped twice while no validator runs. The validators start together with its third run."""
@@ -72,7 +72,7 @@ async def test_what_could_not_be_committed_before_a_stop_is_committed_after_it(
     assert not file.path.exists()
 
 
-async def test_a_node_that_is_killed_promises_nothing_and_starts_all_the_same(tmp_path: Path) -> None:
+async def test_a_killed_node_saves_no_actions_and_starts_again(tmp_path: Path) -> None:
     material = Material(tmp_path, validators=("v0",), others=("g0",))
     async with memory_world(material, start=False) as world:
         (stuck,) = await world.start("g0")
@@ -84,7 +84,7 @@ async def test_a_node_that_is_killed_promises_nothing_and_starts_all_the_same(tm
         assert len(again.node.mempool) == 0
 
 
-async def test_a_node_with_a_damaged_file_starts_and_names_where_it_is(
+async def test_a_node_with_a_damaged_file_starts_and_logs_its_path(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     material = Material(tmp_path, validators=("v0",), others=("g0",))
@@ -98,7 +98,7 @@ async def test_a_node_with_a_damaged_file_starts_and_names_where_it_is(
     assert str(folder / "pool.cbor.damaged-1") in caplog.text
 
 
-async def test_the_file_is_there_until_everything_in_it_is_in_the_pool_and_twice_is_like_once(tmp_path: Path) -> None:
+async def test_the_file_is_deleted_only_after_the_restore_and_restoring_is_idempotent(tmp_path: Path) -> None:
     file = pool_file(tmp_path)
     file.write(kept("ada", "bob"))
     before = file.path.read_bytes()
@@ -127,7 +127,7 @@ async def test_the_file_is_there_until_everything_in_it_is_in_the_pool_and_twice
         assert not file.path.exists()
 
 
-async def test_what_the_state_refuses_by_now_is_dropped_and_told_and_what_is_in_a_block_is_no_news(
+async def test_restore_drops_invalid_actions_with_a_log_line_and_committed_ones_silently(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("INFO")
@@ -158,7 +158,7 @@ async def test_what_the_state_refuses_by_now_is_dropped_and_told_and_what_is_in_
         assert not file.path.exists()
 
 
-async def test_a_start_after_the_clock_was_set_back_takes_what_seems_to_come_from_the_future(
+async def test_restore_accepts_future_timestamps_after_the_clock_was_set_back(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     chain = Chain()
@@ -177,7 +177,7 @@ async def test_a_start_after_the_clock_was_set_back_takes_what_seems_to_come_fro
         assert [entry.action for entry in it.mempool] == [waits]
 
 
-async def test_what_finds_no_room_is_taken_up_when_there_is_some_and_is_in_no_danger_meanwhile(
+async def test_actions_that_do_not_fit_stay_in_the_file_until_the_mempool_has_room(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(mempool_file, "RETRY_SECONDS", 0.01)
@@ -202,7 +202,7 @@ async def test_what_finds_no_room_is_taken_up_when_there_is_some_and_is_in_no_da
         assert [entry.action for entry in it.mempool] == everything[2:]
 
 
-async def test_the_next_run_knows_who_brought_what_how_long_it_waited_and_what_it_has_to_pass_on(
+async def test_the_source_age_and_ownership_of_actions_survive_a_restart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = pool_file(tmp_path)
@@ -230,7 +230,7 @@ async def test_the_next_run_knows_who_brought_what_how_long_it_waited_and_what_i
         assert (await role.receipt(register("ada").action_id)).accepted_at_ms == 1234, "not the time of the restart"
 
 
-async def test_a_full_disk_at_the_stop_is_told_and_a_run_that_took_nothing_up_overwrites_nothing(
+async def test_save_does_nothing_before_a_restore_and_logs_a_full_disk(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = pool_file(tmp_path)

@@ -40,14 +40,14 @@ async def test_submitted_and_gossiped_actions_wait_for_a_starved_execution(tmp_p
 
 
 @pytest.mark.parametrize(("wall_ms", "cpu_ms"), [(2000, 1900), (100, 4)], ids=["expensive", "short"])
-async def test_nothing_waits_for_other_executions(clock, wall_ms, cpu_ms):
+async def test_nothing_waits_for_an_execution_that_is_not_starved(clock, wall_ms, cpu_ms):
     with clock.priority.executing():
         clock.wall_ms, clock.cpu_ms = wall_ms, cpu_ms
         await asyncio.wait_for(clock.priority.wait_for_starved_executions(), PATIENCE)
 
 
 @pytest.mark.slow
-async def test_the_wait_ends_although_the_execution_continues(clock, monkeypatch):
+async def test_the_wait_times_out_while_the_execution_continues(clock, monkeypatch):
     monkeypatch.setattr(priority, "MAX_WAIT_SECONDS", 0.01)
     with clock.priority.executing():
         clock.wall_ms = 1000
