@@ -13,11 +13,15 @@ from agentworld_core.codec import encode, encode_value
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.hashing import content_id, digest
 from agentworld_core.signing import Ed25519Signer, sign
-from agentworld_core.world.modules import state_records
 from agentworld_core.world.state import MAILBOX_LIMIT, ROWS, AgentRecord
 from agentworld_core.world.tree import Tree
 from tests.unit.generated.echo_module import ACTION_ID, build_request, compile_echo
 from tests.unit.generated.rule_script import ACTION_RULES
+
+try:
+    from agentworld_core.world.modules import state_records
+except ImportError:  # the module's name in release 0.1.0, with which `world.py` must also run
+    from agentworld_core.world.modules import records as state_records
 
 WORLD = "w"
 AUTHOR, APPROVER = "gov0", "gov1"

@@ -3,6 +3,8 @@
 This file also runs with the source of a release, to print the content of `released_hashes.json`:
 
     PYTHONPATH=/path/to/release/node python -m tests.unit.generated.world > tests/unit/generated/released_hashes.json
+
+It and the files that it imports therefore need a fallback for each name that has changed since that release.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from agentworld.modules import engine
-from agentworld_core.consensus.certificates import build_certificate, round_of
+from agentworld_core.consensus.certificates import round_of
 from agentworld_core.consensus.height import draft_vote
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ledger.block import Execution, HeaderInput, block_hash_of, make_block
@@ -29,6 +31,11 @@ from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_core.world.state import read_rules
 from tests.unit.generated.inputs import AUTHOR, MODULE_IDS, STATE_LIMITS, WORLD, Inputs, Request, key_of
 from tests.unit.generated.rule_script import script_module
+
+try:
+    from agentworld_core.consensus.certificates import build_certificate
+except ImportError:  # the function's name in release 0.1.0
+    from agentworld_core.consensus.certificates import certificate_of as build_certificate
 
 BLOCKS = 30
 VALIDATOR = key_of("validator")
