@@ -55,8 +55,10 @@ class CraftedSigner:
 
 
 def odd_encodings() -> list[bytes]:
-    """Return edge-case point encodings: small y, also non-canonical as y + p, with either sign, and small-order
-    points.
+    """Return edge-case encodings of curve points.
+
+    These are the points of small order, and the points with a small y in both signs, also encoded non-canonically as y
+    + p.
     """
     low = [y for y in range(19) if point_at(y) is not None]
     found = [(y + more | sign << 255).to_bytes(32, "little") for y in low for more in (0, P) for sign in (0, 1)]

@@ -89,9 +89,7 @@ def test_fast_and_checked_paths_have_the_same_depth_limit(leaf, around):
 
 
 def samples() -> list[Any]:
-    """Return messages that cover all codec features: nested messages, sequences, optional fields and free-form
-    values.
-    """
+    """Return messages with nested messages, sequences, optional fields and free-form values."""
     chain = Chain()
     chain.commit(register("alice"))
     chain.commit()

@@ -21,9 +21,7 @@ OPTIONS = [
 
 
 def make_class(decorator, options):
-    """Apply ``decorator`` to a class with a default, a factory, a field excluded from comparison, and a post-init
-    check.
-    """
+    """Return a decorated class with a default, a factory, an uncompared field and a post-init check."""
 
     class Fish:
         """A sample class."""

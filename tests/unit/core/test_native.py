@@ -72,9 +72,7 @@ class TestActionVerification:
         assert verify_envelopes_natively(right, "another", ()) == []
 
     def test_python_can_accept_an_action_that_the_extension_rejects(self) -> None:
-        """The identity point, a small-order key, verifies any message. OpenSSL accepts it, and OpenSSL is
-        authoritative.
-        """
+        """A signature under the identity point is valid for any message in OpenSSL, which is authoritative."""
         key, signature, _, _ = SIGNATURES["under the identity, which signs everything"]
         draft = dataclasses.replace(register("ada"), public_key=key, signature=signature)
         odd = dataclasses.replace(draft, action_id=content_id(_unsigned(draft)))

@@ -141,9 +141,7 @@ class TestHandover:
 
     @pytest.mark.parametrize("seed", few_of(range(40), 5, 15))
     def test_random_transfers_never_cause_two_holders_or_a_lower_term(self, seed: int) -> None:
-        """Nodes run in random order, writes are lost or delayed, and the successor may be a node that does not
-        exist.
-        """
+        """Nodes run in random order, writes are lost or delayed, and the successor may not exist."""
         rng = random.Random(seed)
         store = Store()
         keepers = {name: LeaseKeeper(name, TIMINGS) for name in "abc"}
