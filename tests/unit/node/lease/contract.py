@@ -1,4 +1,4 @@
-"""What every store of the writer lease promises, as checks that the tests of each store run."""
+"""The contract of a lease store, as checks that the tests of each implementation run."""
 
 from __future__ import annotations
 
@@ -17,31 +17,31 @@ from tests.unit.node.running import PATIENCE, eventually
 
 DURATION_MS = 15_000
 TIMINGS = LeaseTimings(duration_ms=60_000, renew_deadline_ms=45_000, retry_period_ms=300)
-"""Nobody waits for such a lease to expire, and a busy machine does not lose it."""
+"""Long enough that the lease never expires during a test, even on a busy machine."""
 QUIET_SECONDS = 0.5
-"""A store that tells nothing for so long has nothing to tell."""
+"""If a store reports no change for this long, we assume that it has none to report."""
 
 
 @dataclasses.dataclass(frozen=True)
 class Place:
-    """Where one lease is kept that nobody has ever held; ``store`` makes another node's way to it."""
+    """The location of a lease that has never been held. Each call of ``store`` returns a client for another node."""
 
     store: Callable[[], LeaseStore]
     cut_off: Callable[[], None]
-    """Takes the place away from all stores."""
+    """Make the location unreachable for all clients."""
 
 
 Check = Callable[[Place], Awaitable[None]]
 
 
 def wanted(holder: str | None, term: int, after: LeaseRecord | None, *, duration_ms: int = DURATION_MS) -> LeaseWrite:
-    """What a node writes in the place of the record that it has read."""
+    """Return a write that replaces the record ``after``, or creates the first record if that is None."""
     version = None if after is None else after.version
     return LeaseWrite(holder=holder, term=term, duration_ms=duration_ms, expected_version=version)
 
 
 async def written(store: LeaseStore, holder: str | None, term: int) -> LeaseRecord:
-    """Reads and writes, which must succeed."""
+    """Read the lease, replace it, and return the new record. The write must succeed."""
     record = await store.write(wanted(holder, term, await store.read()))
     assert record is not None
     return record
@@ -122,7 +122,7 @@ async def who_watches_is_told_of_writes_and_of_nothing_else(place: Place) -> Non
     one, watching = place.store(), place.store()
     await written(one, "a", 1)
     async with asyncio.timeout(PATIENCE):
-        await watching.changed()  # the record as it is
+        await watching.changed()  # the first call reports the current record
     for term in range(2, 4):
         told = await _nothing_to_tell(watching)
         record = await written(one, "a", term)
@@ -136,7 +136,7 @@ async def who_watches_is_told_of_writes_and_of_nothing_else(place: Place) -> Non
 
 
 async def _nothing_to_tell(store: LeaseStore) -> asyncio.Task[None]:
-    """Returns a call of ``changed`` that waits, after others that may have told once more of what is known."""
+    """Return a task that is blocked in ``changed``, after draining repeated notifications of earlier writes."""
     for _ in range(3):
         told = asyncio.create_task(store.changed())
         await asyncio.wait({told}, timeout=QUIET_SECONDS)
@@ -198,6 +198,6 @@ WHERE_THE_FIRST_WRITE_MAKES_THE_RECORD: tuple[Check, ...] = (
     what_is_absent_is_read_as_none,
     the_first_write_expects_no_version_and_is_the_only_one_that_does,
 )
-"""Not on Kubernetes: there the operator makes the object, and a node has no right to."""
+"""These do not apply to Kubernetes, where the operator creates the Lease and nodes are not allowed to."""
 WHERE_THE_PLACE_CAN_BE_GONE: tuple[Check, ...] = (a_place_that_is_gone_is_not_available,)
-"""Not in memory, which is there as long as the nodes are."""
+"""These do not apply to the in-memory store, which exists as long as the nodes do."""

@@ -1,4 +1,4 @@
-"""A process that takes the lease of a file again and again; prints every write that succeeded."""
+"""A process that repeatedly tries to acquire a file lease, and prints the version and term of each successful write."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The stores of the writer lease that need no service keep what every store promises."""
+"""The in-memory and the file lease store satisfy the contract of a lease store."""
 
 from __future__ import annotations
 

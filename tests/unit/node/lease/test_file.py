@@ -1,4 +1,4 @@
-"""The lease of one machine: compare-and-swap on files, without a lock that a stopped process could hold."""
+"""The file lease store implements compare-and-swap without a lock, which a suspended process could hold forever."""
 
 from __future__ import annotations
 
@@ -125,8 +125,8 @@ async def test_nonsense_in_the_record_ends_no_node(path: Path, text: str) -> Non
 
 async def test_what_another_writes_is_noticed_once(path: Path) -> None:
     watching = FileLeaseStore(path)
-    os.utime(path.parent, ns=(1, 1))  # not a moment ago, which a coarse clock could take for the time of the write
-    await watching.changed()  # so that it knows the folder
+    os.utime(path.parent, ns=(1, 1))  # with a coarse clock, a recent mtime could equal that of the next write
+    await watching.changed()  # records the current state of the directory
     noticed = asyncio.create_task(watching.changed())
     await asyncio.sleep(0)
     assert not noticed.done()

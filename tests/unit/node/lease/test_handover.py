@@ -1,4 +1,6 @@
-"""The planned hand-over of the writer lease between whole nodes, asked for at any of them, and all its refusals."""
+"""Planned handover of the sequencer lease between running nodes: any node accepts the request, or explains a
+refusal.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +27,7 @@ from tests.unit.node.material import VALIDATORS, Material, now_ms, registrations
 from tests.unit.node.running import MemoryWorld, eventually, memory_world
 
 PATIENT_LEASE = LeaseConfig(duration_ms=120_000, renew_deadline_ms=90_000, retry_period_ms=20_000)
-"""A lease that no test waits out, not even for a look at it: whoever writes next must have been told."""
+"""Timings so long that the lease neither expires nor is polled during a test, so the next holder must be notified."""
 
 
 def wish(target: str, term: int, *, by: str = "gov") -> WriterTransfer:
@@ -37,7 +39,7 @@ def wish(target: str, term: int, *, by: str = "gov") -> WriterTransfer:
 
 @pytest.fixture
 async def world(tmp_path: Path) -> AsyncIterator[MemoryWorld]:
-    """Four validators with a lease, and a gateway that does not see it, as on Kubernetes."""
+    """Yield four validators that share a lease, and a gateway that cannot read it, as on Kubernetes."""
     async with memory_world(Material(tmp_path, others=("g0",), lease=PATIENT_LEASE), start=False) as made:
         await made.start("g0", lease=LeaseConfig())
         await made.start(*VALIDATORS)
@@ -69,7 +71,7 @@ async def refusal(world: MemoryWorld, name: str, given: WriterTransfer) -> str:
 
 
 async def all_see(world: MemoryWorld, writer: str, term: int) -> None:
-    """Waits until every validator has looked at the lease again, as it was told to."""
+    """Wait until every validator has reread the lease and sees the given holder and term."""
     nodes = [world.nodes[name].node for name in VALIDATORS]
     await eventually(lambda: all(node.writer() == (writer, term) for node in nodes), what=f"all see {writer}")
 

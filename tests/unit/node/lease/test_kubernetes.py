@@ -1,4 +1,4 @@
-"""What a Lease object means and how one is changed, without an API server."""
+"""Parsing, updating and watching Kubernetes Lease objects, without a real API server."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ async def test_the_api_server_is_asked_without_the_proxy_for_what_is_outside(mon
 
 
 class Api:
-    """Answers one watch after the other as it is told: with so many events, and then an end or an error."""
+    """A scripted API server. Each watch yields a given number of events, and then ends or raises an error."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, *answers: tuple[int, Exception | None]):
         monkeypatch.setattr(kubernetes, "REQUEST_TIMEOUT_SECONDS", 0.01)

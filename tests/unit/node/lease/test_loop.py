@@ -1,4 +1,4 @@
-"""The lease loop: one holder at a time whatever the store does, and nobody waits longer than needed."""
+"""The lease loop allows at most one holder however the store fails, and acquires a free lease without delay."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ DURATION, DEADLINE, RETRY = 3.0, 2.0, 0.5
 
 
 class Shelf:
-    """One record in memory, and everything that was written."""
+    """An in-memory lease that records all writes."""
 
     def __init__(self) -> None:
         self.lease = MemoryLease()
@@ -31,7 +31,7 @@ class Shelf:
 
 
 class Store:
-    """One node's way to the shelf, which may be slow, broken or silent."""
+    """One node's client for the lease, which a test can make slow, broken or unresponsive."""
 
     def __init__(self, shelf: Shelf):
         self.shelf = shelf
@@ -68,7 +68,7 @@ class Store:
 
 
 class Candidate:
-    """A node that wants the lease; remembers what it was told and when."""
+    """A node that competes for the lease, and records each view of it with the time."""
 
     def __init__(self, name: str, shelf: Shelf):
         self.name = name
@@ -101,7 +101,7 @@ class Candidate:
 
 
 async def watch(candidates: list[Candidate], seconds: float) -> None:
-    """Lets time pass, and checks all along that no two of them believe to hold the lease."""
+    """Let time pass, and assert throughout that at most one candidate believes that it holds the lease."""
     end = asyncio.get_running_loop().time() + seconds
     while asyncio.get_running_loop().time() < end:
         holders = [one.name for one in candidates if one.loop.is_held]
@@ -114,7 +114,7 @@ def holder(candidates: list[Candidate]) -> Candidate | None:
 
 
 def check_terms(shelf: Shelf) -> None:
-    """Terms only grow, and no two holders ever have the same."""
+    """Assert that terms never decrease, and that no two holders share a term."""
     terms = [(record.term, record.holder) for _, record in shelf.writes]
     assert [term for term, _ in terms] == sorted(term for term, _ in terms)
     owners: dict[int, str] = {}
@@ -194,7 +194,7 @@ async def test_a_lease_that_is_given_up_is_taken_at_once(speed: str) -> None:
     await watch(candidates, 5)
     for one in candidates:
         one.store.before = getattr(one.store, speed)
-    # In the middle of a renewal as well as between two.
+    # Release during a renewal if the store is slow, and otherwise between two renewals.
     await watch(candidates, RETRY / 2 if speed == "slow" else 1.1)
     old = holder(candidates)
     assert old is not None

@@ -1,4 +1,4 @@
-"""Counts of actions for the timeline: exact, and without reading the whole history again."""
+"""The timeline's action counts are exact, and are cached so that the history is read only once."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An imported folder is the exported world, byte for byte; an import that is interrupted resumes."""
+"""An imported data directory equals the exported world byte for byte, and an interrupted import resumes."""
 
 from __future__ import annotations
 

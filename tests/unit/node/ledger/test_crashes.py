@@ -1,4 +1,4 @@
-"""Nothing acknowledged is lost, wherever the power goes: neither blocks, nor votes, nor what people have signed."""
+"""A power cut at any point loses no acknowledged block, vote or revocation."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def chain() -> Chain:
 
 
 class Acknowledged:
-    """What a node was told to be on the disk."""
+    """The blocks, votes and revocations that the ledger has acknowledged as durable."""
 
     def __init__(self) -> None:
         self.height = 0
@@ -54,7 +54,7 @@ class Acknowledged:
 
 
 async def live(ledger: Ledger, chain: Chain, known: Acknowledged, rng: random.Random) -> None:
-    """Votes and commits until the power goes, or the blocks end."""
+    """Vote and commit until the power is cut or all blocks are committed."""
     while ledger.height < BLOCKS:
         height, round_ = ledger.height + 1, Round(0, rng.randrange(3))
         body = proposal("a", round_, height=height)

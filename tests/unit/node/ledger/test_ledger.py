@@ -1,4 +1,4 @@
-"""The ledger of a node: what it commits, what it answers, and what it brings back after a stop."""
+"""A node's ledger: commits, queries, recovery after a restart, snapshot retention and disk failures."""
 
 from __future__ import annotations
 
@@ -52,7 +52,10 @@ from tests.unit.node.storage.damage import flip_blob, flip_page, lose_blob
 
 @pytest.fixture
 def chain() -> Chain:
-    """Seven blocks: two agents enter and move, a snapshot at heights 3 and 6, an empty block in between."""
+    """Return seven blocks in which two agents register and move.
+
+    Heights 3 and 6 have snapshots, and block 5 is empty.
+    """
     made = Chain()
     made.commit(register("ada"), register("bob"))
     for nonce in range(1, 4):
@@ -571,7 +574,7 @@ class TestFailingDisk:
         await write()
         ledger._world.uncheckpointed_bytes = CHECKPOINT_BYTES + 1
         await write()
-        await asyncio.sleep(0)  # in which the checkpoint begins
+        await asyncio.sleep(0)  # lets the checkpoint start
         ledger._world.uncheckpointed_bytes = 0
         await write()
         settled.set()
@@ -722,7 +725,10 @@ def test_the_chain_of_the_fixture_is_right(chain: Chain) -> None:
 
 
 class Fault:
-    """An operation that raises while ``active``."""
+    """The switch of an injected failure.
+
+    The patched method raises while ``active`` is set, and ``hits`` counts that.
+    """
 
     def __init__(self) -> None:
         self.active = True

@@ -1,4 +1,4 @@
-"""Folders of earlier releases go over into this one's form whole, wherever that is interrupted."""
+"""Format 1 data directories are migrated completely despite interruptions, and damaged databases are salvaged."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def copied(tmp_path: Path, kept: dict[str, Path]) -> Callable[[str], Path]:
 
 
 def logged(folder: Path) -> dict[int, BlockBundle]:
-    """The blocks that the log of a former folder has, by height."""
+    """Return the blocks in the log of a format 1 data directory, by height."""
     records = format_v1.log_records(folder, format_v1.LOG)
     bundles = [decode(BlockBundle, item.data) for item in records if item.kind in (format_v1.COMMIT, format_v1.HISTORY)]
     return {bundle.block.height: bundle for bundle in bundles}
@@ -63,7 +63,7 @@ def taken_over(folder: Path) -> dict[str, object]:
 
 
 def contents(world: WorldFile) -> dict[str, object]:
-    """Everything that a world file says, but for where it runs."""
+    """Return the comparable contents of a world database, without the facts that depend on its location."""
     blobs = {entry.blob_hash: world.get(entry.blob_hash) for entry in world.blobs()}
     tables = {table: sorted(world._rows(f"SELECT * FROM {table}")) for table in ("blocks", "receipts", "statements")}
     facts = {name: world.fact(name) or 1 for name in (GENESIS, FIRST, BEGUN_AT)}
@@ -148,11 +148,11 @@ def test_a_damaged_index_is_as_good_as_none(copied: Callable[[str], Path]) -> No
 
 
 class Killed(BaseException):
-    """The process is gone."""
+    """Simulates that the process was killed."""
 
 
 class Life:
-    """Ends the process before the write with this number, and lets it write nothing from then on."""
+    """Allow the given number of writes, and raise ``Killed`` instead of every later one."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, writes: int):
         self.left = writes
@@ -178,7 +178,7 @@ def test_it_goes_on_wherever_it_was_killed(copied: Callable[[str], Path], kept: 
     folder = copied(name)
     for writes in itertools.count():
         shutil.rmtree(folder)
-        if name == "pruned":  # somebody went back to the earlier release by a copy, beside what the later one had left
+        if name == "pruned":  # the user downgraded by copying a backup over a migrated directory
             format_v1.install_guard(folder, files=LOCAL_FILES)
         shutil.copytree(kept[name], folder, dirs_exist_ok=True)
         with pytest.MonkeyPatch.context() as patched:
@@ -214,7 +214,7 @@ def test_results_that_a_crash_has_taken_come_from_executing_again(copied: Callab
 @pytest.mark.parametrize(
     ("name", "lost", "spans", "first", "last"),
     [
-        ("whole", 27, [(28, 28), (1, 26)], 1, 26),  # no snapshot behind the hole
+        ("whole", 27, [(28, 28), (1, 26)], 1, 26),  # no snapshot after the gap
         ("whole", 22, [(23, 28), (1, 21)], 23, 28),
         ("behind", 22, [(23, 28), (17, 21), (4, 9)], 23, 28),
         ("behind", 28, [(17, 27), (4, 9)], 17, 27),
@@ -250,7 +250,7 @@ def test_nothing_is_signed_when_it_is_not_known_what_was_signed(copied: Callable
     with pytest.raises(VotesMissing, match="record 1 is damaged"):
         DataDir.open(folder)
     shutil.copytree(aside, votes, dirs_exist_ok=True)
-    os.truncate(segment, segment.stat().st_size - 1)  # a vote that was never finished was never sent
+    os.truncate(segment, segment.stat().st_size - 1)  # a vote whose write did not finish was never sent
     with DataDir.open(folder) as opened:
         assert len(opened.votes.above(LAST)) == 2
 
@@ -263,12 +263,12 @@ def test_without_any_log_it_is_not_known_either(copied: Callable[[str], Path]) -
         DataDir.open(folder)
 
 
-# A damaged world file
+# A damaged world database
 
 
 @pytest.fixture
 def world_file(tmp_path: Path) -> Path:
-    """A closed one, with all in it in the file itself."""
+    """Return the path of a closed world database, whose write-ahead log is empty."""
     asyncio.run(fill(tmp_path, long_chain(LAST)))
     return tmp_path / WORLD_DB
 
@@ -281,7 +281,7 @@ def rescued(path: Path) -> dict[str, object]:
 
 @pytest.mark.slow
 def test_a_lost_page_costs_what_was_stored_in_it(world_file: Path) -> None:
-    """Rows of blocks and receipts, and where blobs are, follow from the blobs."""
+    """The block rows, the receipt rows and the blob locations can be derived from the blobs."""
     with WorldFile.open_read_only(world_file) as world:
         before = contents(world)
     assert rescued(world_file) == before
@@ -294,7 +294,7 @@ def test_a_lost_page_costs_what_was_stored_in_it(world_file: Path) -> None:
         assert lost or after == before
         assert after["blobs"].items() <= before["blobs"].items()
         costs.append(sum(len(before["blobs"][name]) for name in lost))
-    assert sum(cost > 12_000 for cost in costs) == 1  # the page that leads to all content
+    assert sum(cost > 12_000 for cost in costs) == 1  # the root page of the content table
 
 
 def test_a_file_without_its_first_page_gives_nothing(world_file: Path) -> None:

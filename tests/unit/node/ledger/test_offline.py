@@ -1,4 +1,4 @@
-"""A data folder as a source: also of a node that runs, and of one that began at a snapshot."""
+"""A data directory is a source of blocks, even if its node is running or started from a snapshot."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A ledger takes new validators from governance alone where the old ones have lost their keys, and nowhere else."""
+"""A ledger accepts a rekey (new validators named by governance alone) only if the old ones have lost their keys."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ async def test_a_validator_that_can_vote_refuses_others_in_its_place(tmp_path: P
     ledger.is_replaced_by = lambda _directory, _height: True
     with pytest.raises(StateMismatch, match="this one has not"):
         await ledger.apply(bundle)
-    ledger.is_replaced_by = lambda _directory, _height: False  # its key is lost, or it never had one that counts
+    ledger.is_replaced_by = lambda _directory, _height: False  # its key is lost, or it never had a valid one
     assert await ledger.apply(bundle)
     ledger.close()
 

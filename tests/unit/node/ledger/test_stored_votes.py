@@ -1,4 +1,4 @@
-"""By whose votes a node counts at each height after a restart."""
+"""After a restart, a ledger checks each certificate against the quorum of the members at that height."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.unit.core.membership.worlds import first_directory, member, successor
 
 
 def commit(chain: Chain, voters: str, directory: Directory | None = None) -> None:
-    """Makes the next block, certified by these alone."""
+    """Commit the next block with a certificate that only ``voters`` have signed."""
     chain.commit(directory=directory)
     chain.bundles[-1] = voted(chain.bundles[-1], voters)
 
@@ -26,7 +26,7 @@ def voted(bundle: BlockBundle, voters: str) -> BlockBundle:
 
 
 async def test_what_was_decided_stays_and_the_quorum_is_that_of_the_new_members(tmp_path: Path) -> None:
-    """Two of three decide until a fourth has joined, three of four from then on, two of three when it has left."""
+    """The quorum is two of three, then three of four after a fourth member joins, and two of three after it leaves."""
     first = first_directory({"a": 1, "b": 1, "c": 1}, fault_model=CRASH)
     second = successor(first, DirectoryChanges(members=with_member(first, member("d"))))
     third = successor(second, DirectoryChanges(members=without_member(second, "d")))

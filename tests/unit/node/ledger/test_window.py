@@ -1,4 +1,4 @@
-"""Disk use of a node that does not store the history: what lies before its oldest snapshot goes."""
+"""A node that does not store the history deletes the blocks before its oldest snapshot, which bounds its disk use."""
 
 from __future__ import annotations
 
@@ -26,7 +26,10 @@ LAST = 40
 
 @pytest.fixture(scope="module")
 def chain() -> Chain:
-    """40 blocks with a snapshot at every third height; every tenth is empty, and the second has a directory."""
+    """Return 40 blocks with a snapshot at every third height.
+
+    Every tenth block is empty, and the second one carries a membership directory.
+    """
     made = long_chain(10)
     for nonce in range(10, LAST):
         made.commit(*([] if nonce % 10 == 0 else [action("bob", "agent.move", {"to": [nonce, 0]}, nonce - 9)]))
@@ -157,13 +160,13 @@ async def test_history_that_comes_while_old_blocks_go_leaves_no_gap(
     async def write_later(work: Callable[[], object], **options: Any) -> None:
         monkeypatch.undo()
         if ledger._history_lock.locked():
-            # The results of these blocks are there, and no row says so yet.
+            # The blobs of the backfilled blocks are stored, but no row refers to them yet.
             for bundle in chain.bundles[30:33]:
                 await ledger.apply(bundle)
             assert ledger._snapshot_task is not None
             await asyncio.wait([ledger._snapshot_task])
             assert ledger._cleanup_task is not None
-            await asyncio.wait([ledger._cleanup_task], timeout=1)  # it goes on only when the history is here
+            await asyncio.wait([ledger._cleanup_task], timeout=1)  # the cleanup waits for the backfill to finish
         await write(work, **options)
 
     monkeypatch.setattr(ledger.persistence, "write", write_later)

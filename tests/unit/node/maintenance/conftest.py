@@ -1,4 +1,4 @@
-"""A chain and a data folder that holds it, made once, copied for each test."""
+"""A chain and a data directory that contains it. The directory is created once and copied for each test."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from tests.unit.node.maintenance.folders import fill, long_chain
 
 @pytest.fixture(scope="package")
 def chain() -> Chain:
-    """13 blocks with snapshots at 3, 6, 9 and 12; nobody changes it."""
+    """Return 13 blocks with snapshots at heights 3, 6, 9 and 12. Tests must not modify the chain."""
     return long_chain()
 
 
 @pytest.fixture(scope="package")
 def made_folder(tmp_path_factory: pytest.TempPathFactory, chain: Chain) -> Path:
-    """A data folder with all of the chain that nobody changes; the last two snapshots are retained."""
+    """Return a shared data directory with the whole chain and its last two snapshots. Tests must not modify it."""
     folder = tmp_path_factory.mktemp("made") / "data"
     asyncio.run(fill(folder, chain, retain=2))
     return folder
@@ -28,5 +28,5 @@ def made_folder(tmp_path_factory: pytest.TempPathFactory, chain: Chain) -> Path:
 
 @pytest.fixture
 def folder(tmp_path: Path, made_folder: Path) -> Path:
-    """A data folder of the test's own."""
+    """Return a private copy of the data directory."""
     return Path(shutil.copytree(made_folder, tmp_path / "data"))

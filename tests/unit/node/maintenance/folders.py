@@ -1,4 +1,4 @@
-"""A data folder of a node that has stopped, for tests of what looks after it."""
+"""Helpers that create, modify and inspect the data directory of a stopped node."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ from tests.unit.core.world.agents import action, register
 
 
 def long_chain(blocks: int = 13) -> Chain:
-    """Blocks of an agent that moves; snapshots at every third height, a directory in the second block."""
+    """Return a chain in which an agent moves.
+
+    Every third block has a snapshot, and the second block carries a membership directory.
+    """
     chain = Chain()
     chain.commit(register("ada"), register("bob"))
     chain.commit(
@@ -37,7 +40,7 @@ def long_chain(blocks: int = 13) -> Chain:
 async def fill(
     folder: Path, chain: Chain, *, retain: int = 10, upto: int | None = None, files: FileSystem = LOCAL_FILES
 ) -> None:
-    """Lets a ledger commit the blocks of the chain in the folder, and closes it."""
+    """Commit the blocks of the chain to a ledger in ``folder``, and close the ledger."""
     ledger = Ledger.open(folder, chain.genesis, files=files)
     ledger.retention.snapshots = retain
     for bundle in chain.bundles[ledger.height : upto]:
@@ -47,7 +50,7 @@ async def fill(
 
 
 async def begin_at(ledger: Ledger, chain: Chain, height: int) -> None:
-    """Lets an empty ledger begin with a block of the chain that has a snapshot."""
+    """Start an empty ledger from the chain's snapshot at ``height``."""
     bundle = chain.bundles[height - 1]
     documents = [scheduled.directory for scheduled in chain.state.directories]
     state = chain_from_snapshot(chain.genesis, bundle, directories=documents, fetch=chain.blobs.__getitem__)
@@ -58,14 +61,14 @@ async def begin_at(ledger: Ledger, chain: Chain, height: int) -> None:
 
 
 def snapshot_of(chain: Chain, height: int) -> list[str]:
-    """The blobs of the snapshot of a block, its manifest first."""
+    """Return the blob ids of the snapshot at ``height``, with the manifest first."""
     reference = chain.bundles[height - 1].block.snapshot_ref
     chunks = load_manifest(reference, chain.blobs.__getitem__).chunks
     return [reference, *(chunk.content_hash for chunk in chunks)]
 
 
 def needed_blobs(chain: Chain, height: int) -> dict[str, str]:
-    """The blobs of a block by kind."""
+    """Return one blob id of each kind that the block at ``height`` refers to."""
     bundle = chain.bundles[height - 1]
     block = bundle.block
     found = {
@@ -84,7 +87,7 @@ def needed_blobs(chain: Chain, height: int) -> dict[str, str]:
 
 
 def sign_for(folder: Path, height: int) -> None:
-    """Lets the node of a folder have voted on a height."""
+    """Store a vote at ``height`` in the vote database of a data directory."""
     round_ = Round(0, 0)
     mine = vote("a", round_, PREVOTE, proposal("a", round_, height=height), height=height)
     with VotesFile(folder / "votes.sqlite") as votes:
@@ -92,17 +95,17 @@ def sign_for(folder: Path, height: int) -> None:
 
 
 def change(folder: Path, statement: str) -> None:
-    """Changes rows of the world file behind the back of all code."""
+    """Execute an SQL statement directly on the world database. It must change at least one row."""
     with closing(sqlite3.connect(folder / "world.sqlite", isolation_level=None)) as world:
         assert world.execute(statement).rowcount > 0
 
 
 def contents(folder: Path) -> set[str]:
-    """The content id of every blob of a data folder."""
+    """Return the content ids of all blobs in a data directory."""
     with closing(sqlite3.connect(folder / "world.sqlite")) as world:
         return {key.hex() for (key,) in world.execute("SELECT hash FROM blobs")}
 
 
 def files_below(folder: Path) -> dict[Path, bytes]:
-    """Every file in a folder with what it holds."""
+    """Return the contents of all files below a directory, by path."""
     return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}

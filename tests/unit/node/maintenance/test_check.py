@@ -1,4 +1,4 @@
-"""``check``: whatever is damaged or missing in a data folder is told, and nothing is changed."""
+"""``check`` reports all damaged or missing data in a data directory, and changes nothing."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``agentworld store``: what people and programs see, and the exit codes."""
+"""The text output, the JSON output and the exit codes of ``agentworld store``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``store copy``: a whole copy of a node that runs on."""
+"""``store copy`` takes a consistent copy of a data directory while its node is running."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ async def test_it_is_of_one_moment_whatever_the_node_commits_meanwhile(
     loop = asyncio.get_running_loop()
 
     def copy_late(file: SqliteFile, path: Path) -> None:
-        """The node commits two blocks and votes on before the first byte is copied."""
+        """Commit two blocks and store a vote before the first byte of the world database is copied."""
         if isinstance(file, WorldFile):
             for bundle in chain.bundles[6:8]:
                 asyncio.run_coroutine_threadsafe(ledger.apply(bundle), loop).result()

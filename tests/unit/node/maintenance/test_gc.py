@@ -1,4 +1,4 @@
-"""``gc`` removes what nothing needs and nothing else, and pins keep what they name."""
+"""``gc`` deletes only unreferenced blobs, and pins protect blobs from deletion."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.unit.node.storage.damage import flip_blob, lose_blob
 
 
 def litter(folder: Path, count: int = 20, size: int = 1_000) -> list[str]:
-    """Stores blobs that nothing needs, and returns their ids in this order."""
+    """Store unreferenced blobs, and return their ids in insertion order."""
     rng = random.Random(1)
     with WorldFile(folder / "world.sqlite") as world:
         return world.put(rng.randbytes(size) for _ in range(count))

@@ -1,4 +1,4 @@
-"""``repair``: what a folder has lost comes back from replicas, or by executing its blocks again."""
+"""``repair`` restores lost data by fetching it from replicas or by executing blocks again."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ OF_EXECUTION = ("journal", "segment", "receipts", "manifest", "chunk")
 
 
 def assert_as_before(report: RepairReport, folder: Path, before: set[str], chain: Chain) -> None:
-    """Nothing is wrong, every blob of before is back, and the node starts where it was."""
+    """Assert that the directory is intact, has exactly the blobs in ``before``, and opens at the chain's head."""
     assert report.after.is_intact
     assert check(folder) == report.after
     assert contents(folder) == before
@@ -225,7 +225,7 @@ class TestVotes:
         Ledger.open(folder, chain.genesis).close()
 
     async def test_the_only_validator_needs_none(self, tmp_path: Path) -> None:
-        """What it has signed and not committed, nobody has heard."""
+        """No other node has seen the votes that it signed but did not commit."""
         genesis = make_genesis(first_directory({"a": 1}))
         Ledger.open(tmp_path, genesis).close()
         (tmp_path / "votes.sqlite").unlink()
