@@ -73,7 +73,7 @@ CASES = {
     ),
     "with --votes-lost": (
         "node/maintenance/test_repair.py",
-        "test_a_new_vote_record_needs_the_flag",
+        "test_a_new_vote_database_is_created_only_with_votes_lost",
     ),
     "or delete data that nobody needs": (
         "core/world/modules/test_capacity.py",

@@ -17,7 +17,7 @@ from agentworld_node.lease.loop import LeaseLoop
 from tests.integration.kube.conftest import LEASES, NAMESPACE, Kubernetes
 from tests.unit.node import running
 from tests.unit.node.lease import contract
-from tests.unit.node.lease.contract import Check, Place
+from tests.unit.node.lease.contract import Check, LeaseLocation
 
 TIMINGS = contract.TIMINGS
 eventually = functools.partial(running.eventually, seconds=90)
@@ -77,9 +77,7 @@ async def test_record_round_trips_and_fills_the_standard_lease_fields(kubernetes
     assert kubernetes.lease(name)["spec"]["leaseTransitions"] == 1
 
 
-@pytest.mark.parametrize(
-    "check", contract.EVERYWHERE + contract.WHERE_THE_PLACE_CAN_BE_GONE, ids=lambda check: check.__name__
-)
+@pytest.mark.parametrize("check", contract.COMMON_CHECKS + contract.OUTAGE_CHECKS, ids=lambda check: check.__name__)
 async def test_kubernetes_store_satisfies_the_lease_store_contract(
     kubernetes: Kubernetes, name: str, monkeypatch: pytest.MonkeyPatch, check: Check
 ) -> None:
@@ -91,7 +89,7 @@ async def test_kubernetes_store_satisfies_the_lease_store_contract(
         return unreachable(kubernetes) if gone else kubernetes.config()
 
     await check(
-        Place(
+        LeaseLocation(
             lambda: KubernetesLeaseStore(KubernetesLeases(NAMESPACE, configure=configure), name),
             cut_off=lambda: gone.append("the API server"),
         )

@@ -16,7 +16,7 @@ from agentworld_client.submit import Agent
 from agentworld_core.planning.node_config import LeaseConfig
 from tests.integration.node.cluster_of_nodes import Cluster, as_json, cluster, run_cli, until
 from tests.integration.node.test_processes import PATIENT_LEASE, all_blocks, check_history
-from tests.unit.node.lease.test_handover import wish
+from tests.unit.node.lease.test_handover import transfer_request
 from tests.unit.node.material import VALIDATORS, Material, now_ms, registrations, signer
 
 CLIENTS = 4
@@ -79,7 +79,7 @@ async def test_transfers_under_load_lose_and_duplicate_no_action(tmp_path: Path,
                 await flow.goes_on()
                 target = [name for name in VALIDATORS if name != writer][number % 3]
                 began = time.monotonic()
-                done: dict[str, Any] = await client.transfer_writer(wish(target, term))
+                done: dict[str, Any] = await client.transfer_writer(transfer_request(target, term))
                 took.append(1000 * (time.monotonic() - began))
                 assert done == {"holder_id": target, "term": term + 1}
                 writer, term = target, term + 1

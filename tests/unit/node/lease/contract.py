@@ -23,7 +23,7 @@ QUIET_SECONDS = 0.5
 
 
 @dataclasses.dataclass(frozen=True)
-class Place:
+class LeaseLocation:
     """The location of a lease that has never been held. Each call of ``store`` returns a client for another node."""
 
     store: Callable[[], LeaseStore]
@@ -31,7 +31,7 @@ class Place:
     """Make the location unreachable for all clients."""
 
 
-Check = Callable[[Place], Awaitable[None]]
+Check = Callable[[LeaseLocation], Awaitable[None]]
 
 
 def wanted(holder: str | None, term: int, after: LeaseRecord | None, *, duration_ms: int = DURATION_MS) -> LeaseWrite:
@@ -47,11 +47,11 @@ async def written(store: LeaseStore, holder: str | None, term: int) -> LeaseReco
     return record
 
 
-async def what_is_absent_is_read_as_none(place: Place) -> None:
+async def an_absent_lease_is_read_as_none(place: LeaseLocation) -> None:
     assert await place.store().read() is None
 
 
-async def the_first_write_expects_no_version_and_is_the_only_one_that_does(place: Place) -> None:
+async def only_the_first_write_succeeds_without_an_expected_version(place: LeaseLocation) -> None:
     one, other = place.store(), place.store()
     assert await other.write(dataclasses.replace(wanted("b", 1, None), expected_version="1")) is None
     first = await one.write(wanted("a", 1, None))
@@ -61,7 +61,7 @@ async def the_first_write_expects_no_version_and_is_the_only_one_that_does(place
     assert await other.read() == first
 
 
-async def what_was_written_is_read_by_everybody(place: Place) -> None:
+async def a_write_is_visible_to_all_clients(place: LeaseLocation) -> None:
     one, other = place.store(), place.store()
     taken = await one.write(wanted("a", 3, await one.read()))
     assert taken is not None
@@ -73,7 +73,7 @@ async def what_was_written_is_read_by_everybody(place: Place) -> None:
     assert await one.read() == shorter
 
 
-async def a_lease_that_was_given_up_has_no_holder_and_keeps_its_term(place: Place) -> None:
+async def a_released_lease_has_no_holder_and_keeps_its_term(place: LeaseLocation) -> None:
     one = place.store()
     await written(one, "a", 7)
     released = await written(one, None, 7)
@@ -81,13 +81,13 @@ async def a_lease_that_was_given_up_has_no_holder_and_keeps_its_term(place: Plac
     assert await place.store().read() == released
 
 
-async def every_write_changes_the_version(place: Place) -> None:
+async def every_write_changes_the_version(place: LeaseLocation) -> None:
     one = place.store()
     versions = [(await written(one, "a", 1)).version for _ in range(5)]
     assert len(set(versions)) == 5
 
 
-async def a_write_that_expects_an_older_version_is_refused(place: Place) -> None:
+async def a_write_that_expects_an_older_version_is_refused(place: LeaseLocation) -> None:
     one, other = place.store(), place.store()
     first = await written(one, "a", 1)
     assert await other.read() == first
@@ -97,7 +97,7 @@ async def a_write_that_expects_an_older_version_is_refused(place: Place) -> None
     assert await other.read() == second
 
 
-async def a_lower_term_is_refused(place: Place) -> None:
+async def a_lower_term_is_refused(place: LeaseLocation) -> None:
     one, other = place.store(), place.store()
     taken = await written(one, "a", 5)
     assert await other.read() == taken
@@ -106,7 +106,7 @@ async def a_lower_term_is_refused(place: Place) -> None:
     assert await one.read() == taken
 
 
-async def of_twenty_who_write_at_once_one_wins(place: Place) -> None:
+async def exactly_one_of_twenty_concurrent_writes_succeeds(place: LeaseLocation) -> None:
     stores = {f"v{number}": place.store() for number in range(20)}
     records = await asyncio.gather(*(store.read() for store in stores.values()))
     wishes = [wanted(name, 1, record) for name, record in zip(stores, records, strict=True)]
@@ -118,24 +118,24 @@ async def of_twenty_who_write_at_once_one_wins(place: Place) -> None:
     assert await place.store().read() == won[0]
 
 
-async def who_watches_is_told_of_writes_and_of_nothing_else(place: Place) -> None:
+async def a_watcher_is_notified_only_of_writes(place: LeaseLocation) -> None:
     one, watching = place.store(), place.store()
     await written(one, "a", 1)
     async with asyncio.timeout(PATIENCE):
         await watching.changed()  # the first call reports the current record
     for term in range(2, 4):
-        told = await _nothing_to_tell(watching)
+        told = await _start_blocked_watch(watching)
         record = await written(one, "a", term)
         async with asyncio.timeout(PATIENCE):
             await told
         assert await watching.read() == record
-    told = await _nothing_to_tell(watching)
+    told = await _start_blocked_watch(watching)
     told.cancel()
     with pytest.raises(asyncio.CancelledError):
         await told
 
 
-async def _nothing_to_tell(store: LeaseStore) -> asyncio.Task[None]:
+async def _start_blocked_watch(store: LeaseStore) -> asyncio.Task[None]:
     """Return a task that is blocked in ``changed``, after draining repeated notifications of earlier writes."""
     for _ in range(3):
         told = asyncio.create_task(store.changed())
@@ -146,7 +146,7 @@ async def _nothing_to_tell(store: LeaseStore) -> asyncio.Task[None]:
     raise AssertionError("it tells of changes although nobody writes")
 
 
-async def a_place_that_is_gone_is_not_available(place: Place) -> None:
+async def an_unreachable_store_raises_not_available(place: LeaseLocation) -> None:
     one = place.store()
     record = await written(one, "a", 1)
     place.cut_off()
@@ -157,7 +157,7 @@ async def a_place_that_is_gone_is_not_available(place: Place) -> None:
         await one.write(wanted("a", 1, record))
 
 
-async def of_three_nodes_that_want_it_one_holds_it_and_then_another(place: Place) -> None:
+async def one_of_three_candidates_holds_the_lease_and_another_after_a_release(place: LeaseLocation) -> None:
     loops = [
         LeaseLoop(node_id=name, store=place.store(), timings=TIMINGS, wanted=lambda: True, term_floor=lambda: 0)
         for name in ("v0", "v1", "v2")
@@ -184,20 +184,20 @@ async def of_three_nodes_that_want_it_one_holds_it_and_then_another(place: Place
                 await task
 
 
-EVERYWHERE: tuple[Check, ...] = (
-    what_was_written_is_read_by_everybody,
-    a_lease_that_was_given_up_has_no_holder_and_keeps_its_term,
+COMMON_CHECKS: tuple[Check, ...] = (
+    a_write_is_visible_to_all_clients,
+    a_released_lease_has_no_holder_and_keeps_its_term,
     every_write_changes_the_version,
     a_write_that_expects_an_older_version_is_refused,
     a_lower_term_is_refused,
-    of_twenty_who_write_at_once_one_wins,
-    who_watches_is_told_of_writes_and_of_nothing_else,
-    of_three_nodes_that_want_it_one_holds_it_and_then_another,
+    exactly_one_of_twenty_concurrent_writes_succeeds,
+    a_watcher_is_notified_only_of_writes,
+    one_of_three_candidates_holds_the_lease_and_another_after_a_release,
 )
-WHERE_THE_FIRST_WRITE_MAKES_THE_RECORD: tuple[Check, ...] = (
-    what_is_absent_is_read_as_none,
-    the_first_write_expects_no_version_and_is_the_only_one_that_does,
+CREATION_CHECKS: tuple[Check, ...] = (
+    an_absent_lease_is_read_as_none,
+    only_the_first_write_succeeds_without_an_expected_version,
 )
 """These do not apply to Kubernetes, where the operator creates the Lease and nodes are not allowed to."""
-WHERE_THE_PLACE_CAN_BE_GONE: tuple[Check, ...] = (a_place_that_is_gone_is_not_available,)
+OUTAGE_CHECKS: tuple[Check, ...] = (an_unreachable_store_raises_not_available,)
 """These do not apply to the in-memory store, which exists as long as the nodes do."""

@@ -10,20 +10,20 @@ import pytest
 from agentworld_node.lease.file import FileLeaseStore
 from tests.memory_lease import MemoryLease
 from tests.unit.node.lease import contract
-from tests.unit.node.lease.contract import Check, Place
+from tests.unit.node.lease.contract import Check, LeaseLocation
 
-IN_MEMORY = contract.EVERYWHERE + contract.WHERE_THE_FIRST_WRITE_MAKES_THE_RECORD
-IN_A_FILE = IN_MEMORY + contract.WHERE_THE_PLACE_CAN_BE_GONE
+IN_MEMORY = contract.COMMON_CHECKS + contract.CREATION_CHECKS
+IN_A_FILE = IN_MEMORY + contract.OUTAGE_CHECKS
 
 
 @pytest.mark.parametrize("check", IN_MEMORY, ids=lambda check: check.__name__)
-async def test_a_lease_in_memory(check: Check) -> None:
+async def test_the_memory_store_satisfies_the_contract(check: Check) -> None:
     lease = MemoryLease()
-    await check(Place(lease.store, cut_off=lambda: None))
+    await check(LeaseLocation(lease.store, cut_off=lambda: None))
 
 
 @pytest.mark.parametrize("check", IN_A_FILE, ids=lambda check: check.__name__)
-async def test_a_lease_in_a_file(tmp_path: Path, check: Check) -> None:
+async def test_the_file_store_satisfies_the_contract(tmp_path: Path, check: Check) -> None:
     folder = tmp_path / "shared"
     folder.mkdir()
-    await check(Place(lambda: FileLeaseStore(folder / "lease.json"), cut_off=lambda: shutil.rmtree(folder)))
+    await check(LeaseLocation(lambda: FileLeaseStore(folder / "lease.json"), cut_off=lambda: shutil.rmtree(folder)))

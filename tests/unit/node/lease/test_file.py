@@ -37,7 +37,7 @@ async def test_a_record_is_read_as_it_was_written(path: Path) -> None:
     assert await store.read() == released == LeaseRecord(holder=None, term=1, duration_ms=1000, version="2")
 
 
-async def test_only_the_expected_version_is_replaced_and_terms_never_go_back(path: Path) -> None:
+async def test_a_write_needs_the_current_version_and_cannot_lower_the_term(path: Path) -> None:
     store = FileLeaseStore(path)
     first = await store.write(wanted("a", 5, None))
     assert first is not None
@@ -47,7 +47,7 @@ async def test_only_the_expected_version_is_replaced_and_terms_never_go_back(pat
     assert await store.read() == first
 
 
-async def test_old_versions_are_cleared_away_and_nothing_else_is_left(path: Path) -> None:
+async def test_old_versions_are_deleted_and_no_temporary_files_remain(path: Path) -> None:
     store = FileLeaseStore(path)
     version = None
     for _ in range(5 * VERSIONS_KEPT):
@@ -57,7 +57,7 @@ async def test_old_versions_are_cleared_away_and_nothing_else_is_left(path: Path
     assert len(os.listdir(path.parent)) == VERSIONS_KEPT
 
 
-async def test_a_record_that_an_earlier_version_wrote_as_a_file_is_read_and_replaced(path: Path) -> None:
+async def test_a_legacy_record_in_a_regular_file_is_read_and_replaced(path: Path) -> None:
     path.with_name("lease.json.000000000007").write_text('{"holder": "a", "term": 3, "duration_ms": 1000}')
     store = FileLeaseStore(path)
     assert await store.read() == LeaseRecord(holder="a", term=3, duration_ms=1000, version="7")
@@ -65,7 +65,7 @@ async def test_a_record_that_an_earlier_version_wrote_as_a_file_is_read_and_repl
 
 
 @needs_linux("/proc")
-async def test_taking_the_lease_waits_for_one_sync_and_renewing_it_for_none(
+async def test_acquiring_the_lease_syncs_once_and_renewing_it_does_not_sync(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     synced: list[str] = []
@@ -78,7 +78,7 @@ async def test_taking_the_lease_waits_for_one_sync_and_renewing_it_for_none(
     assert len(synced) == 1
 
 
-async def test_a_writer_that_slept_over_many_versions_has_lost(path: Path) -> None:
+async def test_a_stale_write_fails_even_after_its_version_was_deleted(path: Path) -> None:
     slow, quick = FileLeaseStore(path), FileLeaseStore(path)
     await quick.write(wanted("a", 1, None))
     stale = LeaseRecord(holder="slow", term=2, duration_ms=1000, version="2")
@@ -93,7 +93,7 @@ async def test_a_writer_that_slept_over_many_versions_has_lost(path: Path) -> No
     assert len(os.listdir(path.parent)) == VERSIONS_KEPT
 
 
-async def test_what_cannot_be_read_or_written_is_not_available(path: Path, tmp_path: Path) -> None:
+async def test_read_and_write_failures_raise_not_available(path: Path, tmp_path: Path) -> None:
     with pytest.raises(NotAvailable):
         await FileLeaseStore(tmp_path / "nowhere" / "lease.json").read()
     path.with_name("lease.json.000000000001").symlink_to("garbage")
@@ -117,13 +117,13 @@ async def test_what_cannot_be_read_or_written_is_not_available(path: Path, tmp_p
         "[]",
     ],
 )
-async def test_nonsense_in_the_record_ends_no_node(path: Path, text: str) -> None:
+async def test_a_malformed_record_raises_not_available(path: Path, text: str) -> None:
     path.with_name("lease.json.000000000001").symlink_to(text)
     with pytest.raises(NotAvailable, match="cannot be read"):
         await FileLeaseStore(path).read()
 
 
-async def test_what_another_writes_is_noticed_once(path: Path) -> None:
+async def test_changed_returns_once_for_a_write_by_another_store(path: Path) -> None:
     watching = FileLeaseStore(path)
     os.utime(path.parent, ns=(1, 1))  # with a coarse clock, a recent mtime could equal that of the next write
     await watching.changed()  # records the current state of the directory
@@ -138,7 +138,7 @@ async def test_what_another_writes_is_noticed_once(path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_a_folder_that_is_gone_is_no_change(tmp_path: Path) -> None:
+async def test_a_missing_directory_is_not_reported_as_a_change(tmp_path: Path) -> None:
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(2 * POLL_SECONDS):
             await FileLeaseStore(tmp_path / "nowhere" / "lease.json").changed()
@@ -146,7 +146,7 @@ async def test_a_folder_that_is_gone_is_no_change(tmp_path: Path) -> None:
 
 @pytest.mark.real_time
 @pytest.mark.slow
-async def test_processes_that_race_never_both_win(path: Path) -> None:
+async def test_racing_processes_never_write_the_same_version_or_term(path: Path) -> None:
     rounds, names = 150, ("a", "b", "c")
     script = Path(__file__).with_name("racer.py")
     racers = [

@@ -26,11 +26,11 @@ from agentworld_node.lease.handover import PREPARE_WRITER
 from tests.unit.node.material import VALIDATORS, Material, now_ms, registrations, signer
 from tests.unit.node.running import MemoryWorld, eventually, memory_world
 
-PATIENT_LEASE = LeaseConfig(duration_ms=120_000, renew_deadline_ms=90_000, retry_period_ms=20_000)
+LONG_LEASE = LeaseConfig(duration_ms=120_000, renew_deadline_ms=90_000, retry_period_ms=20_000)
 """Timings so long that the lease neither expires nor is polled during a test, so the next holder must be notified."""
 
 
-def wish(target: str, term: int, *, by: str = "gov") -> WriterTransfer:
+def transfer_request(target: str, term: int, *, by: str = "gov") -> WriterTransfer:
     plain = WriterTransfer(
         world_id="aurora", target_id=target, term=term, expires_at_ms=now_ms() + 30_000, signatures=()
     )
@@ -40,7 +40,7 @@ def wish(target: str, term: int, *, by: str = "gov") -> WriterTransfer:
 @pytest.fixture
 async def world(tmp_path: Path) -> AsyncIterator[MemoryWorld]:
     """Yield four validators that share a lease, and a gateway that cannot read it, as on Kubernetes."""
-    async with memory_world(Material(tmp_path, others=("g0",), lease=PATIENT_LEASE), start=False) as made:
+    async with memory_world(Material(tmp_path, others=("g0",), lease=LONG_LEASE), start=False) as made:
         await made.start("g0", lease=LeaseConfig())
         await made.start(*VALIDATORS)
         await eventually(lambda: all(made.nodes[name].node.not_ready() is None for name in VALIDATORS))
@@ -81,7 +81,7 @@ def others(world: MemoryWorld) -> list[str]:
 
 
 @pytest.mark.slow
-async def test_any_node_takes_the_wish_and_the_world_goes_on_at_once(world: MemoryWorld) -> None:
+async def test_any_node_accepts_a_transfer_request_and_commits_continue_immediately(world: MemoryWorld) -> None:
     agents, actions = registrations(6)
     await world.commit("v0", actions)
     term = 1
@@ -90,7 +90,7 @@ async def test_any_node_takes_the_wish_and_the_world_goes_on_at_once(world: Memo
         names = {"g0": "g0", "writer": world.writer() or "", "target": target, "other": other}
         async with world.nodes[names[asked]].client() as client:
             assert await client.writer() == {"holder_id": world.writer(), "term": term}
-        done = await ask(world, names[asked], wish(target, term))
+        done = await ask(world, names[asked], transfer_request(target, term))
         term += 1
         assert done == {"holder_id": target, "term": term}
         assert world.writer() == target
@@ -100,33 +100,37 @@ async def test_any_node_takes_the_wish_and_the_world_goes_on_at_once(world: Memo
         assert bundle is not None
         assert (bundle.block.proposer_id, bundle.block.term) == (target, term)
         await all_see(world, target, term)
-        assert (await ask(world, "g0", wish(target, term - 1)))["term"] == term, "asking again changes nothing"
-        assert "by now" in await refusal(world, "g0", wish(others(world)[0], term - 1)), "and the wish is spent"
+        assert (await ask(world, "g0", transfer_request(target, term - 1)))["term"] == term, (
+            "asking again changes nothing"
+        )
+        assert "by now" in await refusal(world, "g0", transfer_request(others(world)[0], term - 1)), (
+            "and the wish is spent"
+        )
 
 
 @pytest.mark.slow
-async def test_what_may_not_be_is_refused_with_a_reason(world: MemoryWorld, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_invalid_transfers_are_refused_with_a_reason(world: MemoryWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(handover, "READY_TIMEOUT_SECONDS", 0.0)
     writer = world.writer() or ""
     target, away, slow = others(world)
-    assert "not a validator" in await refusal(world, "g0", wish("g0", 1))
-    assert "not a governance key" in await refusal(world, "g0", wish(target, 1, by=target))
-    forged = dataclasses.replace(wish(target, 1), target_id=slow)
+    assert "not a validator" in await refusal(world, "g0", transfer_request("g0", 1))
+    assert "not a governance key" in await refusal(world, "g0", transfer_request(target, 1, by=target))
+    forged = dataclasses.replace(transfer_request(target, 1), target_id=slow)
     assert "does not verify" in await refusal(world, writer, forged)
     stopped = world.nodes[away]
     await stopped.stop()
     await eventually(lambda: stopped.network.peer_id not in world.nodes[writer].network.connected())
-    assert "not in touch" in await refusal(world, writer, wish(away, 1))
+    assert "not in touch" in await refusal(world, writer, transfer_request(away, 1))
     world.nodes[slow].node.ledger.persistence.full = True
-    assert "full" in await refusal(world, writer, wish(slow, 1))
+    assert "full" in await refusal(world, writer, transfer_request(slow, 1))
     world.nodes[slow].node.ledger.persistence.full = False
     ledger = world.nodes[writer].node.ledger
     ledger.chain = dataclasses.replace(ledger.chain, height=7)
-    assert "7 blocks behind" in await refusal(world, writer, wish(slow, 1))
+    assert "7 blocks behind" in await refusal(world, writer, transfer_request(slow, 1))
 
 
 @pytest.mark.slow
-async def test_a_target_that_is_a_few_blocks_behind_is_waited_for(world: MemoryWorld) -> None:
+async def test_the_handover_waits_for_a_target_that_is_a_few_blocks_behind(world: MemoryWorld) -> None:
     writer, slow = world.writer() or "", others(world)[0]
     ledger = world.nodes[writer].node.ledger
     at_first, heights = ledger.chain, []
@@ -140,12 +144,12 @@ async def test_a_target_that_is_a_few_blocks_behind_is_waited_for(world: MemoryW
 
     world.nodes[slow].network.serve(PREPARE_WRITER, catches_up)
     ledger.chain = dataclasses.replace(at_first, height=at_first.height + 7)
-    assert await ask(world, writer, wish(slow, 1)) == {"holder_id": slow, "term": 2}
+    assert await ask(world, writer, transfer_request(slow, 1)) == {"holder_id": slow, "term": 2}
     assert len(heights) == 3
 
 
 @pytest.mark.slow
-async def test_a_clean_stop_tells_the_others_that_the_lease_is_free(world: MemoryWorld) -> None:
+async def test_a_clean_shutdown_notifies_the_other_validators_that_the_lease_is_free(world: MemoryWorld) -> None:
     agents, actions = registrations(1)
     await world.commit("v0", actions)
     writer = world.writer() or ""
@@ -155,7 +159,7 @@ async def test_a_clean_stop_tells_the_others_that_the_lease_is_free(world: Memor
 
 
 @pytest.mark.slow
-async def test_a_writer_that_is_stopped_lets_its_block_be_decided_before_the_lease_is_free(
+async def test_a_stopping_sequencer_releases_the_lease_only_after_its_block_is_decided(
     world: MemoryWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(handover, "DRAIN_TIMEOUT_SECONDS", 30.0)
@@ -196,7 +200,9 @@ async def test_a_writer_that_is_stopped_lets_its_block_be_decided_before_the_lea
 
 
 @pytest.mark.slow
-async def test_on_the_command_line(world: MemoryWorld, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_writer_transfer_command_hands_over_the_lease(
+    world: MemoryWorld, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
     monkeypatch.delenv("AGENTWORLD_DATA", raising=False)
     key, wrong = tmp_path / "gov.pem", tmp_path / "wrong.pem"

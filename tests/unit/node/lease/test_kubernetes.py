@@ -39,14 +39,16 @@ def lease(**spec: Any) -> dict[str, Any]:
         ({"holderIdentity": "", "leaseTransitions": 4, "leaseDurationSeconds": 1}, None, 5, 1000),
     ],
 )
-def test_a_lease_is_read(spec: dict[str, Any], holder: str | None, term: int, duration_ms: int) -> None:
+def test_a_lease_object_is_parsed_into_a_record(
+    spec: dict[str, Any], holder: str | None, term: int, duration_ms: int
+) -> None:
     record = parse_lease_record(lease(**spec))
     assert (record.holder, record.term, record.duration_ms, record.version) == (holder, term, duration_ms, "7")
     assert parse_lease_record({**lease(), "spec": None}).term == 0
 
 
 @pytest.mark.parametrize("duration_ms", [1, 999, 1000, 1001, 15_000])
-def test_what_is_written_reads_back_and_is_never_shorter(duration_ms: int) -> None:
+def test_a_written_lease_round_trips_and_its_duration_is_rounded_up(duration_ms: int) -> None:
     wanted = LeaseWrite(holder="v0", term=3, duration_ms=duration_ms, expected_version="9")
     body = lease_body(lease(strategy="kept"), wanted, now=NOW)
     record = parse_lease_record(body)
@@ -57,7 +59,7 @@ def test_what_is_written_reads_back_and_is_never_shorter(duration_ms: int) -> No
     assert "managedFields" not in body["metadata"]
 
 
-def test_the_time_of_acquisition_changes_with_the_term_alone() -> None:
+def test_acquire_time_changes_only_with_the_term() -> None:
     held = lease(holderIdentity="v0", leaseTransitions=2, acquireTime="before", renewTime="before")
     same = LeaseWrite(holder="v0", term=3, duration_ms=1000, expected_version="7")
     renewed = lease_body(held, same, now=NOW)["spec"]
@@ -69,7 +71,7 @@ def test_the_time_of_acquisition_changes_with_the_term_alone() -> None:
     assert lease_body(held, released, now=NOW)["spec"]["holderIdentity"] == ""
 
 
-async def test_the_api_server_is_asked_without_the_proxy_for_what_is_outside(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_requests_to_the_api_server_ignore_http_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
     async def answer(request: web.Request) -> web.Response:
         if request.path.endswith("/v1/"):
             return web.json_response({"resources": [{"kind": "Lease", "name": "leases", "namespaced": True}]})
@@ -109,7 +111,7 @@ class Api:
 @pytest.mark.parametrize(
     "error", [None, requests.ConnectionError("Read timed out."), pykube.exceptions.HTTPError(410, "too old")]
 )
-async def test_a_watch_that_ends_is_begun_again_without_a_word(
+async def test_a_watch_that_ends_is_restarted_without_logging(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, error: Exception | None
 ) -> None:
     caplog.set_level("INFO")
@@ -132,7 +134,7 @@ async def test_a_watch_that_ends_is_begun_again_without_a_word(
         NotImplementedError("a way to authenticate that pykube does not know"),
     ],
 )
-async def test_a_watch_that_is_refused_is_tried_again_and_told_once_until_it_has_worked(
+async def test_a_failing_watch_is_retried_and_logged_once_per_outage(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, error: Exception
 ) -> None:
     caplog.set_level("INFO")
@@ -146,7 +148,7 @@ async def test_a_watch_that_is_refused_is_tried_again_and_told_once_until_it_has
 
 
 @pytest.mark.slow
-async def test_a_watch_that_was_stopped_tells_and_says_nothing_more(
+async def test_a_stopped_watch_neither_notifies_nor_logs(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("INFO")

@@ -18,7 +18,7 @@ TIMINGS = LeaseTimings(duration_ms=3000, renew_deadline_ms=2000, retry_period_ms
 DURATION, DEADLINE, RETRY = 3.0, 2.0, 0.5
 
 
-class Shelf:
+class RecordingLease:
     """An in-memory lease that records all writes."""
 
     def __init__(self) -> None:
@@ -33,7 +33,7 @@ class Shelf:
 class Store:
     """One node's client for the lease, which a test can make slow, broken or unresponsive."""
 
-    def __init__(self, shelf: Shelf):
+    def __init__(self, shelf: RecordingLease):
         self.shelf = shelf
         self._store = shelf.lease.store()
         self.before: Callable[[], Awaitable[None]] = self.at_once
@@ -70,7 +70,7 @@ class Store:
 class Candidate:
     """A node that competes for the lease, and records each view of it with the time."""
 
-    def __init__(self, name: str, shelf: Shelf):
+    def __init__(self, name: str, shelf: RecordingLease):
         self.name = name
         self.store = shelf.store()
         self.wanted = True
@@ -113,7 +113,7 @@ def holder(candidates: list[Candidate]) -> Candidate | None:
     return next((one for one in candidates if one.loop.is_held), None)
 
 
-def check_terms(shelf: Shelf) -> None:
+def check_terms(shelf: RecordingLease) -> None:
     """Assert that terms never decrease, and that no two holders share a term."""
     terms = [(record.term, record.holder) for _, record in shelf.writes]
     assert [term for term, _ in terms] == sorted(term for term, _ in terms)
@@ -123,8 +123,8 @@ def check_terms(shelf: Shelf) -> None:
             assert owners.setdefault(term, name) == name
 
 
-async def test_one_acquires_renews_and_keeps_the_term() -> None:
-    shelf = Shelf()
+async def test_a_single_candidate_acquires_and_renews_the_lease_in_one_term() -> None:
+    shelf = RecordingLease()
     one = Candidate("a", shelf).start()
     await watch([one], 20)
     assert one.views == [(one.views[0][0], 1, "a")]
@@ -134,8 +134,8 @@ async def test_one_acquires_renews_and_keeps_the_term() -> None:
     await one.stop()
 
 
-async def test_many_race_and_one_wins() -> None:
-    shelf = Shelf()
+async def test_exactly_one_of_many_candidates_wins() -> None:
+    shelf = RecordingLease()
     candidates = [Candidate(name, shelf).start() for name in "abcdef"]
     for one in candidates:
         one.store.before = one.store.slow
@@ -149,8 +149,8 @@ async def test_many_race_and_one_wins() -> None:
 
 
 @pytest.mark.parametrize("trouble", ["broken", "silent"])
-async def test_a_holder_cut_off_from_the_store_stops_before_anybody_else_can_begin(trouble: str) -> None:
-    shelf = Shelf()
+async def test_a_holder_cut_off_from_the_store_steps_down_before_another_acquires_the_lease(trouble: str) -> None:
+    shelf = RecordingLease()
     first, second = Candidate("a", shelf).start(), Candidate("b", shelf)
     await watch([first], 5)
     second.start()
@@ -170,8 +170,8 @@ async def test_a_holder_cut_off_from_the_store_stops_before_anybody_else_can_beg
     await second.stop()
 
 
-async def test_when_the_store_is_gone_for_all_nobody_writes_and_then_somebody_does() -> None:
-    shelf = Shelf()
+async def test_the_lease_has_no_holder_during_a_store_outage_and_one_afterwards() -> None:
+    shelf = RecordingLease()
     candidates = [Candidate(name, shelf).start() for name in "abc"]
     await watch(candidates, 5)
     for one in candidates:
@@ -188,8 +188,8 @@ async def test_when_the_store_is_gone_for_all_nobody_writes_and_then_somebody_do
 
 
 @pytest.mark.parametrize("speed", ["at_once", "slow"])
-async def test_a_lease_that_is_given_up_is_taken_at_once(speed: str) -> None:
-    shelf = Shelf()
+async def test_a_released_lease_is_acquired_before_it_would_expire(speed: str) -> None:
+    shelf = RecordingLease()
     candidates = [Candidate(name, shelf).start() for name in "ab"]
     await watch(candidates, 5)
     for one in candidates:
@@ -213,8 +213,8 @@ async def test_a_lease_that_is_given_up_is_taken_at_once(speed: str) -> None:
 
 
 @pytest.mark.parametrize("speed", ["at_once", "slow"])
-async def test_a_lease_that_is_handed_over_goes_to_who_was_named_although_others_wait_for_it(speed: str) -> None:
-    shelf = Shelf()
+async def test_a_handover_goes_to_its_target_although_other_candidates_are_waiting(speed: str) -> None:
+    shelf = RecordingLease()
     candidates = {name: Candidate(name, shelf).start() for name in "abcdef"}
     everybody = list(candidates.values())
     await watch(everybody, 5)
@@ -238,8 +238,8 @@ async def test_a_lease_that_is_handed_over_goes_to_who_was_named_although_others
         await one.stop()
 
 
-async def test_a_hand_over_to_who_is_not_there_costs_one_duration() -> None:
-    shelf = Shelf()
+async def test_a_handover_to_an_absent_node_leaves_the_lease_unheld_for_one_duration() -> None:
+    shelf = RecordingLease()
     candidates = [Candidate(name, shelf).start() for name in "ab"]
     await watch(candidates, 5)
     old = holder(candidates)
@@ -254,8 +254,8 @@ async def test_a_hand_over_to_who_is_not_there_costs_one_duration() -> None:
         await one.stop()
 
 
-async def test_a_hand_over_that_cannot_be_written_leaves_the_lease_where_it_is() -> None:
-    shelf = Shelf()
+async def test_a_handover_that_cannot_be_written_keeps_the_current_holder() -> None:
+    shelf = RecordingLease()
     one, other = Candidate("a", shelf).start(), Candidate("b", shelf)
     await watch([one], 2)
     one.store.before = one.store.broken
@@ -270,8 +270,8 @@ async def test_a_hand_over_that_cannot_be_written_leaves_the_lease_where_it_is()
     await one.stop()
 
 
-async def test_releasing_what_another_holds_asks_once_and_changes_nothing() -> None:
-    shelf = Shelf()
+async def test_release_by_a_non_holder_reads_once_and_writes_nothing() -> None:
+    shelf = RecordingLease()
     first, second = Candidate("a", shelf).start(), Candidate("b", shelf)
     await watch([first], 2)
     writes = len(shelf.writes)
@@ -281,8 +281,8 @@ async def test_releasing_what_another_holds_asks_once_and_changes_nothing() -> N
     await first.stop()
 
 
-async def test_who_is_not_fit_gives_it_up_and_does_not_take_it_back_while_others_may() -> None:
-    shelf = Shelf()
+async def test_an_unfit_holder_releases_the_lease_and_does_not_take_it_back() -> None:
+    shelf = RecordingLease()
     candidates = [Candidate(name, shelf).start() for name in "ab"]
     await watch(candidates, 5)
     old = holder(candidates)
@@ -296,8 +296,8 @@ async def test_who_is_not_fit_gives_it_up_and_does_not_take_it_back_while_others
         await one.stop()
 
 
-async def test_a_term_below_the_chain_is_taken_anew_above_it() -> None:
-    shelf = Shelf()
+async def test_a_holder_reacquires_the_lease_above_the_term_floor() -> None:
+    shelf = RecordingLease()
     one = Candidate("a", shelf).start()
     await watch([one], 2)
     one.floor = 41
@@ -306,8 +306,8 @@ async def test_a_term_below_the_chain_is_taken_anew_above_it() -> None:
     await one.stop()
 
 
-async def test_pokes_read_at_once_and_however_many_there_are_only_so_often() -> None:
-    shelf = Shelf()
+async def test_pokes_trigger_an_immediate_read_and_are_rate_limited() -> None:
+    shelf = RecordingLease()
     holding, watching = Candidate("a", shelf).start(), Candidate("b", shelf)
     watching.wanted = False
     watching.start()
@@ -325,8 +325,8 @@ async def test_pokes_read_at_once_and_however_many_there_are_only_so_often() -> 
     await watching.stop()
 
 
-async def test_what_others_write_is_read_at_once_and_what_one_writes_oneself_is_not() -> None:
-    shelf = Shelf()
+async def test_only_writes_by_other_nodes_trigger_an_immediate_read() -> None:
+    shelf = RecordingLease()
     holding, watching = Candidate("a", shelf).start(), Candidate("b", shelf)
     watching.wanted = False
     watching.start()
@@ -347,8 +347,8 @@ async def test_what_others_write_is_read_at_once_and_what_one_writes_oneself_is_
 
 
 @pytest.mark.parametrize("watched", [True, False])
-async def test_a_lease_that_lapses_is_taken_a_duration_after_its_last_renewal_was_seen(watched: bool) -> None:
-    shelf = Shelf()
+async def test_an_expired_lease_is_acquired_one_duration_after_the_last_observed_renewal(watched: bool) -> None:
+    shelf = RecordingLease()
     shelf.watched = watched
     first, second = Candidate("a", shelf).start(), Candidate("b", shelf)
     await watch([first], 1.2)

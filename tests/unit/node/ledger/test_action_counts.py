@@ -38,7 +38,7 @@ def test_a_long_history_is_read_once_and_in_short_steps() -> None:
     assert sum(blocks.reads) <= 2 * SPAN_BLOCKS
 
 
-def test_a_span_that_was_pruned_during_the_read_is_counted_again_when_its_blocks_are_back() -> None:
+def test_counts_of_a_partly_pruned_span_are_not_cached() -> None:
     blocks = Blocks()
     blocks.first_height = SPAN_BLOCKS + 10
     assert blocks.counts.between(SPAN_BLOCKS, 2 * SPAN_BLOCKS)[1] == SPAN_BLOCKS - 10

@@ -66,11 +66,9 @@ async def interrupt(archive: Path, folder: Path, height: int) -> None:
     assert folder.name not in names_in(folder.parent)
 
 
-class TestWhatIsImported:
+class TestSuccessfulImport:
     @pytest.mark.slow
-    async def test_the_state_and_every_block_are_those_of_the_source(
-        self, chain: Chain, archive: Path, tmp_path: Path
-    ) -> None:
+    async def test_the_state_and_all_blocks_equal_the_source(self, chain: Chain, archive: Path, tmp_path: Path) -> None:
         report = await import_archive(archive, tmp_path / "data", trusted_genesis=genesis_hash(chain.genesis))
         assert (report.height, report.state_root, report.replayed) == (HEIGHT, chain.state.state_root, True)
         assert names_in(tmp_path) == ["data", "world.tar"]
@@ -88,21 +86,21 @@ class TestWhatIsImported:
             ledger.close()
 
     @pytest.mark.slow
-    async def test_it_can_be_verified_and_exported_again(self, archive: Path, tmp_path: Path) -> None:
+    async def test_an_import_verifies_and_exports_to_the_same_archive(self, archive: Path, tmp_path: Path) -> None:
         await import_archive(archive, tmp_path / "data")
         source = DataDirSource(tmp_path / "data")
         assert (await Verifier(await source.genesis(), replay=True).verify(source)).height == HEIGHT
         await export(source, tmp_path / "again.tar")
         assert (tmp_path / "again.tar").read_bytes() == archive.read_bytes()  # noqa: ASYNC240
 
-    async def test_a_world_without_blocks(self, chain: Chain, tmp_path: Path) -> None:
+    async def test_a_world_without_blocks_is_imported(self, chain: Chain, tmp_path: Path) -> None:
         await export(ChainSource(chain), tmp_path / "empty.tar", height=0)
         assert (await import_archive(tmp_path / "empty.tar", tmp_path / "data")).height == 0
         with closing(DataDirSource(tmp_path / "data")) as source:
             assert await source.tip() is None
 
     @pytest.mark.slow
-    async def test_a_node_goes_on_from_it(self, alone: MemoryWorld, tmp_path: Path) -> None:
+    async def test_a_node_continues_from_an_imported_directory(self, alone: MemoryWorld, tmp_path: Path) -> None:
         (first,) = await alone.start("v0")
         agents, actions = registrations(3)
         await alone.commit("v0", actions)
@@ -123,8 +121,8 @@ class TestWhatIsImported:
         assert again.height == height + 1
 
 
-class TestWhatIsRefused:
-    async def test_a_wrong_archive_leaves_nothing(self, archive: Path, tmp_path: Path) -> None:
+class TestFailedImport:
+    async def test_an_invalid_archive_leaves_no_files(self, archive: Path, tmp_path: Path) -> None:
         with pytest.raises(VerificationFailed):
             await import_archive(archive, tmp_path / "data", trusted_genesis="a" * 64)
         damage(archive)
@@ -142,7 +140,7 @@ class TestWhatIsRefused:
         assert names_in(tmp_path) == ["world.tar"]
 
     @pytest.mark.parametrize("part", ["put", "put_block"])
-    async def test_a_full_disk_is_told_and_leaves_nothing(
+    async def test_a_full_disk_is_reported_and_leaves_no_files(
         self, archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, part: str
     ) -> None:
         def full(*_: object, **__: object) -> None:
@@ -154,7 +152,9 @@ class TestWhatIsRefused:
         assert names_in(tmp_path) == ["world.tar"]
 
     @pytest.mark.parametrize("what", ["file", "folder"])
-    async def test_a_place_that_is_taken(self, archive: Path, tmp_path: Path, what: str) -> None:
+    async def test_an_existing_file_or_nonempty_directory_is_not_overwritten(
+        self, archive: Path, tmp_path: Path, what: str
+    ) -> None:
         place = tmp_path / "data"
         if what == "file":
             place.write_text("mine")
@@ -165,7 +165,7 @@ class TestWhatIsRefused:
             await import_archive(archive, place)
         assert names_in(tmp_path) == before
 
-    async def test_another_import_into_the_same_place(self, archive: Path, tmp_path: Path) -> None:
+    async def test_a_concurrent_import_into_the_same_directory_is_refused(self, archive: Path, tmp_path: Path) -> None:
         create_dirs(LOCAL_FILES, tmp_path / ".data.import")
         lock = LOCAL_FILES.lock(tmp_path / ".data.import" / "lock")
         with pytest.raises(FolderLocked):
@@ -191,7 +191,7 @@ asyncio.run(import_archive(Path(sys.argv[1]), Path(sys.argv[2]), progress=die))
 
 
 @pytest.mark.slow
-async def test_a_killed_import_leaves_no_folder_and_the_next_one_resumes(
+async def test_a_killed_import_leaves_no_data_directory_and_the_next_one_resumes(
     chain: Chain, archive: Path, tmp_path: Path
 ) -> None:
     words: list[Any] = [sys.executable, "-c", KILLED, archive, tmp_path / "data"]
@@ -214,7 +214,9 @@ async def test_the_blocks_survive_ctrl_c_and_a_mistyped_genesis_hash(archive: Pa
     assert (tmp_path / "again.tar").read_bytes() == archive.read_bytes()  # noqa: ASYNC240
 
 
-async def test_the_genesis_is_kept_beside_the_log(chain: Chain, archive: Path, tmp_path: Path) -> None:
+async def test_the_genesis_is_stored_and_a_different_one_is_refused(
+    chain: Chain, archive: Path, tmp_path: Path
+) -> None:
     await import_archive(archive, tmp_path / "data")
     with closing(DataDirSource(tmp_path / "data")) as source:
         assert await source.genesis() == chain.genesis
@@ -227,7 +229,7 @@ async def test_the_genesis_is_kept_beside_the_log(chain: Chain, archive: Path, t
 
 
 @pytest.mark.slow
-async def test_the_folder_gets_its_name_only_when_all_of_it_is_on_the_disk(
+async def test_the_directory_is_renamed_only_after_it_is_synced(
     archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     synced: list[list[str]] = []
@@ -250,7 +252,7 @@ async def test_the_folder_gets_its_name_only_when_all_of_it_is_on_the_disk(
 
 
 @pytest.mark.slow
-async def test_a_folder_whose_name_may_not_survive_a_crash_is_taken_away_again(
+async def test_the_directory_is_deleted_if_its_rename_cannot_be_synced(
     archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sync_folder = LOCAL_FILES.sync_dir

@@ -76,7 +76,7 @@ async def live(ledger: Ledger, chain: Chain, known: Acknowledged, rng: random.Ra
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
-def test_nothing_acknowledged_is_lost(tmp_path: Path, chain: Chain, seed: int) -> None:
+def test_power_cuts_lose_no_acknowledged_write(tmp_path: Path, chain: Chain, seed: int) -> None:
     rng, known, folder = random.Random(seed), Acknowledged(), tmp_path / "data"
     folder.mkdir()
 

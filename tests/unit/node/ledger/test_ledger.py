@@ -92,7 +92,9 @@ class TestApply:
         assert [again.bundle(height) for height in range(1, 8)] == chain.bundles
         again.close()
 
-    async def test_a_known_block_changes_nothing_and_a_later_one_is_refused(self, tmp_path: Path, chain: Chain) -> None:
+    async def test_a_known_block_is_ignored_and_a_block_after_a_gap_is_refused(
+        self, tmp_path: Path, chain: Chain
+    ) -> None:
         ledger = await filled(tmp_path, chain, upto=2)
         assert not await ledger.apply(chain.bundles[0])
         with pytest.raises(StateMismatch, match="next height"):
@@ -101,7 +103,7 @@ class TestApply:
         ledger.close()
         assert heights(tmp_path) == [1, 2]
 
-    async def test_a_wrong_block_is_refused_before_anything_is_written(self, tmp_path: Path, chain: Chain) -> None:
+    async def test_an_invalid_block_is_refused_before_anything_is_written(self, tmp_path: Path, chain: Chain) -> None:
         ledger = await filled(tmp_path, chain, upto=1)
         short = dataclasses.replace(
             chain.bundles[1],
@@ -115,7 +117,7 @@ class TestApply:
         assert await ledger.apply(chain.bundles[1])
         ledger.close()
 
-    async def test_an_execution_of_the_own_engine_is_taken_as_it_is(self, tmp_path: Path, chain: Chain) -> None:
+    async def test_a_block_is_committed_with_a_precomputed_execution(self, tmp_path: Path, chain: Chain) -> None:
         ledger = Ledger.open(tmp_path, chain.genesis)
         bundle = chain.bundles[0]
         execution = execute(ledger.chain, bundle.batch, HeaderInput.of(bundle.block))
@@ -123,14 +125,14 @@ class TestApply:
         assert ledger.chain.state_root == bundle.block.state_root
         ledger.close()
 
-    async def test_two_who_bring_the_same_block_commit_it_once(self, tmp_path: Path, chain: Chain) -> None:
+    async def test_concurrent_applies_of_one_block_commit_it_once(self, tmp_path: Path, chain: Chain) -> None:
         ledger = Ledger.open(tmp_path, chain.genesis)
         outcomes = await asyncio.gather(*(ledger.apply(chain.bundles[0]) for _ in range(5)))
         assert sorted(outcomes) == [False] * 4 + [True]
         ledger.close()
         assert heights(tmp_path) == [1]
 
-    async def test_a_commit_that_has_begun_is_finished_though_its_caller_is_cancelled(
+    async def test_a_started_commit_finishes_even_if_its_caller_is_cancelled(
         self, tmp_path: Path, chain: Chain
     ) -> None:
         ledger = Ledger.open(tmp_path, chain.genesis)
@@ -146,7 +148,7 @@ class TestApply:
         assert (ledger.height, heard) == (1, [1])
         ledger.close()
 
-    async def test_listeners_hear_of_every_commit_and_waiters_wake(self, tmp_path: Path, chain: Chain) -> None:
+    async def test_each_commit_notifies_listeners_and_wakes_waiters(self, tmp_path: Path, chain: Chain) -> None:
         ledger = Ledger.open(tmp_path, chain.genesis)
         heard: list[int] = []
         ledger.on_commit(lambda bundle: heard.append(bundle.block.height))
@@ -158,7 +160,7 @@ class TestApply:
         assert heard == [1, 2, 3]
         ledger.close()
 
-    async def test_a_certified_block_that_executes_to_something_else_stops_the_ledger(
+    async def test_an_execution_mismatch_in_a_certified_block_stops_the_ledger(
         self, tmp_path: Path, chain: Chain
     ) -> None:
         wrong = Chain(chain.genesis).propose_with(
@@ -234,7 +236,7 @@ class TestReads:
             ledger.block_events(8)
         ledger.close()
 
-    async def test_a_block_that_is_damaged_is_asked_for(self, tmp_path: Path, chain: Chain) -> None:
+    async def test_reading_a_damaged_block_requests_its_blobs(self, tmp_path: Path, chain: Chain) -> None:
         ledger = await filled(tmp_path, chain)
         asked: list[str] = []
         ledger.on_damaged = asked.append
@@ -256,7 +258,7 @@ class TestReads:
 
 
 class TestRestart:
-    async def test_it_starts_from_the_last_snapshot_and_executes_only_the_suffix(
+    async def test_recovery_loads_the_last_snapshot_and_replays_only_later_blocks(
         self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         (await filled(tmp_path, chain)).close()
@@ -282,7 +284,7 @@ class TestRestart:
         assert executed == [7], "executing the suffix has healed the snapshot"
         ledger.close()
 
-    async def test_when_no_snapshot_is_whole_it_starts_from_genesis(
+    async def test_recovery_replays_from_genesis_if_no_snapshot_is_complete(
         self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         (await filled(tmp_path, chain)).close()
@@ -307,7 +309,9 @@ class TestRestart:
         assert ledger.directory(None) == directory
         ledger.close()
 
-    async def test_votes_proposals_and_locks_of_the_open_height_come_back(self, tmp_path: Path, chain: Chain) -> None:
+    async def test_votes_proposals_and_locks_of_the_undecided_height_survive_a_restart(
+        self, tmp_path: Path, chain: Chain
+    ) -> None:
         ledger = await filled(tmp_path, chain, upto=1)
         old = vote("a", Round(0, 0), PREVOTE, None, height=1)
         body = proposal("a", Round(0, 0), height=2)
@@ -329,7 +333,7 @@ class TestRestart:
         assert (last.durable_votes.votes, last.durable_votes.proposals) == ((), ())
         last.close()
 
-    async def test_revocations_come_back(self, tmp_path: Path, chain: Chain) -> None:
+    async def test_revocations_survive_a_restart(self, tmp_path: Path, chain: Chain) -> None:
         ledger = await filled(tmp_path, chain, upto=1)
         said = statement("ab" * 16, "gov")
         await ledger.store_revocation(said)
@@ -350,7 +354,7 @@ class TestRestart:
         with closing(Ledger.open(tmp_path, chain.genesis)) as reopened:
             assert reopened.height == 1
 
-    async def test_software_that_executes_otherwise_says_so_and_writes_nothing(
+    async def test_a_replay_with_a_different_result_fails_with_a_remedy(
         self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         (await filled(tmp_path, chain, upto=2)).close()
@@ -364,7 +368,9 @@ class TestRestart:
             Ledger.open(tmp_path, chain.genesis)
         assert caught.value.remedy
 
-    async def test_without_the_votes_it_does_not_start(self, tmp_path: Path, chain: Chain) -> None:
+    async def test_the_ledger_does_not_open_with_a_missing_or_damaged_vote_database(
+        self, tmp_path: Path, chain: Chain
+    ) -> None:
         (await filled(tmp_path, chain, upto=1)).close()
         (tmp_path / "votes.sqlite").rename(tmp_path / "elsewhere")
         with pytest.raises(VotesMissing):
@@ -374,9 +380,7 @@ class TestRestart:
         with pytest.raises(VotesMissing):
             Ledger.open(tmp_path, chain.genesis)
 
-    async def test_a_node_knows_how_far_it_has_voted_when_its_blocks_are_lost(
-        self, tmp_path: Path, chain: Chain
-    ) -> None:
+    async def test_the_highest_voted_height_survives_the_loss_of_the_blocks(self, tmp_path: Path, chain: Chain) -> None:
         ledger = await filled(tmp_path, chain, upto=3)
         await ledger.store_vote(vote("a", Round(0, 0), PREVOTE, None, height=4), None)
         await ledger.apply(chain.bundles[3])
@@ -389,7 +393,7 @@ class TestRestart:
 
 class TestRetention:
     @pytest.mark.slow
-    async def test_old_snapshots_go_and_what_newer_ones_share_stays(
+    async def test_old_snapshots_are_deleted_except_for_chunks_that_newer_ones_share(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         chain = Chain()
@@ -414,7 +418,7 @@ class TestRetention:
         assert [again.bundle(height) for height in range(1, 19)] == chain.bundles
         again.close()
 
-    async def test_fewer_snapshots_are_kept_from_the_start_on(self, tmp_path: Path, chain: Chain) -> None:
+    async def test_a_lower_retention_deletes_snapshots_at_startup(self, tmp_path: Path, chain: Chain) -> None:
         (await filled(tmp_path, chain)).close()
         ledger = Ledger.open(tmp_path, chain.genesis)
         ledger.retention.retain(1)
@@ -425,7 +429,7 @@ class TestRetention:
         assert again.chain.state_root == chain.state.state_root
         again.close()
 
-    async def test_a_snapshot_that_a_stop_has_overtaken_counts_from_the_next_start_on(
+    async def test_a_snapshot_interrupted_by_shutdown_is_recorded_at_the_next_start(
         self, tmp_path: Path, chain: Chain
     ) -> None:
         ledger = Ledger.open(tmp_path, chain.genesis)
@@ -437,7 +441,7 @@ class TestRetention:
         assert again._world.snapshots() == [3]
         again.close()
 
-    async def test_a_full_disk_keeps_no_node_from_starting_with_fewer_snapshots(
+    async def test_lowering_the_retention_on_a_full_disk_does_not_fail(
         self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         (await filled(tmp_path, chain)).close()
@@ -447,7 +451,7 @@ class TestRetention:
         assert ledger._world.has(chain.bundles[2].block.snapshot_ref or "")
         ledger.close()
 
-    async def test_removal_that_was_broken_off_is_finished_by_the_next(
+    async def test_an_interrupted_snapshot_deletion_is_finished_by_the_next_one(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         chain = Chain()
@@ -486,7 +490,7 @@ class TestRetention:
         assert [blob for blob in old if again._world.has(blob)] == []
         again.close()
 
-    async def test_blocks_are_committed_while_it_is_looked_up_whether_a_snapshot_is_whole(
+    async def test_commits_continue_while_a_snapshot_is_checked_for_completeness(
         self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         ledger = Ledger.open(tmp_path, chain.genesis)
@@ -513,7 +517,7 @@ class TestRetention:
         assert ledger._world.snapshots() == [3]
         ledger.close()
 
-    async def test_an_old_snapshot_that_cannot_be_read_is_dropped_as_well(self, tmp_path: Path, chain: Chain) -> None:
+    async def test_an_unreadable_old_snapshot_is_also_deleted(self, tmp_path: Path, chain: Chain) -> None:
         ledger = Ledger.open(tmp_path, chain.genesis)
         ledger.retention.snapshots = 1
         for bundle in chain.bundles[:5]:
@@ -529,7 +533,7 @@ class TestRetention:
 
 class TestFailingDisk:
     @pytest.mark.slow
-    async def test_a_commit_that_fails_when_its_caller_is_gone_is_noted_and_no_riddle(
+    async def test_a_commit_failure_after_cancellation_is_recorded_and_not_left_unhandled(
         self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         riddles: list[dict[str, Any]] = []
@@ -546,7 +550,7 @@ class TestFailingDisk:
         gc.collect()
         assert riddles == []
 
-    async def test_a_full_log_is_waited_out(
+    async def test_a_commit_is_retried_until_the_disk_has_room(
         self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         ledger = Ledger.open(tmp_path, chain.genesis)
@@ -561,7 +565,7 @@ class TestFailingDisk:
         ledger.close()
         assert heights(tmp_path) == [1]
 
-    async def test_no_write_holds_the_event_loop_up_while_the_file_takes_in_others(
+    async def test_small_writes_leave_the_event_loop_during_a_checkpoint(
         self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         ledger, settled, threads = Ledger.open(tmp_path, chain.genesis), threading.Event(), list[int]()
@@ -581,7 +585,7 @@ class TestFailingDisk:
         assert [thread == threading.get_ident() for thread in threads] == [True, True, False]
         ledger.close()
 
-    async def test_blobs_that_find_no_room_are_stored_once_there_is_some(
+    async def test_storing_blobs_is_retried_until_the_disk_has_room(
         self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         ledger = Ledger.open(tmp_path, chain.genesis)
@@ -594,7 +598,9 @@ class TestFailingDisk:
         assert ledger.missing_or_corrupt([content_id(b"one"), content_id(b"two")]) == []
         ledger.close()
 
-    async def test_nobody_waits_while_another_process_writes_into_the_file(self, tmp_path: Path, chain: Chain) -> None:
+    async def test_a_write_lock_of_another_process_does_not_block_the_event_loop(
+        self, tmp_path: Path, chain: Chain
+    ) -> None:
         ledger = await filled(tmp_path, chain, upto=1)
         ledger.persistence._max_inline_write_seconds = 1000.0
         with contextlib.closing(sqlite3.connect(tmp_path / "world.sqlite", isolation_level=None)) as other:
@@ -605,7 +611,7 @@ class TestFailingDisk:
         assert await task
         ledger.close()
 
-    async def test_a_limit_on_blobs_makes_the_ledger_full_and_holds_no_commit_up(
+    async def test_the_size_limit_marks_the_ledger_full_but_does_not_block_commits(
         self, tmp_path: Path, chain: Chain
     ) -> None:
         ledger = await filled(tmp_path, chain, upto=1)
@@ -617,7 +623,7 @@ class TestFailingDisk:
         assert not ledger.full
         ledger.close()
 
-    async def test_the_room_of_old_snapshots_ends_the_fullness(self, tmp_path: Path, chain: Chain) -> None:
+    async def test_raising_the_size_limit_clears_the_full_state(self, tmp_path: Path, chain: Chain) -> None:
         ledger = await filled(tmp_path, chain, upto=5)
         ledger.retention.retain(1)
         await ledger.apply(chain.bundles[5])
@@ -630,7 +636,7 @@ class TestFailingDisk:
         assert not ledger.full
         ledger.close()
 
-    async def test_a_sync_that_fails_is_final(
+    async def test_a_failed_fsync_stops_the_ledger_permanently(
         self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         ledger = await filled(tmp_path, chain, upto=1)
@@ -653,7 +659,7 @@ class TestFailingDisk:
         assert ledger.height == 1
         ledger.close()
 
-    async def test_a_file_found_damaged_while_reading_is_mended_by_the_next_start(
+    async def test_a_database_found_damaged_by_a_read_is_rebuilt_at_the_next_start(
         self, tmp_path: Path, chain: Chain
     ) -> None:
         ledger = await filled(tmp_path, chain)
@@ -678,7 +684,7 @@ class TestFailingDisk:
         "difference",
         ["INSERT INTO shares SELECT MAX(place) + 1, 1 FROM content", "DELETE FROM blocks WHERE height = 2"],
     )
-    async def test_a_copy_with_pages_of_different_moments_is_mended(
+    async def test_an_inconsistent_copy_of_a_live_database_is_repaired(
         self, tmp_path: Path, chain: Chain, difference: str
     ) -> None:
         ledger = await filled(tmp_path / "data", chain, upto=5)
@@ -692,7 +698,7 @@ class TestFailingDisk:
         assert [again.bundle(height) for height in range(1, 8)] == chain.bundles
         again.close()
 
-    async def test_a_missing_journal_is_an_error_of_that_block_alone(self, tmp_path: Path, chain: Chain) -> None:
+    async def test_a_missing_journal_fails_only_reads_of_its_own_block(self, tmp_path: Path, chain: Chain) -> None:
         ledger = await filled(tmp_path, chain)
         for segment in chain.bundles[0].block.segments:
             lose_blob(tmp_path, segment.content_hash)
@@ -702,7 +708,7 @@ class TestFailingDisk:
         assert ledger.failure is None
         ledger.close()
 
-    async def test_a_snapshot_is_left_out_while_the_one_before_is_written(
+    async def test_commits_do_not_wait_for_a_snapshot_that_cannot_be_written(
         self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         ledger = Ledger.open(tmp_path, chain.genesis)
@@ -717,7 +723,7 @@ class TestFailingDisk:
         assert heights(tmp_path) == [1, 2, 3, 4, 5, 6, 7]
 
 
-def test_the_chain_of_the_fixture_is_right(chain: Chain) -> None:
+def test_the_fixture_chain_is_valid(chain: Chain) -> None:
     state = chain_from_genesis(chain.genesis)
     for bundle in chain.bundles:
         state = check_bundle(state, bundle)

@@ -22,7 +22,7 @@ from agentworld_node.ledger.data_dir import DataDir, read_world
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage import format_v1
 from agentworld_node.storage.world_file import WORLD_DB, WorldFile
-from tests.unit.node.ledger.test_migration import Killed, Life, contents
+from tests.unit.node.ledger.test_migration import KillAfterWrites, Killed, contents
 from tests.unit.node.maintenance.folders import change, fill, long_chain
 from tests.unit.node.storage.damage import flip_page
 from tests.unit.node.storage.format_v1_dirs import unpack
@@ -72,7 +72,7 @@ def damaged_copy(intact: Path, folder: Path, table: str) -> Path:
 def open_until_killed(folder: Path, *, writes: int) -> bool:
     """Open a data directory, and return whether the process was killed before it had finished."""
     with pytest.MonkeyPatch.context() as patched:
-        Life(patched, writes)
+        KillAfterWrites(patched, writes)
         try:
             DataDir.open(folder).close()
         except Killed:
@@ -157,7 +157,7 @@ def test_an_integrity_check_does_not_repeat_finished_steps(
 
 
 @pytest.mark.slow
-def test_a_migration_does_not_read_again_what_it_has_copied(tmp_path: Path, reads: Counter[str]) -> None:
+def test_a_resumed_migration_does_not_reread_copied_data(tmp_path: Path, reads: Counter[str]) -> None:
     folder = unpack(tmp_path)["whole"]
     expected = contents_of(folder)
     votes = sum(1 for _ in format_v1.log_records(folder, format_v1.VOTES))
@@ -263,7 +263,9 @@ def test_files_of_the_user_are_not_deleted(legacy: Path) -> None:
     assert [path for path in own if not path.exists()] == []
 
 
-def test_the_notice_says_when_blobs_move_to_another_disk(legacy: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_migration_notice_warns_when_blobs_move_to_another_disk(
+    legacy: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     assert "another disk" not in format_v1.migration_notice(legacy)
     stat = Path.stat
 

@@ -57,7 +57,7 @@ def genesis_of(folder: Path) -> Genesis:
         return decode(Genesis, world.get(world.fact(GENESIS)))
 
 
-def taken_over(folder: Path) -> dict[str, object]:
+def migrated_contents(folder: Path) -> dict[str, object]:
     with DataDir.open(folder) as data:
         return contents(data.world) | {"votes": data.votes.above(0)}
 
@@ -75,7 +75,7 @@ def contents(world: WorldFile) -> dict[str, object]:
     ("name", "first", "begun_at", "snapshots"),
     [("whole", 1, 1, [9, 21, 24, 27]), ("behind", 17, 18, [21, 24, 27]), ("pruned", 20, 20, [21, 24, 27])],
 )
-async def test_a_node_goes_on_with_all_that_it_had(
+async def test_a_migrated_ledger_keeps_all_data_and_accepts_new_blocks(
     copied: Callable[[str], Path], name: str, first: int, begun_at: int, snapshots: list[int]
 ) -> None:
     folder = copied(name)
@@ -101,7 +101,7 @@ async def test_a_node_goes_on_with_all_that_it_had(
     assert {path.name for path in folder.iterdir()} <= {"log", "states", "votes.sqlite", "world.sqlite"}
 
 
-def test_what_people_and_the_node_have_signed_comes_along(copied: Callable[[str], Path]) -> None:
+def test_votes_revocations_evidence_and_pins_are_migrated(copied: Callable[[str], Path]) -> None:
     with DataDir.open(copied("whole")) as data:
         assert len(data.world.statements(REVOCATION)) == len(data.world.statements(EVIDENCE)) == 1
         signed = votes_above(data.votes, LAST)
@@ -112,27 +112,27 @@ def test_what_people_and_the_node_have_signed_comes_along(copied: Callable[[str]
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_a_folder_that_is_only_read_says_the_same_and_stays_as_it_is(
+def test_read_only_access_gives_the_migrated_contents_and_changes_no_file(
     copied: Callable[[str], Path], kept: dict[str, Path], name: str
 ) -> None:
     before = files_below(kept[name])
     with read_world(kept[name]) as world, read_votes(kept[name]) as votes:
         found = contents(world) | {"votes": votes.above(0)}
     assert files_below(kept[name]) == before
-    assert found == taken_over(copied(name))
+    assert found == migrated_contents(copied(name))
 
 
 @pytest.mark.parametrize("name", ["release", "whole", "pruned"])
-def test_without_an_index_all_follows_from_the_log(
+def test_a_missing_index_is_rebuilt_from_the_log(
     copied: Callable[[str], Path], kept: dict[str, Path], name: str
 ) -> None:
     folder = copied(name)
     (folder / "index.sqlite").unlink()
     with read_world(kept[name]) as world:
-        assert taken_over(folder).items() >= contents(world).items()
+        assert migrated_contents(folder).items() >= contents(world).items()
 
 
-def test_a_damaged_index_is_as_good_as_none(copied: Callable[[str], Path]) -> None:
+def test_a_damaged_index_does_not_change_the_result(copied: Callable[[str], Path]) -> None:
     folder = copied("whole")
     index = folder / "index.sqlite"
     with read_world(folder) as world:
@@ -151,7 +151,7 @@ class Killed(BaseException):
     """Simulates that the process was killed."""
 
 
-class Life:
+class KillAfterWrites:
     """Allow the given number of writes, and raise ``Killed`` instead of every later one."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, writes: int):
@@ -172,7 +172,9 @@ class Life:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["behind", "pruned", pytest.param("whole", marks=pytest.mark.slow)])
-def test_it_goes_on_wherever_it_was_killed(copied: Callable[[str], Path], kept: dict[str, Path], name: str) -> None:
+def test_a_migration_resumes_after_a_kill_at_any_write(
+    copied: Callable[[str], Path], kept: dict[str, Path], name: str
+) -> None:
     with read_world(kept[name]) as world, read_votes(kept[name]) as votes:
         expected = contents(world) | {"votes": votes.above(0)}
     folder = copied(name)
@@ -182,7 +184,7 @@ def test_it_goes_on_wherever_it_was_killed(copied: Callable[[str], Path], kept: 
             format_v1.install_guard(folder, files=LOCAL_FILES)
         shutil.copytree(kept[name], folder, dirs_exist_ok=True)
         with pytest.MonkeyPatch.context() as patched:
-            Life(patched, writes)
+            KillAfterWrites(patched, writes)
             try:
                 DataDir.open(folder).close()
                 break
@@ -191,14 +193,14 @@ def test_it_goes_on_wherever_it_was_killed(copied: Callable[[str], Path], kept: 
         if writes % 10 == 0:
             with read_world(folder) as world, read_votes(folder) as votes:
                 assert contents(world) | {"votes": votes.above(0)} == expected
-        assert taken_over(folder) == expected
+        assert migrated_contents(folder) == expected
     assert writes > 30
 
 
 # Damage
 
 
-def test_results_that_a_crash_has_taken_come_from_executing_again(copied: Callable[[str], Path]) -> None:
+def test_results_lost_in_a_crash_are_recomputed_by_replay(copied: Callable[[str], Path]) -> None:
     folder = copied("whole")
     genesis, block = genesis_of(folder), encode(logged(folder)[LAST].block)
     last = next(path for path in format_v1.blob_locations(folder) if path.is_file() and block in path.read_bytes())
@@ -221,7 +223,7 @@ def test_results_that_a_crash_has_taken_come_from_executing_again(copied: Callab
         ("pruned", 27, [(28, 28), (20, 26)], 20, 26),
     ],
 )
-def test_blocks_count_from_the_last_hole_on_if_a_start_leads_on_there(
+def test_blocks_after_the_last_gap_are_used_only_if_they_include_a_snapshot(
     copied: Callable[[str], Path], name: str, lost: int, spans: list[tuple[int, int]], first: int, last: int
 ) -> None:
     folder = copied(name)
@@ -234,7 +236,7 @@ def test_blocks_count_from_the_last_hole_on_if_a_start_leads_on_there(
         assert (world.fact(FIRST), world.tip().height) == (first, last)
 
 
-def test_nothing_is_signed_when_it_is_not_known_what_was_signed(copied: Callable[[str], Path]) -> None:
+def test_a_missing_or_damaged_vote_log_stops_the_migration(copied: Callable[[str], Path]) -> None:
     folder = copied("whole")
     votes = folder / "votes"
     aside = votes.rename(folder / "aside")
@@ -255,7 +257,7 @@ def test_nothing_is_signed_when_it_is_not_known_what_was_signed(copied: Callable
         assert len(opened.votes.above(LAST)) == 2
 
 
-def test_without_any_log_it_is_not_known_either(copied: Callable[[str], Path]) -> None:
+def test_the_migration_stops_if_both_logs_are_missing(copied: Callable[[str], Path]) -> None:
     folder = copied("whole")
     shutil.rmtree(folder / "votes")
     shutil.rmtree(folder / "log")
@@ -273,23 +275,23 @@ def world_file(tmp_path: Path) -> Path:
     return tmp_path / WORLD_DB
 
 
-def rescued(path: Path) -> dict[str, object]:
+def salvaged_contents(path: Path) -> dict[str, object]:
     with WorldFile.temporary() as world:
         salvage(path, world)
         return contents(world)
 
 
 @pytest.mark.slow
-def test_a_lost_page_costs_what_was_stored_in_it(world_file: Path) -> None:
+def test_salvage_loses_only_the_blobs_stored_in_a_damaged_page(world_file: Path) -> None:
     """The block rows, the receipt rows and the blob locations can be derived from the blobs."""
     with WorldFile.open_read_only(world_file) as world:
         before = contents(world)
-    assert rescued(world_file) == before
+    assert salvaged_contents(world_file) == before
     whole, pages = world_file.read_bytes(), world_file.stat().st_size // 4096
     costs = []
     for page in range(1, pages):
         world_file.write_bytes(whole[: page * 4096] + b"\xa5" * 4096 + whole[(page + 1) * 4096 :])
-        after = rescued(world_file)
+        after = salvaged_contents(world_file)
         lost = before["blobs"].keys() - after["blobs"].keys()
         assert lost or after == before
         assert after["blobs"].items() <= before["blobs"].items()
@@ -297,13 +299,13 @@ def test_a_lost_page_costs_what_was_stored_in_it(world_file: Path) -> None:
     assert sum(cost > 12_000 for cost in costs) == 1  # the root page of the content table
 
 
-def test_a_file_without_its_first_page_gives_nothing(world_file: Path) -> None:
+def test_nothing_is_salvaged_without_the_first_page(world_file: Path) -> None:
     world_file.write_bytes(b"\xa5" * 4096 + world_file.read_bytes()[4096:])
-    assert not rescued(world_file)["blobs"]
+    assert not salvaged_contents(world_file)["blobs"]
 
 
 @pytest.mark.slow
-def test_a_disk_without_room_for_the_new_file_costs_nothing(world_file: Path) -> None:
+def test_a_rebuild_that_runs_out_of_disk_space_loses_no_data(world_file: Path) -> None:
     with WorldFile(world_file) as world:
         world.insert("receipts", ((random.randbytes(32), 1, 1) for _ in range(20_000)))
         before = contents(world)

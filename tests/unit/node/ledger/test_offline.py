@@ -17,7 +17,7 @@ from tests.unit.node.storage.damage import flip_blob, lose_blob
 FIRST, LAST = 6, 13
 
 
-async def test_it_answers_for_the_blocks_that_are_there(tmp_path: Path) -> None:
+async def test_a_data_directory_serves_its_blocks_and_reports_missing_or_damaged_ones(tmp_path: Path) -> None:
     chain, data = long_chain(LAST), tmp_path / "nodes" / "a" / "data"
     ledger = Ledger.open(data, chain.genesis)
     source = DataDirSource(tmp_path)
@@ -57,6 +57,6 @@ async def test_it_answers_for_the_blocks_that_are_there(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_folder_of_nobody_is_refused(tmp_path: Path) -> None:
+def test_a_directory_of_neither_a_world_nor_a_node_is_refused(tmp_path: Path) -> None:
     with pytest.raises(AgentWorldError, match="neither of a world nor of a node"):
         DataDirSource(tmp_path)

@@ -12,7 +12,7 @@ from agentworld_node.ledger.records import create_log_start
 from tests.unit.core.ledger.test_rekey import NEW, rekeyed_chain
 
 
-async def test_a_validator_that_can_vote_refuses_others_in_its_place(tmp_path: Path) -> None:
+async def test_a_validator_with_a_valid_key_refuses_a_rekey_that_replaces_it(tmp_path: Path) -> None:
     chain = rekeyed_chain()
     bundle = chain.propose(directory=chain.state.directories[-1].directory, proposer="e", voters=NEW)
     ledger = Ledger.open(tmp_path, chain.genesis)
@@ -25,7 +25,7 @@ async def test_a_validator_that_can_vote_refuses_others_in_its_place(tmp_path: P
     ledger.close()
 
 
-async def test_new_validators_begin_at_their_height_and_after_a_restart(tmp_path: Path) -> None:
+async def test_a_rekey_activates_at_its_height_even_after_a_restart(tmp_path: Path) -> None:
     chain = rekeyed_chain()
     directory = chain.state.directories[-1].directory
     for begun in (False, True):
@@ -38,7 +38,7 @@ async def test_new_validators_begin_at_their_height_and_after_a_restart(tmp_path
         ledger.close()
 
 
-def test_a_log_names_new_validators_only_once_their_block_is_there() -> None:
+def test_the_log_start_lists_a_rekey_only_after_its_block_is_committed() -> None:
     chain = rekeyed_chain()
     directory = chain.state.directories[-1].directory
     assert not create_log_start(chain.state).directories  # it is stored with the block

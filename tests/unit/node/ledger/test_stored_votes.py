@@ -25,7 +25,7 @@ def voted(bundle: BlockBundle, voters: str) -> BlockBundle:
     return dataclasses.replace(bundle, certificate=make_certificate(bundle.block, voters=voters))
 
 
-async def test_what_was_decided_stays_and_the_quorum_is_that_of_the_new_members(tmp_path: Path) -> None:
+async def test_committed_blocks_stay_valid_and_the_quorum_follows_membership_changes(tmp_path: Path) -> None:
     """The quorum is two of three, then three of four after a fourth member joins, and two of three after it leaves."""
     first = first_directory({"a": 1, "b": 1, "c": 1}, fault_model=CRASH)
     second = successor(first, DirectoryChanges(members=with_member(first, member("d"))))

@@ -54,7 +54,7 @@ async def grow(ledger: Ledger, chain: Chain, upto: int = LAST) -> None:
 
 
 @pytest.mark.slow
-async def test_old_blocks_go_and_the_rest_is_whole(tmp_path: Path, chain: Chain) -> None:
+async def test_old_blocks_are_deleted_and_the_rest_stays_intact(tmp_path: Path, chain: Chain) -> None:
     ledger = opened(tmp_path, chain)
     said = statement("ab" * 16, "gov")
     await ledger.store_revocation(said)
@@ -81,7 +81,7 @@ async def test_old_blocks_go_and_the_rest_is_whole(tmp_path: Path, chain: Chain)
     again.close()
 
 
-async def test_blocks_stay_until_another_node_has_shown_that_it_has_them(tmp_path: Path, chain: Chain) -> None:
+async def test_blocks_are_kept_until_another_node_proves_that_it_stores_them(tmp_path: Path, chain: Chain) -> None:
     ledger = opened(tmp_path, chain)
     asked = []
 
@@ -97,7 +97,7 @@ async def test_blocks_stay_until_another_node_has_shown_that_it_has_them(tmp_pat
 
 
 @pytest.mark.slow
-async def test_snapshots_are_made_while_others_are_asked_for_old_blocks(tmp_path: Path, chain: Chain) -> None:
+async def test_snapshots_continue_while_peers_are_asked_about_old_blocks(tmp_path: Path, chain: Chain) -> None:
     ledger = opened(tmp_path, chain)
     asked = asyncio.Event()
 
@@ -117,7 +117,7 @@ async def test_snapshots_are_made_while_others_are_asked_for_old_blocks(tmp_path
 
 
 @pytest.mark.slow
-async def test_what_is_pinned_stays(tmp_path: Path, chain: Chain) -> None:
+async def test_a_pinned_block_is_not_deleted(tmp_path: Path, chain: Chain) -> None:
     ledger = opened(tmp_path, chain)
     await grow(ledger, chain, 10)
     pinned = await asyncio.to_thread(add_pin, tmp_path, str(ledger.first_height + 1))
@@ -129,7 +129,7 @@ async def test_what_is_pinned_stays(tmp_path: Path, chain: Chain) -> None:
 
 
 @pytest.mark.slow
-async def test_a_node_that_no_longer_stores_the_history_drops_it(tmp_path: Path, chain: Chain) -> None:
+async def test_a_node_that_stops_keeping_the_history_deletes_it(tmp_path: Path, chain: Chain) -> None:
     ledger = opened(tmp_path, chain, keeps_history=True)
     await grow(ledger, chain, 30)
     assert ledger.first_height == 1
@@ -149,7 +149,7 @@ async def add_history(ledger: Ledger, chain: Chain, part: list[BlockBundle]) -> 
 
 
 @pytest.mark.slow
-async def test_history_that_comes_while_old_blocks_go_leaves_no_gap(
+async def test_a_backfill_concurrent_with_pruning_leaves_no_gap(
     tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ledger = opened(tmp_path, chain)
@@ -179,7 +179,7 @@ async def test_history_that_comes_while_old_blocks_go_leaves_no_gap(
 
 
 @pytest.mark.slow
-async def test_the_history_can_be_added_again(tmp_path: Path, chain: Chain) -> None:
+async def test_deleted_history_can_be_backfilled(tmp_path: Path, chain: Chain) -> None:
     ledger = opened(tmp_path, chain)
     await grow(ledger, chain)
     first = ledger.first_height

@@ -19,7 +19,9 @@ from tests.unit.node.maintenance.folders import change, files_below, needed_blob
 from tests.unit.node.storage.damage import flip_blob, flip_page, lose_blob
 
 
-def test_a_copy_of_a_running_node_is_whole_and_stays_as_it_is(folder: Path, tmp_path: Path, chain: Chain) -> None:
+def test_a_copy_of_a_running_node_is_intact_and_check_changes_no_file(
+    folder: Path, tmp_path: Path, chain: Chain
+) -> None:
     ledger = Ledger.open(folder, chain.genesis)
     with pytest.raises(FolderLocked):
         check(folder)
@@ -34,7 +36,7 @@ def test_a_copy_of_a_running_node_is_whole_and_stays_as_it_is(folder: Path, tmp_
         assert files_below(place) == before
 
 
-def test_every_kind_of_blob_is_missed(folder: Path, chain: Chain) -> None:
+def test_missing_blobs_of_every_kind_are_reported(folder: Path, chain: Chain) -> None:
     lost = {(needed_blobs(chain, 5)["block"], "block", 5), (needed_blobs(chain, 2)["directory"], "directory", 4)}
     lost |= {
         (name, kind, 6) for kind, name in needed_blobs(chain, 6).items() if kind not in ("block", "manifest", "chunk")
@@ -47,7 +49,7 @@ def test_every_kind_of_blob_is_missed(folder: Path, chain: Chain) -> None:
     assert (report.missing, report.damaged, report.is_intact) == (len(lost), 0, False)
 
 
-def test_damage_is_told_and_counts_only_where_the_blob_is_needed(folder: Path, chain: Chain) -> None:
+def test_a_damaged_blob_fails_the_check_only_if_it_is_referenced(folder: Path, chain: Chain) -> None:
     with WorldFile(folder / "world.sqlite") as world:
         (loose,) = world.put([b"nobody's"])
     flip_blob(folder, loose)
@@ -72,18 +74,18 @@ def test_damage_is_told_and_counts_only_where_the_blob_is_needed(folder: Path, c
         "INSERT INTO snapshots VALUES (99, 1)",
     ],
 )
-def test_rows_that_do_not_fit_the_blocks_are_told(folder: Path, statement: str) -> None:
+def test_index_rows_that_contradict_the_blocks_are_reported(folder: Path, statement: str) -> None:
     change(folder, statement)
     report = check(folder)
     assert (report.is_intact, report.index_problem_count, len(report.index_problems)) == (False, 1, 1)
 
 
-def test_a_damaged_page_is_told(folder: Path) -> None:
+def test_a_damaged_page_is_reported(folder: Path) -> None:
     flip_page(folder / "world.sqlite")
     assert "the world file is damaged" in check(folder).log_problem
 
 
-def test_blocks_are_missed_that_the_node_must_have_had(folder: Path) -> None:
+def test_blocks_missing_below_the_highest_vote_are_reported(folder: Path) -> None:
     sign_for(folder, 14)
     assert check(folder).is_intact, "it has committed 13"
     sign_for(folder, 16)
@@ -92,7 +94,7 @@ def test_blocks_are_missed_that_the_node_must_have_had(folder: Path) -> None:
 
 
 @pytest.mark.parametrize("how", ["gone", "empty", "damaged"])
-def test_votes_that_are_lost_are_told(folder: Path, how: str) -> None:
+def test_a_lost_vote_database_is_reported(folder: Path, how: str) -> None:
     votes = folder / "votes.sqlite"
     if how == "damaged":
         flip_page(votes)
@@ -102,7 +104,7 @@ def test_votes_that_are_lost_are_told(folder: Path, how: str) -> None:
     assert (report.is_intact, "not known what this node has signed" in report.votes_problem) == (False, True)
 
 
-def test_votes_that_are_lost_with_a_part_of_their_log_are_told(folder: Path, tmp_path: Path) -> None:
+def test_a_damaged_write_ahead_log_of_the_vote_database_is_reported(folder: Path, tmp_path: Path) -> None:
     with VotesFile(folder / "votes.sqlite") as votes:
         for number in range(5):
             votes.put(SignedMessage(14, VOTE, b"signed %d" % number))
@@ -115,7 +117,7 @@ def test_votes_that_are_lost_with_a_part_of_their_log_are_told(folder: Path, tmp
 
 
 @pytest.mark.slow
-def test_a_newer_folder_is_not_taken_for_a_damaged_one(folder: Path) -> None:
+def test_a_newer_format_is_not_reported_as_damage(folder: Path) -> None:
     with WorldFile(folder / "world.sqlite") as world, world.raw_connection() as tables:
         tables.execute("PRAGMA user_version=3")
     with pytest.raises(NewerFormat):

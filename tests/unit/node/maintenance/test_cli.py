@@ -22,7 +22,7 @@ def invoke(*words: object) -> Result:
     return CliRunner().invoke(app, ["store", *(str(word) for word in words)])
 
 
-def test_damage_is_told_mended_and_gone(folder: Path, chain: Chain) -> None:
+def test_check_reports_damage_and_suggests_a_repair_command_that_fixes_it(folder: Path, chain: Chain) -> None:
     lost = needed_blobs(chain, 4)["receipts"]
     lose_blob(folder, lost)
     result = invoke("check", "--data", folder)
@@ -36,7 +36,7 @@ def test_damage_is_told_mended_and_gone(folder: Path, chain: Chain) -> None:
     assert (result.exit_code, "nothing is damaged, nothing is missing" in result.output) == (0, True)
 
 
-def test_what_cannot_be_mended_is_listed_with_what_to_do(folder: Path, chain: Chain) -> None:
+def test_repair_lists_unrepairable_damage_with_remedies(folder: Path, chain: Chain) -> None:
     lost = needed_blobs(chain, 4)["journal"]
     for name in (lost, genesis_hash(chain.genesis)):
         lose_blob(folder, name)
@@ -49,7 +49,7 @@ def test_what_cannot_be_mended_is_listed_with_what_to_do(folder: Path, chain: Ch
     assert (result.exit_code, "--votes-lost" in result.output) == (NOT_VERIFIED, True)
 
 
-def test_space_is_freed(folder: Path) -> None:
+def test_gc_reports_the_freed_space_and_fails_if_it_stays_over_the_limit(folder: Path) -> None:
     with WorldFile(folder / "world.sqlite") as world:
         world.put([b"nobody's"])
     assert "would be removed" in invoke("gc", "--data", folder, "--dry-run").output
@@ -69,7 +69,9 @@ def test_pins_are_added_listed_and_removed(folder: Path) -> None:
     assert "no longer pinned" in invoke("pins", "remove", pin["hash"], "--data", folder).output
 
 
-def test_only_copies_and_pins_are_made_while_the_node_runs(folder: Path, tmp_path: Path, chain: Chain) -> None:
+def test_copy_works_while_the_node_runs_but_check_repair_and_gc_do_not(
+    folder: Path, tmp_path: Path, chain: Chain
+) -> None:
     ledger = Ledger.open(folder, chain.genesis)
     for command in ("check", "repair", "gc"):
         result = invoke(command, "--data", folder)
@@ -83,7 +85,7 @@ def test_only_copies_and_pins_are_made_while_the_node_runs(folder: Path, tmp_pat
 @pytest.mark.parametrize(
     "command", [["check"], ["repair"], ["gc"], ["copy", "/nowhere"], ["pins", "list"], ["pins", "add", "1"]]
 )
-def test_a_folder_of_nobody_is_refused(tmp_path: Path, command: list[str]) -> None:
+def test_every_command_refuses_a_directory_that_is_not_a_data_directory(tmp_path: Path, command: list[str]) -> None:
     result = invoke(*command, "--data", tmp_path)
     assert (result.exit_code, "is not the data folder of a node" in result.output) == (FAILED, True)
     assert list(tmp_path.iterdir()) == []

@@ -19,7 +19,7 @@ from tests.unit.core.ledger.chains import Chain
 from tests.unit.node.maintenance.folders import fill, sign_for
 
 
-async def test_it_is_of_one_moment_whatever_the_node_commits_meanwhile(
+async def test_the_copy_is_consistent_even_if_the_node_commits_meanwhile(
     tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     data, target, copy_to = tmp_path / "data", tmp_path / "copies" / "first", SqliteFile.copy_to
@@ -54,7 +54,7 @@ async def test_it_is_of_one_moment_whatever_the_node_commits_meanwhile(
     assert check(target).height == 13
 
 
-def test_nothing_is_written_over(folder: Path, tmp_path: Path) -> None:
+def test_a_nonempty_target_is_refused(folder: Path, tmp_path: Path) -> None:
     (tmp_path / "full").mkdir()
     (tmp_path / "full" / "file").touch()
     with pytest.raises(InvalidField, match="not empty"):
@@ -62,7 +62,7 @@ def test_nothing_is_written_over(folder: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_a_node_may_start_while_what_it_had_is_read(tmp_path: Path, chain: Chain) -> None:
+async def test_a_reader_keeps_its_view_when_the_node_starts_and_commits(tmp_path: Path, chain: Chain) -> None:
     data, copy = tmp_path / "data", tmp_path / "copy.sqlite"
     await fill(data, chain, upto=3)
     with read_world(data) as world:

@@ -27,7 +27,7 @@ def litter(folder: Path, count: int = 20, size: int = 1_000) -> list[str]:
         return world.put(rng.randbytes(size) for _ in range(count))
 
 
-def test_what_nothing_needs_goes_and_the_disk_gets_its_room_back(folder: Path, chain: Chain) -> None:
+def test_unreferenced_blobs_are_deleted_and_the_file_shrinks(folder: Path, chain: Chain) -> None:
     before, size = contents(folder), (folder / "world.sqlite").stat().st_size
     litter(folder, 300)
     assert collect(folder).removed == Amount(300, 300_000)
@@ -38,7 +38,7 @@ def test_what_nothing_needs_goes_and_the_disk_gets_its_room_back(folder: Path, c
     ledger.close()
 
 
-def test_a_limit_removes_no_more_than_it_must_and_the_oldest_first(folder: Path) -> None:
+def test_a_size_limit_deletes_only_as_many_of_the_oldest_blobs_as_necessary(folder: Path) -> None:
     needed = contents(folder)
     loose = litter(folder)
     before = files_below(folder)
@@ -52,7 +52,7 @@ def test_a_limit_removes_no_more_than_it_must_and_the_oldest_first(folder: Path)
     assert contents(folder) == needed
 
 
-def test_a_disk_that_is_all_but_full_gets_its_room_back(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_gc_deletes_in_smaller_batches_on_an_almost_full_disk(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     before, delete = contents(folder), WorldFile.delete
     litter(folder, 200)
 
@@ -67,7 +67,7 @@ def test_a_disk_that_is_all_but_full_gets_its_room_back(folder: Path, monkeypatc
     assert contents(folder) == before
 
 
-def test_nothing_goes_while_it_is_not_known_what_a_snapshot_needs(folder: Path, chain: Chain) -> None:
+def test_nothing_is_deleted_if_a_snapshot_manifest_is_unreadable(folder: Path, chain: Chain) -> None:
     litter(folder)
     flip_blob(folder, needed_blobs(chain, 12)["manifest"])
     before = contents(folder)
@@ -112,7 +112,7 @@ def test_a_snapshot_and_any_blob_can_be_pinned(folder: Path, chain: Chain) -> No
     assert collect(folder).removed.blobs == 1
 
 
-def test_what_is_not_there_whole_is_not_pinned(folder: Path, chain: Chain) -> None:
+def test_missing_damaged_and_invalid_targets_cannot_be_pinned(folder: Path, chain: Chain) -> None:
     lose_blob(folder, needed_blobs(chain, 4)["receipts"])
     flip_blob(folder, needed_blobs(chain, 5)["receipts"])
     for target, error in (

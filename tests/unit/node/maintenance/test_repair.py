@@ -38,19 +38,19 @@ def assert_as_before(report: RepairReport, folder: Path, before: set[str], chain
     ledger.close()
 
 
-async def mended_from(replica: Path, folder: Path, **options: bool) -> RepairReport:
+async def repair_from(replica: Path, folder: Path, **options: bool) -> RepairReport:
     async with open_source(str(replica)) as source:
         return await repair(folder, sources={"replica": source}, **options)
 
 
-async def test_a_whole_folder_stays_as_it_is(folder: Path) -> None:
+async def test_an_intact_directory_is_not_changed(folder: Path) -> None:
     before = files_below(folder)
     report = await repair(folder)
     assert (report.mended, report.notes, report.before.is_intact) == ({}, (), True)
     assert files_below(folder) == before
 
 
-async def test_what_follows_from_the_blocks_is_executed_again(
+async def test_execution_results_are_recomputed_by_replay(
     folder: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     before, executed, replay = contents(folder), [], Recovery.replay
@@ -69,19 +69,21 @@ async def test_what_follows_from_the_blocks_is_executed_again(
     assert_as_before(report, folder, before, chain)
 
 
-async def test_replicas_give_the_rest(folder: Path, chain: Chain, tmp_path: Path, made_folder: Path) -> None:
+async def test_blobs_that_cannot_be_recomputed_are_fetched_from_a_replica(
+    folder: Path, chain: Chain, tmp_path: Path, made_folder: Path
+) -> None:
     before, theirs = contents(folder), files_below(made_folder)
     for name in (*needed_blobs(chain, 2).values(), genesis_hash(chain.genesis)):
         lose_blob(folder, name)
     flip_blob(folder, needed_blobs(chain, 9)["batch"])
     assert (await repair(folder)).after.missing > 0
-    report = await mended_from(made_folder, folder)
+    report = await repair_from(made_folder, folder)
     assert set(report.mended) <= {"replica", "execution"}
     assert_as_before(report, folder, before, chain)
     assert files_below(made_folder) == theirs
 
 
-async def test_a_block_that_nobody_has_costs_none_behind_it(folder: Path, chain: Chain) -> None:
+async def test_an_unrecoverable_block_does_not_discard_later_blocks(folder: Path, chain: Chain) -> None:
     sign_for(folder, 14)
     for height, kind in ((4, "journal"), (5, "batch"), (7, "journal"), (11, "journal")):
         lose_blob(folder, needed_blobs(chain, height)[kind])
@@ -99,7 +101,7 @@ async def test_a_block_that_nobody_has_costs_none_behind_it(folder: Path, chain:
         "DELETE FROM directories",
     ],
 )
-async def test_rows_are_written_again(folder: Path, chain: Chain, statement: str) -> None:
+async def test_wrong_index_rows_are_rewritten(folder: Path, chain: Chain, statement: str) -> None:
     before = contents(folder)
     change(folder, statement)
     report = await repair(folder)
@@ -108,7 +110,7 @@ async def test_rows_are_written_again(folder: Path, chain: Chain, statement: str
 
 
 @pytest.mark.parametrize("killed_in", [None, "salvage", "set_aside"])
-async def test_a_damaged_page_costs_nothing_that_a_replica_has(
+async def test_a_damaged_page_is_repaired_from_a_replica(
     folder: Path, chain: Chain, made_folder: Path, killed_in: str | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     before = contents(folder)
@@ -125,12 +127,14 @@ async def test_a_damaged_page_costs_nothing_that_a_replica_has(
             with pytest.raises(KeyboardInterrupt):
                 DataDir.open(folder, force_check=True)
         DataDir.open(folder).close()
-    report = await mended_from(made_folder, folder)
+    report = await repair_from(made_folder, folder)
     assert killed_in is not None or "the world file is damaged" in report.before.log_problem
     assert_as_before(report, folder, before, chain)
 
 
-async def test_a_node_that_began_at_a_snapshot_gets_one_again(tmp_path: Path, chain: Chain, made_folder: Path) -> None:
+async def test_a_lost_starting_snapshot_is_fetched_from_a_replica(
+    tmp_path: Path, chain: Chain, made_folder: Path
+) -> None:
     folder = tmp_path / "data"
     ledger = Ledger.open(folder, chain.genesis)
     await begin_at(ledger, chain, 9)
@@ -138,7 +142,7 @@ async def test_a_node_that_began_at_a_snapshot_gets_one_again(tmp_path: Path, ch
     lose_blob(folder, needed_blobs(chain, 9)["manifest"])
     change(folder, "DELETE FROM snapshots")
     assert "no whole snapshot to start from" in str((await repair(folder)).notes)
-    assert (await mended_from(made_folder, folder)).after.is_intact
+    assert (await repair_from(made_folder, folder)).after.is_intact
     Ledger.open(folder, chain.genesis).close()
 
 
@@ -153,7 +157,7 @@ async def gateway(serve) -> AsyncIterator[str]:
     await runner.cleanup()
 
 
-async def test_a_gateway_gives_what_it_has_and_its_lies_are_refused(folder: Path, chain: Chain) -> None:
+async def test_blobs_are_fetched_from_a_gateway_and_wrong_bytes_are_rejected(folder: Path, chain: Chain) -> None:
     before = contents(folder)
     given, lied, absent = (needed_blobs(chain, height)["receipts"] for height in (4, 5, 6))
     for name in (given, lied, absent):
@@ -172,7 +176,7 @@ async def test_a_gateway_gives_what_it_has_and_its_lies_are_refused(folder: Path
     assert_as_before(report, folder, before, chain)
 
 
-async def test_a_source_that_does_not_answer_is_asked_once(folder: Path, chain: Chain) -> None:
+async def test_a_source_that_refuses_requests_is_asked_only_once(folder: Path, chain: Chain) -> None:
     before, asked = contents(folder), []
     for height in (4, 5):
         lose_blob(folder, needed_blobs(chain, height)["receipts"])
@@ -187,8 +191,8 @@ async def test_a_source_that_does_not_answer_is_asked_once(folder: Path, chain: 
     assert_as_before(report, folder, before, chain)
 
 
-class TestNewestBlocks:
-    async def test_they_come_from_a_replica(self, folder: Path, chain: Chain, made_folder: Path) -> None:
+class TestLostNewestBlocks:
+    async def test_they_are_fetched_from_a_replica(self, folder: Path, chain: Chain, made_folder: Path) -> None:
         before = contents(folder)
         sign_for(folder, 14)
         lose_blob(folder, needed_blobs(chain, 13)["certificate"])
@@ -196,11 +200,11 @@ class TestNewestBlocks:
         report = await repair(folder)
         assert (report.after.height, report.after.is_intact) == (12, False)
         assert "the blocks after 12 are gone, up to 13" in str(report.notes)
-        report = await mended_from(made_folder, folder)
+        report = await repair_from(made_folder, folder)
         assert report.mended == {"blocks": 1}
         assert_as_before(report, folder, before, chain)
 
-    async def test_a_person_lets_the_node_go_on_without_them(self, folder: Path, chain: Chain) -> None:
+    async def test_votes_lost_lets_the_node_continue_without_them(self, folder: Path, chain: Chain) -> None:
         sign_for(folder, 16)
         assert not (await repair(folder)).after.is_intact
         report = await repair(folder, votes_lost=True)
@@ -213,7 +217,9 @@ class TestNewestBlocks:
 
 class TestVotes:
     @pytest.mark.parametrize("how", ["gone", "damaged"])
-    async def test_a_new_vote_record_needs_the_flag(self, folder: Path, chain: Chain, how: str) -> None:
+    async def test_a_new_vote_database_is_created_only_with_votes_lost(
+        self, folder: Path, chain: Chain, how: str
+    ) -> None:
         votes = folder / "votes.sqlite"
         votes.unlink() if how == "gone" else flip_page(votes)
         damaged = None if how == "gone" else votes.read_bytes()
@@ -224,7 +230,7 @@ class TestVotes:
         assert how == "gone" or votes.with_name("votes.sqlite.damaged-1").read_bytes() == damaged
         Ledger.open(folder, chain.genesis).close()
 
-    async def test_the_only_validator_needs_none(self, tmp_path: Path) -> None:
+    async def test_a_sole_validator_does_not_need_votes_lost(self, tmp_path: Path) -> None:
         """No other node has seen the votes that it signed but did not commit."""
         genesis = make_genesis(first_directory({"a": 1}))
         Ledger.open(tmp_path, genesis).close()
@@ -234,7 +240,7 @@ class TestVotes:
 
 
 @pytest.mark.slow
-async def test_another_world_is_refused(folder: Path, chain: Chain) -> None:
+async def test_the_genesis_of_another_world_is_refused(folder: Path, chain: Chain) -> None:
     lose_blob(folder, needed_blobs(chain, 5)["journal"])
     with pytest.raises(InvalidField, match="another genesis"):
         await repair(folder, genesis=make_genesis(first_directory({"a": 1})))
