@@ -22,7 +22,7 @@ from agentworld_node.maintenance.check import check
 from agentworld_node.maintenance.pins import list_pins
 from agentworld_sandbox import WasmSandbox
 from tests.compat.conftest import RELEASE, RELEASE_2, Relic
-from tests.unit.node.maintenance.folders import files_below
+from tests.unit.node.maintenance.data_dirs import files_below
 
 pytestmark = pytest.mark.usefixtures("with_and_without_native")
 

@@ -80,7 +80,7 @@ CASES = {
         "test_governance_can_register_a_helper_and_raise_the_limit_of_a_full_world",
     ),
     "delete the link if its data is lost": (
-        "node/ledger/test_long_start.py",
+        "node/ledger/test_resumable_startup.py",
         "test_a_link_to_a_missing_disk_stops_the_migration_before_it_deletes_anything",
     ),
     "to verify all blocks again, delete": (

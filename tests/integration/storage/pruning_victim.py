@@ -24,7 +24,7 @@ from agentworld_node.storage.filesystem import FileSystem
 from tests.integration.storage.victim import Countdown
 from tests.unit.node.backup.test_pruning import use_small_pages
 from tests.unit.node.backup.test_uploader import SPEC
-from tests.unit.node.maintenance.folders import long_chain
+from tests.unit.node.maintenance.data_dirs import long_chain
 from tests.unit.node.material import settings_of
 
 

@@ -22,7 +22,7 @@ from agentworld_node.maintenance.gc import collect
 from agentworld_node.storage.world_file import WorldFile
 from tests.effort import seeds
 from tests.unit.core.ledger.chains import Chain
-from tests.unit.node.maintenance.folders import contents, fill, long_chain
+from tests.unit.node.maintenance.data_dirs import contents, fill, long_chain
 from tests.unit.node.storage.damage import flip_blob, lose_blob
 
 pytestmark = pytest.mark.integration

@@ -17,7 +17,7 @@ from agentworld_node.maintenance.check import check
 from tests.effort import few_of
 from tests.integration.storage.pruning_victim import create_pruner
 from tests.unit.node.backup.test_uploader import write_key
-from tests.unit.node.maintenance.folders import fill, long_chain
+from tests.unit.node.maintenance.data_dirs import fill, long_chain
 
 pytestmark = pytest.mark.integration
 

@@ -20,7 +20,7 @@ from agentworld_node.cli import main
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.filesystem import FileSystem
 from tests.unit.core.consensus.bench import proposal, vote
-from tests.unit.node.maintenance.folders import long_chain
+from tests.unit.node.maintenance.data_dirs import long_chain
 
 
 class Countdown:

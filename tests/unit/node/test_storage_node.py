@@ -17,7 +17,7 @@ from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.maintenance.check import check
 from tests.effort import few_of
 from tests.unit.node.conftest import ALONE
-from tests.unit.node.maintenance.folders import contents
+from tests.unit.node.maintenance.data_dirs import contents
 from tests.unit.node.material import Material, make_genesis, next_epoch, peer_id, registrations
 from tests.unit.node.running import MemoryWorld, RunningNode, eventually, memory_world
 from tests.unit.node.storage.damage import lose_blob

@@ -19,7 +19,7 @@ from agentworld_node.ledger.state_view import StateView
 from agentworld_node.sync import past_states
 from tests.unit.core.ledger.chains import PARAMETERS, Chain, make_genesis
 from tests.unit.core.world.agents import action, register
-from tests.unit.node.ledger.test_window import grow, opened
+from tests.unit.node.ledger.test_retention import grow, opened
 
 
 def make_segment(count: int) -> EventSegment:

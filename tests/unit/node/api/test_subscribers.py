@@ -21,7 +21,7 @@ from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.world.agents import action, register
 from tests.unit.node.api.test_history_queries import walk
 from tests.unit.node.api.test_server import Http, committed, http
-from tests.unit.node.ledger.test_window import grow, opened
+from tests.unit.node.ledger.test_retention import grow, opened
 from tests.unit.node.material import agent
 from tests.unit.node.running import PATIENCE, RunningNode
 

@@ -27,7 +27,7 @@ from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
 from agentworld_node.storage.world_file import WORLD_DB, WorldFile
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.world.agents import action
-from tests.unit.node.maintenance.folders import files_below, fill, long_chain
+from tests.unit.node.maintenance.data_dirs import files_below, fill, long_chain
 from tests.unit.node.storage.damage import flip_page
 from tests.unit.node.storage.format_v1_dirs import unpack
 

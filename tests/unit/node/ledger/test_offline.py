@@ -11,7 +11,7 @@ from agentworld_core.errors import AgentWorldError, HashMismatch, NotFound
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.offline import DataDirSource
 from agentworld_node.storage.errors import StorageFailed
-from tests.unit.node.maintenance.folders import begin_at, long_chain, needed_blobs
+from tests.unit.node.maintenance.data_dirs import begin_at, long_chain, needed_blobs
 from tests.unit.node.storage.damage import flip_blob, lose_blob
 
 FIRST, LAST = 6, 13

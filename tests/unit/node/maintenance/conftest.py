@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.unit.core.ledger.chains import Chain
-from tests.unit.node.maintenance.folders import fill, long_chain
+from tests.unit.node.maintenance.data_dirs import fill, long_chain
 
 
 @pytest.fixture(scope="package")

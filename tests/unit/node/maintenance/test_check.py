@@ -15,7 +15,7 @@ from agentworld_node.storage.errors import FolderLocked, VotesMissing
 from agentworld_node.storage.votes_file import VOTE, SignedMessage, VotesFile
 from agentworld_node.storage.world_file import WorldFile
 from tests.unit.core.ledger.chains import Chain
-from tests.unit.node.maintenance.folders import change, files_below, needed_blobs, sign_for
+from tests.unit.node.maintenance.data_dirs import change, files_below, needed_blobs, sign_for
 from tests.unit.node.storage.damage import flip_blob, flip_page, lose_blob
 
 

@@ -14,7 +14,7 @@ from agentworld_node.cli.app import FAILED, NOT_VERIFIED, USAGE, app
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.world_file import WorldFile
 from tests.unit.core.ledger.chains import Chain
-from tests.unit.node.maintenance.folders import needed_blobs
+from tests.unit.node.maintenance.data_dirs import needed_blobs
 from tests.unit.node.storage.damage import lose_blob
 
 

@@ -16,7 +16,7 @@ from agentworld_node.maintenance.copy import copy_data_dir
 from agentworld_node.storage.sqlite_file import SqliteFile
 from agentworld_node.storage.world_file import WorldFile
 from tests.unit.core.ledger.chains import Chain
-from tests.unit.node.maintenance.folders import fill, sign_for
+from tests.unit.node.maintenance.data_dirs import fill, sign_for
 
 
 async def test_the_copy_is_consistent_even_if_the_node_commits_meanwhile(

@@ -16,7 +16,7 @@ from agentworld_node.maintenance.pins import add_pin, list_pins, remove_pin
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound, StorageFull
 from agentworld_node.storage.world_file import WorldFile
 from tests.unit.core.ledger.chains import Chain
-from tests.unit.node.maintenance.folders import contents, files_below, fill, needed_blobs, snapshot_of
+from tests.unit.node.maintenance.data_dirs import contents, files_below, fill, needed_blobs, snapshot_of
 from tests.unit.node.storage.damage import flip_blob, lose_blob
 
 

@@ -20,7 +20,7 @@ from agentworld_node.maintenance.check import check
 from agentworld_node.maintenance.repair import RepairReport, repair
 from tests.unit.core.ledger.chains import Chain, make_genesis
 from tests.unit.core.membership.worlds import first_directory
-from tests.unit.node.maintenance.folders import begin_at, change, contents, files_below, needed_blobs, sign_for
+from tests.unit.node.maintenance.data_dirs import begin_at, change, contents, files_below, needed_blobs, sign_for
 from tests.unit.node.storage.damage import flip_blob, flip_page, lose_blob
 
 OF_EXECUTION = ("journal", "segment", "receipts", "manifest", "chunk")

@@ -14,7 +14,7 @@ import pytest
 from agentworld_node.storage import format_v1
 from agentworld_node.storage.filesystem import LOCAL_FILES
 from agentworld_node.storage.world_file import WORLD_DB
-from tests.unit.node.maintenance.folders import files_below
+from tests.unit.node.maintenance.data_dirs import files_below
 from tests.unit.node.storage.format_v1_dirs import unpack
 
 

@@ -24,8 +24,8 @@ from agentworld_node.sync.peer_requests import PeerRequester
 from tests.effort import few_of
 from tests.unit.core.ledger.chains import Chain, make_certificate, with_fields
 from tests.unit.node.conftest import ALONE
-from tests.unit.node.ledger.test_window import is_stored_elsewhere
-from tests.unit.node.maintenance.folders import begin_at, long_chain
+from tests.unit.node.ledger.test_retention import is_stored_elsewhere
+from tests.unit.node.maintenance.data_dirs import begin_at, long_chain
 from tests.unit.node.material import Material, make_genesis, member, next_epoch, registrations
 from tests.unit.node.rig import Rig, rig
 from tests.unit.node.running import PATIENCE, MemoryWorld, RunningNode, eventually, memory_world

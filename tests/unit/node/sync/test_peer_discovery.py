@@ -28,7 +28,7 @@ from tests.memory_network import MemoryNetwork
 from tests.unit.core.ledger.chains import Chain, make_head
 from tests.unit.core.membership.worlds import successor
 from tests.unit.core.world.agents import register
-from tests.unit.node.maintenance.folders import begin_at, long_chain
+from tests.unit.node.maintenance.data_dirs import begin_at, long_chain
 from tests.unit.node.material import settings_of
 from tests.unit.node.rig import ME, Rig, rig
 from tests.unit.node.running import eventually

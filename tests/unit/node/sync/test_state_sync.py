@@ -26,7 +26,7 @@ from tests.effort import few_of
 from tests.unit.core.ledger.chains import Chain, make_certificate
 from tests.unit.core.membership.worlds import signer, successor
 from tests.unit.node.conftest import ALONE
-from tests.unit.node.maintenance.folders import long_chain, needed_blobs
+from tests.unit.node.maintenance.data_dirs import long_chain, needed_blobs
 from tests.unit.node.material import Material, make_genesis, member, next_epoch, registrations
 from tests.unit.node.rig import ME, Rig, rig
 from tests.unit.node.running import MemoryWorld, eventually, memory_world

@@ -23,7 +23,7 @@ from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage import format_v1
 from agentworld_node.storage.world_file import WORLD_DB, WorldFile
 from tests.unit.node.ledger.test_migration import KillAfterWrites, Killed, contents
-from tests.unit.node.maintenance.folders import change, fill, long_chain
+from tests.unit.node.maintenance.data_dirs import change, fill, long_chain
 from tests.unit.node.storage.damage import flip_page
 from tests.unit.node.storage.format_v1_dirs import unpack
 

@@ -18,7 +18,7 @@ from agentworld_node.maintenance.pins import add_pin
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.membership.worlds import statement
 from tests.unit.core.world.agents import action
-from tests.unit.node.maintenance.folders import long_chain, needed_blobs
+from tests.unit.node.maintenance.data_dirs import long_chain, needed_blobs
 from tests.unit.node.running import PATIENCE
 
 LAST = 40
