@@ -1,4 +1,4 @@
-"""The board of drafts: what it takes, how it merges and passes on, for how long, and how much of each key."""
+"""The draft exchange: validation, merging of signatures, gossip, expiry and per-key quotas."""
 
 from __future__ import annotations
 

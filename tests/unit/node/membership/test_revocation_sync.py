@@ -1,4 +1,4 @@
-"""Reconciliation of revocations between whole nodes: who was away is told before it votes, and one reports on all."""
+"""Anti-entropy for revocations: a node catches up before it votes, and one node reports the state of all members."""
 
 from __future__ import annotations
 
@@ -33,13 +33,13 @@ NOT_INFORMED = "it has not compared its revocations with a quorum of the members
 
 
 def follow(world: MemoryWorld, *, lease: str = "", **changes: object) -> None:
-    """Has nodes announce and compare every second, or as the test says; it takes effect while they run."""
+    """Set the checkpoint and reconcile intervals to one second, unless overridden. Running nodes apply the change."""
     revocation = {"checkpointInterval": "1s", "reconcileInterval": "1s", **changes}
     world.material.write_settings({"revocation": revocation, "reconcileLease": lease})
 
 
 def comparer_of(it: Rig) -> RevocationComparer:
-    """The comparer of a rig, not started."""
+    """Create a comparer for a rig, without starting it."""
     return RevocationComparer(
         ledger=it.ledger,
         keyring=it.keyring,
@@ -92,7 +92,7 @@ async def test_alone_among_four_a_node_does_not_vote_and_says_why(tmp_path: Path
 async def test_nodes_that_were_all_held_up_at_once_ask_each_other_and_go_on(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """On a busy machine nobody is left who has not been away."""
+    """On a busy machine, all nodes can stall at the same time, so that none of them is known to be up to date."""
     held_up = 0.0
     clock = SimpleNamespace(monotonic=lambda: time.monotonic() + held_up)
     monkeypatch.setattr(revocation_sync, "time", clock)
@@ -152,7 +152,7 @@ async def test_members_who_have_said_nothing_for_long_keep_nobody_voting(
 ) -> None:
     monkeypatch.setattr(revocation_sync, "MISSED_CHECKPOINTS", 1)
     async with memory_world(Material(tmp_path), start=False) as world:
-        said = b""  # "I know the same"
+        said = b""  # an empty answer means that the sets are equal
 
         async def say(_peer: str, _question: bytes) -> bytes:
             return said
@@ -174,7 +174,7 @@ async def test_members_who_have_said_nothing_for_long_keep_nobody_voting(
 
 
 async def test_members_are_compared_one_by_one_with_what_is_known_by_then(tmp_path: Path) -> None:
-    """One knows the same, one knows more, one less than that, and in the name of the last a stranger speaks."""
+    """Member a has the same set, b has one more revocation, c lacks that one, and an unknown signer impersonates d."""
     known, news, claimed = (worlds.signer(name).key_id for name in ("known", "news", "claimed"))
     async with rig(tmp_path) as it:
         comparer = comparer_of(it)
@@ -212,7 +212,7 @@ async def test_members_that_a_node_does_not_know_yet_are_not_reported_as_refused
 
 
 async def test_a_key_that_a_node_cannot_know_yet_is_not_reported_as_refused(tmp_path: Path) -> None:
-    """An observer that begins at the genesis hears a member whose key has been rotated since."""
+    """An observer that starts from the genesis receives a checkpoint from a member that has since rotated its key."""
     async with rig(tmp_path) as it:
         checkpoints = comparer_of(it)._checkpoints
         said = sign(RevocationCheckpoint("aurora", "a", unix_ms(), 0, set_hash([]), "", b""), worlds.signer("a-2"))

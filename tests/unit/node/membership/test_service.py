@@ -1,4 +1,4 @@
-"""What governance has signed: taken once, kept before it is confirmed, passed on, whatever else is on the wire."""
+"""Signed membership directories and revocations are accepted once, stored durably and gossiped, despite bad input."""
 
 from __future__ import annotations
 
@@ -107,7 +107,7 @@ class TestDirectories:
             assert LEAKED in {item.key_id for item in it.ledger.directory(None).revoked}
 
     async def test_of_all_that_is_wrong_the_first_check_that_fails_is_the_reason(self, tmp_path: Path) -> None:
-        """A directory that breaks every rule is put right one rule after the other, in the order of the checks."""
+        """Start with a directory that fails every check, and fix one error at a time, in the order of the checks."""
         chain = Chain()
         two = successor(FIRST, DirectoryChanges(revoked=[revoked_key(statement(LEAKED, "gov"))]))
         chain.commit(directory=two)
@@ -157,7 +157,7 @@ class TestDirectories:
             now = 5_000
             it.ledger.chain = dataclasses.replace(it.ledger.chain, time_ms=6_000)
             with pytest.raises(InvalidField, match="expired"):
-                await role.submit_directory(mortal)  # no block could carry it, though the clock was set back
+                await role.submit_directory(mortal)  # the clock was set back, but the chain's time is past the expiry
 
     async def test_it_is_passed_on_again_and_again_while_it_waits(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -337,7 +337,7 @@ class TestRevocations:
                 for liar, payload in zip(("peer-x", "peer-y"), forged, strict=True):
                     it.network.receive(REVOCATIONS, liar, payload.replace(LEAKED.encode(), key_id))
                 if number % 100 == 0:
-                    await asyncio.sleep(0)  # for the node
+                    await asyncio.sleep(0)  # let the node process the messages
             while LEAKED not in it.keyring.revocations:
                 await honest.publish(REVOCATIONS, encode(statement(LEAKED, "gov")))
                 await asyncio.sleep(0)

@@ -1,3 +1,3 @@
-"""The adapter comes before what tests import of libp2p, which cannot be imported whole with our packages."""
+"""Import our libp2p adapter before tests import libp2p, which cannot be imported in full with our dependencies."""
 
 import agentworld_node.network.libp2p  # noqa: F401

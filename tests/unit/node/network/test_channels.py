@@ -1,4 +1,4 @@
-"""Request streams that break: that is the end of the stream, not of the host."""
+"""A broken request stream ends only that stream, and not the libp2p host."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Connection:
 
 
 class BreakingStream:
-    """A stream whose read had failed already when it was cancelled, so that both come together."""
+    """A stream whose read fails at the moment at which it is cancelled."""
 
     def __init__(self) -> None:
         self.muxed_conn = Connection()

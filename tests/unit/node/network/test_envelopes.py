@@ -1,4 +1,4 @@
-"""Envelopes count only as what their author has said, and are the messages of gossipsub."""
+"""Envelopes authenticate the author of a gossip message, and are wire-compatible with gossipsub."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Frames of a request stream: any cut, any interleaving, strict limits, and garbage."""
+"""Stream framing: reassembly from arbitrary chunks, interleaving of messages, limits and malformed input."""
 
 import random
 

@@ -1,4 +1,4 @@
-"""The bounded helpers behind gossip."""
+"""The limits of gossip: the cache of recent ids, the backoff for peers, and the length of RPCs."""
 
 import time
 

@@ -1,4 +1,4 @@
-"""Served handlers: one reply each, bounded concurrency, errors as codes, cancellation and shutdown."""
+"""Request handlers: one reply per request, bounded concurrency, error codes, cancellation and shutdown."""
 
 import asyncio
 
@@ -10,7 +10,7 @@ from agentworld_node.network.interface import Limits, ProtocolUnavailable, Reque
 
 
 class Calls:
-    """A server, and the replies that its requests got."""
+    """A server, with methods that dispatch requests to it and return the replies."""
 
     def __init__(self, limits: Limits | None = None) -> None:
         self.counters = Counters()

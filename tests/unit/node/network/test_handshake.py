@@ -1,4 +1,4 @@
-"""The handshake proves to each end who the other is, on this connection and no other."""
+"""The handshake authenticates both ends, and its proofs are valid only for one connection."""
 
 from __future__ import annotations
 

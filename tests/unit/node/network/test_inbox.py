@@ -9,7 +9,7 @@ from agentworld_node.network.interface import Limits
 
 @dataclass
 class Turns:
-    """An event loop that turns when told to."""
+    """A fake event loop that runs its callbacks only when the test calls ``turn`` or ``run``."""
 
     waiting: list[Callable[[], None]] = field(default_factory=list)
 

@@ -1,4 +1,4 @@
-"""Addresses, peers and errors of the network port."""
+"""The addresses, peers and errors of the network interface."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""A node imports of libp2p what it uses, and everybody else in its process still has all of it."""
+"""A node imports only the parts of libp2p that it uses, and other code in the process can still use the rest."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def printed(program: str) -> list[str]:
 
 @pytest.mark.slow
 def test_what_a_node_does_not_use_is_not_imported() -> None:
-    """Fails when a new libp2p needs more: see what for, and whether ``DEFERRED_MODULES`` can name it."""
+    """If a libp2p upgrade fails this test, find out why it imports more, and try to extend ``DEFERRED_MODULES``."""
     assert not (DEFERRED_MODULES | OTHERS) & set(printed("print(*sys.modules)"))
 
 
@@ -31,7 +31,7 @@ def test_what_comes_later_is_there(name: str) -> None:
     except ModuleNotFoundError as error:
         if str(error.name).partition(".")[0] == name.partition(".")[0]:
             raise
-        # Else it is of a package that libp2p wants and we do without.
+        # Otherwise the missing module belongs to a dependency of libp2p that we do not install.
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-"""Lookups on the DHT that are remembered for a while."""
+"""The results of DHT lookups are cached for a limited time."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.memory_network import MemoryDiscovery, MemoryHub
 
 
 class Answers(MemoryDiscovery):
-    """A DHT that has what the test says."""
+    """A fake DHT that returns the peers and the value that the test sets."""
 
     def __init__(self, *peers: str, value: bytes | None = None):
         super().__init__(MemoryHub().network("me"))

@@ -1,4 +1,4 @@
-"""The hub that joins networks in one process: relays, partitions, one network for an identity."""
+"""The in-memory network for tests: relaying, partitions, and one running network per identity."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""Records of peers, numbered by the time of day: also those of a clock that was ahead."""
+"""Peer records use the wall clock as their sequence number, so the peerstore must tolerate a clock that was ahead."""
 
 from __future__ import annotations
 

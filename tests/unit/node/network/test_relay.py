@@ -1,4 +1,4 @@
-"""Who is pushed a message that came straight from its author, and who is only told of it."""
+"""Lazy relay: a message received directly from its author is announced to most peers, and pushed only to a few."""
 
 from __future__ import annotations
 

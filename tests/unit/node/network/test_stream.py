@@ -1,4 +1,4 @@
-"""Signs of life on a stream."""
+"""Keepalive pings and timeouts on a stream."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class Wire(asyncio.Transport):
         self.kinds.append("end")
 
     async def seconds_until(self, kind, **options):
-        """Checks the stream until something is sent, and returns how long that would take."""
+        """Run liveness checks until ``kind`` is sent, and return the simulated seconds, or None if it is never sent."""
         self.kinds.clear()
         for count in range(1, 100):
             self.stream.check_liveness(**options)

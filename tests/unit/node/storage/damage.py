@@ -1,4 +1,4 @@
-"""What a bad disk does to a world file."""
+"""Helpers that damage a world database as a failing disk would."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from pathlib import Path
 
 
 def lose_blob(folder: Path, blob_hash: str) -> None:
-    """Takes a blob away."""
+    """Delete a blob from the world database."""
     with _opened(folder) as connection:
         assert connection.execute("DELETE FROM blobs WHERE hash = ?", (bytes.fromhex(blob_hash),)).rowcount == 1
 
 
 def flip_blob(folder: Path, blob_hash: str) -> None:
-    """Turns a bit in the middle of where a blob is, which damages those that are stored with it, too."""
+    """Flip a bit in the content row of a blob. This also damages the blobs that are stored in the same row."""
     with _opened(folder) as connection:
         query = "SELECT place, data FROM content WHERE place = (SELECT place FROM blobs WHERE hash = ?)"
         place, data = connection.execute(query, (bytes.fromhex(blob_hash),)).fetchone()
@@ -24,7 +24,7 @@ def flip_blob(folder: Path, blob_hash: str) -> None:
 
 
 def flip_page(path: Path, *, page: int = 0) -> None:
-    """Turns the bytes of a page of an SQLite file, counted from 1, or of one in the middle, into others."""
+    """Overwrite a page of an SQLite file with garbage. Pages count from 1, and the default is a page in the middle."""
     at = page - 1 if page else max(1, path.stat().st_size // 4096 // 2)
     with path.open("r+b") as file:
         file.seek(at * 4096)

@@ -1,9 +1,11 @@
-"""A disk in memory that loses, tears, refuses and lies the way disks do; every loss is drawn from a seeded generator.
+"""An in-memory disk that injects lost writes, torn writes and I/O errors, drawn from a seeded random generator.
 
-Contents and names are durable only after ``sync`` and ``sync_dir``. At a crash every write that was not synced
-survives in arbitrary sectors and every change of a name that was not synced survives or not, independently: worse than
-most file systems, which is the point. A failed sync drops what it should have written while reads go on to see it, and
-the next sync succeeds, as the page cache of Linux does.
+File contents are durable only after ``sync``, and directory entries only after ``sync_dir``. In a crash, arbitrary
+sectors of each unsynced write survive, and each unsynced change of a directory entry survives or is lost independently.
+This is deliberately worse than most file systems.
+
+A failed sync behaves like the Linux page cache: it drops the data that it should have written, reads still return that
+data, and the next sync succeeds.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ from pathlib import Path
 
 from agentworld_node.storage.filesystem import File
 
-_NORMAL = 1  # the level of SQLite at which the log is not synced
+_NORMAL = 1  # the value of PRAGMA synchronous at which commits do not sync the write-ahead log
 
 
 def _refusal(code: int) -> sqlite3.OperationalError:
@@ -36,7 +38,10 @@ def _log_of(path: Path) -> Path:
 
 
 def written_log(log: Path) -> tuple[bytes, int]:
-    """Returns the mark of a log of SQLite, and where it ends: behind that may lie what it had under another mark."""
+    """Return the salt of an SQLite write-ahead log, and the offset at which its current frames end.
+
+    After that offset, the file may contain stale frames with an earlier salt.
+    """
     with log.open("rb") as file:
         header, end = file.read(_LOG_HEADER), _LOG_HEADER
         page, mark = int.from_bytes(header[8:12], "big"), header[16:24]
@@ -46,7 +51,7 @@ def written_log(log: Path) -> tuple[bytes, int]:
 
 
 class PowerCut(Exception):
-    """The machine is off; only ``crash`` brings it back."""
+    """The power is off. Disk operations raise this until ``crash`` or ``kill`` is called."""
 
 
 @dataclass
@@ -54,7 +59,8 @@ class _Inode:
     visible: bytearray = field(default_factory=bytearray)
     durable: bytearray = field(default_factory=bytearray)
     used: int = 0
-    pending: list[tuple[int, bytes | None]] = field(default_factory=list)  # (offset, data) or (size, None): truncate
+    # (offset, data) is a write, and (size, None) a truncation
+    pending: list[tuple[int, bytes | None]] = field(default_factory=list)
 
 
 def _write(content: bytearray, offset: int, data: bytes) -> None:
@@ -69,10 +75,10 @@ def _truncate(content: bytearray, size: int) -> None:
 
 
 class CrashDisk:
-    """A FileSystem. ``root`` exists and is durable from the beginning."""
+    """A ``FileSystem`` with fault injection. Initially, only ``root`` exists, and it is durable."""
 
-    synchronous = "OFF"  # what a sync has reached is noted here; a real one would only take its time
-    max_inline_write_seconds = 0.0  # all that syncs is done in threads, which a simulator holds up and cuts off
+    synchronous = "OFF"  # this class tracks what has been synced, so a real fsync would only cost time
+    max_inline_write_seconds = 0.0  # run all syncing writes in threads, which a simulator can delay and interrupt
 
     def __init__(self, root: Path, *, seed: int = 0, capacity: int | None = None, sector: int = 16):
         self.root = root
@@ -99,22 +105,25 @@ class CrashDisk:
         self._durable_folders = {root}
         self._files: dict[Path, _Inode] = {}
         self._durable_files: dict[Path, _Inode] = {}
-        self._renames: list[tuple[Path, _Inode | None]] = []  # changes of names that are not durable, in order
+        self._renames: list[tuple[Path, _Inode | None]] = []  # unsynced changes of directory entries, in order
         self._locks: set[Path] = set()
 
-    # What tests do to it.
+    # Fault injection, for tests
 
     def cut_power_in(self, operations: int) -> None:
-        """The operation with this number from now on, counted from 1, does not return."""
+        """Cut the power at the end of the n-th operation from now, counted from 1.
+
+        That operation raises ``PowerCut``.
+        """
         self._power_at = self.operations + operations
 
     @property
     def is_off(self) -> bool:
-        """True after the power was cut, until ``crash`` or ``kill``."""
+        """Whether the power has been cut. ``crash`` and ``kill`` restore it."""
         return self._off
 
     def crash(self) -> None:
-        """Turns the machine off and on: what was not synced may be gone, open files and locks are."""
+        """Simulate a reboot: unsynced changes may be lost, and open files and locks are released."""
         with self._guard:
             visible = self._folders
             for inode in {id(i): i for i in (*self._files.values(), *self._durable_files.values())}.values():
@@ -138,7 +147,7 @@ class CrashDisk:
             self.kill()
 
     def kill(self) -> None:
-        """Ends the process: open files and locks are gone, nothing else is."""
+        """Simulate that the process is killed: open files and locks are released, but no data is lost."""
         self.epoch += 1
         self._locks.clear()
         self._power_at = None
@@ -165,21 +174,21 @@ class CrashDisk:
         inode.pending.clear()
 
     def put(self, path: Path, data: bytes) -> None:
-        """Makes the file hold these bytes, durably: a log of an earlier life, or damage."""
+        """Set the durable contents of a file directly, to simulate data from an earlier run or damage."""
         inode = _Inode(bytearray(data), bytearray(data))
         self._files[path] = inode
         self._durable_files[path] = inode
 
     def used(self) -> int:
-        """Bytes in files."""
+        """Return the total size of all files in bytes."""
         return sum(len(inode.visible) for inode in self._files.values())
 
     def tick(self) -> int:
-        """The next moment of the disk's own clock."""
+        """Advance the disk's logical clock, and return its new value."""
         self._clock += 1
         return self._clock
 
-    # What the stores do with it.
+    # File system operations, for the code under test
 
     def step(self) -> None:
         if self._off:
@@ -187,7 +196,9 @@ class CrashDisk:
         self.operations += 1
 
     def finish(self) -> None:
-        """Cuts the power behind an operation: done, but nobody hears of it."""
+        """Cut the power after an operation if that is due. The operation has taken effect, but its caller never learns
+        so.
+        """
         if self._power_at is not None and self.operations >= self._power_at:
             self._off = True
             raise PowerCut
@@ -297,14 +308,18 @@ class CrashDisk:
         return ""
 
     def commit(self, connection: sqlite3.Connection, path: Path) -> None:
-        """SQLite files are real ones. Of the log of one, what ``synced`` says is on the disk, and maybe more."""
+        """Commit an SQLite transaction, and record in ``synced`` how much of its write-ahead log is durable.
+
+        SQLite databases are real files and not in memory. Data after the recorded offset may or may not survive a
+        crash.
+        """
         with self._guard:
             self.step()
             if self.capacity == 0:
                 raise _refusal(sqlite3.SQLITE_FULL)
             self.synced.setdefault(path, (b"", 0))
             connection.execute("COMMIT")
-            self.finish()  # in the middle: it is written, and not synced
+            self.finish()  # a power cut here leaves the transaction written but not synced
             (level,) = connection.execute("PRAGMA synchronous").fetchone()
             if level != _NORMAL:
                 if self.failing_syncs:
@@ -314,7 +329,10 @@ class CrashDisk:
                 self.synced[path] = written_log(_log_of(path))
 
     def cut_logs(self, folder: Path, copy: Path) -> bool:
-        """Takes from the SQLite files in a copy of a folder some of what was written behind the last sync."""
+        """Truncate the write-ahead logs in ``copy``, a copy of ``folder``, at random offsets after their last sync.
+
+        Return whether any written data was cut off.
+        """
         is_cut = False
         for path, (mark, synced) in list(self.synced.items()):
             log = _log_of(copy / path.name)
@@ -374,7 +392,7 @@ class CrashDisk:
                 self.failing_syncs -= 1
                 self._lose(inode)
                 raise OSError(self.sync_error, os.strerror(self.sync_error))
-            # Only what is pending: what a failed sync has dropped stays dropped.
+            # Write only the pending changes, so that data dropped by a failed sync stays lost.
             for offset, data in inode.pending:
                 if data is None:
                     _truncate(inode.durable, offset)

@@ -1,4 +1,7 @@
-"""Data folders of format 1, as releases have written them; ``tests/compat`` has them and says how they were made."""
+"""Format 1 data directories that earlier releases wrote.
+
+``tests/compat`` has the archives and describes their origin.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,10 @@ COMPAT = Path(__file__).parents[3] / "compat"
 
 
 def unpack(folder: Path) -> dict[str, Path]:
-    """Unpacks all of them into a new folder; returns each by name, ``release`` is that of a release's own world."""
+    """Extract all archives into ``folder``, and return the data directories by name.
+
+    The entry ``release`` is the data directory of the world that was archived with release 1.
+    """
     for name in ("former.tar.xz", "release-1/world.tar.xz"):
         extract(COMPAT / name, folder)
     release = folder / "world" / "nodes" / "relic-0" / "data"

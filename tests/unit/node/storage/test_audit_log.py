@@ -1,4 +1,4 @@
-"""The audit log on a disk that fills up, loses power and is changed: always a whole chain, never a stopped node."""
+"""The audit log stays a valid hash chain, and never stops the node, despite full disks, power cuts and tampering."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def opened(folder: Path, files: FileSystem | CrashDisk = LOCAL_FILES) -> AuditLo
 
 
 def entries(log: AuditLog, after: int = 0) -> list[dict[str, Any]]:
-    """All entries behind a sequence number, which must form a chain."""
+    """Return the entries after a sequence number, and verify that they form a hash chain."""
     chain = AuditChain(GENESIS)
     return [chain.verify_next(line) for line in log.lines(after, 10**6)]
 

@@ -1,4 +1,4 @@
-"""Checkpoints of the world file avoid SQLite's WAL-reset bug, and are as durable as commits."""
+"""Checkpoints of the world database avoid SQLite's WAL-reset bug, and are as durable as commits."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def test_all_connections_have_the_same_settings(world: WorldFile, spy: Spy) -> N
 
 def test_no_checkpoint_runs_unless_a_page_was_written_since_the_last(world: WorldFile, spy: Spy) -> None:
     world.checkpoint()
-    world.put([b"one"])  # is stored already
+    world.put([b"one"])  # already stored, so no page is written
     world.checkpoint()
     assert spy.modes == ["PASSIVE", "RESTART"]
     world.put([b"two"])

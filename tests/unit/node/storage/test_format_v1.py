@@ -1,4 +1,4 @@
-"""Data folders of format 1 are read as their programs would, and whatever a bad disk does costs what it hits."""
+"""Format 1 data directories are read as their releases read them, and disk damage loses only the affected records."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def kept(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
 
 @pytest.fixture
 def folder(tmp_path: Path, kept: dict[str, Path]) -> Path:
-    """One with several packs and segments, a blob that is a file, and removed blobs."""
+    """Return a data directory with several packs and log segments, a blob in a file of its own, and deleted blobs."""
     return shutil.copytree(kept["whole"], tmp_path / "data")
 
 
@@ -78,7 +78,7 @@ def test_damage_costs_the_record_that_it_hits(folder: Path, offset: int) -> None
     for before, after in ((logged, records(folder)), (stored, blobs(folder))):
         lost = [item for item in before if item not in after]
         assert len(lost) == len(before) - len(after) <= 1
-        # The header of a file says nothing that its records do not say.
+        # A damaged file header loses nothing, because the records repeat its information.
         assert len(lost) == 1 or offset < 60
 
 
@@ -87,7 +87,7 @@ def test_a_record_that_was_never_finished_is_left_out(folder: Path) -> None:
     before = records(folder)
     os.truncate(last, last.stat().st_size - 1)
     assert records(folder) == before[:-1]
-    os.truncate(last, 30)  # not even its header
+    os.truncate(last, 30)  # truncate inside the segment's header
     assert records(folder) == [record for record in before if record.sequence < int(last.stem)]
 
 
@@ -118,7 +118,7 @@ def test_a_change_of_the_pins_that_was_interrupted_is_undone(folder: Path, tmp_p
     pins, query = folder / "pins.sqlite", "SELECT key(hash), note FROM pins"
     before = list(format_v1.rows(pins, query))
     with contextlib.closing(sqlite3.connect(pins)) as connection:
-        connection.execute("PRAGMA cache_size=1")  # so that the file changes before the end
+        connection.execute("PRAGMA cache_size=1")  # makes SQLite write to the file before the commit
         connection.execute("DELETE FROM pins")
         for number in range(1000):
             connection.execute("INSERT INTO links VALUES (?, ?, '', 0)", (f"{number:064x}", "0" * 64))
@@ -148,7 +148,7 @@ def test_a_folder_is_former_as_long_as_only_old_files_have_something(tmp_path: P
     assert not format_v1.needs_migration(tmp_path)
     format_v1.install_guard(tmp_path, files=LOCAL_FILES)
     assert not format_v1.needs_migration(tmp_path)
-    # Somebody has put an old folder back, whose log has no first segment that would take the guard's place.
+    # The user has restored a format 1 backup. Its log is pruned, so it has no first segment that replaces the guard.
     shutil.copytree(kept["pruned"], tmp_path, dirs_exist_ok=True)
     assert format_v1.needs_migration(tmp_path)
     (tmp_path / WORLD_DB).touch()

@@ -1,4 +1,4 @@
-"""The world file takes no more room beside itself than it must, and gives back what is free in it."""
+"""The world database keeps its write-ahead log small, and returns free pages to the file system."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What all SQLite files of a node do alike."""
+"""The error handling that all SQLite databases of a node share."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from agentworld_node.storage.world_file import WorldFile
 
 
 def test_a_file_that_may_not_grow_is_full_and_goes_on_when_it_may(tmp_path: Path) -> None:
-    """It is what a quota or a limit on the size of files does, which SQLite tells as an error of the disk."""
+    """SQLite reports a quota or a file size limit as an I/O error, and not as a full disk."""
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     blobs = iter(lambda: random.randbytes(50_000), b"")
     with WorldFile(tmp_path / "world.sqlite") as world:

@@ -1,4 +1,4 @@
-"""States of earlier heights in files."""
+"""The on-disk cache of world states at past heights."""
 
 from __future__ import annotations
 
@@ -29,13 +29,14 @@ def test_a_state_is_there_again_after_a_restart(tmp_path: Path) -> None:
 
 def test_where_room_is_short_the_states_lie_further_apart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     files = StateFiles(tmp_path, LOCAL_FILES)
-    monkeypatch.setattr(state_files, "MAX_CACHE_BYTES", 5 * 4096)  # a disk gives no file less than that
+    monkeypatch.setattr(state_files, "MAX_CACHE_BYTES", 5 * 4096)  # each file occupies at least 4096 bytes
     for height in range(1, 33):
         files.put(height, state(height))
     kept = sorted(int(file.name) for file in tmp_path.iterdir())
     assert (len(kept), kept[-1]) == (5, 32)
     assert max(after - before for before, after in zip([0, *kept], kept, strict=False)) <= 16
-    monkeypatch.delattr(state_files, "write_atomically")  # what would be removed at once is not written
+    # a state that would be evicted immediately must not be written
+    monkeypatch.delattr(state_files, "write_atomically")
     files.put(31, state(31))
 
 

@@ -1,4 +1,4 @@
-"""What a validator has signed is there, or it is known that some of it is not."""
+"""The vote database either keeps every message that a validator has signed, or detects the loss."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ VOTES = [SignedMessage(height, VOTE, bytes([height]) * 100) for height in range(
 
 @pytest.fixture
 def killed(tmp_path: Path) -> Path:
-    """A file whose process was killed after eight votes, all of which are in its log."""
+    """Return a vote database as a killed process leaves it, with eight votes that are only in the write-ahead log."""
     with VotesFile(tmp_path / "votes.sqlite") as votes:
         for vote in VOTES:
             votes.put(vote)

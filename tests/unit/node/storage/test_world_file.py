@@ -1,4 +1,4 @@
-"""What a world file stores comes back as it was, and takes its room with it when it goes."""
+"""The world database returns blobs unchanged, and frees their space when they are deleted."""
 
 from __future__ import annotations
 
