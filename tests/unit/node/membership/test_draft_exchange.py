@@ -64,7 +64,9 @@ def held(board: DraftExchange) -> list[Directory | Revocation]:
     return [document for document, _ in board.drafts()]
 
 
-async def test_copies_merge_their_good_signatures_also_of_a_proposed_governance(board: DraftExchange) -> None:
+async def test_copies_merge_their_valid_signatures_including_those_of_proposed_governance_keys(
+    board: DraftExchange,
+) -> None:
     governance = (*FIRST.governance, key_entry(signer("new").public_key, 1))
     await board.offer(directory("ann", "eve", governance=governance))
     copy = directory("ann", "new", governance=governance)
@@ -74,7 +76,7 @@ async def test_copies_merge_their_good_signatures_also_of_a_proposed_governance(
     assert held(board) == [directory("ann", "bob", "new", governance=governance)]
 
 
-async def test_what_cannot_come_to_count_is_refused(it: Rig, board: DraftExchange) -> None:
+async def test_drafts_that_cannot_become_valid_are_refused(it: Rig, board: DraftExchange) -> None:
     it.ledger.revocations.add(statement(signer("bob").key_id, "gov", "ann"))
     governance = (*FIRST.governance, key_entry(signer("new").public_key, 1))
     refused = [
@@ -98,7 +100,7 @@ async def test_what_cannot_come_to_count_is_refused(it: Rig, board: DraftExchang
     assert held(board) == []
 
 
-async def test_a_draft_stays_a_minute_after_a_signed_copy_was_heard(board: DraftExchange) -> None:
+async def test_a_draft_expires_a_minute_after_the_last_validly_signed_copy(board: DraftExchange) -> None:
     await board.offer(directory("ann"))
     await asyncio.sleep(50)
     await board.offer(directory("ann"))
@@ -110,7 +112,7 @@ async def test_a_draft_stays_a_minute_after_a_signed_copy_was_heard(board: Draft
     assert held(board) == []
 
 
-async def test_what_fits_no_more_goes_and_so_do_the_signatures_of_a_revoked_key(it: Rig, board: DraftExchange) -> None:
+async def test_obsolete_drafts_and_signatures_of_revoked_keys_are_dropped(it: Rig, board: DraftExchange) -> None:
     both, by_bob, done = revocation("ann", "bob"), revocation("bob", of="b"), revocation("ann", of="bob")
     mortal = directory("ann", expires_at_ms=unix_ms() + 5000)
     for document in (both, by_bob, done, mortal, directory("ann")):
@@ -126,7 +128,7 @@ async def test_what_fits_no_more_goes_and_so_do_the_signatures_of_a_revoked_key(
     assert held(board) == [left]
 
 
-async def test_one_key_cannot_crowd_out_another_not_even_with_what_that_has_co_signed(board: DraftExchange) -> None:
+async def test_one_key_cannot_evict_the_drafts_of_another_even_with_cosigned_drafts(board: DraftExchange) -> None:
     own = directory("ann")
     await board.offer(own)
     for number in range(5 * DRAFTS_PER_KEY):
@@ -137,14 +139,14 @@ async def test_one_key_cannot_crowd_out_another_not_even_with_what_that_has_co_s
     assert len(held(board)) == 2 * DRAFTS_PER_KEY
 
 
-async def test_a_key_has_room_for_so_many_bytes(board: DraftExchange) -> None:
+async def test_the_drafts_of_one_key_are_limited_in_bytes(board: DraftExchange) -> None:
     revoked = tuple(RevokedKey(f"{number:032x}", "0" * 64) for number in range(4096))
     for number in range(4):
         await board.offer(directory("bob", revoked=revoked, reason=str(number)))
     assert [document.reason for document in held(board)] == ["2", "3"]
 
 
-async def test_an_offer_is_gossiped_when_it_is_news_or_after_ten_seconds_and_checked_once(
+async def test_a_draft_is_verified_once_and_gossiped_when_it_changes_or_after_ten_seconds(
     it: Rig, board: DraftExchange, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     heard, checked, verify = [], [], signing.verify_bytes
@@ -157,7 +159,7 @@ async def test_an_offer_is_gossiped_when_it_is_news_or_after_ten_seconds_and_che
     assert len(checked) == 2
 
 
-async def test_gossip_is_taken_and_who_sends_rubbish_is_not_listened_to(it: Rig, board: DraftExchange) -> None:
+async def test_gossiped_drafts_are_accepted_and_a_sender_of_garbage_is_banned(it: Rig, board: DraftExchange) -> None:
     honest, liar, document = await it.peer("peer-a"), await it.peer("peer-b"), revocation("ann")
     await liar.publish(TOPIC, b"rubbish")
     await eventually(lambda: it.refused(GOSSIP))
@@ -167,12 +169,12 @@ async def test_gossip_is_taken_and_who_sends_rubbish_is_not_listened_to(it: Rig,
 
 
 @pytest.mark.usefixtures("board")
-async def test_who_asks_for_the_founding_gets_the_genesis(it: Rig) -> None:
+async def test_a_founding_request_returns_the_genesis(it: Rig) -> None:
     answer = await (await it.peer("peer-a")).request(ME, FOUNDING, b"anything", timeout=5)
     assert answer == drafts.Draft(document=GENESIS).encode()
 
 
-async def test_what_one_node_is_offered_the_others_list(tmp_path: Path) -> None:
+async def test_a_draft_offered_to_one_node_is_listed_by_the_others(tmp_path: Path) -> None:
     async with memory_world(material.Material(tmp_path)) as world:
         documents = [material.next_epoch(world.material.genesis.directory), material.revocation(signer("a").key_id)]
         async with world.nodes["v0"].client() as one, world.nodes["v1"].client() as other:

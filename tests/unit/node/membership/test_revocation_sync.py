@@ -55,7 +55,7 @@ def comparer_of(it: Rig) -> RevocationComparer:
 
 
 @pytest.mark.slow
-async def test_a_node_that_was_away_learns_what_was_revoked_before_it_votes(
+async def test_a_restarted_node_learns_of_missed_revocations_before_it_votes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with memory_world(Material(tmp_path)) as world:
@@ -78,7 +78,7 @@ async def test_a_node_that_was_away_learns_what_was_revoked_before_it_votes(
         assert all(known)
 
 
-async def test_alone_among_four_a_node_does_not_vote_and_says_why(tmp_path: Path) -> None:
+async def test_a_node_is_not_ready_until_it_has_compared_revocations_with_a_quorum(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path), start=False) as world:
         (node,) = await world.start("v0")
         await eventually(lambda: node.node.not_ready() == "no peer is connected")
@@ -89,7 +89,7 @@ async def test_alone_among_four_a_node_does_not_vote_and_says_why(tmp_path: Path
         await eventually(node.node.revocations_synced.is_set)
 
 
-async def test_nodes_that_were_all_held_up_at_once_ask_each_other_and_go_on(
+async def test_nodes_that_all_stalled_together_compare_again_and_resume(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """On a busy machine, all nodes can stall at the same time, so that none of them is known to be up to date."""
@@ -112,7 +112,7 @@ async def test_nodes_that_were_all_held_up_at_once_ask_each_other_and_go_on(
         await world.commit("v0", registrations(1, prefix="b")[1])
 
 
-async def test_a_node_without_a_quorum_looks_often_at_first_and_once_a_second_later(
+async def test_a_node_without_a_quorum_polls_quickly_at_first_and_then_backs_off(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with rig(tmp_path) as it:
@@ -126,7 +126,7 @@ async def test_a_node_without_a_quorum_looks_often_at_first_and_once_a_second_la
 
 
 @pytest.mark.slow
-async def test_cut_off_from_all_but_a_liar_a_node_votes_no_more_and_says_so(
+async def test_a_node_connected_only_to_a_lying_member_stops_voting_and_reports_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(revocation_sync, "MAX_ABSENCE_SECONDS", 1.5)
@@ -147,7 +147,7 @@ async def test_cut_off_from_all_but_a_liar_a_node_votes_no_more_and_says_so(
         await liar.stop()
 
 
-async def test_members_who_have_said_nothing_for_long_keep_nobody_voting(
+async def test_a_node_stops_voting_while_members_give_no_valid_answers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(revocation_sync, "MISSED_CHECKPOINTS", 1)
@@ -173,7 +173,7 @@ async def test_members_who_have_said_nothing_for_long_keep_nobody_voting(
             await member.stop()
 
 
-async def test_members_are_compared_one_by_one_with_what_is_known_by_then(tmp_path: Path) -> None:
+async def test_each_member_is_compared_with_the_revocations_merged_so_far(tmp_path: Path) -> None:
     """Member a has the same set, b has one more revocation, c lacks that one, and an unknown signer impersonates d."""
     known, news, claimed = (worlds.signer(name).key_id for name in ("known", "news", "claimed"))
     async with rig(tmp_path) as it:
@@ -202,7 +202,7 @@ async def test_members_are_compared_one_by_one_with_what_is_known_by_then(tmp_pa
         }
 
 
-async def test_members_that_a_node_does_not_know_yet_are_not_reported_as_refused(tmp_path: Path) -> None:
+async def test_a_checkpoint_of_an_unknown_member_is_not_reported_as_refused(tmp_path: Path) -> None:
     async with rig(tmp_path) as it:
         checkpoints = comparer_of(it)._checkpoints
         said = RevocationCheckpoint("aurora", "later", unix_ms(), 0, set_hash([]), "", b"")
@@ -211,7 +211,7 @@ async def test_members_that_a_node_does_not_know_yet_are_not_reported_as_refused
         assert checkpoints.refused == set()
 
 
-async def test_a_key_that_a_node_cannot_know_yet_is_not_reported_as_refused(tmp_path: Path) -> None:
+async def test_an_unknown_key_is_reported_as_refused_only_after_catching_up(tmp_path: Path) -> None:
     """An observer that starts from the genesis receives a checkpoint from a member that has since rotated its key."""
     async with rig(tmp_path) as it:
         checkpoints = comparer_of(it)._checkpoints
@@ -223,7 +223,7 @@ async def test_a_key_that_a_node_cannot_know_yet_is_not_reported_as_refused(tmp_
 
 
 @pytest.mark.slow
-async def test_the_holder_of_the_lease_reports_who_agrees_and_who_does_not(tmp_path: Path) -> None:
+async def test_the_report_lists_members_that_are_in_sync_and_members_that_diverged(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path), start=False) as world:
         follow(world)
         await world.start()
@@ -241,7 +241,7 @@ async def test_the_holder_of_the_lease_reports_who_agrees_and_who_does_not(tmp_p
 
 
 @pytest.mark.slow
-async def test_one_of_the_validators_compares_for_all(tmp_path: Path) -> None:
+async def test_only_the_holder_of_the_reconcile_lease_compares_members(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path), start=False) as world:
         follow(world, lease=str(tmp_path / "reconcile.json"))
         await world.start()
@@ -255,7 +255,7 @@ async def test_one_of_the_validators_compares_for_all(tmp_path: Path) -> None:
         assert (len(first), compared().keys()) == (1, first.keys())
 
 
-async def test_checkpoints_and_comparisons_have_intervals_of_their_own(tmp_path: Path) -> None:
+async def test_checkpoints_and_comparisons_have_separate_intervals(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path, validators=("v0", "v1")), start=False) as world:
         follow(world, checkpointInterval="1m")
         await world.start()
@@ -268,7 +268,7 @@ async def test_checkpoints_and_comparisons_have_intervals_of_their_own(tmp_path:
 
 
 @pytest.mark.slow
-async def test_the_first_report_calls_nobody_silent_who_is_there(tmp_path: Path) -> None:
+async def test_the_first_report_does_not_list_running_members_as_silent(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path), start=False) as world:
         follow(world, checkpointInterval="1m", reconcileInterval="1m")
         await world.start()
@@ -278,7 +278,7 @@ async def test_the_first_report_calls_nobody_silent_who_is_there(tmp_path: Path)
 
 
 @pytest.mark.slow
-async def test_a_member_that_keeps_the_comparison_waiting_keeps_nothing_else(tmp_path: Path) -> None:
+async def test_a_stalled_comparison_blocks_neither_checkpoints_nor_voting(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path), start=False) as world:
         follow(world)
         await world.start()
@@ -299,7 +299,7 @@ async def test_a_member_that_keeps_the_comparison_waiting_keeps_nothing_else(tmp
 
 
 @pytest.mark.slow
-async def test_a_checkpoint_in_the_name_of_another_is_reported_and_changes_nothing(tmp_path: Path) -> None:
+async def test_a_forged_checkpoint_is_reported_and_has_no_lasting_effect(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path, validators=("v0", "v1", "v2", "v3")), start=False) as world:
         follow(world)
         await world.start("v0", "v1", "v2")

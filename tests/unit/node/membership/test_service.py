@@ -44,7 +44,7 @@ def records(folder: Path, kind: str) -> int:
 
 
 class TestDirectories:
-    async def test_the_next_epoch_waits_until_a_block_has_it(self, tmp_path: Path) -> None:
+    async def test_the_next_directory_is_pending_until_a_block_includes_it(self, tmp_path: Path) -> None:
         chain = Chain()
         async with rig(tmp_path, chain) as it:
             role = it.membership()
@@ -57,7 +57,7 @@ class TestDirectories:
             assert it.waiting_directory.get() is None
             assert (await role.submit_directory(NEXT))["status"] == "committed"
 
-    async def test_a_second_one_of_the_same_epoch_is_refused(self, tmp_path: Path) -> None:
+    async def test_a_second_directory_for_the_same_epoch_is_refused(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             role = it.membership()
             await role.submit_directory(NEXT)
@@ -67,7 +67,7 @@ class TestDirectories:
             with pytest.raises(StateMismatch, match="already in the ledger"):
                 await role.submit_directory(dataclasses.replace(FIRST, reason="another"))
 
-    async def test_each_refusal_has_its_reason_in_the_audit_log_whoever_sends_it(self, tmp_path: Path) -> None:
+    async def test_refusals_from_the_api_and_from_gossip_are_audited_with_their_reasons(self, tmp_path: Path) -> None:
         chain = Chain()
         two = successor(FIRST, DirectoryChanges(revoked=[revoked_key(statement(LEAKED, "gov"))]))
         three = successor(two, DirectoryChanges())
@@ -106,7 +106,7 @@ class TestDirectories:
             assert entries[-1]["asked_by"] == "peer-a"
             assert LEAKED in {item.key_id for item in it.ledger.directory(None).revoked}
 
-    async def test_of_all_that_is_wrong_the_first_check_that_fails_is_the_reason(self, tmp_path: Path) -> None:
+    async def test_the_first_failing_check_determines_the_reason(self, tmp_path: Path) -> None:
         """Start with a directory that fails every check, and fix one error at a time, in the order of the checks."""
         chain = Chain()
         two = successor(FIRST, DirectoryChanges(revoked=[revoked_key(statement(LEAKED, "gov"))]))
@@ -139,7 +139,7 @@ class TestDirectories:
                 assert caught.value.reason == reason
             assert wrong == right
 
-    async def test_one_that_has_expired_is_refused_or_forgotten(
+    async def test_an_expired_directory_is_dropped_and_refused(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         async with rig(tmp_path) as it:
@@ -159,9 +159,7 @@ class TestDirectories:
             with pytest.raises(InvalidField, match="expired"):
                 await role.submit_directory(mortal)  # the clock was set back, but the chain's time is past the expiry
 
-    async def test_it_is_passed_on_again_and_again_while_it_waits(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_a_pending_directory_is_rebroadcast(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(membership_module, "REPEAT_SECONDS", 0.02)
         async with rig(tmp_path) as it:
             role = it.membership()
@@ -172,7 +170,7 @@ class TestDirectories:
             await eventually(lambda: len(heard) >= 2)
             assert heard[0] == NEXT
 
-    async def test_one_from_gossip_waits_as_well(self, tmp_path: Path) -> None:
+    async def test_a_gossiped_directory_becomes_pending(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             it.membership()
             peer = await it.peer("peer-a")
@@ -182,7 +180,7 @@ class TestDirectories:
             await peer.publish(DIRECTORIES, encode(NEXT))
             assert it.refused("membership") == {}
 
-    async def test_only_one_that_was_checked_is_relayed(self, tmp_path: Path) -> None:
+    async def test_only_verified_directories_are_relayed(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             role = it.membership()
             forged, old = (dataclasses.replace(one, reason="forged") for one in (NEXT, FIRST))
@@ -191,7 +189,7 @@ class TestDirectories:
             relayed = [role._on_directory(f"peer-{number}", message) for number, message in enumerate(messages)]
             assert relayed == [False, False, True, True, False, False, False]
 
-    async def test_nobody_is_banned_for_one_that_has_expired_by_this_clock_alone(self, tmp_path: Path) -> None:
+    async def test_a_peer_is_not_banned_for_a_directory_that_expired_by_the_local_clock(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             it.membership()
             mortal = signed(dataclasses.replace(NEXT, expires_at_ms=NEXT.issued_at_ms + 1, signatures=()), "gov")
@@ -200,7 +198,7 @@ class TestDirectories:
             await eventually(lambda: it.refused("membership") == {"invalid_field": 1})
             assert it.scores.banned(monotonic_ms()) == []
 
-    async def test_garbage_is_counted_and_its_author_left_alone(self, tmp_path: Path) -> None:
+    async def test_garbage_is_counted_and_its_sender_is_banned(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             it.membership()
             liar, honest = await it.peer("peer-liar"), await it.peer("peer-honest")
@@ -211,7 +209,7 @@ class TestDirectories:
             await honest.publish(DIRECTORIES, encode(NEXT))
             await eventually(lambda: it.waiting_directory.get() == NEXT)
 
-    async def test_a_governance_key_that_is_revoked_signs_nothing_new(self, tmp_path: Path) -> None:
+    async def test_directories_signed_by_a_revoked_governance_key_are_dropped_and_refused(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             role = it.membership()
             await role.submit_directory(NEXT)
@@ -220,7 +218,7 @@ class TestDirectories:
             with pytest.raises(KeyRevoked):
                 await role.submit_directory(NEXT)
 
-    async def test_a_message_too_large_for_gossip_does_not_end_anything(
+    async def test_a_directory_too_large_for_gossip_does_not_stop_the_service(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(membership_module, "REPEAT_SECONDS", 0.01)
@@ -238,7 +236,7 @@ class TestDirectories:
 
 
 class TestRevocations:
-    async def test_only_one_that_was_checked_is_relayed(self, tmp_path: Path) -> None:
+    async def test_only_verified_revocations_are_relayed(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             exchange = it.membership().exchange
             right, forged, strange = statement(LEAKED, "gov"), statement(LEAKED), statement(LEAKED, "eve")
@@ -250,7 +248,7 @@ class TestRevocations:
             await eventually(lambda: LEAKED in it.keyring.revocations)
             assert relayed(b"garbage", b"", b"", encode(right), encode(forged)) == [False, False, False, True, False]
 
-    async def test_it_counts_only_when_it_is_durable_and_survives_its_caller(
+    async def test_a_revocation_applies_only_once_durable_even_if_its_caller_is_cancelled(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         async with rig(tmp_path) as it:
@@ -272,7 +270,7 @@ class TestRevocations:
             await eventually(lambda: LEAKED in it.keyring.revocations.key_ids)
         assert records(tmp_path, REVOCATION) == 1
 
-    async def test_the_same_one_from_many_sides_is_stored_once(self, tmp_path: Path) -> None:
+    async def test_a_revocation_received_from_many_sources_is_stored_once(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             role = it.membership()
             peers = [await it.peer(f"peer-{name}") for name in "abcd"]
@@ -287,7 +285,9 @@ class TestRevocations:
             await eventually(lambda: LEAKED in it.keyring.revocations.key_ids)
         assert records(tmp_path, REVOCATION) == 1
 
-    async def test_it_is_passed_on_more_than_once(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def test_a_submitted_revocation_is_rebroadcast_for_a_limited_time(
+        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
         monkeypatch.setattr(membership_module, "REPEAT_SECONDS", 0.02)
         async with rig(tmp_path) as it:
             role = it.membership()
@@ -299,9 +299,7 @@ class TestRevocations:
             monkeypatch.setattr(membership_module, "REPEAT_DURATION_SECONDS", 0)
             await eventually(lambda: not role._repeated)
 
-    async def test_one_from_gossip_is_repeated_by_the_node_alone_that_had_it_from_governance(
-        self, tmp_path: Path
-    ) -> None:
+    async def test_a_gossiped_revocation_is_not_rebroadcast_periodically(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             role, peer = it.membership(), await it.peer("peer-a")
             heard: list[bytes] = []
@@ -310,7 +308,7 @@ class TestRevocations:
             await eventually(lambda: len(heard) == 1)
             assert not role._repeated
 
-    async def test_who_knows_a_newer_epoch_is_still_heard_by_a_node_that_is_behind(self, tmp_path: Path) -> None:
+    async def test_a_peer_is_not_banned_for_a_revocation_from_a_newer_epoch(self, tmp_path: Path) -> None:
         chain, early = Chain(), encode(statement(LEAKED, "new"))
         async with rig(tmp_path, chain) as it:
             it.membership()
@@ -326,7 +324,7 @@ class TestRevocations:
             await eventually(lambda: LEAKED in it.keyring.revocations)
 
     @pytest.mark.slow
-    async def test_thousands_of_forged_statements_cost_little_and_silence_nobody(self, tmp_path: Path) -> None:
+    async def test_a_flood_of_forged_revocations_is_cheap_and_does_not_block_honest_peers(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             it.membership()
             honest = await it.peer("peer-a")
@@ -347,7 +345,7 @@ class TestRevocations:
             assert refused["unauthorized"] < 10 * TOLERATED_REFUSALS.burst, "the others are dropped unread"
 
     @pytest.mark.parametrize("payload", [b"", b"garbage", encode(NEXT)])
-    async def test_what_proves_nothing_is_refused(self, tmp_path: Path, payload: bytes) -> None:
+    async def test_malformed_revocations_are_refused(self, tmp_path: Path, payload: bytes) -> None:
         async with rig(tmp_path) as it:
             it.membership()
             liar = await it.peer("peer-liar")
@@ -356,7 +354,7 @@ class TestRevocations:
             await eventually(lambda: sum(it.refused("membership.revoke").values()) == 1)
             assert not it.keyring.revocations.key_ids
 
-    async def test_what_gossip_has_lost_is_fetched(self, tmp_path: Path) -> None:
+    async def test_reconcile_fetches_valid_revocations_that_gossip_missed(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             role, peer = it.membership(), await it.peer("peer-a")
             offer(peer, SharedRevocations, statement(LEAKED, "gov"), statement(signer("other").key_id, "eve"))
@@ -364,7 +362,7 @@ class TestRevocations:
             assert found == SetComparison(in_sync=False, missing=2, merged=1, refused=1)
             assert it.keyring.revocations.key_ids == {LEAKED}, "what proves nothing is not taken from anybody"
 
-    async def test_a_key_that_an_answer_revokes_signs_nothing_behind_it(self, tmp_path: Path) -> None:
+    async def test_a_key_revoked_in_a_response_is_invalid_for_the_rest_of_that_response(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             role, peer = it.membership(), await it.peer("peer-a")
             own = statement(signer("gov").key_id, "gov")
@@ -374,7 +372,7 @@ class TestRevocations:
             assert it.keyring.revocations.key_ids == {own.key_id}
             assert it.refused("compare_revocations") == {"key_revoked": 1}
 
-    async def test_nodes_that_know_no_sketches_exchange_whole_sets(self, tmp_path: Path) -> None:
+    async def test_nodes_without_sketch_support_exchange_whole_sets(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             role, older = it.membership(), await it.peer("peer-older")
             held = Revocations("aurora", (statement(LEAKED, "gov"),))
@@ -390,7 +388,7 @@ class TestRevocations:
             assert await older.request(ME, GET_ALL, it.keyring.revocations.hash.encode(), timeout=PATIENCE) == b""
             assert decode(Revocations, await older.request(ME, GET_ALL, b"0" * 64, timeout=PATIENCE)) == held
 
-    async def test_who_asks_gets_them_unless_it_has_the_same(self, tmp_path: Path) -> None:
+    async def test_a_compare_request_returns_the_difference_unless_the_sets_are_equal(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             role = it.membership()
             peer = await it.peer("peer-a")
@@ -410,7 +408,7 @@ class TestRevocations:
             assert fetched is not None
             assert fetched.items == (encode(statement(LEAKED, "gov")),)
 
-    async def test_what_peers_answer_wrongly_ends_nothing(self, tmp_path: Path) -> None:
+    async def test_reconcile_returns_none_for_a_malformed_response(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             role, peer = it.membership(), await it.peer("peer-a")
 

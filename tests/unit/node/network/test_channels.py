@@ -77,7 +77,7 @@ async def outbound_of_a_host_that_ends(stream: BreakingStream, nursery: trio.Nur
 
 
 @pytest.mark.parametrize("case", [outbound, inbound_of_a_host_that_ends, outbound_of_a_host_that_ends])
-def test_a_stream_that_breaks_as_it_is_given_up_breaks_nothing_else(case: Any) -> None:
+def test_a_stream_that_fails_during_cancellation_does_not_crash_the_host(case: Any) -> None:
     async def main() -> None:
         stream = BreakingStream()
         async with trio.open_nursery() as nursery:

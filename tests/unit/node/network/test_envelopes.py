@@ -22,7 +22,7 @@ def envelopes(seed: int) -> EnvelopeCodec:
 
 
 @pytest.mark.parametrize("size", [0, 127, 128, 70_000])
-def test_libp2p_reads_the_same_and_each_counts_once(size: int) -> None:
+def test_envelopes_are_valid_gossipsub_messages_and_are_deduplicated(size: int) -> None:
     author, reader = envelopes(0), envelopes(1)
     data = author.seal(TOPIC, bytes(size))
     message = rpc_pb2.Message.FromString(data)
@@ -33,7 +33,7 @@ def test_libp2p_reads_the_same_and_each_counts_once(size: int) -> None:
 
 
 @pytest.mark.parametrize("field", ["from_id", "data", "seqno", "topicIDs", "signature"])
-def test_a_message_that_lacks_something_is_refused_and_does_not_stand_in_the_way_of_the_true_one(field: str) -> None:
+def test_an_envelope_with_a_missing_field_is_refused_and_does_not_block_the_genuine_one(field: str) -> None:
     data, reader = envelopes(0).seal(TOPIC, b"said"), envelopes(1)
     message = rpc_pb2.Message.FromString(data)
     message.ClearField(field)
@@ -42,7 +42,7 @@ def test_a_message_that_lacks_something_is_refused_and_does_not_stand_in_the_way
     assert reader.open(data) is not None
 
 
-def test_the_largest_message_fits_with_its_envelope_into_what_a_peer_takes_and_no_larger_one_is_passed_on() -> None:
+def test_the_largest_payload_fits_into_an_rpc_and_a_larger_one_is_refused() -> None:
     most = Limits().publish_bytes
     assert envelopes(1).open(envelopes(0).seal("t" * 256, bytes(most))) is not None
     assert most + ENVELOPE_OVERHEAD_BYTES + 16 <= MAX_RPC_BYTES

@@ -36,9 +36,7 @@ def drain(writer: FrameWriter) -> list[bytes]:
     st.integers(min_value=1, max_value=1_000),
     st.integers(0, 2**32),
 )
-def test_messages_come_out_whole_however_the_bytes_are_cut(
-    shapes: list[tuple[Kind, int]], pieces: int, seed: int
-) -> None:
+def test_messages_are_reassembled_from_arbitrary_chunks(shapes: list[tuple[Kind, int]], pieces: int, seed: int) -> None:
     rng = random.Random(seed)
     messages = [Message(kind, number, rng.randbytes(size)) for number, (kind, size) in enumerate(shapes)]
     writer = FrameWriter(queue_bytes=10**9)
@@ -51,7 +49,7 @@ def test_messages_come_out_whole_however_the_bytes_are_cut(
     assert sorted(got, key=lambda message: message.number) == messages
 
 
-def test_what_is_soon_done_passes_between_the_pieces_of_larger_messages() -> None:
+def test_short_messages_overtake_long_ones() -> None:
     writer = FrameWriter(queue_bytes=10**9)
     for number in range(4):
         writer.put(Message(Kind.VALUE, number, bytes(10 * MAX_FRAGMENT_BYTES)))
@@ -63,7 +61,7 @@ def test_what_is_soon_done_passes_between_the_pieces_of_larger_messages() -> Non
     assert done[:2] == [(5, 1), (4, 8)], "only the oldest had a turn before"
 
 
-def test_a_long_message_ends_though_there_are_always_shorter_ones() -> None:
+def test_a_long_message_is_not_starved_by_short_ones() -> None:
     writer, frames, done = FrameWriter(queue_bytes=10**9), reader(), []
     writer.put(Message(Kind.VALUE, 0, bytes(10 * MAX_FRAGMENT_BYTES)))
     for number in range(1, 50):
@@ -76,7 +74,7 @@ def test_a_long_message_ends_though_there_are_always_shorter_ones() -> None:
     st.lists(st.tuples(st.sampled_from(["", "action", "vote"]), st.integers(0, 3 * MAX_FRAGMENT_BYTES)), max_size=12),
     st.data(),
 )
-def test_messages_of_one_lane_never_pass_each_other(shapes: list[tuple[str, int]], data: st.DataObject) -> None:
+def test_messages_in_one_lane_keep_their_order(shapes: list[tuple[str, int]], data: st.DataObject) -> None:
     writer, frames, done = FrameWriter(queue_bytes=10**9), reader(), []
     for number, (lane, size) in enumerate(shapes):
         writer.put(Message(Kind.GOSSIP, number, bytes(size)), lane)
@@ -89,7 +87,7 @@ def test_messages_of_one_lane_never_pass_each_other(shapes: list[tuple[str, int]
         assert numbers == sorted(numbers)
 
 
-def test_a_short_message_of_another_lane_passes_a_long_one() -> None:
+def test_a_short_message_overtakes_a_long_one_in_another_lane() -> None:
     writer, frames = FrameWriter(queue_bytes=10**9), reader()
     writer.put(Message(Kind.GOSSIP, 1, bytes(5 * MAX_FRAGMENT_BYTES)), "proposal")
     writer.put(Message(Kind.GOSSIP, 2, b"vote"), "vote")
@@ -103,7 +101,7 @@ def test_small_messages_share_a_write() -> None:
     assert len(drain(writer)) == 1
 
 
-def test_writer_refuses_what_does_not_fit() -> None:
+def test_writer_refuses_messages_over_its_queue_limit() -> None:
     writer = FrameWriter(queue_bytes=100_000)
     assert writer.put(Message(Kind.VALUE, 1, bytes(90_000)))
     assert not writer.put(Message(Kind.VALUE, 2, bytes(20_000)))
@@ -145,13 +143,13 @@ MORE = 0x80
         b"".join(frame(Kind.VALUE | MORE, number, bytes(999)) for number in range(5)),
     ],
 )
-def test_frames_against_the_rules_are_refused(data: bytes) -> None:
+def test_invalid_frames_are_refused(data: bytes) -> None:
     with pytest.raises(FrameError):
         list(reader(message_bytes=1000).feed(data))
 
 
 @given(st.binary(max_size=2000))
-def test_garbage_is_refused_or_waits_for_more_but_nothing_else(data: bytes) -> None:
+def test_random_input_raises_only_frame_error_and_respects_the_size_limit(data: bytes) -> None:
     frames = reader(message_bytes=1000)
     try:
         for message in frames.feed(data):

@@ -19,7 +19,7 @@ class Clock:
         return self.now
 
 
-def test_recent_ids_are_kept_for_their_time_and_forgotten_after_twice_that() -> None:
+def test_recent_ids_expire_after_one_to_two_lifetimes() -> None:
     clock = Clock()
     ids = RecentIds(seconds=10, limit=1000, clock=clock)
     assert not ids.has(b"a")
@@ -41,7 +41,7 @@ def test_recent_ids_are_bounded() -> None:
     assert ids.has((9_999).to_bytes(4, "big"))
 
 
-def test_a_peer_that_left_is_taken_back_in_time_whatever_the_time_of_day_is_set_to(
+def test_peer_backoff_expires_even_if_the_wall_clock_changes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     router, peer, now = BoundedGossipSub(counters=Counters()), ID(b"peer"), 1000.0
@@ -54,7 +54,7 @@ def test_a_peer_that_left_is_taken_back_in_time_whatever_the_time_of_day_is_set_
     assert not router._check_back_off(peer, "votes")
 
 
-def test_rpc_frames_are_cut_out_of_a_buffer() -> None:
+def test_rpc_frames_are_located_in_a_buffer() -> None:
     buffer = bytearray(b"\x03abc\x00\x82\x01" + bytes(130) + b"\x05ab")
     frames = []
     position = 0
@@ -65,7 +65,7 @@ def test_rpc_frames_are_cut_out_of_a_buffer() -> None:
 
 
 @pytest.mark.parametrize("data", [b"\xff\xff\xff\xff\x01", b"\x80\x80\x80\x80", b"\xff\xff\xff\x7f"])
-def test_rpc_that_is_announced_too_long_is_refused_before_it_comes(data: bytes) -> None:
+def test_an_oversized_rpc_is_refused_by_its_length_prefix(data: bytes) -> None:
     with pytest.raises(FrameError):
         find_prefixed_span(data, 0, max_length=gossip.MAX_RPC_BYTES)
 

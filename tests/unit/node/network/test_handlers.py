@@ -28,7 +28,7 @@ class Calls:
             return error.remote_code
 
 
-async def test_a_protocol_that_is_not_served_is_told_apart_from_a_refusal() -> None:
+async def test_an_unknown_protocol_is_distinguished_from_a_handler_error() -> None:
     calls = Calls()
 
     async def handler(peer_id: str, payload: bytes) -> bytes:
@@ -58,7 +58,7 @@ async def test_last_registration_of_a_protocol_wins() -> None:
     assert await calls.outcome() == "last"
 
 
-async def test_unmeant_exception_is_reported_without_its_words() -> None:
+async def test_an_unexpected_exception_is_counted_and_its_message_is_not_sent() -> None:
     calls = Calls()
 
     async def handler(_peer_id: str, _payload: bytes) -> bytes:
@@ -70,7 +70,7 @@ async def test_unmeant_exception_is_reported_without_its_words() -> None:
     assert calls.counters.snapshot()["handler_errors"] == 1
 
 
-async def test_answer_over_the_limit_is_refused_here() -> None:
+async def test_an_oversized_response_is_refused_by_the_server() -> None:
     calls = Calls(Limits(request_bytes=10))
 
     async def handler(_peer_id: str, _payload: bytes) -> bytes:
@@ -80,7 +80,7 @@ async def test_answer_over_the_limit_is_refused_here() -> None:
     assert await calls.outcome() == "too_large"
 
 
-async def test_handler_that_hangs_is_ended() -> None:
+async def test_a_hanging_handler_times_out() -> None:
     calls = Calls(Limits(serve_seconds=0.01))
 
     async def handler(_peer_id: str, _payload: bytes) -> bytes:
@@ -91,7 +91,7 @@ async def test_handler_that_hangs_is_ended() -> None:
     assert await calls.outcome() == "timed_out"
 
 
-async def test_one_peer_cannot_take_all_places() -> None:
+async def test_concurrent_requests_are_limited_per_peer_and_in_total() -> None:
     calls = Calls(Limits(serve_per_peer=2, serve_total=3))
     gate = asyncio.Event()
 
@@ -110,7 +110,7 @@ async def test_one_peer_cannot_take_all_places() -> None:
     assert calls.counters.snapshot()["requests_refused"] == 2
 
 
-async def test_request_given_up_before_its_first_step_frees_its_place() -> None:
+async def test_a_request_cancelled_before_it_starts_frees_its_slot() -> None:
     calls = Calls(Limits(serve_per_peer=1))
 
     async def handler(_peer_id: str, _payload: bytes) -> bytes:
@@ -124,7 +124,7 @@ async def test_request_given_up_before_its_first_step_frees_its_place() -> None:
 
 
 @pytest.mark.slow
-async def test_close_cancels_what_runs_and_refuses_the_rest() -> None:
+async def test_close_cancels_running_handlers_and_refuses_new_requests() -> None:
     calls = Calls()
     cancelled = asyncio.Event()
 

@@ -26,7 +26,7 @@ def answers(key=BOB, certificate=b"of bob"):
 
 
 @given(st.integers(1, 130), st.sampled_from([BOB, None]))
-def test_both_ends_learn_who_the_other_is_however_the_bytes_are_cut(size, expects):
+def test_both_ends_authenticate_each_other_with_any_chunk_size(size, expects):
     def feed(end, data):
         return b"".join(end.feed(data[at : at + size]) for at in range(0, len(data), size))
 
@@ -39,7 +39,7 @@ def test_both_ends_learn_who_the_other_is_however_the_bytes_are_cut(size, expect
 
 
 @given(st.integers(0, 8 * (32 + 128 + 96) - 1))
-def test_no_bit_can_be_changed_on_the_way(bit):
+def test_flipping_any_bit_fails_the_handshake(bit):
     def changed(data, start):
         at = bit - 8 * start
         return (int.from_bytes(data) ^ 1 << at).to_bytes(len(data)) if 0 <= at < 8 * len(data) else data
@@ -55,21 +55,21 @@ def test_no_bit_can_be_changed_on_the_way(bit):
     [(answers(EVE), "it is 12D3Koo"), (answers(certificate=b"behind eve"), "not of this connection")],
     ids=["another identity", "another certificate"],
 )
-def test_who_has_dialled_refuses(other, why):
+def test_the_dialer_refuses_a_wrong_identity_or_certificate(other, why):
     ada = dials()
     with pytest.raises(HandshakeError, match=why):
         ada.feed(other.feed(ada.begin()))
     assert not ada.peer_id
 
 
-def test_a_proof_for_one_node_is_none_for_another_even_with_its_certificate_and_nonces():
+def test_a_proof_cannot_be_relayed_to_another_node_with_the_same_certificate_and_nonce():
     ada, eve, bob = dials(expects=EVE), answers(EVE), answers()
     eve._nonce = bob.feed(ada.begin())[:32]
     with pytest.raises(HandshakeError):
         bob.feed(ada.feed(eve.feed(ada.begin())))
 
 
-def test_nothing_of_one_connection_counts_in_another():
+def test_messages_cannot_be_replayed_on_another_connection():
     ada, bob = dials(), answers()
     answer = bob.feed(ada.begin())
     proof = ada.feed(answer)
@@ -79,7 +79,7 @@ def test_nothing_of_one_connection_counts_in_another():
         dials().feed(answer)
 
 
-def test_a_node_does_not_take_its_own_proof_nor_itself():
+def test_a_node_refuses_a_reflected_proof_and_a_connection_to_itself():
     bob, itself = answers(), dials(BOB, expects=None)
     answer = bob.feed(itself.begin())
     with pytest.raises(HandshakeError, match="not of this connection"):

@@ -48,7 +48,7 @@ def test_every_subscriber_of_the_topic_gets_messages_in_order() -> None:
     assert counters.snapshot()["delivered"] == 400
 
 
-def test_message_is_relayed_when_every_subscriber_has_taken_it() -> None:
+def test_a_message_is_relayed_only_after_all_subscribers_accept_it() -> None:
     inbox, turns, _ = make(queue_messages=2)
     relayed: list[bytes] = []
     inbox.subscribe("t", lambda _author, payload: payload != b"bad")
@@ -60,7 +60,7 @@ def test_message_is_relayed_when_every_subscriber_has_taken_it() -> None:
     assert relayed == [b"good"]
 
 
-def test_full_queue_drops_its_oldest_and_counts() -> None:
+def test_a_full_queue_drops_and_counts_its_oldest_messages() -> None:
     inbox, turns, counters = make(queue_messages=3)
     got: list[bytes] = []
     inbox.subscribe("t", lambda _author, payload: got.append(payload))
@@ -83,7 +83,7 @@ def test_queue_is_bounded_in_bytes_too() -> None:
     assert counters.snapshot()["dropped_inbound"] == 4
 
 
-def test_flood_on_one_topic_costs_another_nothing() -> None:
+def test_a_flood_on_one_topic_does_not_delay_another() -> None:
     inbox, turns, _ = make(queue_messages=1000)
     order: list[str] = []
     inbox.subscribe("flood", lambda _author, _payload: order.append("flood"))
@@ -112,7 +112,7 @@ def test_failing_handler_is_counted_and_the_others_are_served() -> None:
     assert counters.snapshot()["handler_errors"] == 1
 
 
-def test_detached_inbox_takes_nothing_and_forgets_what_waits() -> None:
+def test_a_detached_inbox_drops_queued_and_new_messages() -> None:
     inbox, turns, _ = make()
     got: list[bytes] = []
     inbox.subscribe("t", lambda _author, payload: got.append(payload))

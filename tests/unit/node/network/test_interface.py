@@ -36,31 +36,31 @@ def test_bad_address_is_refused_with_a_remedy(address: str) -> None:
         ("/dns4/node.example/tcp/1", Peer("", ("node.example:1",))),
     ],
 )
-def test_peer_is_named_by_an_address_or_a_multiaddress(address: str, peer: Peer) -> None:
+def test_a_peer_is_parsed_from_an_address_or_a_multiaddress(address: str, peer: Peer) -> None:
     assert parse_peer(address) == peer
 
 
 @pytest.mark.parametrize("address", ["", "/", "/ip4/192.0.2.7/udp/4001/quic-v1", "/ip4/192.0.2.7", "/p2p/12D3KooX"])
-def test_what_names_no_tcp_port_is_no_peer(address: str) -> None:
+def test_an_address_without_a_tcp_port_is_refused(address: str) -> None:
     with pytest.raises(InvalidField, match="host:port"):
         parse_peer(address)
 
 
-def test_error_of_a_handler_keeps_its_codes_and_words() -> None:
+def test_a_handler_error_keeps_its_codes_and_message() -> None:
     with pytest.raises(RequestFailed, match="no such block") as caught:
         error_reply(NotFound("no such block")).value()
     assert (caught.value.remote_code, caught.value.remote_wire) == ("not_found", "ERR_NOT_FOUND")
     assert not caught.value.retryable
 
 
-def test_error_of_a_peer_is_passed_on_unchanged() -> None:
+def test_a_remote_error_is_forwarded_unchanged() -> None:
     first = RequestFailed("busy over there", remote_code="busy", remote_wire="ERR_BUSY")
     with pytest.raises(RequestFailed) as caught:
         error_reply(first).value()
     assert (caught.value.remote_code, caught.value.retryable) == ("busy", True)
 
 
-def test_long_error_message_is_cut_between_characters() -> None:
+def test_a_long_error_message_is_truncated_at_a_character_boundary() -> None:
     with pytest.raises(RequestFailed) as caught:
         error_reply(NotFound("ü" * 2000)).value()
     assert caught.value.message == "ü" * 512
@@ -79,7 +79,7 @@ def test_long_error_message_is_cut_between_characters() -> None:
         error_reply(NotFound("x")).body.replace(b"ERR_NOT_FOUND", b"ERR_NOT_KNOWN"),
     ],
 )
-def test_error_that_does_not_parse_is_an_error_too(body: bytes) -> None:
+def test_a_malformed_error_reply_raises_request_failed(body: bytes) -> None:
     with pytest.raises(RequestFailed) as caught:
         Reply(ok=False, body=body).value()
     assert caught.value.remote_code == "malformed"

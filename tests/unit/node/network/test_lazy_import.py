@@ -19,13 +19,13 @@ def printed(program: str) -> list[str]:
 
 
 @pytest.mark.slow
-def test_what_a_node_does_not_use_is_not_imported() -> None:
+def test_unused_modules_are_not_imported() -> None:
     """If a libp2p upgrade fails this test, find out why it imports more, and try to extend ``DEFERRED_MODULES``."""
     assert not (DEFERRED_MODULES | OTHERS) & set(printed("print(*sys.modules)"))
 
 
 @pytest.mark.parametrize("name", sorted(DEFERRED_MODULES))
-def test_what_comes_later_is_there(name: str) -> None:
+def test_every_deferred_module_exists(name: str) -> None:
     try:
         importlib.import_module(name)
     except ModuleNotFoundError as error:
@@ -35,7 +35,7 @@ def test_what_comes_later_is_there(name: str) -> None:
 
 
 @pytest.mark.slow
-def test_others_in_the_same_process_have_what_a_node_does_without() -> None:
+def test_deferred_modules_still_work_for_other_code_in_the_process() -> None:
     program = """
 import libp2p.network.swarm
 print(libp2p.network.swarm.ResourceManager().limits is not None)  # by a name that stood for another until now

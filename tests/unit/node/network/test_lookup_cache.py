@@ -25,7 +25,7 @@ class Answers(MemoryDiscovery):
         return [] if self.value is None else [self.value]
 
 
-async def test_providers_hold_for_ten_minutes_unless_all_are_useless() -> None:
+async def test_providers_are_cached_for_ten_minutes_unless_all_are_useless() -> None:
     answers = Answers("a")
     lookups = CachedLookups(answers)
     assert await lookups.providers("key") == [Peer("a")]
@@ -39,7 +39,7 @@ async def test_providers_hold_for_ten_minutes_unless_all_are_useless() -> None:
     assert await lookups.providers("key", useless="bcdefghijkl") == [Peer("m")]
 
 
-async def test_values_hold_for_five_minutes_and_nothing_is_not_remembered() -> None:
+async def test_values_are_cached_for_five_minutes_and_empty_results_are_not() -> None:
     answers = Answers()
     lookups = CachedLookups(answers)
     assert list(await lookups.get("key")) == []

@@ -15,7 +15,7 @@ from agentworld_node.network.libp2p.swarm import create_swarm, tcp_multiaddr
 HOUR_NS = 3600 * 10**9
 
 
-def test_a_peer_whose_clock_was_ahead_is_heard_at_once_and_an_old_record_is_not() -> None:
+def test_a_record_replaces_one_from_the_future_but_an_old_record_is_refused() -> None:
     store = create_swarm(bytes(32), counters=Counters(), changed=lambda _one, _opened: None).peerstore
     keys, now = create_new_key_pair(b"1" * 32), time.time_ns()
 

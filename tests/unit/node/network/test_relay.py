@@ -15,7 +15,7 @@ def told(of: LazyRelay) -> dict[ID, dict[str, list[bytes]]]:
     return {peer: dict(topics) for peer, topics in of.pop_announcements().items()}
 
 
-def test_peers_are_told_by_topic_once() -> None:
+def test_announcements_are_grouped_by_topic_and_sent_once() -> None:
     lazy = LazyRelay()
     assert lazy.schedule("votes", b"1", ADA, [ONE, TWO]) == []
     assert lazy.schedule("votes", b"2", BOB, [ONE]) == []
@@ -24,7 +24,7 @@ def test_peers_are_told_by_topic_once() -> None:
     assert told(lazy) == {}
 
 
-def test_who_has_told_of_a_message_is_not_told_of_it() -> None:
+def test_a_message_is_not_announced_to_a_peer_that_has_announced_it() -> None:
     lazy = LazyRelay()
     lazy.schedule("votes", b"1", ADA, [ONE, TWO])
     lazy.schedule("votes", b"2", ADA, [ONE])
@@ -33,7 +33,7 @@ def test_who_has_told_of_a_message_is_not_told_of_it() -> None:
     assert told(lazy) == {ONE: {"votes": [b"2"]}, TWO: {"votes": [b"1"]}}
 
 
-def test_who_asks_again_and_again_for_one_author_is_pushed_what_that_author_says() -> None:
+def test_an_authors_messages_are_pushed_to_a_peer_that_repeatedly_requests_them() -> None:
     lazy = LazyRelay()
     for _ in range(gossip.PUSH_AFTER_REQUESTS):
         assert lazy.schedule("votes", b"1", ADA, [ONE, TWO]) == []
@@ -42,7 +42,7 @@ def test_who_asks_again_and_again_for_one_author_is_pushed_what_that_author_says
     assert lazy.schedule("votes", b"3", BOB, [ONE, TWO]) == []
 
 
-def test_what_peers_asked_for_is_forgotten_in_time_unless_they_go_on_asking() -> None:
+def test_request_counts_expire_unless_the_peer_keeps_requesting() -> None:
     lazy = LazyRelay()
     for _ in range(gossip.PUSH_AFTER_REQUESTS):
         lazy.record_request(ADA, ONE, now=100.0)
@@ -55,7 +55,7 @@ def test_what_peers_asked_for_is_forgotten_in_time_unless_they_go_on_asking() ->
     assert lazy.needs_push(BOB, TWO)
 
 
-def test_when_too_much_waits_to_be_told_it_is_pushed() -> None:
+def test_messages_are_pushed_when_too_many_announcements_are_queued() -> None:
     lazy = LazyRelay()
     pushed = [lazy.schedule("votes", b"%d" % number, EVE, [ONE]) for number in range(1100)]
     assert pushed[:1024] == [[]] * 1024
@@ -64,7 +64,7 @@ def test_when_too_much_waits_to_be_told_it_is_pushed() -> None:
     assert lazy.schedule("votes", b"again", EVE, [ONE]) == []
 
 
-def test_authors_of_anybodys_making_use_up_no_memory() -> None:
+def test_request_counts_are_bounded_for_any_number_of_authors() -> None:
     lazy = LazyRelay()
     for number in range(20_000):
         lazy.record_request(b"%d" % number, ONE, now=1.0)

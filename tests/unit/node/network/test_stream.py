@@ -38,7 +38,7 @@ class Wire(asyncio.Transport):
         return None
 
 
-async def test_a_quiet_peer_is_pinged_and_stays_while_it_answers():
+async def test_an_idle_peer_is_pinged_and_stays_connected_while_it_answers():
     wire, pong = Wire(), FrameWriter(queue_bytes=99)
     for _ in range(3):
         assert await wire.seconds_until(Kind.PING) == 6
@@ -49,7 +49,7 @@ async def test_a_quiet_peer_is_pinged_and_stays_while_it_answers():
 
 
 @pytest.mark.slow
-async def test_a_peer_that_is_heard_elsewhere_is_pinged_seldom_and_must_answer_all_the_same():
+async def test_a_longer_ping_interval_does_not_delay_the_timeout_of_a_pending_request():
     wire = Wire()
     assert await wire.seconds_until(Kind.PING, ping_after_seconds=60) == 62
     asking = asyncio.create_task(wire.stream.request("question", b""))

@@ -46,7 +46,7 @@ async def writing(log: AuditLog) -> AsyncIterator[None]:
     log.close()
 
 
-async def test_entries_are_served_once_they_are_durable_and_go_on_after_a_restart(tmp_path: Path) -> None:
+async def test_entries_are_served_once_durable_and_the_log_continues_after_a_restart(tmp_path: Path) -> None:
     log = opened(tmp_path)
     fill(log, range(3))
     assert (log.last_sequence, entries(log)) == (0, [])
@@ -59,7 +59,7 @@ async def test_entries_are_served_once_they_are_durable_and_go_on_after_a_restar
     assert [json.loads(line)["sequence"] for line in again.lines(3, 1)] == [4]
 
 
-def test_the_same_outcome_is_written_once_and_a_change_of_it_again(tmp_path: Path) -> None:
+def test_an_outcome_is_logged_only_when_it_changes(tmp_path: Path) -> None:
     log = opened(tmp_path)
     for state in ("in_sync", "in_sync", "diverged", "diverged", "in_sync"):
         log.add("comparison", {"member": "v1"}, state)
@@ -67,7 +67,7 @@ def test_the_same_outcome_is_written_once_and_a_change_of_it_again(tmp_path: Pat
     assert [entry["outcome"] for entry in entries(log)] == ["in_sync", "diverged", "in_sync"]
 
 
-def test_a_refusal_for_another_reason_is_written_also_after_a_restart(tmp_path: Path) -> None:
+def test_a_refusal_is_logged_again_only_for_a_new_reason_even_after_a_restart(tmp_path: Path) -> None:
     about = {"epoch": 2, "hash": "a" * 64}
     for reason in ("unsigned: has 0 of 1", "unsigned: has 0 of 2", "key_revoked: is by k1", "key_revoked: is by k2"):
         log = opened(tmp_path)
@@ -76,7 +76,9 @@ def test_a_refusal_for_another_reason_is_written_also_after_a_restart(tmp_path: 
     assert [entry["reason"] for entry in entries(log)] == ["unsigned: has 0 of 1", "key_revoked: is by k1"]
 
 
-def test_what_peers_cause_is_bounded_and_counted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_refusals_are_rate_limited_and_skipped_entries_are_counted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     now = 10**12
     monkeypatch.setattr(audit_log, "unix_ms", lambda: now)
     monkeypatch.setattr(audit_log, "BURST", 10)
@@ -90,7 +92,9 @@ def test_what_peers_cause_is_bounded_and_counted(tmp_path: Path, monkeypatch: py
     assert [entry["left_out"] for entry in entries(log)][-4:] == [990, 0, 0, 0]
 
 
-def test_the_oldest_entries_go_and_the_rest_stays_a_chain(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_oldest_entries_are_deleted_and_the_rest_stays_a_valid_chain(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(audit_log, "MAX_BYTES", 8_000)
     log = opened(tmp_path)
     for number in range(100):
@@ -104,7 +108,7 @@ def test_the_oldest_entries_go_and_the_rest_stays_a_chain(tmp_path: Path, monkey
     assert entries(log, after=98) == kept[-2:]
 
 
-def test_an_unfinished_line_is_cut_and_said(tmp_path: Path) -> None:
+def test_a_torn_last_line_is_truncated_and_the_truncation_is_logged(tmp_path: Path) -> None:
     log = opened(tmp_path)
     fill(log, range(3))
     log.close()
@@ -117,7 +121,7 @@ def test_an_unfinished_line_is_cut_and_said(tmp_path: Path) -> None:
     assert entries(opened(tmp_path)) == entries(again)
 
 
-def test_a_log_that_was_changed_is_kept_aside_and_said(tmp_path: Path) -> None:
+def test_a_tampered_log_is_set_aside_and_the_tampering_is_logged(tmp_path: Path) -> None:
     log = opened(tmp_path)
     fill(log, range(5))
     log.close()

@@ -67,7 +67,7 @@ def test_no_checkpoint_runs_unless_a_page_was_written_since_the_last(world: Worl
     assert spy.modes == ["PASSIVE", "RESTART"] * 2
 
 
-def test_a_checkpoint_that_a_reader_has_held_up_is_repeated_without_writers(
+def test_a_checkpoint_blocked_by_a_reader_is_retried_in_restart_mode(
     world: WorldFile, spy: Spy, tmp_path: Path
 ) -> None:
     with contextlib.closing(WorldFile.open_read_only(tmp_path / "world.sqlite")) as reader:

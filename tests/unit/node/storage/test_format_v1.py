@@ -59,7 +59,7 @@ def test_all_records_are_read_in_order(folder: Path) -> None:
 
 
 @pytest.mark.parametrize("window", [512, 4096, 10_000])
-def test_records_may_lie_anywhere_in_what_is_read_at_once(
+def test_the_read_window_size_does_not_change_the_result(
     folder: Path, window: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     flip(format_v1.segments(folder, format_v1.LOG)[0], 3000)
@@ -70,7 +70,7 @@ def test_records_may_lie_anywhere_in_what_is_read_at_once(
 
 
 @pytest.mark.parametrize("offset", [0, 9, 20, 59, 61, 70, 100, 200, 3000])
-def test_damage_costs_the_record_that_it_hits(folder: Path, offset: int) -> None:
+def test_a_flipped_bit_loses_only_the_record_that_contains_it(folder: Path, offset: int) -> None:
     log, pack = format_v1.segments(folder, format_v1.LOG)[1], format_v1.blob_locations(folder)[0]
     logged, stored = records(folder), blobs(folder)
     flip(log, offset)
@@ -82,7 +82,7 @@ def test_damage_costs_the_record_that_it_hits(folder: Path, offset: int) -> None
         assert len(lost) == 1 or offset < 60
 
 
-def test_a_record_that_was_never_finished_is_left_out(folder: Path) -> None:
+def test_a_torn_last_record_is_skipped(folder: Path) -> None:
     last = format_v1.segments(folder, format_v1.LOG)[-1]
     before = records(folder)
     os.truncate(last, last.stat().st_size - 1)
@@ -91,7 +91,7 @@ def test_a_record_that_was_never_finished_is_left_out(folder: Path) -> None:
     assert records(folder) == [record for record in before if record.sequence < int(last.stem)]
 
 
-def test_a_sector_that_cannot_be_read_costs_what_lies_in_it(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unreadable_sector_loses_only_some_records(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     before, read = records(folder), os.pread
 
     def refuse(descriptor: int, length: int, offset: int) -> bytes:
@@ -105,7 +105,7 @@ def test_a_sector_that_cannot_be_read_costs_what_lies_in_it(folder: Path, monkey
     assert len(after) > len(before) / 4
 
 
-def test_another_failure_of_the_disk_is_no_damage(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_other_disk_errors_are_raised_and_not_treated_as_damage(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: object) -> bytes:
         raise OSError(errno.ENXIO, os.strerror(errno.ENXIO))
 
@@ -114,7 +114,7 @@ def test_another_failure_of_the_disk_is_no_damage(folder: Path, monkeypatch: pyt
         records(folder)
 
 
-def test_a_change_of_the_pins_that_was_interrupted_is_undone(folder: Path, tmp_path: Path) -> None:
+def test_an_interrupted_pin_transaction_is_rolled_back_without_changing_files(folder: Path, tmp_path: Path) -> None:
     pins, query = folder / "pins.sqlite", "SELECT key(hash), note FROM pins"
     before = list(format_v1.rows(pins, query))
     with contextlib.closing(sqlite3.connect(pins)) as connection:
@@ -129,7 +129,7 @@ def test_a_change_of_the_pins_that_was_interrupted_is_undone(folder: Path, tmp_p
     assert files_below(interrupted) == files
 
 
-def test_earlier_releases_refuse_a_guarded_folder(folder: Path) -> None:
+def test_the_guard_replaces_the_old_files_with_a_header_that_earlier_releases_refuse(folder: Path) -> None:
     (folder / WORLD_DB).touch()
     format_v1.install_guard(folder, files=LOCAL_FILES)
     header = folder / "log" / "00000000000000000001.wal"
@@ -143,7 +143,9 @@ def test_earlier_releases_refuse_a_guarded_folder(folder: Path) -> None:
     assert header.stat().st_mtime_ns == written
 
 
-def test_a_folder_is_former_as_long_as_only_old_files_have_something(tmp_path: Path, kept: dict[str, Path]) -> None:
+def test_a_directory_needs_migration_while_only_the_format_1_files_have_data(
+    tmp_path: Path, kept: dict[str, Path]
+) -> None:
     assert all(format_v1.needs_migration(folder) for folder in kept.values())
     assert not format_v1.needs_migration(tmp_path)
     format_v1.install_guard(tmp_path, files=LOCAL_FILES)

@@ -20,7 +20,7 @@ def world(tmp_path: Path):
         yield opened
 
 
-def test_the_disk_gets_back_as_many_pages_as_one_asks_for(world: WorldFile) -> None:
+def test_shrink_releases_the_requested_number_of_pages(world: WorldFile) -> None:
     stored = world.put(random.randbytes(10 * PAGE) for _ in range(20))
     world.delete(stored)
     before = world._pages()[0]
@@ -28,7 +28,7 @@ def test_the_disk_gets_back_as_many_pages_as_one_asks_for(world: WorldFile) -> N
     assert world._pages()[0] <= before - 100
 
 
-def test_the_log_begins_anew_though_somebody_writes(world: WorldFile, tmp_path: Path) -> None:
+def test_a_checkpoint_resets_the_write_ahead_log_despite_a_concurrent_writer(world: WorldFile, tmp_path: Path) -> None:
     log = tmp_path / "world.sqlite-wal"
     before, _ = written_log(log)
     with ThreadPoolExecutor() as threads:
@@ -41,7 +41,7 @@ def test_the_log_begins_anew_though_somebody_writes(world: WorldFile, tmp_path: 
     assert written_log(log)[0] != before
 
 
-def test_removals_count_as_what_they_write(world: WorldFile, tmp_path: Path) -> None:
+def test_deletions_count_toward_the_uncheckpointed_bytes(world: WorldFile, tmp_path: Path) -> None:
     stored = world.put(random.randbytes(100) for _ in range(20_000))
     world.checkpoint()
     world.delete(random.sample(stored, 500))

@@ -13,7 +13,7 @@ from agentworld_node.storage.errors import StorageFull, WorldFileDamaged
 from agentworld_node.storage.world_file import WorldFile
 
 
-def test_a_file_that_may_not_grow_is_full_and_goes_on_when_it_may(tmp_path: Path) -> None:
+def test_a_file_size_limit_raises_storage_full_until_it_is_lifted(tmp_path: Path) -> None:
     """SQLite reports a quota or a file size limit as an I/O error, and not as a full disk."""
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     blobs = iter(lambda: random.randbytes(50_000), b"")
@@ -28,7 +28,7 @@ def test_a_file_that_may_not_grow_is_full_and_goes_on_when_it_may(tmp_path: Path
         assert world.has(stored)
 
 
-def test_what_the_disk_cannot_read_is_damaged(tmp_path: Path) -> None:
+def test_a_read_error_is_reported_as_damage(tmp_path: Path) -> None:
     error = sqlite3.OperationalError("disk I/O error")
     error.sqlite_errorcode = sqlite3.SQLITE_IOERR_READ
     with WorldFile(tmp_path / "world.sqlite") as world, pytest.raises(WorldFileDamaged), world.raw_connection():

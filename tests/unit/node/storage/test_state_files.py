@@ -16,7 +16,7 @@ def state(number: int) -> Tree:
     return Tree.empty().update({b"number": number.to_bytes(8, "big")})
 
 
-def test_a_state_is_there_again_after_a_restart(tmp_path: Path) -> None:
+def test_cached_states_survive_a_restart(tmp_path: Path) -> None:
     files = StateFiles(tmp_path / "states", LOCAL_FILES)
     assert files.nearest(9) == 0
     for height in (3, 6):
@@ -27,7 +27,7 @@ def test_a_state_is_there_again_after_a_restart(tmp_path: Path) -> None:
     assert again.missing(range(3, 13, 3)) == [9, 12]
 
 
-def test_where_room_is_short_the_states_lie_further_apart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_cache_thins_out_its_states_evenly(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     files = StateFiles(tmp_path, LOCAL_FILES)
     monkeypatch.setattr(state_files, "MAX_CACHE_BYTES", 5 * 4096)  # each file occupies at least 4096 bytes
     for height in range(1, 33):
@@ -40,14 +40,14 @@ def test_where_room_is_short_the_states_lie_further_apart(tmp_path: Path, monkey
     files.put(31, state(31))
 
 
-def test_a_large_state_is_left_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_oversized_state_is_not_cached(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(state_files, "MAX_STATE_BYTES", 10)
     StateFiles(tmp_path, LOCAL_FILES).put(1, state(1))
     assert not [*tmp_path.iterdir()]
 
 
 @pytest.mark.slow
-def test_a_file_that_cannot_be_read_is_no_state(tmp_path: Path) -> None:
+def test_a_damaged_file_is_a_cache_miss(tmp_path: Path) -> None:
     (tmp_path / "7").write_bytes(b"damaged")
     files = StateFiles(tmp_path, LOCAL_FILES)
     assert files.get(7) is None

@@ -30,7 +30,7 @@ def test_votes_survive_a_kill(killed: Path) -> None:
         assert votes.above(6) == VOTES[6:]
 
 
-def test_it_is_noticed_when_the_log_is_damaged_before_later_votes(killed: Path) -> None:
+def test_damage_before_later_votes_in_the_write_ahead_log_is_detected(killed: Path) -> None:
     log = killed.with_name("killed.sqlite-wal")
     data = log.read_bytes()
     at = data.index(VOTES[3].message)
@@ -39,7 +39,7 @@ def test_it_is_noticed_when_the_log_is_damaged_before_later_votes(killed: Path) 
         check_wal(killed)
 
 
-def test_a_vote_that_a_power_cut_has_torn_was_never_sent(killed: Path) -> None:
+def test_a_torn_last_vote_is_dropped_without_an_error(killed: Path) -> None:
     log = killed.with_name("killed.sqlite-wal")
     data = log.read_bytes()
     at = data.index(VOTES[7].message)
@@ -49,14 +49,14 @@ def test_a_vote_that_a_power_cut_has_torn_was_never_sent(killed: Path) -> None:
         assert votes.highest == 7
 
 
-def test_what_a_log_had_before_it_began_anew_is_no_damage(killed: Path) -> None:
+def test_stale_frames_after_a_log_reset_are_not_damage(killed: Path) -> None:
     with VotesFile(killed) as votes:
         votes._rows("PRAGMA wal_checkpoint(RESTART)")
         votes.put(SignedMessage(9, VOTE, b"new"))
         check_wal(killed)
 
 
-def test_a_log_may_end_anywhere_in_the_last_write(killed: Path) -> None:
+def test_a_log_truncated_in_its_last_write_is_not_damage(killed: Path) -> None:
     log = killed.with_name("killed.sqlite-wal")
     data = log.read_bytes()
     for length in (0, 7, 31, 32, 40, 56, 4096, *range(len(data) - 4200, len(data), 97)):

@@ -12,7 +12,7 @@ from agentworld_node.storage.errors import BlobNotFound
 from agentworld_node.storage.world_file import BlobRef, Pin, WorldFile
 
 
-def test_each_blob_is_answered_in_order_also_when_it_comes_twice(tmp_path: Path) -> None:
+def test_put_and_get_all_keep_the_order_of_blobs_including_duplicates(tmp_path: Path) -> None:
     items = [b"one" * 100, b"", b"one" * 100, b"two"]
     with WorldFile(tmp_path / "world.sqlite") as world:
         for together in (True, False):
@@ -20,7 +20,7 @@ def test_each_blob_is_answered_in_order_also_when_it_comes_twice(tmp_path: Path)
         assert world.get_all(world.put(items)) == items
 
 
-def test_the_last_blob_of_a_place_takes_the_content_with_it(tmp_path: Path) -> None:
+def test_shared_content_is_freed_when_its_last_blob_is_deleted(tmp_path: Path) -> None:
     items = [random.randbytes(50_000) for _ in range(40)]
     with WorldFile(tmp_path / "world.sqlite") as world:
         before = world.used_bytes
@@ -33,7 +33,7 @@ def test_the_last_blob_of_a_place_takes_the_content_with_it(tmp_path: Path) -> N
             world.get(names[0])
 
 
-def test_what_is_pinned_is_not_removed(tmp_path: Path) -> None:
+def test_a_pinned_blob_is_not_deleted(tmp_path: Path) -> None:
     with WorldFile(tmp_path / "world.sqlite") as world:
         kept, gone = world.put([b"kept", b"gone"], together=True)
         world.pin(Pin(kept, "blob", 0, "", 0), [BlobRef(kept, "blob", 0)])
