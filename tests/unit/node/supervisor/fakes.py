@@ -1,4 +1,7 @@
-"""A world without processes: nodes and their chain of directories in memory, the home's files in a temporary folder."""
+"""Fakes that run the supervisor's reconciler without node processes.
+
+The nodes and their chain of membership directories are simulated in memory. The world directory consists of real files.
+"""
 
 from __future__ import annotations
 
@@ -58,7 +61,10 @@ IDLE = ProgressVerdict(state="Idle", message="idle: no actions wait")
 
 
 class Chain:
-    """The nodes' shared ledger as far as directories go: one that is submitted is announced, then in force."""
+    """A fake ledger that all nodes share, and that contains only membership directories and revocations.
+
+    A submitted directory is announced by the next block, and activated by the block after that.
+    """
 
     def __init__(self) -> None:
         self.directories: list[Directory] = []
@@ -68,7 +74,7 @@ class Chain:
         self.silent: set[str] = set()
         self.behind: set[str] = set()
         self.refuses: AgentWorldError | None = None
-        """What it answers to every directory."""
+        """If set, the error with which every submitted directory is refused."""
         self.offered: list[Directory] = []
         self.warnings: dict[str, tuple[str, ...]] = {}
         self.progress: dict[str, ProgressVerdict] = {}
@@ -79,7 +85,7 @@ class Chain:
         return self.directories[-1]
 
     def advance(self) -> None:
-        """One block, if a quorum has caught up and has keys that count."""
+        """Simulate one block, if a quorum of the members is reachable, is in sync and has valid keys."""
         able = [
             member.weight
             for member in self.current.members
@@ -133,7 +139,7 @@ class FakeClient:
 
 
 class FakePoller(StatusPoller):
-    """Says of every running node what a healthy node would say; its keys are those of its folder."""
+    """A poller that returns a simulated status for every running node, with the keys from the node's key directory."""
 
     def __init__(self, home: WorldDir, chain: Chain, fleet: Fleet):
         super().__init__()
@@ -183,7 +189,7 @@ class FakePoller(StatusPoller):
 
 
 class FakeProcess:
-    """A process that is always fine."""
+    """A node process that never fails."""
 
     pid: int | None = 1
     starts = 1
@@ -193,7 +199,7 @@ class FakeProcess:
 
 
 class FakeFleet(Fleet):
-    """Starts nothing; remembers who was started and stopped."""
+    """A fleet that starts no processes, and records each start and stop in ``history``."""
 
     def __init__(self, home: WorldDir):
         super().__init__(home, entry_port=0)
@@ -211,7 +217,10 @@ class FakeFleet(Fleet):
 
 
 class OneMachine:
-    """A supervisor's parts put together over fakes; ``restart`` is what a killed supervisor's successor begins with."""
+    """A supervisor's reconciler, wired to the fakes.
+
+    ``restart`` discards the supervisor's in-memory state, as if it had been killed and started again.
+    """
 
     def __init__(self, folder: Path, what: DesiredState, chain: Chain | None = None):
         self.home = WorldDir(folder)
@@ -249,7 +258,7 @@ class OneMachine:
         return [await self.once() for _ in range(count)][-1]
 
     async def settle(self, *, limit: int = 60) -> WorldState:
-        """Runs passes until two in a row have nothing to do."""
+        """Reconcile until two consecutive results have converged, and return the last state."""
         seen: list[WorldState] = []
         while len(seen) < limit:
             seen.append(await self.once())

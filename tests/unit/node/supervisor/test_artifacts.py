@@ -1,4 +1,4 @@
-"""On one machine the modules of a genesis come from ConfigMaps among the manifests, or from files beside them."""
+"""The supervisor finds the modules of a genesis in ConfigMaps among the manifests, or in files next to them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The folder of a new world appears whole or not at all."""
+"""The directory of a new world is created atomically."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_after_an_error_there_is_no_folder_and_the_next_time_it_goes_on(tmp_path
     with pytest.raises(OSError, match="too long"), create_dir_atomically(tmp_path / "aurora") as folder:
         (folder / ("x" * 300)).mkdir()
     assert not [*tmp_path.iterdir()]
-    (tmp_path / ".aurora.new" / "keys").mkdir(parents=True)  # of one that was killed
+    (tmp_path / ".aurora.new" / "keys").mkdir(parents=True)  # left over from a killed process
     with create_dir_atomically(tmp_path / "aurora"):
         pass
     assert [path.name for path in (tmp_path / "aurora").iterdir()] == ["lock"]

@@ -1,4 +1,4 @@
-"""What editors do to a file, and what of it counts as a save."""
+"""The file watcher reports each completed save once, however the editor writes the file."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from agentworld_node.supervisor.file_watcher import POLLS_UNTIL_DELETED, FileWat
 
 
 def looks(saves: FileWatcher, count: int = 3) -> int:
-    """Looks several times, as time passes, and returns how often something was saved."""
+    """Poll ``count`` times, and return the number of saves that were reported."""
     return sum(saves.poll() for _ in range(count))
 
 

@@ -1,4 +1,4 @@
-"""Ports of the nodes of one machine, and the one that clients use."""
+"""Port allocation for local nodes, including the entry port that clients use."""
 
 from __future__ import annotations
 

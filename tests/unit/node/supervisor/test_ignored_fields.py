@@ -1,4 +1,4 @@
-"""What changes nothing on one machine is said, field by field."""
+"""The supervisor reports each manifest field that has no effect outside Kubernetes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Manifests are read as kubectl reads them, and everything wrong with them is said at once."""
+"""Manifests are read as kubectl reads them, and all their errors are reported together."""
 
 from __future__ import annotations
 

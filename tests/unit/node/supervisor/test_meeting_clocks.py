@@ -1,4 +1,4 @@
-"""A party that joins compares its clock with the parties that it meets."""
+"""A party that joins a shared world compares its clock with those of the nodes that it connects to."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.unit.control.parties import SharedWorld
         (-600_000, ["this machine's clock is 10 minutes ahead of ada-0"]),
         (600_000, ["this machine's clock is 10 minutes behind ada-0"]),
         (2000, []),
-        (None, []),  # version 0.1.0 does not tell its time
+        (None, []),  # version 0.1.0 does not report its time
     ],
 )
 async def test_a_clock_that_differs_is_named(tmp_path: Path, offset_ms: int | None, expected: list[str]) -> None:

@@ -1,4 +1,4 @@
-"""What is declared: merging manifests, and what a merge refuses."""
+"""Merging manifests into the desired state, and the changes that a merge refuses."""
 
 from __future__ import annotations
 
@@ -154,6 +154,6 @@ def test_more_revoked_keys_than_a_directory_holds_are_refused_before_any_is_sign
     assert "spec.revoked: would revoke more than 4096 keys" in says
     assert "96 are left" in says
     apply(full, *keys(4000, 4096))
-    # An earlier release took more. They cannot be taken back, and the world can still be changed.
+    # An earlier release accepted more revocations. They cannot be undone, so they must not block other changes.
     items = parse_documents(("world.json", item) for item in keys(4000, 5000)).manifests
     apply(DesiredState((*full.items, *items)), world(5))

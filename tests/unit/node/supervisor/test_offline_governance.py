@@ -1,4 +1,4 @@
-"""Governance whose private keys are not on the machine: documents wait in the folder ``unsigned`` for signatures."""
+"""With offline governance keys, drafts wait in the directory ``unsigned`` until the key holders have signed them."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def sign(folder: Path, *signers: Ed25519Signer) -> None:
 
 
 def begin(folder: Path) -> OneMachine:
-    """Returns a world whose genesis two of three have signed."""
+    """Create a world with three offline governance keys and a threshold of two, and sign its genesis."""
     home = WorldDir(folder)
     home.prepare()
     fleet = FakeFleet(home)
@@ -68,7 +68,7 @@ async def test_a_directory_waits_for_two_of_three_and_says_who_is_missing(tmp_pa
     assert "directory epoch 2 of world aurora (add aurora-1) waits for signatures: 2 more of" in problem
     assert f"agentworld governance sign {tmp_path}/unsigned/directory-2.cbor --key KEY" in problem
     sign(tmp_path, ADA)
-    # The supervisor is killed: its successor goes on with the same document.
+    # The supervisor is killed, and the next one continues with the same draft.
     machine.restart()
     assert "1 more of" in (await machine.passes(2)).problems[0]
     sign(tmp_path, EVE)

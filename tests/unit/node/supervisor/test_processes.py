@@ -1,4 +1,4 @@
-"""Keeping a node running: whatever goes wrong is told, and the node is started again."""
+"""The supervisor reports every failure of a node process, and restarts the process."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
 
 async def eventually(condition: Callable[[], bool]) -> None:
     async with asyncio.timeout(60):
-        while not condition():  # noqa: ASYNC110 - of processes there are no events
+        while not condition():  # noqa: ASYNC110 - the process has no event to wait for
             await asyncio.sleep(0.01)
 
 
@@ -51,7 +51,7 @@ async def test_whatever_a_start_fails_of_the_next_one_follows(tmp_path: Path, mo
     def refuse(*_: Any, **__: Any) -> bool:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    monkeypatch.setattr(processes, "write_file", refuse)  # the file of its process id, which it can do without
+    monkeypatch.setattr(processes, "write_file", refuse)  # fails the write of the pid file, which is optional
     process = NodeProcess("aurora-0", tmp_path, command=SLEEP, prepare=prepare)
     process.start()
     try:
@@ -76,7 +76,7 @@ def test_a_node_that_was_left_behind_is_ended_but_not_by_a_copy_of_its_folder(tm
     waiting = (sys.executable, "-c", "import sys; print(flush=True); sys.stdin.read()", str(original / "config.json"))
     with subprocess.Popen(waiting, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as left:
         assert left.stdout is not None
-        left.stdout.readline()  # until a new program has begun, the kernel does not know its command line
+        left.stdout.readline()  # the kernel shows the new command line only after the program has started
         noted = json.dumps({"pid": left.pid, "started": start_time(left.pid)})
         (original / "pid").write_text(noted)
         shutil.copytree(original, copy)

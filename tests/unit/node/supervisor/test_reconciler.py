@@ -1,6 +1,6 @@
-"""The supervisor's passes over nodes in memory: processes, files, and what people are told.
+"""The supervisor's reconciler with simulated nodes: processes, files and the reported status.
 
-What the driver of members and keys decides in any home is in ``tests/unit/control``.
+The membership and key logic that it shares with the operator is tested in ``tests/unit/control``.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from tests.unit.node.supervisor.fakes import Chain, OneMachine, declared, govern
 
 
 class Clock:
-    """Wall time that a test moves."""
+    """A wall clock that the test advances."""
 
     def __init__(self) -> None:
         self.now = 1_700_000_000_000
@@ -51,7 +51,7 @@ def states(state: WorldState, name: str = "aurora-0") -> list[tuple[int, str]]:
 
 
 def written(folder: Path) -> dict[Path, int]:
-    """When each file was last written."""
+    """Return the modification time of each path below a directory."""
     return {path: path.stat().st_mtime_ns for path in folder.rglob("*")}
 
 
@@ -60,7 +60,7 @@ def private_keys(folder: Path) -> list[str]:
 
 
 def modes(folder: Path) -> set[str]:
-    """The modes of all files."""
+    """Return the distinct permission modes of all files below a directory."""
     return {oct(path.stat().st_mode & 0o777) for path in folder.rglob("*") if path.is_file()}
 
 
@@ -290,7 +290,7 @@ async def test_observers_and_gateways_come_and_go_with_their_replicas(tmp_path: 
 
 
 class Killed(BaseException):
-    """The supervisor is killed here."""
+    """Simulates that the supervisor was killed."""
 
 
 @pytest.mark.slow
@@ -299,7 +299,7 @@ class Killed(BaseException):
 async def test_killed_at_any_write_the_next_supervisor_arrives_at_the_same(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, clock: Clock, first: int, after_write: bool
 ) -> None:
-    """The files of each step; the steps themselves are in ``tests/unit/control``."""
+    """This covers the files that each step writes. The steps themselves are tested in ``tests/unit/control``."""
     overlap: dict[str, Any] = {"rotation": {"overlap": "1s"}}
     start = OneMachine(tmp_path / "start", declared(world(1)))
     await start.settle()
@@ -330,7 +330,7 @@ async def test_killed_at_any_write_the_next_supervisor_arrives_at_the_same(
 
 
 async def finish(machine: OneMachine, clock: Clock) -> WorldState:
-    """Runs until all is done, the overlap of retired keys included."""
+    """Reconcile until the world has converged and the overlap of retired keys has ended."""
     await machine.settle()
     clock.now += 2_000
     await machine.once()
@@ -338,7 +338,10 @@ async def finish(machine: OneMachine, clock: Clock) -> WorldState:
 
 
 def kill_at_write(patch: pytest.MonkeyPatch, number: int, after: bool) -> Callable[[], bool]:
-    """Raises Killed at the numbered write of the home; the result says whether it came to that."""
+    """Raise ``Killed`` before or after the given write to the world directory, counted from 0.
+
+    Return a function that returns whether that write was reached.
+    """
     count = iter(range(1_000_000))
     fired: list[int] = []
 
@@ -362,7 +365,7 @@ def kill_at_write(patch: pytest.MonkeyPatch, number: int, after: bool) -> Callab
 
 
 def only_changes(killing: Callable[..., Any], write: Callable[..., bool]) -> Callable[..., bool]:
-    """Counts only writes that change something; the others touch no file."""
+    """Apply ``killing`` only to writes that change a file, because the other writes do not touch the disk."""
     counted = killing(write)
 
     def wrapper(path: Path, data: bytes, **named: Any) -> bool:

@@ -1,4 +1,4 @@
-"""What a restored world gets besides its blocks."""
+"""A restore recreates the Secrets of node identities that the user supplied."""
 
 from __future__ import annotations
 

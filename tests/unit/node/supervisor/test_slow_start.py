@@ -34,7 +34,7 @@ RUNNING = dataclasses.replace(state_with(phase="Voting"), phase="Running", settl
 
 
 def scripted_supervisor(monkeypatch: pytest.MonkeyPatch, states: Iterable[WorldState]) -> SimpleNamespace:
-    """Return a client whose every answer takes a minute on the clock of the code that waits."""
+    """Return a fake client that answers with ``states``. Each answer advances the waiting code's clock by a minute."""
     remaining, clock = iter([*states, RUNNING]), SimpleNamespace(now=0.0)
 
     async def next_state() -> WorldState:

@@ -1,4 +1,4 @@
-"""What people are told about a world that runs."""
+"""The status of a running local world: serialization, descriptions of changes, and the terminal output."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the supervisor takes from the status of nodes, and from nodes that do not answer."""
+"""The status poller's handling of valid, invalid and missing answers from nodes."""
 
 from types import SimpleNamespace
 from typing import Any

@@ -1,4 +1,4 @@
-"""Whoever waits for a supervisor, or stops it, is told and obeyed also when it cannot say where it answers."""
+"""Commands can wait for a supervisor and stop it, even if it could not record the address of its control endpoint."""
 
 from __future__ import annotations
 
@@ -26,7 +26,8 @@ time.sleep(60)
 async def test_a_supervisor_without_room_for_its_record_is_told_of_and_can_be_stopped(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with subprocess.Popen([sys.executable, "-c", HOLDER, str(tmp_path)], stdout=subprocess.PIPE) as holder:  # noqa: ASYNC220 - it is the supervisor
+    # a stand-in for the supervisor
+    with subprocess.Popen([sys.executable, "-c", HOLDER, str(tmp_path)], stdout=subprocess.PIPE) as holder:  # noqa: ASYNC220
         assert holder.stdout is not None
         assert holder.stdout.readline() == b"held\n"
         monkeypatch.setattr(waiting, "PROBLEM_TIMEOUT_SECONDS", 0.0)
@@ -38,7 +39,7 @@ async def test_a_supervisor_without_room_for_its_record_is_told_of_and_can_be_st
 
 
 async def test_a_world_that_is_reset_while_it_starts_names_no_log_that_is_gone(tmp_path: Path) -> None:
-    with subprocess.Popen(["true"]) as supervisor:  # noqa: ASYNC220 - it ends at once
+    with subprocess.Popen(["true"]) as supervisor:  # noqa: ASYNC220 - exits immediately
         supervisor.wait()
     with pytest.raises(NotAvailable, match=r"^the world was reset while it started; start it again$"):
         await waiting.until_running(tmp_path, supervisor, tmp_path / "out")

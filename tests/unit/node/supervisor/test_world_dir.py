@@ -1,4 +1,4 @@
-"""The folder of a world: whole files, for their owner alone, and one supervisor at a time."""
+"""The world directory: its files, recovery from damage, the supervisor's lock and record, and port allocation."""
 
 from __future__ import annotations
 

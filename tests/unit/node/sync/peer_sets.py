@@ -1,4 +1,4 @@
-"""A peer that holds a signed set of its own, whatever is in it."""
+"""A fake peer that serves a signed set with arbitrary items, including invalid ones."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from agentworld_node.sync.signed_set import RefusedMessages, SignedSet, SignedSe
 
 
 class PeerSet(SignedSet[Any]):
-    """Items that their holder never checks, labelled as the set that it answers for labels them."""
+    """A read-only set of unverified items, with the topic, request name and labels of the set class ``like``."""
 
     def __init__(self, like: type[SignedSet[Any]], *items: Any):
         self.gossip, self.request, self._like, self._items = like.gossip, like.request, like, items
@@ -44,7 +44,7 @@ class PeerSet(SignedSet[Any]):
 
 
 def offer(peer: Network, like: type[SignedSet[Any]], *items: Any) -> list[bytes]:
-    """Has a peer answer with these items; returns the list of the questions that come."""
+    """Make ``peer`` serve these items, and return a list that records the requests that it receives."""
     refused = RefusedMessages(Metrics(), PeerScores())
     exchange = SignedSetExchange(PeerSet(like, *items), world_id="aurora", network=peer, refused=refused)
     asked: list[bytes] = []

@@ -1,4 +1,4 @@
-"""History behind a start at a snapshot: it comes from any peer, block by block, and nobody can change it."""
+"""A node that started from a snapshot backfills the earlier blocks from any peer, and verifies each of them."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ FIRST = 9
 
 @pytest.fixture(scope="module")
 def chain() -> Chain:
-    """13 blocks with snapshots at 3, 6, 9 and 12, and a directory in the second."""
+    """Return 13 blocks with snapshots at heights 3, 6, 9 and 12, and a membership directory in the second block."""
     return long_chain()
 
 
@@ -47,7 +47,7 @@ def history(it: Rig) -> HistoryFetcher:
 
 
 class Archivist:
-    """A peer that has all blocks, and gives at most ``most`` in one answer; a test may change them."""
+    """A peer that serves all blocks, at most ``most`` per response. A test can set ``change`` to tamper with them."""
 
     def __init__(self, chain: Chain, *, most: int = 99):
         self.chain = chain
@@ -175,7 +175,7 @@ async def test_a_gateway_answers_for_the_blocks_that_it_does_not_store(alone: Me
 
 @pytest.mark.slow
 async def test_while_no_peer_answers_an_old_action_is_not_refused_for_good(alone: MemoryWorld) -> None:
-    """Its client would sign it again, and act twice."""
+    """After a permanent error, the client would sign the action again, and act twice."""
     (first,) = await alone.start("v0")
     await grow(alone, "v0", 13)
     (gateway,) = await alone.start("g0", roles=("gateway",), retain_snapshots=1)
@@ -194,7 +194,10 @@ async def test_while_no_peer_answers_an_old_action_is_not_refused_for_good(alone
 
 
 async def test_a_node_that_others_count_on_removes_nothing(alone: MemoryWorld) -> None:
-    """Its own role may have changed before the directory; two such nodes could trust each other."""
+    """A node's own role can change before the membership directory does.
+
+    Two such nodes could otherwise each prune a block because the other one still has it.
+    """
     (first,) = await alone.start("v0")
     await grow(alone, "v0", 2)
     (other,) = await alone.start("g0")
@@ -207,7 +210,7 @@ async def test_a_node_that_others_count_on_removes_nothing(alone: MemoryWorld) -
 
 @pytest.mark.slow
 async def test_a_gateway_that_begins_at_a_snapshot_knows_what_was_committed_just_before(alone: MemoryWorld) -> None:
-    """A client may ask it for a receipt that it was waiting for at another gateway."""
+    """A client may ask this gateway for a receipt that it was waiting for at another one."""
     await alone.start("v0")
     await grow(alone, "v0", 12)
     (someone,), entered = registrations(1, prefix="z")
@@ -223,7 +226,7 @@ async def test_a_gateway_that_begins_at_a_snapshot_knows_what_was_committed_just
 
 
 async def grow_and_forget(alone: MemoryWorld, late: RunningNode, *, prefix: str) -> None:
-    """Lets an agent enter and move while a node is away, until the validator lacks the node's next block."""
+    """Stop the node ``late``, and commit blocks until the validator has pruned the next block that ``late`` needs."""
     (someone,), entered = registrations(1, prefix=prefix)
     await late.stop()
     ledger = alone.nodes["v0"].node.ledger
@@ -250,7 +253,7 @@ async def test_a_gateway_whose_next_block_nobody_has_begins_again_with_what_wait
     await eventually(lambda: late.node.not_ready() is None, what="the gateway")
     assert late.node.ledger.start_height > 3
     await eventually(lambda: late.node.ledger.chain == alone.nodes["v0"].node.ledger.chain, what="the same chain")
-    # Nobody knows any more what became of the other one. Where it was passed on again, it is refused as done.
+    # The receipt of the other action is pruned. If the action was gossiped again, it fails with already_exists.
     with contextlib.suppress(NotFound):
         again = await late.node.gateway.receipt(entered[0].action_id)
         assert (again.ok, again.code) == (False, "already_exists")
@@ -293,7 +296,7 @@ async def test_a_node_that_no_peer_can_bring_up_to_date_says_what_to_do(alone: M
 @pytest.mark.slow
 async def test_the_disk_of_a_gateway_stays_flat_once_a_peer_serves_what_it_gives_up(alone: MemoryWorld) -> None:
     (first,) = await alone.start("v0")
-    # As in the first release, which has the blocks and cannot give their events.
+    # Simulate the first release, which has the blocks but cannot serve their events.
     del first.network._server._handlers[GET_CONTENT]
     (gateway,) = await alone.start("g0", roles=("gateway",), retain_snapshots=1)
     ledger = gateway.node.ledger

@@ -1,4 +1,4 @@
-"""A running node gets back from its peers what its disk has lost or damaged."""
+"""A running node fetches missing or corrupt blobs again from its peers."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.unit.node.sync.test_state_sync import grow
 
 @pytest.fixture
 async def block(alone: MemoryWorld) -> WorldBlock:
-    """The first block of two running nodes."""
+    """Start two nodes, and return their first block."""
     await alone.start()
     await alone.commit("v0", registrations(3)[1])
     await alone.height(1)
@@ -111,7 +111,7 @@ async def test_what_a_stranger_asks_for_is_not_looked_for_elsewhere(alone: Memor
 async def test_a_node_that_has_lost_its_blobs_is_whole_again(
     alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch, kept_snapshots: int
 ) -> None:
-    """Peers give it the blocks again, whether it has lost all or all but a snapshot."""
+    """The node loses either all blobs, or all except those of one snapshot."""
     monkeypatch.setattr(blob_repair, "RETRY_SECONDS", 0.05)
     await alone.start()
     await grow(alone, "v0", 7)

@@ -1,4 +1,4 @@
-"""Blobs between nodes: small and large ones arrive whole, whoever lies, lacks them, stalls or goes away."""
+"""Blobs of any size are fetched intact, even if peers lie, are missing them, stall or disconnect."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ LARGE = RNG.randbytes(5 * PIECE_BYTES + 77)
 
 
 class Peers:
-    """Nodes with blobs of their own on one hub; ``me`` has none."""
+    """Nodes on one in-memory hub, each with its own blobs. The node ``me`` is the one that fetches."""
 
     def __init__(self) -> None:
         self.hub = MemoryHub()
@@ -54,7 +54,7 @@ class Peers:
         return made
 
     def change(self, name: str, how: Callable[[Contents], Contents]) -> None:
-        """Changes what a peer answers."""
+        """Apply ``how`` to every response of the given peer."""
         honest: RequestHandler = self.networks[name]._server._handlers[GET_CONTENT]
 
         async def serve(peer_id: str, question: bytes) -> bytes:
@@ -133,7 +133,7 @@ class TestWrongPeers:
         assert [me.requester.scores.is_banned(name, GET_CONTENT, now) for name in "abc"] == [True, False, False]
 
     async def test_a_wrong_list_of_pieces_is_the_fault_of_who_gave_it(self, it: Peers) -> None:
-        """The liar serves every piece of its list, and honest peers have none of them."""
+        """The lying peer serves every piece on its list, while honest peers have none of them."""
         me = await it.add("me")
         other = LARGE[:-1] + b"!"
         await it.add("a", LARGE)
@@ -175,7 +175,8 @@ class TestWrongPeers:
     async def test_one_that_stalls_keeps_back_one_answer_and_not_the_others(
         self, it: Peers, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(peer_scores, "MIN_TIMEOUT_MS", 5_000)  # before another peer gets the same question
+        # the delay before the request is hedged to another peer
+        monkeypatch.setattr(peer_scores, "MIN_TIMEOUT_MS", 5_000)
         me = await it.add("me")
         blob = RNG.randbytes(17 * PIECE_BYTES)
         honest: dict[str, RequestHandler] = {}
@@ -189,7 +190,7 @@ class TestWrongPeers:
             if decode(GetContents, question).whole:
                 stalled.set()
                 await asyncio.Event().wait()
-            await asyncio.sleep(0.3)  # else it would be the quickest, and be asked for everything
+            await asyncio.sleep(0.3)  # otherwise this peer would be the fastest and get all requests
             return await honest["a"](peer_id, question)
 
         async def serve(peer_id: str, question: bytes) -> bytes:

@@ -1,4 +1,4 @@
-"""Following heads: who is behind catches up from whoever has the blocks, and who lies makes nobody wait."""
+"""Block sync: a lagging node catches up from any peer that has the blocks, and lying peers cannot stall it."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def start(
 
 
 class Server:
-    """A peer that serves blocks, or whatever else it is told to."""
+    """A peer that serves the given blocks. A test can replace ``answer`` to serve other ones."""
 
     def __init__(self, network: MemoryNetwork, bundles: Sequence[BlockBundle]):
         self.network = network
@@ -331,7 +331,7 @@ class TestHeads:
             assert role.heads == {"drained": 4, "applied": 2, "ignored": 1, "rejected": 1}
 
     async def test_only_what_is_proven_is_relayed(self, tmp_path: Path) -> None:
-        """The node has block 2 and knows that 8 is decided. Heads of unknown epochs cannot be checked."""
+        """The node has block 2 and knows that block 8 is decided. It cannot verify heads from unknown epochs."""
         chain = grown(7)
         chain.commit(directory=successor(chain.genesis.directory, DirectoryChanges()))
         while chain.state.height < 19:
@@ -344,7 +344,7 @@ class TestHeads:
             role.record_decided(8)
 
             def verdict(head: WorldHeadAnnounce, **changes: Any) -> tuple[bool, bool]:
-                """Whether it is relayed, and whether its author is banned."""
+                """Return whether the head is relayed, and whether its author is banned."""
                 author = f"peer-{role.heads['drained']}"
                 relayed = role._on_head(author, encode(dataclasses.replace(head, **changes)))
                 return relayed, role.requester.scores.is_banned(author, "head", monotonic_ms())
@@ -468,7 +468,7 @@ async def test_a_role_that_is_cancelled_at_the_moment_in_which_it_has_something_
             execution_of=nothing_judged,
         )
         fetching = asyncio.create_task(role._fetch_forever())
-        for turns in range(5):  # in one of the turns of the loop the wait is over and the role does not know it yet
+        for turns in range(5):  # one of these delays cancels the task after its wait has ended but before it resumes
             await asyncio.sleep(0)
             role._wake.set()
             for _ in range(turns):

@@ -137,7 +137,7 @@ async def test_the_offset_of_a_peer_that_does_not_tell_its_time_is_unknown(world
 
 
 async def test_a_submit_that_times_out_names_the_clock() -> None:
-    """With two parties the gateway accepts the action, because it has only one peer's word."""
+    """With two parties, the gateway accepts the action, because a single peer's time is not enough to refuse it."""
     status = NodeStatus(node_id="v0", members=(MemberSeen(node_id="v1", clock_offset_ms=-TEN_MINUTES_MS),))
     _, actions = registrations(1)
 

@@ -1,4 +1,6 @@
-"""Proofs that a validator voted twice: kept before they are told, fetched where they lack, shown and checked."""
+"""Equivocation evidence is stored before it is gossiped, fetched if it is missing, and shown and verified by the
+CLI.
+"""
 
 from __future__ import annotations
 
@@ -168,7 +170,10 @@ class TestShown:
         assert (await invoke("check", saved)).exit_code == FAILED
 
     async def of_a_status(self, found: Equivocation, folder: Path, *, source: str, facts: dict[str, object]) -> None:
-        """The messages alone are judged by the directories of a source, which is believed as little as a file."""
+        """Check evidence that consists only of the two votes, against the membership directories of a source.
+
+        The source is not trusted any more than an evidence file is.
+        """
         alone, forged = folder / "alone", folder / "forged"
         alone.write_bytes(base64.b64encode(encode(found)))
         genesis = facts["genesis"]

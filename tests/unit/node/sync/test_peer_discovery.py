@@ -1,4 +1,4 @@
-"""Nodes that no list names are found by what they say on the DHT."""
+"""Nodes find unlisted peers through the DHT, publish their own data there, and disconnect misbehaving peers."""
 
 from __future__ import annotations
 
@@ -125,7 +125,7 @@ async def test_peers_that_are_listed_during_a_look_stay_listed(tmp_path: Path, m
 async def test_providers_that_do_not_help_give_their_place_to_others(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_there: bool
 ) -> None:
-    """They are not where they say, or are there and do not have the block."""
+    """The providers are either unreachable, or reachable but do not have the block."""
     async with rig(tmp_path, Chain()) as it:
         liars = [f"liar-{number}" for number in range(peer_discovery.MAX_PROVIDERS)]
         for name in (*(liars if is_there else ()), "far", "peer-b"):
@@ -145,7 +145,7 @@ async def test_providers_that_do_not_help_give_their_place_to_others(
 
 
 class TestWhoGetsAConnection:
-    """Peers of another world get none, nor do strangers that are wrong again and again."""
+    """Peers of another world are disconnected, and so are unknown peers that repeatedly send invalid messages."""
 
     async def test_a_peer_of_another_world_is_refused_for_a_while(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -276,7 +276,7 @@ async def test_node_with_many_blocks_says_them_all_without_long_rests(
 
 
 class Epochs:
-    """What a peer says of the directories of a world, and has of them."""
+    """A peer's list of membership directories on the DHT, together with the directories that the peer serves."""
 
     def __init__(self, directories: Iterable[Directory]):
         self.asked: list[str] = []

@@ -1,4 +1,4 @@
-"""Asking peers: the best one first, the next one when that is slow, and nobody believed without a check."""
+"""Hedged requests: the best peer is asked first and the next one if that is slow, and every response is verified."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ ASK = "ask"
 
 
 class Peers:
-    """Peers that answer as a test says, in virtual time, and one that asks them."""
+    """Scripted peers in virtual time, and a requester that is connected to them."""
 
     def __init__(self) -> None:
         self.hub = MemoryHub()
@@ -28,7 +28,7 @@ class Peers:
         self._others: list[MemoryNetwork] = []
 
     async def add(self, name: str, answer: bytes | AgentWorldError, *, seconds: float = 0.01) -> None:
-        """Adds a peer that takes so long for each answer."""
+        """Add a peer that returns or raises ``answer`` after ``seconds``."""
         network = self.hub.network(name)
         network.set_peers([Peer("me")])
         self._others.append(network)
@@ -44,7 +44,7 @@ class Peers:
         await network.start()
 
     async def ask(self, **options: object) -> tuple[str, float]:
-        """Asks, and returns who gave the right answer, and after how many seconds."""
+        """Send a request, and return the peer that answered correctly and the elapsed seconds."""
         began = asyncio.get_running_loop().time()
         giver = await self.requester.request(ASK, b"?", take, **options)  # type: ignore[arg-type]
         return giver, asyncio.get_running_loop().time() - began
@@ -146,7 +146,7 @@ class TestSlowPeers:
         assert (await it.ask())[0] == "a"
         await it.add("b", b"right", seconds=0.02)
         await it.add("a2", b"right", seconds=3)
-        it.requester.scores.record_response("a2", ASK, took_ms=1)  # it was the fastest until now
+        it.requester.scores.record_response("a2", ASK, took_ms=1)  # makes a2 the fastest peer so far
         giver, seconds = await it.ask()
         assert (giver, it.asked[-2:]) == ("a", ["a2", "a"])
         assert seconds < 0.3

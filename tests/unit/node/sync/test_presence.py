@@ -1,4 +1,4 @@
-"""What a node says of the other members: who can be counted on to vote, at rest, under load, and when one is lost."""
+"""A node's view of which members are in sync and can vote: when idle, under load, and after a member is lost."""
 
 from __future__ import annotations
 

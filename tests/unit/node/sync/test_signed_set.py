@@ -1,4 +1,4 @@
-"""Anti-entropy of signed sets: nodes that ask each other end with the same set, whatever some of them answer."""
+"""Anti-entropy for signed sets: nodes converge on the same set, even if some peers serve invalid items."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.unit.node.running import eventually
 
 
 class Signed(SignedSet[Revocation]):
-    """Statements in memory, of which those without a signature prove nothing."""
+    """An in-memory set of revocations, which rejects those without a signature."""
 
     gossip = "membership.revoke"
     request = "compare_revocations"
@@ -66,14 +66,14 @@ def signed(letters: Iterable[str]) -> list[Revocation]:
 
 
 class Over(Exception):
-    """Ends the tasks of a test."""
+    """Raised to cancel the task group at the end of a test."""
 
 
 @asynccontextmanager
 async def exchanges(
     sets: dict[str, Signed], metrics: Metrics, *, by_themselves: bool = False
 ) -> AsyncIterator[dict[str, SignedSetExchange[Revocation]]]:
-    """The exchanges of nodes that are connected with each other; they ask by themselves, or when a test says so."""
+    """Yield the exchanges of fully connected nodes. They reconcile periodically only if ``by_themselves`` is set."""
     hub, refused = MemoryHub(), RefusedMessages(metrics, PeerScores())
     async with AsyncExitStack() as stack:
         networks = {name: hub.network(name) for name in sets}

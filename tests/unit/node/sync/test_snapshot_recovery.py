@@ -1,4 +1,4 @@
-"""A node that has lost all snapshots of a ledger that did not begin with block 1 gets one from its peers."""
+"""A node that has lost all snapshots, and cannot replay from block 1, fetches a snapshot from its peers."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.unit.node.sync.test_state_sync import grow
 
 @pytest.fixture
 async def lost(alone: MemoryWorld) -> HistoryMissing:
-    """What a gateway says that began at a snapshot, was stopped, and has lost all of them."""
+    """Return the startup error of a gateway that started from a snapshot and lost all its snapshots while stopped."""
     (only,) = await alone.start("v0", roles=("validator", "sequencer"), retain_snapshots=1)
     only.node.ledger.retention.is_stored_elsewhere = is_stored_elsewhere
     await grow(alone, "v0", 13)

@@ -1,4 +1,4 @@
-"""Start at a snapshot of a peer: what is offered proves itself, and whoever fails or lies is passed over."""
+"""State sync: a node starts from a peer's snapshot after verifying it, and skips peers that fail or lie."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ from tests.unit.node.storage.damage import flip_blob
 
 @pytest.fixture(scope="module")
 def chain() -> Chain:
-    """13 blocks with snapshots at 3, 6, 9 and 12, and a directory in the second."""
+    """Return 13 blocks with snapshots at heights 3, 6, 9 and 12, and a membership directory in the second block."""
     return long_chain()
 
 
@@ -153,7 +153,7 @@ async def test_swapped_chunks_are_taken_from_another_peer(tmp_path: Path, chain:
 
 
 async def test_chunks_under_other_ids_do_not_pass(tmp_path: Path, chain: Chain) -> None:
-    """The only peer lies: whatever it sends, this node does not take it for the state of the world."""
+    """The only peer lies, so state sync fails and the ledger stays empty."""
     async with rig(tmp_path, Chain(chain.genesis)) as it:
         liar = await Provider(chain, 12).join(it, "peer-a")
         for name in liar.chunks:
@@ -262,9 +262,9 @@ async def test_a_validator_that_begins_at_a_snapshot_votes(tmp_path: Path) -> No
         await grow(world, "v0", 7)
         proposed = next_epoch(first.node.ledger.chain.directories[-1].directory, members=(member("v0"), member("v1")))
         await first.node.membership.submit_directory(proposed)
-        await world.height(9)  # all others are decided by both
+        await world.height(9)  # later blocks need the votes of both validators
         (second,) = await world.start("v1")
         await world.height(9)
         assert second.node.ledger.start_height in (6, 9)
         _, entered = registrations(1, prefix="b")
-        await world.commit("v1", entered)  # for which both must vote
+        await world.commit("v1", entered)  # needs the votes of both validators
