@@ -29,7 +29,7 @@ CASES = {
     ),
     "of the World forces it": (
         "node/supervisor/test_merging.py",
-        "test_more_members_than_the_quorum_can_lose_are_refused_before_anything_is_applied",
+        "test_removing_more_members_than_the_quorum_tolerates_is_refused_unless_forced",
     ),
     "aw/{world.name} {CONTINUE_AT}": (
         "operator/test_lost_blocks.py",
@@ -37,7 +37,7 @@ CASES = {
     ),
     "annotation {CONTINUE_AT}": (
         "node/supervisor/test_reconciler.py",
-        "test_older_blocks_count_once_a_person_names_the_newest_that_is_left",
+        "test_lost_blocks_are_accepted_only_if_continue_at_names_the_remaining_height",
     ),
     "patch secret": (
         "operator/test_membership.py",
@@ -85,7 +85,7 @@ CASES = {
     ),
     "to verify all blocks again, delete": (
         "node/supervisor/test_resumed_restore.py",
-        "test_it_resumes_and_a_finished_run_is_not_reused",
+        "test_verification_resumes_and_a_finished_run_is_not_reused",
     ),
     "agentworld reset": (
         "node/cli/test_local_worlds.py",

@@ -62,7 +62,7 @@ def place(folder: Path) -> None:
     (folder / "counter.json" if folder.name == "flat" else folder / "manifest.json").write_text(TEXT)
 
 
-def test_a_config_map_among_the_manifests_is_used_and_not_complained_of(tmp_path: Path) -> None:
+def test_a_referenced_config_map_is_used_without_a_notice(tmp_path: Path) -> None:
     reading = read(tmp_path, world(BY_NAME), config_map(), config_map("another"))
     assert found(reading, tmp_path) == ((MODULE,), ())
     assert reading.notices == (
@@ -70,12 +70,12 @@ def test_a_config_map_among_the_manifests_is_used_and_not_complained_of(tmp_path
     )
 
 
-def test_a_folder_beside_the_manifest_stands_for_the_config_map_of_its_name(tmp_path: Path) -> None:
+def test_a_directory_next_to_the_manifest_replaces_the_config_map_of_the_same_name(tmp_path: Path) -> None:
     place(tmp_path / "counter")
     assert found(read(tmp_path, world(BY_NAME)), tmp_path) == ((MODULE,), ())
 
 
-def test_the_key_may_have_any_name(tmp_path: Path) -> None:
+def test_the_config_map_key_may_have_any_name(tmp_path: Path) -> None:
     place(tmp_path / "counter")
     (tmp_path / "counter" / "counter.wasm").rename(tmp_path / "counter" / "code")
     reading = read(tmp_path, world({"configMapKeyRef": {"name": "counter", "key": "code"}}))
@@ -83,19 +83,19 @@ def test_the_key_may_have_any_name(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("fields", [{"data": [1]}, {"metadata": 1}, {"metadata": {"name": ["x"], "labels": 1}}])
-def test_a_config_map_that_nobody_wants_is_not_looked_into(tmp_path: Path, fields: dict[str, Any]) -> None:
+def test_an_unreferenced_config_map_is_not_validated(tmp_path: Path, fields: dict[str, Any]) -> None:
     reading = read(tmp_path, world(BY_HASH), config_map(**fields))
     assert reading.config_maps == ()
     assert len(reading.notices) == 1
 
 
-def test_a_config_map_goes_before_a_folder(tmp_path: Path) -> None:
+def test_a_config_map_takes_precedence_over_a_directory(tmp_path: Path) -> None:
     (tmp_path / "counter").mkdir()
     assert found(read(tmp_path, world(BY_NAME), config_map()), tmp_path) == ((MODULE,), ())
 
 
 @pytest.mark.parametrize("where", ["counter", "elsewhere"])
-def test_a_blob_is_found_in_a_folder_of_any_name(tmp_path: Path, where: str) -> None:
+def test_a_blob_is_found_in_a_directory_of_any_name(tmp_path: Path, where: str) -> None:
     place(tmp_path / where)
     assert found(read(tmp_path, world(BY_HASH)), tmp_path) == ((MODULE,), ())
 
@@ -116,13 +116,13 @@ def test_a_blob_is_found_in_a_config_map_with_the_label(tmp_path: Path) -> None:
     assert [problem.field for problem in problems] == ["spec.genesis.modules[0].artifact.blob"]
 
 
-def test_what_is_missing_is_named_with_the_way_to_have_it(tmp_path: Path) -> None:
+def test_a_missing_module_is_reported_with_a_remedy(tmp_path: Path) -> None:
     modules, problems = found(read(tmp_path, world(BY_NAME)), tmp_path)
     assert modules == ()
     assert "a folder counter beside the World's manifest" in str(problems[0])
 
 
-def test_code_that_only_the_engine_can_judge_is_refused_as_well(tmp_path: Path) -> None:
+def test_a_module_that_the_wasm_engine_rejects_is_refused(tmp_path: Path) -> None:
     body = CODE.rindex(b"\x0b")  # the end of the last function
     broken = CODE[:body] + b"\x00" + CODE[body + 1 :]
     manifest = {key: value for key, value in json.loads(TEXT).items() if key != "wasm_hash"}
@@ -141,7 +141,7 @@ def test_code_that_only_the_engine_can_judge_is_refused_as_well(tmp_path: Path) 
         ({"data": [1]}, "data"),
     ],
 )
-def test_a_config_map_that_is_none_is_refused(tmp_path: Path, fields: dict[str, Any], named: str) -> None:
+def test_a_malformed_config_map_is_refused(tmp_path: Path, fields: dict[str, Any], named: str) -> None:
     with pytest.raises(RefusedManifests) as caught:
         read(tmp_path, world(BY_NAME), config_map(**fields))
     assert [(item.subject, item.error.field) for item in caught.value.complaints] == [("ConfigMap counter", named)]

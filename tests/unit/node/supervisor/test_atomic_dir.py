@@ -11,14 +11,14 @@ from agentworld_node.storage.errors import StorageFailed
 from agentworld_node.supervisor.atomic_dir import create_dir_atomically
 
 
-def test_what_is_there_stays(tmp_path: Path) -> None:
+def test_a_nonempty_directory_is_refused_and_left_unchanged(tmp_path: Path) -> None:
     (tmp_path / "notes").write_text("mine")
     with pytest.raises(InvalidField, match="is not empty"), create_dir_atomically(tmp_path):
         pass
     assert [path.name for path in tmp_path.iterdir()] == ["notes"]
 
 
-def test_a_folder_that_the_system_refuses_is_named(tmp_path: Path) -> None:
+def test_an_os_error_during_creation_raises_storage_failed(tmp_path: Path) -> None:
     with (
         pytest.raises(StorageFailed, match="the folder of the world failed: File name too long"),
         create_dir_atomically(tmp_path / ("x" * 300)),
@@ -26,7 +26,7 @@ def test_a_folder_that_the_system_refuses_is_named(tmp_path: Path) -> None:
         pass
 
 
-def test_after_an_error_there_is_no_folder_and_the_next_time_it_goes_on(tmp_path: Path) -> None:
+def test_a_failure_leaves_no_directory_and_leftovers_do_not_block_a_retry(tmp_path: Path) -> None:
     with pytest.raises(OSError, match="too long"), create_dir_atomically(tmp_path / "aurora") as folder:
         (folder / ("x" * 300)).mkdir()
     assert not [*tmp_path.iterdir()]

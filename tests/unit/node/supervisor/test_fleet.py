@@ -20,7 +20,7 @@ def ports(machine: OneMachine) -> list[int]:
     return [port for config in configs for port in (config.http_port, config.p2p_port)]
 
 
-async def test_nodes_that_are_added_take_no_port_of_one_that_runs(tmp_path: Path) -> None:
+async def test_added_nodes_do_not_take_the_port_of_a_running_node(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path, declared(world(1)))
     await machine.settle()
     address = machine.fleet.gateway_url
@@ -32,7 +32,7 @@ async def test_nodes_that_are_added_take_no_port_of_one_that_runs(tmp_path: Path
 
 
 @pytest.mark.parametrize("manifest", [world(1, gateway=GATEWAY), world(1)], ids=["a gateway", "a validator"])
-async def test_the_port_of_clients_passes_on_when_its_node_has_left(
+async def test_the_entry_port_moves_to_another_node_when_its_node_is_removed(
     tmp_path: Path, manifest: dict[str, object]
 ) -> None:
     machine = OneMachine(tmp_path, declared(manifest, READER))
@@ -44,7 +44,7 @@ async def test_the_port_of_clients_passes_on_when_its_node_has_left(
     assert state.gateway == address
 
 
-async def test_a_world_is_where_it_was_when_it_starts_again(tmp_path: Path) -> None:
+async def test_a_world_keeps_its_address_across_a_restart(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path, declared(world(1)))
     await machine.settle()
     machine.edit(world(1, gateway=GATEWAY))
@@ -60,7 +60,7 @@ async def test_a_world_is_where_it_was_when_it_starts_again(tmp_path: Path) -> N
 
 
 @pytest.mark.slow
-def test_two_nodes_that_an_earlier_release_gave_one_port_get_two(tmp_path: Path) -> None:
+def test_a_duplicate_port_from_an_earlier_release_is_reassigned(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path, declared(world(1, gateway=GATEWAY)))
     for node_id in ("aurora-0", "aurora-gateway-0"):
         path = machine.home.node_folder(node_id) / "config.json"

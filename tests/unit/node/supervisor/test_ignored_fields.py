@@ -14,11 +14,11 @@ def paths(lines: list[str]) -> list[str]:
 
 
 @pytest.mark.parametrize("manifest", [world(4), key(), resource("Validator", "v", world="aurora")])
-def test_plain_manifests_mean_everything_they_say(manifest: dict[str, object]) -> None:
+def test_plain_manifests_have_no_unsupported_fields(manifest: dict[str, object]) -> None:
     assert unsupported_fields(parse_manifest(manifest)) == []
 
 
-def test_what_only_a_cluster_can_do_is_named() -> None:
+def test_kubernetes_only_fields_are_listed() -> None:
     storage = {"size": "1Gi", "storageClassName": "fast", "labels": {"cost": "a"}}
     template = {"storage": storage, "nodeSelector": {"disk": "ssd"}}
     service = {"type": "NodePort", "annotations": {"a": "b"}}
@@ -49,7 +49,7 @@ def test_what_only_a_cluster_can_do_is_named() -> None:
     ]
 
 
-def test_secrets_are_said_to_be_files_here() -> None:
+def test_a_secret_ref_is_reported_with_the_file_that_replaces_it() -> None:
     lines = unsupported_fields(parse_manifest(key(secretRef={"name": "mine"})))
     assert paths(lines) == ["spec.secretRef"]
     assert lines[0].endswith("on one machine: the key is the file g<generation>.pem of the key's folder")

@@ -35,7 +35,7 @@ def refused(folder: Path, text: str) -> list[Complaint]:
     return list(caught.value.complaints)
 
 
-def test_folders_files_documents_lists_and_json_are_read(tmp_path: Path) -> None:
+def test_directories_files_multi_document_yaml_lists_and_json_are_read(tmp_path: Path) -> None:
     (tmp_path / "a.yaml").write_text(f"---\n{WORLD}---\n# nothing here\n---\n")
     (tmp_path / "b.json").write_text(json.dumps({"apiVersion": "v1", "kind": "List", "items": [key("k1"), key("k2")]}))
     (tmp_path / "notes.txt").write_text("not a manifest")
@@ -54,7 +54,7 @@ def test_folders_files_documents_lists_and_json_are_read(tmp_path: Path) -> None
     assert reading.notices == ()
 
 
-def test_what_an_api_server_would_refuse_is_refused_here_while_what_is_stored_goes_on(tmp_path: Path) -> None:
+def test_api_server_validation_applies_to_new_manifests_but_not_to_stored_ones(tmp_path: Path) -> None:
     sink = "{webhook: {url: 'https://me:pw@pager.example/'}}"
     text = f"{WORLD}  image: {{tag: no such}}\n  revocation: {{delivery: {{sinks: [{sink}]}}}}\n"
     says = [str(complaint) for complaint in refused(tmp_path, text)]
@@ -62,7 +62,9 @@ def test_what_an_api_server_would_refuse_is_refused_here_while_what_is_stored_go
     assert len(parse_documents([("the record of a world", yaml.safe_load(text))]).manifests) == 1
 
 
-def test_whoever_saved_them_manifests_mean_the_same(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_manifests_parse_the_same_from_utf16_with_crlf_json_and_stdin(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (tmp_path / "WORLD.YAML").write_bytes(WORLD.replace("\n", "\r\n").encode("utf-16"))
     (given,) = read_manifests([tmp_path]).manifests
     annotated = {**given.manifest, "metadata": {"name": "aurora", "annotations": {"motto": "\N{EARTH GLOBE AMERICAS}"}}}
@@ -76,7 +78,7 @@ def test_whoever_saved_them_manifests_mean_the_same(tmp_path: Path, monkeypatch:
     assert (piped.resource, piped.source) == (given.resource, "standard input")
 
 
-def test_objects_of_other_apis_are_left_out_and_named(tmp_path: Path) -> None:
+def test_objects_of_other_apis_are_skipped_with_a_notice(tmp_path: Path) -> None:
     (tmp_path / "a.yaml").write_text(WORLD + "---\napiVersion: v1\nkind: Namespace\nmetadata: {name: games}\n")
 
     reading = read_manifests([tmp_path])
@@ -87,7 +89,7 @@ def test_objects_of_other_apis_are_left_out_and_named(tmp_path: Path) -> None:
     )
 
 
-def test_every_violation_of_every_file_is_named(tmp_path: Path) -> None:
+def test_all_errors_in_all_files_are_reported(tmp_path: Path) -> None:
     (tmp_path / "a.yaml").write_text(WORLD.replace("replicas: 4", "replicas: many, spare: 1"))
     (tmp_path / "b.yaml").write_text("kind: [World")
     (tmp_path / "c.yaml").write_text(WORLD.replace("name: aurora", "name: Aurora"))
@@ -126,7 +128,7 @@ def test_every_violation_of_every_file_is_named(tmp_path: Path) -> None:
         ("\x00", "is not YAML"),
     ],
 )
-def test_what_is_no_manifest_is_refused(tmp_path: Path, text: str, says: str) -> None:
+def test_invalid_documents_are_refused(tmp_path: Path, text: str, says: str) -> None:
     complaints = refused(tmp_path, text)
 
     assert any(says in str(complaint) for complaint in complaints), [str(complaint) for complaint in complaints]
@@ -146,14 +148,12 @@ def test_what_is_no_manifest_is_refused(tmp_path: Path, text: str, says: str) ->
         ("name: a}\nspec: {validators: {template: {storage: {size: 10 GB}}}", "(got '10 GB'); write 10G"),
     ],
 )
-def test_a_value_that_yaml_or_a_person_spells_another_way_gets_the_right_form(
-    tmp_path: Path, metadata: str, says: str
-) -> None:
+def test_the_error_for_a_misspelled_value_suggests_the_correct_form(tmp_path: Path, metadata: str, says: str) -> None:
     text = f"apiVersion: agentworld.dev/v1alpha1\nkind: World\nmetadata: {{{metadata}}}\n"
     assert says in "; ".join(map(str, refused(tmp_path, text)))
 
 
-def test_an_empty_folder_says_what_to_give(tmp_path: Path) -> None:
+def test_a_directory_without_manifests_is_refused(tmp_path: Path) -> None:
     with pytest.raises(RefusedManifests, match="holds no manifest"):
         read_manifests([tmp_path])
 
@@ -162,7 +162,7 @@ def test_a_huge_file_is_refused_before_it_is_parsed(tmp_path: Path) -> None:
     assert "larger than" in str(refused(tmp_path, "#" * (4 * 1024 * 1024 + 1))[0])
 
 
-def test_times_stay_text(tmp_path: Path) -> None:
+def test_yaml_timestamps_stay_strings(tmp_path: Path) -> None:
     path = tmp_path / "key.yaml"
     path.write_text(
         "apiVersion: agentworld.dev/v1alpha1\nkind: MembershipKey\nmetadata: {name: k}\n"
@@ -172,7 +172,7 @@ def test_times_stay_text(tmp_path: Path) -> None:
     assert read_manifests([path]).manifests[0].manifest["spec"]["revoked"][0]["at"] == "2026-01-01T00:00:00Z"
 
 
-def test_a_file_of_something_else_is_one_problem(tmp_path: Path) -> None:
+def test_a_file_that_is_not_a_manifest_causes_one_error(tmp_path: Path) -> None:
     (tmp_path / "package.json").write_text('{"name": "game", "version": "1.0.0", "kind": "reducer"}')
     with pytest.raises(RefusedManifests) as refused:
         read_manifests([tmp_path])
@@ -180,7 +180,7 @@ def test_a_file_of_something_else_is_one_problem(tmp_path: Path) -> None:
     assert "is no manifest" in str(problem)
 
 
-def test_secrets_are_taken_for_what_names_them_and_no_value_is_shown(tmp_path: Path) -> None:
+def test_only_referenced_secrets_are_read_and_their_values_are_never_shown(tmp_path: Path) -> None:
     sinks = [{"webhook": {"url": "https://x.example", "secretRef": {"name": name}}} for name in ("pager", "typed")]
     world = {"apiVersion": "agentworld.dev/v1alpha1", "kind": "World", "metadata": {"name": "aurora"}}
     store = {"bucket": "worlds", "secretRef": {"name": "s3"}}

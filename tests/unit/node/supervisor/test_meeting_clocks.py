@@ -23,7 +23,9 @@ from tests.unit.control.parties import SharedWorld
         (None, []),  # version 0.1.0 does not report its time
     ],
 )
-async def test_a_clock_that_differs_is_named(tmp_path: Path, offset_ms: int | None, expected: list[str]) -> None:
+async def test_clock_skew_is_reported_when_a_party_joins(
+    tmp_path: Path, offset_ms: int | None, expected: list[str]
+) -> None:
     joiner, hub = SharedWorld(tmp_path)["di"], MemoryHub()
     directory = joiner.home.genesis().directory
     founder, own = hub.network(directory.members[0].peer_id), hub.network(directory.members[3].peer_id)

@@ -44,7 +44,7 @@ def test_each_object_is_created_configured_or_unchanged() -> None:
     assert [item.change for item in apply(second, key(generation=2))[1]] == ["unchanged"]
 
 
-def test_what_is_not_given_again_stays() -> None:
+def test_objects_that_are_not_applied_again_are_kept() -> None:
     first, _ = apply(None, world(4), key())
 
     assert apply(first, world(5))[0].keys == first.keys
@@ -57,7 +57,7 @@ def test_stored_manifests_are_read_back() -> None:
     assert (again.world, again.validators, again.keys) == (first.world, first.validators, first.keys)
 
 
-def test_immutable_fields_are_refused_all_at_once() -> None:
+def test_all_changes_of_immutable_fields_are_reported_together() -> None:
     first, _ = apply(None, world(4), key(generation=2))
 
     said = complaints(first, world(4, worldId="b"), key(generation=1), key("aurora-1", "aurora-1"))
@@ -66,7 +66,7 @@ def test_immutable_fields_are_refused_all_at_once() -> None:
     assert said[1].startswith("file.yaml: MembershipKey aurora-0: spec.generation: generation never goes back")
 
 
-def test_genesis_may_change_until_it_is_made() -> None:
+def test_the_genesis_spec_may_change_until_the_genesis_is_created() -> None:
     first, _ = apply(None, world(4))
     edited = world(4, genesis={"parameters": {"gravity": 2}})
 
@@ -93,7 +93,7 @@ def test_a_world_that_could_not_start_is_refused(manifests: list[dict[str, Any]]
     assert any(says in complaint for complaint in complaints(None, *manifests))
 
 
-def test_a_validator_keeps_the_name_of_its_key() -> None:
+def test_the_membership_key_of_a_validator_cannot_be_renamed() -> None:
     first, _ = apply(None, world(4))
     signing = {"aurora-0": "aurora-0"}
 
@@ -103,14 +103,14 @@ def test_a_validator_keeps_the_name_of_its_key() -> None:
     assert apply(first, key("aurora-0", generation=2), signing=signing)[1][0].change == "created"
 
 
-def test_a_validator_that_exists_keeps_a_name_that_no_new_one_gets() -> None:
+def test_an_existing_validator_may_keep_a_reserved_name() -> None:
     mine = resource("Validator", "aurora-gateway-0", world="aurora", validatorId="x")
     signing = {"aurora-gateway-0": "aurora-gateway-0"}
 
     assert apply(None, world(4), mine, signing=signing)
 
 
-def test_a_replica_that_is_no_longer_asked_for_is_leaving() -> None:
+def test_a_replica_above_the_desired_count_is_marked_as_leaving() -> None:
     what = declared(world(4), resource("Validator", "extra", world="aurora"))
 
     topology = what.topology(["aurora-0", "aurora-3", "aurora-4", "extra"])
@@ -120,13 +120,13 @@ def test_a_replica_that_is_no_longer_asked_for_is_leaving() -> None:
     ]  # fmt: skip
 
 
-def test_a_revocation_needs_a_time_that_can_be_read() -> None:
+def test_a_revocation_with_an_invalid_time_is_refused() -> None:
     said = complaints(None, world(4), key(revoked=[{"keyId": "a" * 32, "at": "yesterday"}]))
 
     assert "is not a time (got 'yesterday'); write it as 2026-01-31T12:00:00Z" in said[0]
 
 
-def test_more_members_than_the_quorum_can_lose_are_refused_before_anything_is_applied() -> None:
+def test_removing_more_members_than_the_quorum_tolerates_is_refused_unless_forced() -> None:
     running, _ = apply(None, world(4), settled=False)
     members = first_directory({f"aurora-{number}": 1 for number in range(4)})
 
@@ -142,7 +142,7 @@ def test_more_members_than_the_quorum_can_lose_are_refused_before_anything_is_ap
 
 
 @pytest.mark.slow
-def test_more_revoked_keys_than_a_directory_holds_are_refused_before_any_is_signed() -> None:
+def test_revoking_more_keys_than_a_membership_directory_holds_is_refused() -> None:
     def keys(first: int, last: int) -> list[dict[str, Any]]:
         parts = [range(start, min(start + 256, last)) for start in range(first, last, 256)]
         return [

@@ -56,7 +56,9 @@ def begin(folder: Path) -> OneMachine:
     return OneMachine(folder, wanted())
 
 
-async def test_a_directory_waits_for_two_of_three_and_says_who_is_missing(tmp_path: Path) -> None:
+async def test_a_membership_change_waits_for_two_of_three_signatures_and_reports_how_many_remain(
+    tmp_path: Path,
+) -> None:
     machine = begin(tmp_path)
     await machine.settle()
     assert waiting(tmp_path) == {}
@@ -115,7 +117,7 @@ async def test_a_supervisor_killed_at_any_write_loses_no_signature(
     assert number > first, "there were writes to be killed at"
 
 
-async def test_a_signature_that_is_written_during_a_pass_stays_for_the_next(tmp_path: Path) -> None:
+async def test_a_signature_added_during_a_reconcile_is_not_overwritten(tmp_path: Path) -> None:
     home = WorldDir(tmp_path)
     home.prepare()
     home.save_unsigned({"a.cbor": b"1", "b.cbor": b"1"}, before={})
@@ -126,7 +128,7 @@ async def test_a_signature_that_is_written_during_a_pass_stays_for_the_next(tmp_
     assert home.unsigned() == {"a.cbor": b"signed", "b.cbor": b"signed"}
 
 
-async def test_a_signature_that_comes_while_the_home_writes_the_same_file_stays(
+async def test_a_signature_added_while_the_supervisor_writes_the_same_file_is_kept(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     home = begin(tmp_path).home

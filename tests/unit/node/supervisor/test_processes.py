@@ -35,11 +35,11 @@ async def eventually(condition: Callable[[], bool]) -> None:
             await asyncio.sleep(0.01)
 
 
-def test_a_node_whose_process_is_not_there_yet_is_not_one_that_does_not_answer(tmp_path: Path) -> None:
+def test_a_node_without_a_process_yet_counts_as_recently_started(tmp_path: Path) -> None:
     assert NodeProcess("aurora-0", tmp_path, command=("true",), prepare=lambda: None).started_recently
 
 
-async def test_whatever_a_start_fails_of_the_next_one_follows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_failed_start_is_reported_and_retried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     seen: list[str] = []
     errors = [OSError(errno.ENOSPC, "No space left on device", str(tmp_path / "config.json")), KeyError("port")]
 
@@ -70,7 +70,7 @@ async def test_whatever_a_start_fails_of_the_next_one_follows(tmp_path: Path, mo
     assert "unexpected KeyError" in seen[2]
 
 
-def test_a_node_that_was_left_behind_is_ended_but_not_by_a_copy_of_its_folder(tmp_path: Path) -> None:
+def test_a_leftover_process_is_terminated_only_through_its_own_directory(tmp_path: Path) -> None:
     original, copy = tmp_path / "original", tmp_path / "copy"
     original.mkdir()
     waiting = (sys.executable, "-c", "import sys; print(flush=True); sys.stdin.read()", str(original / "config.json"))
@@ -90,7 +90,7 @@ def test_a_node_that_was_left_behind_is_ended_but_not_by_a_copy_of_its_folder(tm
     ("said", "stuck"),
     [("error (votes_missing) path: the file is not there", [False, True]), ("no such option", [False, False, True])],
 )
-async def test_a_node_that_another_start_will_not_help_is_stuck(tmp_path: Path, said: str, stuck: list[bool]) -> None:
+async def test_a_node_is_marked_as_stuck_if_restarts_cannot_help(tmp_path: Path, said: str, stuck: list[bool]) -> None:
     before_starts: list[bool] = []
     process = NodeProcess(
         "aurora-0",
@@ -107,7 +107,7 @@ async def test_a_node_that_another_start_will_not_help_is_stuck(tmp_path: Path, 
     assert process.last_error == f"ended with exit code 1: {said}"
 
 
-def test_a_log_is_bounded_while_it_is_written_to(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_log_is_rotated_while_it_is_open_for_writing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(processes, "MAX_LOG_BYTES", 10)
     path = tmp_path / "log"
     with path.open("ab", buffering=0) as log:

@@ -64,7 +64,7 @@ def modes(folder: Path) -> set[str]:
     return {oct(path.stat().st_mode & 0o777) for path in folder.rglob("*") if path.is_file()}
 
 
-async def test_a_world_is_founded_and_then_nothing_is_written(tmp_path: Path) -> None:
+async def test_a_new_world_converges_and_later_reconciles_write_nothing(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path, declared(world(4)))
     state = await machine.settle()
 
@@ -75,7 +75,7 @@ async def test_a_world_is_founded_and_then_nothing_is_written(tmp_path: Path) ->
     assert written(tmp_path) == before
 
 
-async def test_private_files_are_for_their_owner_alone(tmp_path: Path) -> None:
+async def test_all_files_are_accessible_only_to_their_owner(tmp_path: Path) -> None:
     await OneMachine(tmp_path / "w", declared(world(1))).settle()
 
     assert modes(tmp_path / "w") == {"0o600"}
@@ -124,7 +124,7 @@ async def test_a_node_stops_after_it_has_left_the_directory_and_its_data_stays(t
 
 
 @pytest.mark.slow
-async def test_a_drained_validator_leaves_and_is_kept(tmp_path: Path) -> None:
+async def test_a_drained_validator_leaves_the_membership_and_can_rejoin(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path, declared(world(4)))
     await machine.settle()
     machine.edit(resource("Validator", "aurora-3", world="aurora", drain=True))
@@ -146,7 +146,7 @@ async def test_a_suspended_validator_stays_a_member(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_no_more_leave_than_the_quorum_can_lack(tmp_path: Path) -> None:
+async def test_scaling_down_stops_at_the_size_that_the_quorum_tolerates(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path, declared(world(4)))
     await machine.settle()
     machine.edit(world(1))
@@ -155,7 +155,7 @@ async def test_no_more_leave_than_the_quorum_can_lack(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_a_revocation_is_signed_as_it_is_written_and_who_has_not_heard_of_it_is_named(tmp_path: Path) -> None:
+async def test_a_revocation_is_signed_as_declared_and_unconfirmed_nodes_are_listed(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path, declared(world(4)))
     await machine.settle()
     lost = machine.home.ring("aurora-1").active_key_id
@@ -170,7 +170,7 @@ async def test_a_revocation_is_signed_as_it_is_written_and_who_has_not_heard_of_
     assert [(item.applied_by, item.pending_nodes) for item in state.revocations] == [(4, ())]
 
 
-async def test_what_is_refused_is_a_problem_with_the_way_out(tmp_path: Path) -> None:
+async def test_refused_changes_are_reported_as_problems_with_a_remedy(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path, declared(world(3)))
     await machine.settle()
     machine.chain.refuses = StateMismatch("is not what follows")
@@ -184,7 +184,7 @@ async def test_what_is_refused_is_a_problem_with_the_way_out(tmp_path: Path) -> 
 
 
 @pytest.mark.slow
-async def test_older_blocks_count_once_a_person_names_the_newest_that_is_left(tmp_path: Path) -> None:
+async def test_lost_blocks_are_accepted_only_if_continue_at_names_the_remaining_height(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path, declared(world(4)))
     await machine.settle()
     assert machine.home.reached() == 10
@@ -201,7 +201,7 @@ async def test_older_blocks_count_once_a_person_names_the_newest_that_is_left(tm
     assert machine.home.reached() == 10
 
 
-async def test_paused_decides_nothing_and_hibernated_stops_all(tmp_path: Path) -> None:
+async def test_paused_applies_no_changes_and_hibernated_stops_all_nodes(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path, declared(world(4)))
     await machine.settle()
     machine.edit(world(4, paused=True), key(generation=2))
@@ -216,7 +216,7 @@ async def test_paused_decides_nothing_and_hibernated_stops_all(tmp_path: Path) -
 
 
 @pytest.mark.slow
-async def test_changed_settings_restart_one_node_after_the_other(tmp_path: Path) -> None:
+async def test_changed_settings_cause_a_rolling_restart(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path, declared(world(4)))
     await machine.settle()
     machine.edit(world(4, mempool={"maxActions": 50, "maxPerActor": 5}))
@@ -229,7 +229,7 @@ async def test_changed_settings_restart_one_node_after_the_other(tmp_path: Path)
     assert machine.fleet.history[4:] == [f"{word} aurora-{n}" for n in range(4) for word in ("stop", "start")]
 
 
-async def test_what_nodes_follow_while_they_run_restarts_none_of_them(tmp_path: Path) -> None:
+async def test_hot_reloadable_settings_restart_no_node(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path, declared(world(4)))
     await machine.settle()
     before = list(machine.fleet.history)
@@ -243,7 +243,7 @@ async def test_what_nodes_follow_while_they_run_restarts_none_of_them(tmp_path: 
         assert settings.secrets_folder == str(machine.home.secrets_folder)
 
 
-async def test_what_sinks_of_alerts_need_is_kept_for_the_owner_as_long_as_they_need_it(tmp_path: Path) -> None:
+async def test_secrets_of_alert_sinks_are_stored_privately_while_they_are_referenced(tmp_path: Path) -> None:
     def revocation(*names: str) -> dict[str, Any]:
         sinks = [{"webhook": {"url": "https://x.example", "secretRef": {"name": name}}} for name in names]
         return {"delivery": {"sinks": sinks}}
@@ -262,7 +262,7 @@ async def test_what_sinks_of_alerts_need_is_kept_for_the_owner_as_long_as_they_n
 
 
 @pytest.mark.slow
-async def test_a_rate_limit_is_set_and_taken_away_in_the_running_world(tmp_path: Path) -> None:
+async def test_a_rate_limit_is_set_changed_and_removed_in_a_running_world(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path, declared(world(4, gateway={"replicas": 1})))
     await machine.settle()
     for rate in ({"requestsPerSecond": 5, "burst": 9}, {"requestsPerSecond": 6}, None):
@@ -275,7 +275,7 @@ async def test_a_rate_limit_is_set_and_taken_away_in_the_running_world(tmp_path:
         assert [config.rate_limit for config in machine.home.node_configs()] == [limit] * 5
 
 
-async def test_observers_and_gateways_come_and_go_with_their_replicas(tmp_path: Path) -> None:
+async def test_observers_and_gateways_follow_their_replica_counts(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path, declared(world(1, gateway={"replicas": 1}, observers={"replicas": 2})))
     nodes = {node.node_id: node.phase for node in (await machine.settle()).nodes}
     assert nodes == {
@@ -296,7 +296,7 @@ class Killed(BaseException):
 @pytest.mark.slow
 @pytest.mark.parametrize("after_write", [False, True], ids=["before the write", "after the write"])
 @pytest.mark.parametrize("first", few_of(range(12), 1, 2))
-async def test_killed_at_any_write_the_next_supervisor_arrives_at_the_same(
+async def test_a_supervisor_killed_at_any_write_converges_to_the_same_state_after_a_restart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, clock: Clock, first: int, after_write: bool
 ) -> None:
     """This covers the files that each step writes. The steps themselves are tested in ``tests/unit/control``."""
@@ -375,14 +375,14 @@ def only_changes(killing: Callable[..., Any], write: Callable[..., bool]) -> Cal
     return wrapper
 
 
-def test_the_home_is_not_taken_from_somebody_else(tmp_path: Path) -> None:
+def test_a_directory_with_unrelated_files_is_refused(tmp_path: Path) -> None:
     (tmp_path / "thesis.txt").write_text("")
 
     with pytest.raises(Exception, match="holds no world"):
         WorldDir(tmp_path).prepare()
 
 
-async def test_a_governance_key_that_is_gone_is_not_replaced_by_one_that_nobody_trusts(tmp_path: Path) -> None:
+async def test_a_missing_governance_key_is_reported_and_not_regenerated(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path, declared(world(1)))
     await machine.settle()
     path = machine.home.folder / "keys" / "aurora-governance" / "g1.pem"
@@ -396,7 +396,7 @@ async def test_a_governance_key_that_is_gone_is_not_replaced_by_one_that_nobody_
     assert (await machine.settle()).problems == ()
 
 
-async def test_a_validator_whose_key_is_gone_everywhere_gets_another_and_never_in_its_place(tmp_path: Path) -> None:
+async def test_a_validator_that_lost_all_copies_of_its_key_gets_a_new_generation(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path, declared(world(4)))
     await machine.settle()
     gone = [tmp_path / "keys" / "aurora-1" / "g1.pem", tmp_path / "nodes" / "aurora-1" / "keys" / "g1.pem"]
@@ -410,7 +410,7 @@ async def test_a_validator_whose_key_is_gone_everywhere_gets_another_and_never_i
     assert [*machine.home.signers("aurora-1")] == [2]
 
 
-async def test_a_deleted_folder_of_keys_costs_no_validator_its_key(tmp_path: Path) -> None:
+async def test_validator_keys_are_recovered_after_the_key_directory_is_deleted(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path, declared(world(4)))
     await machine.settle()
     before = {name: machine.home.signers(name)[1].key_id for name in ("aurora-0", "aurora-3", "aurora-governance")}
@@ -429,7 +429,7 @@ async def test_a_deleted_folder_of_keys_costs_no_validator_its_key(tmp_path: Pat
 
 
 @pytest.mark.slow
-async def test_nothing_is_signed_before_the_blocks_of_a_restored_world_are_there(tmp_path: Path) -> None:
+async def test_nothing_is_signed_until_a_restored_world_has_its_blocks(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path, declared(world(2)))
     await machine.settle()
     epochs = len(machine.chain.directories)

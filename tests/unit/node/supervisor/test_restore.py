@@ -8,7 +8,7 @@ from agentworld_core.signing import Ed25519Signer
 from tests.unit.core.manifests.samples import validator
 
 
-def test_identities_that_people_had_made_come_back_under_their_names() -> None:
+def test_user_supplied_identities_are_restored_under_their_secret_names() -> None:
     mine, other = Ed25519Signer(b"i" * 32), Ed25519Signer(b"o" * 32)
     own = validator("own", identity={"secretRef": {"name": "mine", "key": "own.pem"}})
     (made,) = identity_secrets(

@@ -98,7 +98,7 @@ async def test_ctrl_c_and_an_outage_keep_the_blocks_but_no_keys(chain, tmp_path,
 
 
 @pytest.mark.parametrize("change", ["other history", "lower height", "damaged file"])
-async def test_blocks_that_do_not_fit_are_discarded(chain: Chain, tmp_path: Path, change: str) -> None:
+async def test_replayed_blocks_that_do_not_match_are_discarded(chain: Chain, tmp_path: Path, change: str) -> None:
     await interrupt(chain, tmp_path / "aurora", 8, asyncio.CancelledError())
     wanted = a_chain(last=[register("eve")]) if change == "other history" else chain
     height = 4 if change == "lower height" else 8
@@ -148,13 +148,13 @@ class TestManifestsForACluster:
 
     # Block 2 schedules a membership directory, which is not yet active at that height.
     @pytest.mark.parametrize("height", [2, 5, 8])
-    async def test_it_resumes_and_a_finished_run_is_not_reused(self, chain: Chain, height: int) -> None:
+    async def test_verification_resumes_and_a_finished_run_is_not_reused(self, chain: Chain, height: int) -> None:
         await self.verify(chain, stop_at=height)
         assert await self.verify(chain) == list(range(height + 1, 9))
         assert await self.verify(chain) == list(range(1, 9))
 
     @pytest.mark.parametrize("change", ["other history", "lower height", "damaged file"])
-    async def test_a_position_that_does_not_fit_is_ignored(self, chain: Chain, change: str) -> None:
+    async def test_a_saved_position_that_does_not_match_is_ignored(self, chain: Chain, change: str) -> None:
         await self.verify(chain, stop_at=8)
         wanted = a_chain(last=[register("eve")]) if change == "other history" else chain
         height = 4 if change == "lower height" else 8
@@ -163,7 +163,7 @@ class TestManifestsForACluster:
             position_file.write_bytes(position_file.read_bytes()[:-1])
         assert await self.verify(wanted, height=height) == list(range(1, height + 1))
 
-    async def test_a_wrong_block_after_the_position_is_found(self, chain: Chain) -> None:
+    async def test_an_invalid_block_after_the_saved_position_is_detected(self, chain: Chain) -> None:
         await self.verify(chain, stop_at=5)
         wrong = a_chain()
         wrong.bundles[5] = dataclasses.replace(wrong.bundles[5], certificate=wrong.bundles[4].certificate)
@@ -172,7 +172,9 @@ class TestManifestsForACluster:
         assert failure.value.height == 6
         assert names_in(user_data_dir() / ".verifying") == []
 
-    async def test_an_unwritable_home_costs_one_warning(self, chain: Chain, caplog: pytest.LogCaptureFixture) -> None:
+    async def test_an_unwritable_user_data_directory_causes_one_warning(
+        self, chain: Chain, caplog: pytest.LogCaptureFixture
+    ) -> None:
         user_data_dir().write_text("not a directory")
         assert await self.verify(chain) == list(range(1, 9))
         assert caplog.text.count("cannot resume") == 1

@@ -34,7 +34,7 @@ def test_the_local_network_comes_before_a_vpn_and_a_bridge_for_containers(defaul
     assert best_first([DOCKER, VPN, WIRED, WIFI], default_routes) == expected
 
 
-def test_a_bridge_of_the_local_network_is_not_taken_for_one_of_docker() -> None:
+def test_a_lan_bridge_is_not_mistaken_for_a_docker_bridge() -> None:
     local, compose = (
         Interface(name="br-lan", address="192.168.1.7"),
         Interface(name="br-0123456789ab", address="172.18.0.1"),
@@ -42,7 +42,7 @@ def test_a_bridge_of_the_local_network_is_not_taken_for_one_of_docker() -> None:
     assert best_first([compose, VPN, local], []) == [local, VPN, compose]
 
 
-def test_a_machine_without_a_network_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_machine_without_a_network_gets_an_error_with_a_remedy(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(socket, "if_nameindex", lambda: [(1, "lo"), (2, "no-such")])
     with pytest.raises(NotAvailable, match="--at ADDRESS"):
         interfaces.default_address()

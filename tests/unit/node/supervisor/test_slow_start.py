@@ -63,7 +63,7 @@ async def test_up_waits_for_a_node_that_is_loading_and_shows_its_progress(monkey
     assert lines == [f"aurora-0: migrating, {percent}%" for percent in (0, 10, 20)]
 
 
-async def test_up_waits_while_blocks_come_back_from_the_bucket(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_up_waits_while_blocks_are_restored_from_the_bucket(monkeypatch: pytest.MonkeyPatch) -> None:
     states = (state_with(phase="Lagging", regaining=True, height=height) for height in range(20))
     assert await up(monkeypatch, (dataclasses.replace(item, conditions=(BLOCKS_LOST,)) for item in states)) == RUNNING
 
@@ -86,7 +86,7 @@ async def test_apply_waits_for_a_node_that_is_loading(monkeypatch: pytest.Monkey
     assert await waiting.until_settled(client) == RUNNING
 
 
-async def test_the_answer_of_a_starting_node_is_read_and_forgotten() -> None:
+async def test_the_poller_records_startup_progress_until_the_node_has_started() -> None:
     answer = web.json_response({"error": Startup(REBUILDING).to_error().as_dict()}, status=503)
     poller = StatusPoller()
     async with scripted(answer, web.json_response({"node_id": "aurora-0"})) as gateway:

@@ -52,15 +52,15 @@ def after(**changes: object) -> list[str]:
     return describe_changes(STATE, dataclasses.replace(STATE, **changes))  # type: ignore[arg-type]
 
 
-def test_the_state_survives_the_way_to_the_command_line() -> None:
+def test_the_state_round_trips_through_json() -> None:
     assert WorldState.from_dict(json.loads(json.dumps(dataclasses.asdict(STATE)))) == STATE
 
 
-def test_heights_alone_are_no_news() -> None:
+def test_a_change_of_height_alone_is_not_described() -> None:
     assert after(height=8, state_root="00" * 32, nodes=(dataclasses.replace(NODE, height=8),)) == []
 
 
-def test_every_change_of_fact_is_a_sentence() -> None:
+def test_each_significant_change_is_described_in_one_line() -> None:
     assert after(nodes=(dataclasses.replace(NODE, phase="Failed", message="exit code 3"),)) == [
         "validator aurora-0: failed (exit code 3)"
     ]
@@ -82,7 +82,7 @@ def test_every_change_of_fact_is_a_sentence() -> None:
     assert solved == ["no longer: disk full"]
 
 
-def test_a_revocation_is_told_by_who_has_yet_to_confirm_it() -> None:
+def test_a_revocation_is_described_with_the_nodes_that_have_not_confirmed_it() -> None:
     pending = RevocationState(key_id="d" * 32, reason="lost", applied_by=1, pending_nodes=("aurora-1",))
     assert after(revocations=(*STATE.revocations, pending)) == [
         f"key {'d' * 32} is revoked, not yet confirmed by aurora-1"
@@ -95,7 +95,7 @@ def test_a_revocation_is_told_by_who_has_yet_to_confirm_it() -> None:
     assert after(revocations=(fewer,)) == [], "who has left need not confirm"
 
 
-def test_a_pipe_gets_one_line_a_change() -> None:
+def test_the_plain_view_prints_one_line_per_change() -> None:
     lines: list[str] = []
     view = PlainView(lines.append)
     view.show(STATE)
@@ -107,7 +107,7 @@ def test_a_pipe_gets_one_line_a_change() -> None:
     assert lines[1].endswith("directory epoch 2 is in force")
 
 
-def test_what_is_wrong_from_the_start_is_told() -> None:
+def test_the_plain_view_prints_the_problems_of_the_first_state() -> None:
     lines: list[str] = []
     failed = dataclasses.replace(NODE, phase="Failed", message="no room")
     view = PlainView(lines.append)
@@ -131,13 +131,13 @@ def test_a_world_cannot_run_when_too_many_nodes_are_stuck(stuck: list[str], tole
 
 
 @pytest.mark.parametrize(("phase", "blocked"), [("Lagging", True), ("Starting", False)])
-def test_a_world_without_blocks_cannot_run_unless_one_that_starts_has_them(phase: str, blocked: bool) -> None:
+def test_lost_blocks_are_a_blocker_unless_a_node_is_still_starting(phase: str, blocked: bool) -> None:
     lost = {"type": "Ready", "status": "False", "reason": "BlocksLost", "message": "all nodes have lost their blocks"}
     state = dataclasses.replace(STATE, conditions=(lost,), nodes=(dataclasses.replace(NODE, phase=phase),))
     assert bool(state.blocker) is blocked
 
 
-def test_the_state_of_another_version_is_read() -> None:
+def test_the_state_of_another_version_is_read_despite_unknown_and_missing_fields() -> None:
     told = dataclasses.asdict(STATE) | {"colour": "red"}
     del told["stalled"]
     told["nodes"][0]["colour"] = "red"
@@ -145,7 +145,7 @@ def test_the_state_of_another_version_is_read() -> None:
     assert WorldState.from_dict(told) == STATE
 
 
-def test_the_table_shows_every_node_whatever_its_message_holds() -> None:
+def test_the_table_escapes_markup_in_node_messages() -> None:
     failed = dataclasses.replace(NODE, phase="Failed", message="it said [/red] and [bold]")
     console = Console(width=160, record=True, file=io.StringIO())
     console.print(world_table(dataclasses.replace(STATE, nodes=(failed,), pending_epoch=2)))

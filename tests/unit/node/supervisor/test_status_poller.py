@@ -11,7 +11,7 @@ from agentworld_node.supervisor.status_poller import StatusPoller
 from tests.unit.client.scripted import refusal, scripted
 
 
-async def test_the_last_status_of_a_silent_node_is_kept_and_no_answer_of_others_counts() -> None:
+async def test_the_last_status_is_kept_and_errors_or_answers_of_other_nodes_are_ignored() -> None:
     status = NodeStatus(node_id="aurora-0", genesis_hash="a" * 64, head=Head(height=7))
     other = NodeStatus(node_id="aurora-1", genesis_hash="a" * 64)
     answers = (

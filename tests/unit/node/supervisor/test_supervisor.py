@@ -12,7 +12,7 @@ from tests.unit.control.parties import SharedWorld, party
 from tests.unit.node.supervisor.fakes import OneMachine, declared, key, world
 
 
-async def test_manifests_that_come_during_a_pass_are_not_taken_for_done_at_its_end(
+async def test_manifests_applied_during_a_reconcile_are_not_reported_as_converged(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     machine = OneMachine(tmp_path, declared(world(1)))
@@ -34,7 +34,7 @@ async def test_manifests_that_come_during_a_pass_are_not_taken_for_done_at_its_e
     assert not supervisor.state.settled
 
 
-async def test_whoever_revokes_a_key_that_the_world_does_not_have_is_told_at_once(tmp_path: Path) -> None:
+async def test_revoking_an_unknown_key_returns_a_notice(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path, declared(world(1)))
     await machine.settle()
     supervisor = Supervisor(tmp_path)
@@ -47,7 +47,7 @@ async def test_whoever_revokes_a_key_that_the_world_does_not_have_is_told_at_onc
 
 
 @pytest.mark.parametrize(("rules", "told"), [({"rules": 1}, True), ({}, False)], ids=["older", "new"])
-async def test_without_libp2p_a_world_that_asks_for_it_is_refused_and_an_older_one_is_told(
+async def test_missing_libp2p_is_an_error_if_requested_and_a_notice_for_an_older_world(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rules: dict[str, int], told: bool
 ) -> None:
     await OneMachine(tmp_path, declared(world(1, genesis=rules))).settle()
@@ -63,14 +63,14 @@ async def test_without_libp2p_a_world_that_asks_for_it_is_refused_and_an_older_o
         notices(libp2p=True)
 
 
-def test_a_new_world_that_is_to_be_restored_names_the_command_for_that(tmp_path: Path) -> None:
+def test_spec_restore_on_a_new_world_is_refused_and_points_to_the_restore_command(tmp_path: Path) -> None:
     given = parse_documents([("world.yaml", world(1, restore={"height": 4}))]).manifests
     with pytest.raises(InvalidField, match=r"spec.restore: counts on Kubernetes.*run `agentworld restore`"):
         Supervisor(tmp_path).preview(given)
 
 
 @pytest.mark.slow
-async def test_a_world_that_runs_ignores_from_what_it_might_have_been_restored(tmp_path: Path) -> None:
+async def test_spec_restore_is_ignored_for_an_existing_world(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path, declared(world(1)))
     await machine.settle()
     Supervisor(tmp_path, port=0).preview(parse_documents([("w.yaml", world(1, restore={"height": 4}))]).manifests)
@@ -78,7 +78,7 @@ async def test_a_world_that_runs_ignores_from_what_it_might_have_been_restored(t
 
 @pytest.mark.slow
 @pytest.mark.parametrize("damage", [b"", None], ids=["empty", "missing"])
-async def test_where_the_manifests_are_lost_others_take_no_validator_and_no_key_out(
+async def test_manifests_that_replace_lost_ones_cannot_remove_validators_or_keys(
     tmp_path: Path, damage: bytes | None
 ) -> None:
     first = declared(world(4), key("first-key"))

@@ -23,7 +23,7 @@ time.sleep(60)
 
 
 @pytest.mark.slow
-async def test_a_supervisor_without_room_for_its_record_is_told_of_and_can_be_stopped(
+async def test_a_supervisor_without_disk_space_for_its_record_is_reported_and_can_be_stopped(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # a stand-in for the supervisor
@@ -38,7 +38,7 @@ async def test_a_supervisor_without_room_for_its_record_is_told_of_and_can_be_st
         assert not is_running(tmp_path)
 
 
-async def test_a_world_that_is_reset_while_it_starts_names_no_log_that_is_gone(tmp_path: Path) -> None:
+async def test_a_reset_during_startup_is_reported_without_naming_the_deleted_log(tmp_path: Path) -> None:
     with subprocess.Popen(["true"]) as supervisor:  # noqa: ASYNC220 - exits immediately
         supervisor.wait()
     with pytest.raises(NotAvailable, match=r"^the world was reset while it started; start it again$"):

@@ -43,21 +43,21 @@ def found(folder: Path, name: str) -> list[Path]:
     return list(folder.rglob(name))
 
 
-def test_a_folder_that_holds_something_else_is_refused(tmp_path: Path) -> None:
+def test_a_directory_with_unrelated_files_is_refused_with_a_remedy(tmp_path: Path) -> None:
     (tmp_path / "thesis.txt").write_text("")
 
     with pytest.raises(InvalidField, match=r"--data: is not empty and holds no world .*; name an empty folder"):
         WorldDir(tmp_path).prepare()
 
 
-def test_a_folder_that_is_a_file_is_refused(tmp_path: Path) -> None:
+def test_a_path_that_is_a_file_is_refused(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
 
     with pytest.raises(InvalidField, match="--data: cannot be used"):
         WorldDir(tmp_path / "file").prepare()
 
 
-def test_a_key_that_somebody_brings_is_used(tmp_path: Path) -> None:
+def test_a_user_supplied_key_is_used(tmp_path: Path) -> None:
     mine = key_files.generate()
     key_files.save(mine, tmp_path / "w/keys/aurora-0/g1.pem")
 
@@ -69,7 +69,7 @@ def test_a_key_that_somebody_brings_is_used(tmp_path: Path) -> None:
     assert genesis.directory.members[0].keys[0].key_id == mine.key_id
 
 
-def test_what_is_lost_about_a_key_ring_only_begins_anew(tmp_path: Path) -> None:
+def test_a_lost_key_ring_file_is_rebuilt_from_the_keys(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path, declared(world(1)))
     ring = machine.home.ring("aurora-0")
     (tmp_path / "keys/aurora-0/ring.json").unlink()
@@ -77,7 +77,7 @@ def test_what_is_lost_about_a_key_ring_only_begins_anew(tmp_path: Path) -> None:
     assert machine.home.ring("aurora-0") == ring
 
 
-def test_a_folder_of_a_newer_version_is_no_damaged_one(tmp_path: Path) -> None:
+def test_a_newer_format_is_not_reported_as_damage(tmp_path: Path) -> None:
     (tmp_path / "world.json").write_text('{"format": 2, "manifests": []}')
     with pytest.raises(NewerFormat, match="nothing is damaged"):
         WorldDir(tmp_path).manifests()
@@ -86,7 +86,7 @@ def test_a_folder_of_a_newer_version_is_no_damaged_one(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("name", "remedy"), [("world.json", "give the manifests again"), ("genesis.cbor", "restore it from a backup")]
 )
-def test_a_damaged_file_of_the_world_is_named_with_the_way_out(tmp_path: Path, name: str, remedy: str) -> None:
+def test_a_damaged_file_is_reported_with_its_path_and_a_remedy(tmp_path: Path, name: str, remedy: str) -> None:
     home = WorldDir(tmp_path)
     write_file(tmp_path / name, b"{damaged")
 
@@ -97,7 +97,9 @@ def test_a_damaged_file_of_the_world_is_named_with_the_way_out(tmp_path: Path, n
 
 @pytest.mark.slow
 @pytest.mark.parametrize("damage", [b"", b"{damaged", b"[1]", None], ids=["empty", "cut", "other", "a folder"])
-async def test_files_that_can_be_made_again_are_put_aside_and_made_again(tmp_path: Path, damage: bytes | None) -> None:
+async def test_damaged_files_that_can_be_regenerated_are_set_aside_and_regenerated(
+    tmp_path: Path, damage: bytes | None
+) -> None:
     machine = OneMachine(tmp_path, declared(world(2)))
     machine.edit(key(generation=2))
     await machine.settle()
@@ -119,7 +121,7 @@ async def test_files_that_can_be_made_again_are_put_aside_and_made_again(tmp_pat
     assert all(path.with_name(f"{path.name}.unusable").exists() for path in spoiled)
 
 
-def test_the_configuration_of_another_version_is_no_damage(tmp_path: Path) -> None:
+def test_unknown_fields_in_a_node_configuration_are_ignored(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path, declared(world(1)))
     path = tmp_path / "nodes/aurora-0/config.json"
     known = machine.home.node_config("aurora-0")
@@ -128,7 +130,7 @@ def test_the_configuration_of_another_version_is_no_damage(tmp_path: Path) -> No
     assert machine.home.node_config("aurora-0") == known
 
 
-def test_a_folder_that_was_deleted_is_not_made_again(tmp_path: Path) -> None:
+def test_a_deleted_world_directory_is_not_recreated(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path / "world", declared(world(1)))
     shutil.rmtree(tmp_path / "world")
 
@@ -141,7 +143,7 @@ def test_a_folder_that_was_deleted_is_not_made_again(tmp_path: Path) -> None:
     assert not (tmp_path / "world").exists()
 
 
-def test_a_disk_without_links_is_refused_in_one_sentence(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_file_system_without_symlinks_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: object) -> None:
         raise PermissionError(errno.EPERM, "Operation not permitted")
 
@@ -150,7 +152,7 @@ def test_a_disk_without_links_is_refused_in_one_sentence(tmp_path: Path, monkeyp
         WorldDir(tmp_path / "world").prepare()
 
 
-def test_another_genesis_is_not_made_for_nodes_that_have_blocks(tmp_path: Path) -> None:
+def test_a_missing_genesis_is_not_regenerated_if_nodes_have_blocks(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path, declared(world(1)))
     write_file(tmp_path / "nodes/aurora-0/data/log/1.wal", b"blocks")
     machine.home.genesis_file.unlink()
@@ -180,7 +182,7 @@ def test_one_supervisor_holds_the_lock(tmp_path: Path) -> None:
     second.release()
 
 
-def test_a_lock_whose_folder_is_gone_or_replaced_is_lost(tmp_path: Path) -> None:
+def test_the_lock_is_lost_if_its_directory_is_deleted_or_replaced(tmp_path: Path) -> None:
     folder = tmp_path / "world"
     write_file(folder / "genesis.cbor", b"")
     lock, other = SupervisorLock(folder), SupervisorLock(folder)
@@ -203,7 +205,7 @@ def test_a_lock_whose_folder_is_gone_or_replaced_is_lost(tmp_path: Path) -> None
 
 
 @needs_linux("/proc")
-def test_a_copy_that_runs_beside_its_original_is_seen(tmp_path: Path) -> None:
+def test_a_running_copy_of_a_world_directory_is_detected(tmp_path: Path) -> None:
     for name in ("original", "copy", "other"):
         write_file(tmp_path / name / "genesis.cbor", b"other" if name == "other" else b"one")
     code = "import sys, time; file = open(sys.argv[1], 'w'); print(flush=True); time.sleep(600)"
@@ -217,7 +219,7 @@ def test_a_copy_that_runs_beside_its_original_is_seen(tmp_path: Path) -> None:
             holder.kill()
 
 
-def test_the_record_of_another_version_is_read(tmp_path: Path) -> None:
+def test_unknown_fields_in_the_supervisor_record_are_ignored(tmp_path: Path) -> None:
     lock = SupervisorLock(tmp_path)
     lock.acquire()
     newer = dataclasses.asdict(RECORD) | {"pid": os.getpid(), "colour": "red"}
@@ -229,7 +231,7 @@ def test_the_record_of_another_version_is_read(tmp_path: Path) -> None:
     lock.release()
 
 
-def test_the_record_of_a_dead_supervisor_counts_as_none(tmp_path: Path) -> None:
+def test_the_record_of_a_dead_supervisor_is_ignored(tmp_path: Path) -> None:
     write_record(tmp_path, RECORD)
     assert (tmp_path / "supervisor.json").stat().st_mode & 0o777 == 0o600
     assert find_supervisor(tmp_path) is None
@@ -247,7 +249,7 @@ def test_the_record_of_a_dead_supervisor_counts_as_none(tmp_path: Path) -> None:
     lock.release()
 
 
-def test_the_record_of_a_killed_supervisor_is_not_taken_for_that_of_the_next_one(tmp_path: Path) -> None:
+def test_a_stale_record_is_not_attributed_to_the_next_supervisor(tmp_path: Path) -> None:
     with subprocess.Popen(["true"]) as killed:
         pass
     write_record(tmp_path, dataclasses.replace(RECORD, pid=killed.pid))
@@ -260,7 +262,7 @@ def test_the_record_of_a_killed_supervisor_is_not_taken_for_that_of_the_next_one
 
 
 @needs_linux("/proc")
-def test_free_ports_lie_below_those_of_outgoing_connections() -> None:
+def test_free_ports_are_below_the_ephemeral_range() -> None:
     lowest = int(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()[0])
     port = free_port()
 
@@ -268,24 +270,24 @@ def test_free_ports_lie_below_those_of_outgoing_connections() -> None:
     assert port < max(lowest, 32_768)
 
 
-def test_a_machine_without_the_address_of_the_nodes_is_told_so(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_loopback_address_is_reported_with_a_remedy(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("agentworld_node.supervisor.ports.LOOPBACK", "192.0.2.1")
     with pytest.raises(NotAvailable, match=r"no address 192\.0\.2\.1") as caught:
         free_port()
     assert caught.value.remedy
 
 
-def test_a_free_port_is_given_to_one_node_only() -> None:
+def test_free_port_never_returns_the_same_port_twice() -> None:
     assert len({free_port() for _ in range(500)}) == 500
 
 
-def test_processes_are_told_apart_by_when_they_began() -> None:
+def test_start_time_is_known_only_for_existing_processes() -> None:
     assert start_time(1) is not None
     assert start_time(2**22 + 1) is None
 
 
 @pytest.mark.slow
-def test_the_last_line_of_a_log_says_why_a_node_ended(tmp_path: Path) -> None:
+def test_last_line_returns_the_last_nonempty_line_of_a_log(tmp_path: Path) -> None:
     path = tmp_path / "log"
     assert last_line(path) == ""
     path.write_text("x" * 5000 + "\nTraceback\nValueError: no\n\n")

@@ -46,7 +46,7 @@ def history(it: Rig) -> HistoryFetcher:
     return HistoryFetcher(ledger=it.ledger, content=content, retry_seconds=0.01)
 
 
-class Archivist:
+class HistoryPeer:
     """A peer that serves all blocks, at most ``most`` per response. A test can set ``change`` to tamper with them."""
 
     def __init__(self, chain: Chain, *, most: int = 99):
@@ -55,7 +55,7 @@ class Archivist:
         self.change: Callable[[BlockBundle], BlockBundle] = lambda bundle: bundle
         self.asked = 0
 
-    async def join(self, it: Rig, name: str) -> Archivist:
+    async def join(self, it: Rig, name: str) -> HistoryPeer:
         network = await it.peer(name)
         network.serve(GET_BLOCKS, self.answer)
         BlobExchange(
@@ -73,10 +73,10 @@ class Archivist:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("most", few_of([1, 3, 99]))
-async def test_it_comes_back_until_block_1(tmp_path: Path, chain: Chain, most: int) -> None:
+async def test_blocks_are_backfilled_down_to_block_1(tmp_path: Path, chain: Chain, most: int) -> None:
     async with rig(tmp_path, Chain(chain.genesis)) as it:
         await begin_at(it.ledger, chain, FIRST)
-        await Archivist(chain, most=most).join(it, "peer-a")
+        await HistoryPeer(chain, most=most).join(it, "peer-a")
         await asyncio.wait_for(history(it).complete(), PATIENCE)
         assert [it.ledger.bundle(height) for height in range(1, FIRST + 1)] == chain.bundles[:FIRST]
         for height in range(1, FIRST):
@@ -86,7 +86,9 @@ async def test_it_comes_back_until_block_1(tmp_path: Path, chain: Chain, most: i
     assert check(tmp_path).is_intact
 
 
-async def test_who_has_the_recent_blocks_is_ready_before_older_ones_come(tmp_path: Path, chain: Chain) -> None:
+async def test_a_node_with_the_recent_blocks_is_ready_before_the_backfill_finishes(
+    tmp_path: Path, chain: Chain
+) -> None:
     async with rig(tmp_path, Chain(chain.genesis)) as it:
         await begin_at(it.ledger, chain, FIRST)
         await it.apply(*chain.bundles[FIRST:])
@@ -118,23 +120,23 @@ def weak_certificate(bundle: BlockBundle) -> BlockBundle:
 
 
 @pytest.mark.parametrize("change", few_of([other_block, other_batch, weak_certificate]))
-async def test_a_changed_history_is_refused(
+async def test_tampered_blocks_are_refused_and_fetched_from_another_peer(
     tmp_path: Path, chain: Chain, change: Callable[[BlockBundle], BlockBundle]
 ) -> None:
     async with rig(tmp_path, Chain(chain.genesis)) as it:
         await begin_at(it.ledger, chain, FIRST)
-        liar = await Archivist(chain).join(it, "peer-a")
+        liar = await HistoryPeer(chain).join(it, "peer-a")
         liar.change = change
         role = history(it)
         completing = asyncio.create_task(role.complete())
         await eventually(lambda: role.content.requester.scores.score("peer-a").bans)
         assert it.ledger.first_height == FIRST
-        await Archivist(chain).join(it, "peer-b")
+        await HistoryPeer(chain).join(it, "peer-b")
         await asyncio.wait_for(completing, PATIENCE)
         assert [it.ledger.bundle(height) for height in range(1, FIRST + 1)] == chain.bundles[:FIRST]
 
 
-async def test_a_node_that_stores_fetches_what_was_before_its_start(alone: MemoryWorld) -> None:
+async def test_a_new_storage_node_backfills_the_whole_history(alone: MemoryWorld) -> None:
     await alone.start("v0")
     await grow(alone, "v0", 13)
     (joined,) = await alone.start("g0")
@@ -144,7 +146,7 @@ async def test_a_node_that_stores_fetches_what_was_before_its_start(alone: Memor
 
 
 @pytest.mark.slow
-async def test_a_gateway_answers_for_the_blocks_that_it_does_not_store(alone: MemoryWorld) -> None:
+async def test_a_gateway_proxies_requests_for_blocks_that_it_does_not_store(alone: MemoryWorld) -> None:
     await alone.start("v0")
     await grow(alone, "v0", 13)
     (gateway,) = await alone.start("g0", roles=("gateway",), retain_snapshots=1)
@@ -174,7 +176,7 @@ async def test_a_gateway_answers_for_the_blocks_that_it_does_not_store(alone: Me
 
 
 @pytest.mark.slow
-async def test_while_no_peer_answers_an_old_action_is_not_refused_for_good(alone: MemoryWorld) -> None:
+async def test_an_old_action_gets_a_retryable_error_while_no_peer_can_look_up_its_receipt(alone: MemoryWorld) -> None:
     """After a permanent error, the client would sign the action again, and act twice."""
     (first,) = await alone.start("v0")
     await grow(alone, "v0", 13)
@@ -193,7 +195,7 @@ async def test_while_no_peer_answers_an_old_action_is_not_refused_for_good(alone
     assert "cannot tell yet whether an older block has the action" in refused["error"]["message"]
 
 
-async def test_a_node_that_others_count_on_removes_nothing(alone: MemoryWorld) -> None:
+async def test_a_node_listed_as_a_storage_node_does_not_rely_on_its_peers_to_prune(alone: MemoryWorld) -> None:
     """A node's own role can change before the membership directory does.
 
     Two such nodes could otherwise each prune a block because the other one still has it.
@@ -209,7 +211,7 @@ async def test_a_node_that_others_count_on_removes_nothing(alone: MemoryWorld) -
 
 
 @pytest.mark.slow
-async def test_a_gateway_that_begins_at_a_snapshot_knows_what_was_committed_just_before(alone: MemoryWorld) -> None:
+async def test_a_gateway_started_from_a_snapshot_has_the_receipts_of_recent_blocks(alone: MemoryWorld) -> None:
     """A client may ask this gateway for a receipt that it was waiting for at another one."""
     await alone.start("v0")
     await grow(alone, "v0", 12)
@@ -237,7 +239,7 @@ async def grow_and_forget(alone: MemoryWorld, late: RunningNode, *, prefix: str)
 
 
 @pytest.mark.slow
-async def test_a_gateway_whose_next_block_nobody_has_begins_again_with_what_waits_there(alone: MemoryWorld) -> None:
+async def test_a_gateway_whose_next_block_is_pruned_resyncs_and_keeps_its_pending_actions(alone: MemoryWorld) -> None:
     await alone.start("v0", roles=("validator", "sequencer"), retain_snapshots=1)
     await grow(alone, "v0", 2)
     (late,) = await alone.start("g0", roles=("gateway",))
@@ -260,7 +262,7 @@ async def test_a_gateway_whose_next_block_nobody_has_begins_again_with_what_wait
 
 
 @pytest.mark.slow
-async def test_a_validator_whose_next_block_nobody_has_begins_again_and_votes(tmp_path: Path) -> None:
+async def test_a_validator_whose_next_block_is_pruned_resyncs_and_votes(tmp_path: Path) -> None:
     material = Material(tmp_path, validators=("v0", "v1"), parameters=ALONE)
     material.genesis = make_genesis(("v0",), ALONE)
     material.genesis_file.write_bytes(encode(material.genesis))
@@ -280,7 +282,7 @@ async def test_a_validator_whose_next_block_nobody_has_begins_again_and_votes(tm
 
 
 @pytest.mark.slow
-async def test_a_node_that_no_peer_can_bring_up_to_date_says_what_to_do(alone: MemoryWorld) -> None:
+async def test_a_storage_node_whose_next_block_is_pruned_reports_a_remedy(alone: MemoryWorld) -> None:
     await alone.start("v0", roles=("validator", "sequencer"), retain_snapshots=1)
     await grow(alone, "v0", 2)
     (late,) = await alone.start("g0")
@@ -294,7 +296,7 @@ async def test_a_node_that_no_peer_can_bring_up_to_date_says_what_to_do(alone: M
 
 
 @pytest.mark.slow
-async def test_the_disk_of_a_gateway_stays_flat_once_a_peer_serves_what_it_gives_up(alone: MemoryWorld) -> None:
+async def test_a_gateway_prunes_old_blocks_only_once_a_peer_can_serve_them(alone: MemoryWorld) -> None:
     (first,) = await alone.start("v0")
     # Simulate the first release, which has the blocks but cannot serve their events.
     del first.network._server._handlers[GET_CONTENT]
@@ -324,7 +326,7 @@ async def test_the_disk_of_a_gateway_stays_flat_once_a_peer_serves_what_it_gives
 
 
 @pytest.mark.slow
-async def test_the_disk_of_an_observer_stays_flat_also_when_it_knows_no_node_that_stores(alone: MemoryWorld) -> None:
+async def test_an_observer_prunes_old_blocks_even_if_no_peer_can_serve_them(alone: MemoryWorld) -> None:
     (first,) = await alone.start("v0")
     del first.network._server._handlers[GET_CONTENT]
     (observer,) = await alone.start("g0", roles=("observer",), retain_snapshots=1)
@@ -339,7 +341,7 @@ async def test_the_disk_of_an_observer_stays_flat_also_when_it_knows_no_node_tha
 
 
 @pytest.mark.slow
-async def test_a_validator_that_is_an_observer_too_keeps_the_only_copy_and_can_be_found(alone: MemoryWorld) -> None:
+async def test_a_validator_with_the_observer_role_keeps_the_only_copy_and_is_discoverable(alone: MemoryWorld) -> None:
     (first,) = await alone.start("v0", roles=("validator", "sequencer", "observer"), retain_snapshots=1)
     (someone,), entered = registrations(1)
     await alone.commit("v0", entered)

@@ -29,9 +29,7 @@ async def block(alone: MemoryWorld) -> WorldBlock:
     return block
 
 
-async def test_a_blob_that_is_gone_is_there_again_soon_after_somebody_missed_it(
-    alone: MemoryWorld, block: WorldBlock
-) -> None:
+async def test_a_missing_blob_is_fetched_after_a_failed_read(alone: MemoryWorld, block: WorldBlock) -> None:
     ledger = alone.nodes["g0"].node.ledger
     expected = ledger.block_events(1)
     for segment in block.segments:
@@ -43,7 +41,7 @@ async def test_a_blob_that_is_gone_is_there_again_soon_after_somebody_missed_it(
 
 
 @pytest.mark.slow
-async def test_a_damaged_blob_that_no_peer_gives_now_is_asked_for_again(
+async def test_the_repair_of_a_corrupt_blob_is_retried_until_a_peer_has_it(
     alone: MemoryWorld, block: WorldBlock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ledger = alone.nodes["g0"].node.ledger
@@ -68,7 +66,7 @@ async def test_a_damaged_blob_that_no_peer_gives_now_is_asked_for_again(
     assert ledger.blob(damaged)
 
 
-async def test_a_blob_that_no_connected_peer_has_comes_from_a_provider_of_the_first_block(
+async def test_a_blob_that_no_connected_peer_has_is_fetched_from_a_discovered_provider(
     alone: MemoryWorld, block: WorldBlock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(peer_discovery, "key_of_block", lambda _world_id, height: f"block {height}")
@@ -89,7 +87,9 @@ async def test_a_blob_that_no_connected_peer_has_comes_from_a_provider_of_the_fi
     await far.stop()
 
 
-async def test_what_the_check_of_the_disk_has_healed_first_is_no_trouble(alone: MemoryWorld, block: WorldBlock) -> None:
+async def test_a_queued_blob_that_the_disk_check_repaired_first_does_not_crash_the_node(
+    alone: MemoryWorld, block: WorldBlock
+) -> None:
     running = alone.nodes["g0"]
     running.node.blob_repairer._enqueue(block.journal_ref)
     running.node.blob_repairer._damaged.clear()
@@ -98,7 +98,7 @@ async def test_what_the_check_of_the_disk_has_healed_first_is_no_trouble(alone: 
 
 
 @pytest.mark.slow
-async def test_what_a_stranger_asks_for_is_not_looked_for_elsewhere(alone: MemoryWorld, block: WorldBlock) -> None:
+async def test_a_request_for_an_unknown_blob_does_not_trigger_a_repair(alone: MemoryWorld, block: WorldBlock) -> None:
     node = alone.nodes["g0"].node
     with pytest.raises(BlobNotFound):
         node.ledger.blob("a" * 64)
@@ -108,7 +108,7 @@ async def test_what_a_stranger_asks_for_is_not_looked_for_elsewhere(alone: Memor
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kept_snapshots", [0, 1])
-async def test_a_node_that_has_lost_its_blobs_is_whole_again(
+async def test_a_node_that_lost_its_blobs_recovers_them_from_peers(
     alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch, kept_snapshots: int
 ) -> None:
     """The node loses either all blobs, or all except those of one snapshot."""

@@ -78,7 +78,7 @@ def by_id(blobs: list[bytes]) -> dict[str, bytes]:
 
 
 class TestFetching:
-    async def test_many_and_large_blobs_come_from_all_peers_that_have_them(self, it: Peers) -> None:
+    async def test_downloads_are_spread_over_all_peers_without_duplicates(self, it: Peers) -> None:
         me = await it.add("me")
         blobs = [*CHUNKS[:50], LARGE, *CHUNKS[50:]]
         for name in "abc":
@@ -87,7 +87,7 @@ class TestFetching:
         assert len(it.answered) == 3
         assert sum(it.answered.values()) < 1.1 * sum(map(len, blobs)), "nothing is sent twice"
 
-    async def test_what_one_lacks_another_gives(self, it: Peers) -> None:
+    async def test_blobs_missing_on_one_peer_are_fetched_from_another(self, it: Peers) -> None:
         me = await it.add("me")
         await it.add("a", *CHUNKS[::2])
         await it.add("b")
@@ -97,7 +97,7 @@ class TestFetching:
             await me.fetch(by_id([CHUNKS[0], b"nobody has this"]))
         assert await me.fetch([]) == {}
 
-    async def test_nodes_that_do_not_know_the_request_are_told_apart(self, it: Peers) -> None:
+    async def test_peers_without_the_protocol_raise_protocol_unavailable_or_are_skipped(self, it: Peers) -> None:
         me = await it.add("me")
         await it.add("old")
         del it.networks["old"]._server._handlers[GET_CONTENT]
@@ -106,7 +106,7 @@ class TestFetching:
         await it.add("new", *CHUNKS)
         assert await me.fetch(by_id(CHUNKS)) == by_id(CHUNKS)
 
-    async def test_a_node_gives_what_its_blocks_refer_to(self, alone: MemoryWorld) -> None:
+    async def test_a_node_serves_the_blobs_that_its_blocks_refer_to(self, alone: MemoryWorld) -> None:
         (node,) = await alone.start("v0")
         await alone.commit("v0", registrations(3)[1])
         block = node.node.ledger.block(1)
@@ -121,8 +121,8 @@ class TestFetching:
         await network.stop()
 
 
-class TestWrongPeers:
-    async def test_wrong_bytes_are_the_fault_of_who_sent_them(self, it: Peers) -> None:
+class TestFaultyPeers:
+    async def test_only_the_peer_that_sent_wrong_bytes_is_banned(self, it: Peers) -> None:
         me = await it.add("me")
         blobs = [*CHUNKS, LARGE]
         for name in "abc":
@@ -132,7 +132,7 @@ class TestWrongPeers:
         now = int(asyncio.get_running_loop().time() * 1000)
         assert [me.requester.scores.is_banned(name, GET_CONTENT, now) for name in "abc"] == [True, False, False]
 
-    async def test_a_wrong_list_of_pieces_is_the_fault_of_who_gave_it(self, it: Peers) -> None:
+    async def test_only_the_peer_that_sent_a_wrong_piece_list_is_banned(self, it: Peers) -> None:
         """The lying peer serves every piece on its list, while honest peers have none of them."""
         me = await it.add("me")
         other = LARGE[:-1] + b"!"
@@ -154,7 +154,7 @@ class TestWrongPeers:
         now = int(asyncio.get_running_loop().time() * 1000)
         assert [me.requester.scores.is_banned(name, GET_CONTENT, now) for name in "ab"] == [True, False]
 
-    async def test_who_stalls_or_goes_away_holds_up_nobody_for_long(self, it: Peers) -> None:
+    async def test_a_fetch_completes_although_peers_stall_or_disconnect(self, it: Peers) -> None:
         me = await it.add("me")
         blobs = [*CHUNKS, LARGE]
         for name in "abc":
@@ -172,7 +172,7 @@ class TestWrongPeers:
         assert await fetching == by_id(blobs)
 
     @pytest.mark.slow
-    async def test_one_that_stalls_keeps_back_one_answer_and_not_the_others(
+    async def test_a_stalled_peer_delays_only_the_pieces_requested_from_it(
         self, it: Peers, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         # the delay before the request is hedged to another peer
@@ -214,7 +214,7 @@ class TestStoring:
         yield made
         made.close()
 
-    async def test_what_can_be_had_is_stored_when_something_else_cannot(self, it: Peers, ledger: Ledger) -> None:
+    async def test_available_blobs_are_stored_even_if_others_are_not_found(self, it: Peers, ledger: Ledger) -> None:
         me = await it.add("me")
         await it.add("a", *CHUNKS[:40], LARGE)
         await it.add("b", *CHUNKS[50:])
@@ -222,7 +222,7 @@ class TestStoring:
             await me.store(by_id([*CHUNKS, LARGE]), ledger)
         assert ledger.missing_or_corrupt(by_id([*CHUNKS, LARGE])) == list(by_id(CHUNKS[40:50]))
 
-    async def test_what_has_come_before_a_peer_fails_is_kept_and_it_is_not_asked_for_all_the_rest(
+    async def test_a_failing_peer_stops_the_download_and_blobs_already_received_are_kept(
         self, it: Peers, ledger: Ledger
     ) -> None:
         me = await it.add("me")
@@ -244,7 +244,7 @@ class TestStoring:
         assert len(ledger.missing_or_corrupt(by_id(blobs))) == 5000 - 8 * MAX_IDS
         assert asked == 8 + content_module.MAX_CONCURRENT_REQUESTS
 
-    async def test_no_more_than_some_answers_are_in_memory(
+    async def test_blobs_are_stored_in_batches_of_bounded_size(
         self, it: Peers, ledger: Ledger, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         me = await it.add("me")
@@ -265,7 +265,7 @@ class TestStoring:
 
 
 class TestServing:
-    async def test_a_chunk_that_is_damaged_on_disk_is_not_served_and_comes_from_another(
+    async def test_a_corrupt_blob_is_not_served_and_is_fetched_from_another_peer(
         self, it: Peers, tmp_path: Path
     ) -> None:
         me = await it.add("me")
@@ -279,7 +279,7 @@ class TestServing:
         assert me.requester.scores.banned(monotonic_ms()) == []
         store.close()
 
-    async def test_a_question_that_is_wrong_is_refused_with_the_reason(self, it: Peers) -> None:
+    async def test_an_invalid_request_is_refused_with_an_error_code(self, it: Peers) -> None:
         await it.add("me", *CHUNKS)
         peer = await it.add("a")
         for question, code in (
@@ -294,9 +294,7 @@ class TestServing:
         nothing = await peer.requester.network.request("me", GET_CONTENT, question, timeout=PATIENCE)
         assert decode(Contents, nothing) == Contents((), ())
 
-    async def test_a_large_blob_is_in_memory_only_while_it_is_asked_for(
-        self, it: Peers, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_the_piece_cache_of_a_large_blob_expires(self, it: Peers, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(content_module, "PIECE_CACHE_SECONDS", 0)
         me = await it.add("me")
         other = await it.add("a", LARGE)

@@ -47,12 +47,12 @@ def grown(height: int, *, name: str = "ada") -> Chain:
     return chain
 
 
-async def nothing_judged(_block: WorldBlock) -> None:
+async def no_cached_execution(_block: WorldBlock) -> None:
     return None
 
 
 def start(
-    it: Rig, *, own: WorldHeadAnnounce | None = None, execution_of: Callable[[WorldBlock], Any] = nothing_judged
+    it: Rig, *, own: WorldHeadAnnounce | None = None, execution_of: Callable[[WorldBlock], Any] = no_cached_execution
 ) -> Synchronizer:
     role = Synchronizer(
         ledger=it.ledger,
@@ -89,7 +89,9 @@ class Server:
 
 class TestCatchingUp:
     @pytest.mark.slow
-    async def test_a_node_that_was_away_gets_everything_and_is_behind_until_then(self, tmp_path: Path) -> None:
+    async def test_a_lagging_node_fetches_all_blocks_and_reports_that_it_is_behind_until_then(
+        self, tmp_path: Path
+    ) -> None:
         chain = grown(150)
         async with rig(tmp_path) as it:
             server = Server(await it.peer("peer-a"), chain.bundles)
@@ -103,7 +105,7 @@ class TestCatchingUp:
             assert it.ledger.chain.state_root == chain.state.state_root
             assert server.asked[:3] == [1, 65, 129]
 
-    async def test_a_block_that_was_judged_as_a_proposal_is_not_executed_again_but_its_certificate_is_checked(
+    async def test_a_validated_block_is_not_executed_again_but_its_certificate_is_checked(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         chain = Chain()
@@ -131,7 +133,7 @@ class TestCatchingUp:
             await role._apply((bundle,))
             assert it.ledger.chain.block_hash == chain.state.block_hash
 
-    async def test_a_world_that_stands_still_is_asked_outright(self, tmp_path: Path) -> None:
+    async def test_peers_are_asked_for_blocks_even_if_no_head_is_announced(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             server = Server(await it.peer("peer-a"), [])
             role = start(it)
@@ -139,7 +141,7 @@ class TestCatchingUp:
             assert (server.asked, role.behind(), role.network_height) == ([1], None, 0)
 
     @pytest.mark.slow
-    async def test_a_first_answer_that_is_full_is_not_taken_for_the_whole_chain(self, tmp_path: Path) -> None:
+    async def test_a_full_first_response_is_not_mistaken_for_the_whole_chain(self, tmp_path: Path) -> None:
         chain = grown(100)
         async with rig(tmp_path) as it:
             Server(await it.peer("peer-a"), chain.bundles)
@@ -147,7 +149,7 @@ class TestCatchingUp:
             await eventually(lambda: role.has_peer_contact)
             assert it.ledger.height == 100
 
-    async def test_heads_from_beyond_a_change_of_the_directory_are_followed_as_well(self, tmp_path: Path) -> None:
+    async def test_heads_from_a_later_epoch_are_followed(self, tmp_path: Path) -> None:
         chain = Chain()
         chain.commit(directory=successor(chain.genesis.directory, DirectoryChanges()))
         for _ in range(9):
@@ -160,7 +162,7 @@ class TestCatchingUp:
             await server.announce()
             await eventually(lambda: role.network_height == 10 and role.behind() is None)
 
-    async def test_it_tells_its_own_head_and_serves_its_blocks(self, tmp_path: Path) -> None:
+    async def test_a_node_announces_its_head_and_serves_its_blocks(self, tmp_path: Path) -> None:
         chain = grown(5)
         async with rig(tmp_path, chain) as it:
             await it.apply(*chain.bundles)
@@ -184,11 +186,11 @@ class TestCatchingUp:
                 await peer.request(ME, GET_BLOCKS, b"garbage", timeout=PATIENCE)
 
 
-class TestWrongPeers:
+class TestFaultyPeers:
     @pytest.mark.parametrize(
         "how", few_of(["other world's block", "broken certificate", "another height", "garbage", "error", "silence"], 2)
     )
-    async def test_who_serves_something_wrong_is_left_for_another(self, tmp_path: Path, how: str) -> None:
+    async def test_a_peer_with_an_invalid_response_is_replaced_by_another(self, tmp_path: Path, how: str) -> None:
         chain = grown(4)
         async with rig(tmp_path) as it:
             bad = Server(await it.peer("peer-a"), chain.bundles)
@@ -230,7 +232,7 @@ class TestWrongPeers:
             assert len(bad.asked) <= 2
             assert it.ledger.failure is None
 
-    async def test_part_of_what_a_peer_serves_may_be_right(self, tmp_path: Path) -> None:
+    async def test_sync_completes_if_a_peer_serves_partly_invalid_blocks(self, tmp_path: Path) -> None:
         chain = grown(4)
         async with rig(tmp_path) as it:
             bad = Server(await it.peer("peer-a"), chain.bundles)
@@ -241,9 +243,7 @@ class TestWrongPeers:
             await good.announce()
             await eventually(lambda: it.ledger.height == 4)
 
-    async def test_when_everybody_was_left_alone_they_are_asked_again_while_blocks_are_missing(
-        self, tmp_path: Path
-    ) -> None:
+    async def test_peers_that_did_not_help_are_retried_while_blocks_are_missing(self, tmp_path: Path) -> None:
         chain = grown(4)
         async with rig(tmp_path) as it:
             server = Server(await it.peer("peer-a"), [])
@@ -253,7 +253,7 @@ class TestWrongPeers:
             server.bundles = list(chain.bundles)
             await eventually(lambda: it.ledger.height == 4)
 
-    async def test_a_failure_of_this_node_is_not_the_peers_fault(
+    async def test_a_local_storage_failure_is_raised_and_not_blamed_on_the_peer(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         chain = grown(2)
@@ -272,9 +272,7 @@ class TestWrongPeers:
 
 
 class TestHeads:
-    async def test_the_best_head_is_followed_and_known_older_and_foreign_ones_change_nothing(
-        self, tmp_path: Path
-    ) -> None:
+    async def test_the_highest_head_is_followed_and_old_or_foreign_heads_are_ignored(self, tmp_path: Path) -> None:
         chain = grown(6)
         heads = [make_head(bundle) for bundle in chain.bundles]
         async with rig(tmp_path, chain) as it:
@@ -296,9 +294,7 @@ class TestHeads:
             assert it.refused("head") == {"wrong_world": 1}
             assert (it.ledger.height, role.conflict) == (7, None)
 
-    async def test_of_two_certified_blocks_of_one_height_one_is_followed_and_the_other_told(
-        self, tmp_path: Path
-    ) -> None:
+    async def test_a_conflicting_certified_block_is_reported_with_equivocation_evidence(self, tmp_path: Path) -> None:
         chain = grown(5)
         first, second = chain.propose(), chain.propose(proposer="b")
         async with rig(tmp_path, chain) as it:
@@ -319,7 +315,7 @@ class TestHeads:
             for evidence in convicted:
                 check_equivocation(evidence, it.ledger.directory_at(6))
 
-    async def test_heads_that_lead_further_are_told_from_old_known_and_wrong_ones(self, tmp_path: Path) -> None:
+    async def test_heads_are_counted_as_applied_ignored_or_rejected(self, tmp_path: Path) -> None:
         chain = grown(4)
         async with rig(tmp_path) as it:
             role = start(it)
@@ -330,7 +326,7 @@ class TestHeads:
             await eventually(lambda: role.heads["drained"] == 4)
             assert role.heads == {"drained": 4, "applied": 2, "ignored": 1, "rejected": 1}
 
-    async def test_only_what_is_proven_is_relayed(self, tmp_path: Path) -> None:
+    async def test_only_verified_heads_are_relayed(self, tmp_path: Path) -> None:
         """The node has block 2 and knows that block 8 is decided. It cannot verify heads from unknown epochs."""
         chain = grown(7)
         chain.commit(directory=successor(chain.genesis.directory, DirectoryChanges()))
@@ -364,7 +360,7 @@ class TestLiars:
     def forged(self, chain: Chain, **changes: object) -> WorldHeadAnnounce:
         return dataclasses.replace(make_head(chain.bundles[-1]), **changes)  # type: ignore[arg-type]
 
-    async def test_a_height_that_nobody_certified_makes_nobody_wait(self, tmp_path: Path) -> None:
+    async def test_an_uncertified_height_does_not_mark_the_node_as_behind(self, tmp_path: Path) -> None:
         chain = grown(3)
         async with rig(tmp_path, chain) as it:
             await it.apply(*chain.bundles)
@@ -379,7 +375,7 @@ class TestLiars:
             await honest.announce()
             assert role.behind() is None
 
-    async def test_a_certificate_of_too_few_proves_nothing(self, tmp_path: Path) -> None:
+    async def test_a_head_whose_certificate_has_no_quorum_is_refused(self, tmp_path: Path) -> None:
         chain = grown(9)
         async with rig(tmp_path) as it:
             role = start(it)
@@ -390,7 +386,7 @@ class TestLiars:
             assert role.network_height == 0
 
     @pytest.mark.parametrize("epoch", few_of([1, 7]))
-    async def test_spam_is_cheap_and_leaves_nothing(self, tmp_path: Path, epoch: int) -> None:
+    async def test_a_flood_of_forged_heads_causes_bounded_work_and_state(self, tmp_path: Path, epoch: int) -> None:
         chain = grown(3)
         async with rig(tmp_path, chain) as it:
             await it.apply(*chain.bundles)
@@ -404,7 +400,9 @@ class TestLiars:
             assert len(liar.asked) <= 3
             assert sum(it.refused("head").values()) <= 2
 
-    async def test_claims_of_who_is_gone_are_forgotten(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def test_height_claims_of_disconnected_peers_are_dropped(
+        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
         monkeypatch.setattr(sync_module, "ANNOUNCE_SECONDS", 0.01)
         async with rig(tmp_path) as it:
             role = start(it)
@@ -416,7 +414,7 @@ class TestLiars:
             await peer.stop()
             await eventually(lambda: not role._claims)
 
-    async def test_two_certified_blocks_of_one_height_are_told_and_not_overlooked(self, tmp_path: Path) -> None:
+    async def test_a_head_that_conflicts_with_a_committed_block_is_reported_if_certified(self, tmp_path: Path) -> None:
         ours, theirs = grown(2), grown(2, name="eve")
         async with rig(tmp_path, ours) as it:
             await it.apply(*ours.bundles)
@@ -441,7 +439,7 @@ class TestLiars:
             await peer.network.publish(HEADS, b"garbage")
             await eventually(lambda: it.refused("head").get("malformed_encoding") == 1)
 
-    async def test_the_word_of_enough_validators_is_believed(self, tmp_path: Path) -> None:
+    async def test_a_height_known_to_be_decided_is_fetched_without_a_head(self, tmp_path: Path) -> None:
         chain = grown(5)
         async with rig(tmp_path) as it:
             server = Server(await it.peer("peer-a"), chain.bundles)
@@ -452,12 +450,12 @@ class TestLiars:
             assert server.asked
 
 
-def test_the_blocks_of_the_tests_are_signed() -> None:
+def test_the_fixture_blocks_are_signed() -> None:
     bundle = grown(1).bundles[0]
     assert resign(bundle.block, "a") == bundle.block
 
 
-async def test_a_role_that_is_cancelled_at_the_moment_in_which_it_has_something_to_do_ends(tmp_path: Path) -> None:
+async def test_the_fetch_loop_stops_if_it_is_cancelled_just_as_it_wakes_up(tmp_path: Path) -> None:
     async with rig(tmp_path) as it:
         role = Synchronizer(
             ledger=it.ledger,
@@ -465,7 +463,7 @@ async def test_a_role_that_is_cancelled_at_the_moment_in_which_it_has_something_
             head=lambda: None,
             metrics=it.metrics,
             settings=settings_of(),
-            execution_of=nothing_judged,
+            execution_of=no_cached_execution,
         )
         fetching = asyncio.create_task(role._fetch_forever())
         for turns in range(5):  # one of these delays cancels the task after its wait has ended but before it resumes

@@ -38,7 +38,7 @@ OTHERS = ("v1", "v2", "v3")
         ({"b": 600}, ["the clock of a is 10 minutes behind b"]),
     ],
 )
-def test_the_clock_that_differs_from_the_majority_is_named(offsets_s: dict[str, int], expected: list[str]) -> None:
+def test_the_clock_that_differs_from_the_majority_is_reported(offsets_s: dict[str, int], expected: list[str]) -> None:
     skews = find_skews("a", {name: 1000 * seconds for name, seconds in offsets_s.items()})
     assert [skew.describe() for skew in skews] == expected
 
@@ -89,7 +89,7 @@ async def register(world: MemoryWorld, name: str, *, offset_ms: int = 0) -> str:
 
 
 @pytest.mark.slow
-async def test_a_node_that_is_ahead_says_so_and_refuses_actions_until_its_clock_is_set(
+async def test_a_node_whose_clock_is_ahead_reports_it_and_refuses_actions_until_it_is_fixed(
     world: MemoryWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await report_offset(world, OTHERS, -TEN_MINUTES_MS)
@@ -102,7 +102,7 @@ async def test_a_node_that_is_ahead_says_so_and_refuses_actions_until_its_clock_
 
 
 @pytest.mark.slow
-async def test_a_node_that_is_behind_says_so_and_takes_actions(world: MemoryWorld) -> None:
+async def test_a_node_whose_clock_is_behind_reports_it_and_accepts_actions(world: MemoryWorld) -> None:
     await report_offset(world, OTHERS, TEN_MINUTES_MS)
     assert await diagnose(world) == ["the clock of this node (v0) is 10 minutes behind v1, v2, v3"]
     assert await register(world, "ada") == "committed"
@@ -110,7 +110,9 @@ async def test_a_node_that_is_behind_says_so_and_takes_actions(world: MemoryWorl
 
 @pytest.mark.slow
 @pytest.mark.parametrize("validators", [("v0", "v1"), ("v0", *OTHERS)])
-async def test_one_lying_peer_does_not_close_the_gateway(tmp_path: Path, validators: tuple[str, ...]) -> None:
+async def test_one_lying_peer_does_not_make_the_gateway_refuse_actions(
+    tmp_path: Path, validators: tuple[str, ...]
+) -> None:
     async with memory_world(await create_material(tmp_path, validators)) as world:
         await report_offset(world, ("v1",), -(2**62))
         (cause,) = await diagnose(world)
@@ -119,7 +121,7 @@ async def test_one_lying_peer_does_not_close_the_gateway(tmp_path: Path, validat
 
 
 @pytest.mark.slow
-async def test_the_offset_of_a_peer_that_does_not_tell_its_time_is_unknown(world: MemoryWorld) -> None:
+async def test_the_offset_of_a_peer_that_does_not_report_its_time_is_unknown(world: MemoryWorld) -> None:
     async def refuse(_peer_id: str, _question: bytes) -> bytes:
         raise NotAvailable("version 0.1.0 does not serve this request")
 
@@ -136,7 +138,7 @@ async def test_the_offset_of_a_peer_that_does_not_tell_its_time_is_unknown(world
     assert await register(world, "ada") == "committed"
 
 
-async def test_a_submit_that_times_out_names_the_clock() -> None:
+async def test_a_submit_timeout_mentions_the_clock_skew() -> None:
     """With two parties, the gateway accepts the action, because a single peer's time is not enough to refuse it."""
     status = NodeStatus(node_id="v0", members=(MemberSeen(node_id="v1", clock_offset_ms=-TEN_MINUTES_MS),))
     _, actions = registrations(1)

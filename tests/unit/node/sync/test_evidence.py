@@ -46,8 +46,8 @@ async def invoke(*words: object) -> Result:
     return await asyncio.to_thread(CliRunner().invoke, app, ["evidence", *map(str, words)])
 
 
-class TestRole:
-    async def test_what_is_found_is_durable_before_it_is_told(self, tmp_path: Path) -> None:
+class TestEvidenceExchange:
+    async def test_new_evidence_is_stored_durably_and_gossiped_once(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             role, peer = it.evidence(), await it.peer("peer-a")
             told: list[Equivocation] = []
@@ -63,7 +63,7 @@ class TestRole:
         with WorldFile.open_read_only(tmp_path / "world.sqlite") as world:
             assert len(world.statements(EVIDENCE)) == 1
 
-    async def test_a_flood_of_right_proofs_is_bounded_while_they_are_written(self, tmp_path: Path) -> None:
+    async def test_a_flood_of_valid_evidence_is_limited_per_validator_during_writes(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             role = it.evidence()
             for height in range(1, 60):
@@ -73,7 +73,7 @@ class TestRole:
         with WorldFile.open_read_only(tmp_path / "world.sqlite") as world:
             assert len(world.statements(EVIDENCE)) == MAX_PROOFS_PER_VALIDATOR + 1
 
-    async def test_what_is_told_is_checked(self, tmp_path: Path) -> None:
+    async def test_invalid_gossiped_evidence_is_refused_and_its_sender_is_banned(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             it.evidence()
             peer, other = await it.peer("peer-a"), await it.peer("peer-b")
@@ -93,7 +93,7 @@ class TestRole:
             await eventually(lambda: len(it.ledger.evidence) == 1)
             assert it.ledger.evidence.get(evidence_id(of("c"))), "who told a lie is not heard for a while"
 
-    async def test_only_a_proof_that_was_checked_is_relayed(self, tmp_path: Path) -> None:
+    async def test_only_verified_evidence_is_relayed(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             role = it.evidence()
             forged = dataclasses.replace(of(), second=dataclasses.replace(of().second, signature=bytes(64)))
@@ -106,7 +106,7 @@ class TestRole:
             assert not any(role._on_gossip(f"liar-{number}", message) for number, message in enumerate(messages))
 
     @pytest.mark.slow
-    async def test_what_is_missing_is_fetched_and_what_is_wrong_in_it_left_out(
+    async def test_missing_evidence_is_fetched_and_invalid_items_are_skipped(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(signed_set, "RECONCILE_SECONDS", 0.05)
@@ -122,9 +122,9 @@ class TestRole:
             assert await peer.request(ME, protocol("compare_evidence"), mine, timeout=PATIENCE) == b""
 
 
-class TestShown:
+class TestApiAndCli:
     @pytest.mark.slow
-    async def test_by_the_api_and_on_the_command_line(self, tmp_path: Path) -> None:
+    async def test_evidence_is_listed_shown_and_verified(self, tmp_path: Path) -> None:
         material = Material(tmp_path, validators=("v0", "v1"))
         async with memory_world(material, start=False) as world:
             (node,) = await world.start("v0")

@@ -30,7 +30,7 @@ from tests.unit.node.running import eventually, memory_world
 
 
 @pytest.mark.slow
-async def test_a_split_is_reported_and_repaired(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_genesis_mismatch_is_reported_and_repaired(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(peer_discovery, "ADMIT_SECONDS", 0.05)
     material = Material(tmp_path, validators=("v0", "v1"), parameters=dataclasses.replace(PARAMETERS, leaseless=True))
     other = add_signature(unsigned(dataclasses.replace(material.genesis, created_at_ms=1)), signer("gov"))

@@ -62,7 +62,7 @@ def make_finder(it: Rig, *, own: WorldHeadAnnounce | None = None) -> PeerFinder:
     )
 
 
-async def test_node_that_lacks_blocks_learns_the_height_and_connects_with_who_has_them(
+async def test_a_lagging_node_learns_the_height_and_connects_to_a_provider_of_the_blocks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     chain = Chain()
@@ -105,7 +105,9 @@ async def test_node_with_a_single_peer_looks_for_others(tmp_path: Path, monkeypa
         await far.stop()
 
 
-async def test_peers_that_are_listed_during_a_look_stay_listed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_peer_list_that_changes_during_a_lookup_is_not_overwritten(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async with rig(tmp_path, Chain()) as it:
         for name in ("peer-a", "peer-b"):
             await it.hub.network(name).start()
@@ -122,7 +124,7 @@ async def test_peers_that_are_listed_during_a_look_stay_listed(tmp_path: Path, m
 
 
 @pytest.mark.parametrize("is_there", [False, True])
-async def test_providers_that_do_not_help_give_their_place_to_others(
+async def test_unhelpful_providers_are_replaced_by_others(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_there: bool
 ) -> None:
     """The providers are either unreachable, or reachable but do not have the block."""
@@ -144,10 +146,10 @@ async def test_providers_that_do_not_help_give_their_place_to_others(
         assert "far" in it.network.connected()
 
 
-class TestWhoGetsAConnection:
+class TestAdmission:
     """Peers of another world are disconnected, and so are unknown peers that repeatedly send invalid messages."""
 
-    async def test_a_peer_of_another_world_is_refused_for_a_while(
+    async def test_a_peer_of_another_world_is_banned_temporarily(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(peer_discovery, "ADMIT_SECONDS", 0.01)
@@ -169,7 +171,9 @@ class TestWhoGetsAConnection:
             await eventually(lambda: "peer-a" in it.network.connected())
 
     @pytest.mark.parametrize("findable", [True, False])
-    async def test_only_strangers_lose_it_for_wrong_messages(self, tmp_path: Path, findable: bool) -> None:
+    async def test_only_unknown_peers_are_disconnected_for_invalid_messages(
+        self, tmp_path: Path, findable: bool
+    ) -> None:
         async with rig(tmp_path, Chain()) as it:
             finder = make_finder(it)
             finder.discoverable = findable
@@ -182,7 +186,7 @@ class TestWhoGetsAConnection:
                 finder.admit()
                 assert it.network.connected() == ("listed", "peer-a", "stranger")[: 2 if strikes == 3 else 3]
 
-    async def test_an_observer_keeps_strangers_while_it_is_connected_with_nobody_else(self, tmp_path: Path) -> None:
+    async def test_an_observer_keeps_a_banned_peer_while_it_has_no_other_connection(self, tmp_path: Path) -> None:
         async with rig(tmp_path, Chain()) as it:
             finder = make_finder(it)
             finder.discoverable = False
@@ -195,7 +199,7 @@ class TestWhoGetsAConnection:
             finder.admit()
             assert it.network.connected() == ("peer-a",)
 
-    async def test_invented_authors_do_not_make_up_for_what_a_connected_peer_did(self, tmp_path: Path) -> None:
+    async def test_a_flood_of_fake_authors_does_not_evict_the_score_of_a_real_peer(self, tmp_path: Path) -> None:
         async with rig(tmp_path, Chain()) as it:
             finder = make_finder(it)
             scores = finder.sync.requester.scores
@@ -213,7 +217,7 @@ class TestWhoGetsAConnection:
             assert it.network.connected() == (), "its ban has not ended"
 
 
-async def test_node_with_all_peers_finds_others_that_have_the_blocks_before_its_first_one(
+async def test_a_node_with_enough_peers_still_finds_providers_for_its_backfill(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(peer_discovery, "LOOKUP_INTERVAL_SECONDS", 0.01)
@@ -234,7 +238,7 @@ async def test_node_with_all_peers_finds_others_that_have_the_blocks_before_its_
         await far.stop()
 
 
-async def test_what_is_no_proven_head_is_ignored(tmp_path: Path) -> None:
+async def test_an_invalid_head_on_the_dht_is_ignored(tmp_path: Path) -> None:
     async with rig(tmp_path, Chain()) as it:
         liar = await it.peer("peer-a")
         liar.discovery.register_key(HEAD, len)
@@ -244,7 +248,7 @@ async def test_what_is_no_proven_head_is_ignored(tmp_path: Path) -> None:
         assert finder.sync.network_height == 0
 
 
-async def test_node_says_which_head_and_blocks_it_has(tmp_path: Path) -> None:
+async def test_a_node_publishes_its_head_and_its_blocks(tmp_path: Path) -> None:
     chain = Chain()
     chain.commit(register("ada"))
     async with rig(tmp_path, Chain()) as it:
@@ -259,7 +263,7 @@ async def test_node_says_which_head_and_blocks_it_has(tmp_path: Path) -> None:
         assert await other.discovery.providers(key_of_block("aurora", 1)) == [Peer(ME)]
 
 
-async def test_node_with_many_blocks_says_them_all_without_long_rests(
+async def test_all_block_keys_are_published_without_waiting_for_the_next_interval(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     chain = Chain()
@@ -296,7 +300,7 @@ class Epochs:
         return map(self._blobs.get, names)
 
 
-async def test_node_that_was_away_restores_directories_and_believes_a_later_head(tmp_path: Path) -> None:
+async def test_a_lagging_node_fetches_membership_directories_to_verify_a_later_head(tmp_path: Path) -> None:
     chain = long_chain()
     async with rig(tmp_path, Chain(chain.genesis)) as it:
         epochs = Epochs(item.directory for item in chain.state.directories[1:])
@@ -308,7 +312,7 @@ async def test_node_that_was_away_restores_directories_and_believes_a_later_head
 
 
 @pytest.mark.parametrize("lie", ["nonsense", "forged", "absent", "old"])
-async def test_directories_that_do_not_prove_themselves_are_ignored(tmp_path: Path, lie: str) -> None:
+async def test_invalid_membership_directories_are_ignored(tmp_path: Path, lie: str) -> None:
     chain = long_chain()
     first = chain.genesis.directory
     forged = [successor(first, DirectoryChanges(), "mallory")]
@@ -327,7 +331,7 @@ async def test_directories_that_do_not_prove_themselves_are_ignored(tmp_path: Pa
 
 
 @pytest.mark.slow
-async def test_node_keeps_the_longest_list_of_the_directories_that_it_has(tmp_path: Path) -> None:
+async def test_a_node_keeps_the_longest_valid_directory_list_on_the_dht(tmp_path: Path) -> None:
     chain = long_chain()
     async with rig(tmp_path, Chain(chain.genesis)) as it:
         await it.apply(*chain.bundles)

@@ -70,15 +70,15 @@ async def it() -> AsyncIterator[Peers]:
     await made.close()
 
 
-class TestOnePeerAfterTheOther:
-    async def test_one_right_answer_is_enough(self, it: Peers) -> None:
+class TestFailover:
+    async def test_no_other_peer_is_asked_after_a_valid_response(self, it: Peers) -> None:
         await it.add("a", b"right")
         await it.add("b", b"right")
         assert (await it.ask())[0] == "a"
         assert it.asked == ["a"]
 
     @pytest.mark.parametrize("answer", [b"wrong", b"nothing", NotFound("not here"), NotAvailable("broken")])
-    async def test_the_next_one_is_asked_after_an_answer_that_is_of_no_use(
+    async def test_the_next_peer_is_asked_after_a_useless_response(
         self, it: Peers, answer: bytes | AgentWorldError
     ) -> None:
         await it.add("a", answer)
@@ -89,7 +89,7 @@ class TestOnePeerAfterTheOther:
         is_lie = answer == b"wrong"
         assert it.requester.scores.is_banned("a", ASK, monotonic_ms()) == is_lie
 
-    async def test_who_was_of_no_use_is_asked_last_and_who_should_have_it_first(self, it: Peers) -> None:
+    async def test_preferred_peers_are_asked_first_and_failed_peers_last(self, it: Peers) -> None:
         await it.add("a", b"wrong")
         await it.add("b", NotAvailable("broken"))
         await it.add("c", b"right")
@@ -110,7 +110,7 @@ class TestOnePeerAfterTheOther:
             ([b"wrong", NotAvailable("broken"), NotFound("not here")], RequestFailed),
         ],
     )
-    async def test_the_error_says_whether_it_is_worth_asking_again(
+    async def test_the_error_shows_whether_a_retry_can_help(
         self, it: Peers, answers: list[bytes | AgentWorldError], error: type[AgentWorldError]
     ) -> None:
         for number, answer in enumerate(answers):
@@ -120,7 +120,7 @@ class TestOnePeerAfterTheOther:
         assert caught.value.retryable == (error in (PeerUnavailable, RequestFailed))
         assert len(it.asked) == len(answers)
 
-    async def test_peers_that_do_not_know_the_request_are_no_use_and_not_to_blame(self, it: Peers) -> None:
+    async def test_a_peer_without_the_protocol_is_not_penalized(self, it: Peers) -> None:
         old = it.hub.network("old")
         old.set_peers([Peer("me")])
         await old.start()
@@ -131,7 +131,7 @@ class TestOnePeerAfterTheOther:
 
 
 class TestSlowPeers:
-    async def test_one_that_stalls_costs_its_patience_once(self, it: Peers) -> None:
+    async def test_a_stalled_peer_delays_only_the_first_request(self, it: Peers) -> None:
         await it.add("a", b"right", seconds=1000)
         await it.add("b", b"right")
         giver, first = await it.ask()
@@ -141,7 +141,7 @@ class TestSlowPeers:
         assert max(seconds) < 0.1
         assert it.asked.count("a") == 1
 
-    async def test_one_that_becomes_slow_is_left_for_another(self, it: Peers) -> None:
+    async def test_a_peer_that_becomes_slow_is_replaced_by_another(self, it: Peers) -> None:
         await it.add("a", b"right", seconds=0.01)
         assert (await it.ask())[0] == "a"
         await it.add("b", b"right", seconds=0.02)
@@ -152,20 +152,20 @@ class TestSlowPeers:
         assert seconds < 0.3
         assert (await it.ask())[1] < 0.1
 
-    async def test_a_slow_answer_is_taken_when_there_is_no_other(self, it: Peers) -> None:
+    async def test_a_slow_response_is_used_if_there_is_no_other(self, it: Peers) -> None:
         await it.add("a", b"right", seconds=5)
         await it.add("b", b"nothing")
         assert (await it.ask())[0] == "a"
         with pytest.raises(TimedOut):
             await it.ask(seconds=3)
 
-    async def test_many_questions_at_once_are_spread_over_all_peers(self, it: Peers) -> None:
+    async def test_concurrent_requests_are_spread_over_all_peers(self, it: Peers) -> None:
         for name in "abc":
             await it.add(name, b"right")
         await asyncio.gather(*(it.ask() for _ in range(30)))
         assert {it.asked.count(name) for name in "abc"} == {10}
 
-    async def test_who_no_longer_waits_leaves_no_request_behind(self, it: Peers) -> None:
+    async def test_cancellation_leaves_no_request_in_flight(self, it: Peers) -> None:
         await it.add("a", b"right", seconds=1000)
         await it.add("b", b"right", seconds=1000)
         asking = asyncio.create_task(it.ask())

@@ -28,7 +28,7 @@ def in_step(presence: Presence) -> list[str]:
     return [member.node_id for member in presence.members(exclude="d") if member.in_step]
 
 
-async def test_who_falls_behind_is_not_in_step_however_fast_the_world_is(it: Rig) -> None:
+async def test_only_members_that_keep_up_are_in_sync_however_fast_the_chain_grows(it: Rig) -> None:
     presence = Presence(it.ledger, it.network)
     for height in range(100, 1000, 100):
         presence.tick(height)
@@ -38,7 +38,7 @@ async def test_who_falls_behind_is_not_in_step_however_fast_the_world_is(it: Rig
     assert in_step(presence) == ["a"]
 
 
-async def test_who_is_connected_and_silent_or_without_blocks_or_keys_is_not_in_step(it: Rig) -> None:
+async def test_a_connected_member_is_not_in_sync_if_it_is_silent_or_has_no_valid_key(it: Rig) -> None:
     presence = Presence(it.ledger, it.network)
     for name in "abc":
         await it.peer(f"peer-{name}")
@@ -52,7 +52,7 @@ async def test_who_is_connected_and_silent_or_without_blocks_or_keys_is_not_in_s
     assert presence.members(exclude="d")[0] == MemberSeen(node_id="a", height=5, connected=True, in_step=False)
 
 
-async def test_the_status_follows_the_members_from_before_the_first_block_on(tmp_path: Path) -> None:
+async def test_the_status_tracks_members_starting_before_the_first_block(tmp_path: Path) -> None:
     material = Material(tmp_path, parameters=dataclasses.replace(PARAMETERS, leaseless=True))
     async with memory_world(material, start=False) as world:
         await world.start("v0", "v1", "v2")

@@ -98,7 +98,7 @@ async def exchanges(
             pass
 
 
-async def test_nodes_that_ask_each_other_end_with_the_union_of_what_is_proven(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_nodes_converge_on_the_union_of_all_valid_items(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(signed_set, "RECONCILE_SECONDS", 0.02)
     metrics, lie = Metrics(), statement(key("d"))
     sets = {"pa": Signed(*signed("ab")), "pb": Signed(*signed("bc")), "pc": Signed(), "liar": Signed(lie)}
@@ -109,7 +109,7 @@ async def test_nodes_that_ask_each_other_end_with_the_union_of_what_is_proven(mo
         assert all(lie.key_id not in held for held in honest)
 
 
-async def test_a_comparison_says_what_differs_and_keeps_only_what_is_proven_and_wanted() -> None:
+async def test_reconcile_reports_the_difference_and_merges_only_valid_items() -> None:
     sets = {"pa": Signed(*signed("ab")), "pb": Signed(*signed("bc"), statement(key("d")))}
     async with exchanges(sets, Metrics()) as nodes:
         assert await nodes["pa"].reconcile("pb") == SetComparison(in_sync=False, missing=2, merged=1, refused=1)
@@ -117,7 +117,7 @@ async def test_a_comparison_says_what_differs_and_keeps_only_what_is_proven_and_
         assert await nodes["pa"].reconcile("nobody") is None
 
 
-async def test_a_difference_costs_bytes_in_proportion_to_itself_and_not_to_the_sets() -> None:
+async def test_traffic_is_proportional_to_the_difference_and_not_to_the_set_size() -> None:
     common = [
         statement(hashlib.blake2b(bytes([n % 256, n // 256]), digest_size=16).hexdigest(), "gov") for n in range(600)
     ]

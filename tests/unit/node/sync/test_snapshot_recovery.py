@@ -40,7 +40,7 @@ async def lost(alone: MemoryWorld) -> HistoryMissing:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("grown", [0, 20])
-async def test_it_goes_on_with_that_of_its_log_or_begins_again_at_a_newer_one(
+async def test_a_node_refetches_its_snapshot_or_restarts_from_a_newer_one(
     alone: MemoryWorld, lost: HistoryMissing, grown: int
 ) -> None:
     (someone,), entered = registrations(1, prefix="y")
@@ -60,7 +60,7 @@ async def test_it_goes_on_with_that_of_its_log_or_begins_again_at_a_newer_one(
 
 
 @pytest.mark.slow
-async def test_it_speaks_libp2p_as_the_world_says(
+async def test_recovery_follows_the_libp2p_setting_of_the_world(
     alone: MemoryWorld, lost: HistoryMissing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     spoken = []
@@ -79,7 +79,7 @@ async def test_it_speaks_libp2p_as_the_world_says(
 
 
 @pytest.mark.slow
-async def test_without_peers_it_says_what_to_do_and_leaves_the_folder_as_it_is(
+async def test_recovery_without_peers_reports_a_remedy_and_leaves_the_log_unchanged(
     alone: MemoryWorld, lost: HistoryMissing
 ) -> None:
     config = alone.material.config("g0", roles=("gateway",))

@@ -84,7 +84,7 @@ class Provider:
         return self.blobs.get(name)
 
 
-async def test_the_newest_snapshot_is_taken(tmp_path: Path, chain: Chain) -> None:
+async def test_the_newest_offered_snapshot_is_used(tmp_path: Path, chain: Chain) -> None:
     async with rig(tmp_path, Chain(chain.genesis)) as it:
         await Provider(chain, 9).join(it, "peer-a")
         newest = await Provider(chain, 12).join(it, "peer-b")
@@ -96,7 +96,9 @@ async def test_the_newest_snapshot_is_taken(tmp_path: Path, chain: Chain) -> Non
         assert it.ledger.chain == chain.state
 
 
-async def test_a_world_that_is_short_or_has_older_nodes_begins_with_block_1(tmp_path: Path, chain: Chain) -> None:
+async def test_state_sync_is_skipped_if_the_chain_is_short_or_peers_do_not_support_it(
+    tmp_path: Path, chain: Chain
+) -> None:
     async with rig(tmp_path, Chain(chain.genesis)) as it:
         assert not await joining(it).start_from_peers()
         await it.peer("peer-old")
@@ -105,7 +107,7 @@ async def test_a_world_that_is_short_or_has_older_nodes_begins_with_block_1(tmp_
         assert it.ledger.height == 0
 
 
-async def test_a_busy_peer_is_asked_once_more(tmp_path: Path, chain: Chain) -> None:
+async def test_a_busy_peer_is_retried(tmp_path: Path, chain: Chain) -> None:
     async with rig(tmp_path, Chain(chain.genesis)) as it:
         busy = await Provider(chain, 12).join(it, "peer-a")
         asked = []
@@ -122,7 +124,7 @@ async def test_a_busy_peer_is_asked_once_more(tmp_path: Path, chain: Chain) -> N
 
 
 @pytest.mark.parametrize("torn", few_of(["chunk", "manifest", "journal", "directory"]))
-async def test_a_blob_that_a_crash_has_torn_is_fetched_again(tmp_path: Path, chain: Chain, torn: str) -> None:
+async def test_a_blob_torn_by_a_crash_is_fetched_again(tmp_path: Path, chain: Chain, torn: str) -> None:
     source = Provider(chain, 12)
     ledger = Ledger.open(tmp_path, chain.genesis)
     await ledger.store_blobs(source.blobs.values())
@@ -134,7 +136,7 @@ async def test_a_blob_that_a_crash_has_torn_is_fetched_again(tmp_path: Path, cha
         assert (it.ledger.height, source.served) == (12, 1)
 
 
-async def test_swapped_chunks_are_taken_from_another_peer(tmp_path: Path, chain: Chain) -> None:
+async def test_wrong_chunks_are_fetched_from_another_peer(tmp_path: Path, chain: Chain) -> None:
     async with rig(tmp_path, Chain(chain.genesis)) as it:
         liar = await Provider(chain, 12).join(it, "peer-a")
         swapped: list[str] = []
@@ -152,7 +154,7 @@ async def test_swapped_chunks_are_taken_from_another_peer(tmp_path: Path, chain:
         assert not swapped or role.content.requester.scores.score("peer-a").bans
 
 
-async def test_chunks_under_other_ids_do_not_pass(tmp_path: Path, chain: Chain) -> None:
+async def test_chunks_with_the_wrong_hash_are_refused(tmp_path: Path, chain: Chain) -> None:
     """The only peer lies, so state sync fails and the ledger stays empty."""
     async with rig(tmp_path, Chain(chain.genesis)) as it:
         liar = await Provider(chain, 12).join(it, "peer-a")
@@ -163,7 +165,9 @@ async def test_chunks_under_other_ids_do_not_pass(tmp_path: Path, chain: Chain) 
 
 
 @pytest.mark.parametrize("others", [True, False])
-async def test_a_peer_goes_away_in_the_middle(tmp_path: Path, chain: Chain, others: bool) -> None:
+async def test_a_download_survives_a_disconnect_through_another_peer_or_a_retry(
+    tmp_path: Path, chain: Chain, others: bool
+) -> None:
     async with rig(tmp_path, Chain(chain.genesis)) as it:
         first = await Provider(chain, 12).join(it, "peer-a")
         second = await Provider(chain, 12 if others else 3).join(it, "peer-b")
@@ -212,7 +216,7 @@ def with_usurpers(offer: SnapshotOffer, provider: Provider) -> SnapshotOffer:
 
 
 @pytest.mark.parametrize("change", few_of([forged, without_snapshot, without_directories, with_usurpers], 2))
-async def test_what_is_not_proven_costs_little_and_the_peer_its_word(
+async def test_an_invalid_offer_is_refused_cheaply_and_its_peer_is_banned(
     tmp_path: Path, chain: Chain, change: Callable[[SnapshotOffer, Provider], SnapshotOffer]
 ) -> None:
     async with rig(tmp_path, Chain(chain.genesis)) as it:
@@ -235,7 +239,7 @@ async def grow(world: MemoryWorld, name: str, height: int) -> None:
         await world.commit(name, [someone.act("agent.move", {"to": [world.nodes[name].height, 0]})])
 
 
-async def test_a_gateway_follows_from_the_newest_snapshot_on(alone: MemoryWorld) -> None:
+async def test_a_new_gateway_starts_from_the_newest_snapshot_and_follows_the_chain(alone: MemoryWorld) -> None:
     await alone.start("v0")
     await grow(alone, "v0", 13)
     (joined,) = await alone.start("g0", roles=("gateway",), retain_snapshots=1)
@@ -253,7 +257,7 @@ async def test_a_gateway_follows_from_the_newest_snapshot_on(alone: MemoryWorld)
 
 
 @pytest.mark.slow
-async def test_a_validator_that_begins_at_a_snapshot_votes(tmp_path: Path) -> None:
+async def test_a_validator_started_from_a_snapshot_votes(tmp_path: Path) -> None:
     material = Material(tmp_path, validators=("v0", "v1"), parameters=ALONE)
     material.genesis = make_genesis(("v0",), ALONE)
     material.genesis_file.write_bytes(encode(material.genesis))
