@@ -28,7 +28,7 @@ CASES = {
         "test_refused_removal_is_reported_with_a_remedy",
     ),
     "of the World forces it": (
-        "node/supervisor/test_merging.py",
+        "node/supervisor/test_desired.py",
         "test_removing_more_members_than_the_quorum_tolerates_is_refused_unless_forced",
     ),
     "aw/{world.name} {CONTINUE_AT}": (
