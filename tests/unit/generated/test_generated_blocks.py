@@ -199,7 +199,7 @@ def count_cases(block: GeneratedBlock, reached: Counter[str]) -> None:
 
 
 def expected_cases(scenario: Scenario) -> set[str]:
-    """Return the cases without which a scenario would not test what it is there for."""
+    """Return the cases that a scenario is meant to cover, and must therefore reach."""
     cases = {f"version {scenario.version}", f"version {scenario.last_version}", "one by one"}
     cases |= {"proposal.applied", "object.created", "message.sent", "refusal unauthorized"}
     if scenario.modules:

@@ -1,5 +1,6 @@
-"""Random Python expressions from a small grammar. A placeholder such as ``{int}`` expands to an expression of that
-type.
+"""Random Python expressions from a small grammar.
+
+A placeholder such as ``{int}`` expands to an expression of that type.
 """
 
 from __future__ import annotations

@@ -24,8 +24,9 @@ def wasm(text: str) -> bytes:
 
 
 def module(reduce: str = ECHO, *, memory: str = "1", alloc: str = BUMP, extra: str = "") -> bytes:
-    """Return a module whose entry ``reduce`` has this body. ``$at`` and ``$len`` are the address and length of the
-    input.
+    """Return a module whose entry ``reduce`` has this body.
+
+    In the body, ``$at`` and ``$len`` are the address and length of the input.
     """
     return wasm(f"""(module
   (memory (export "memory") {memory})

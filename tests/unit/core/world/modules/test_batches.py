@@ -32,9 +32,7 @@ ROOT = Path(__file__).parents[5]
 
 
 def append_payload(given: dict[str, Any]) -> Any:
-    """Append the payload to the state and keep the last 200 bytes, so that a lost or repeated call changes the
-    state.
-    """
+    """Append the payload to the state (up to 200 bytes), so that a lost or repeated call changes the result."""
     seen = given["state"] + encode_value(given["action"]["payload"])
     return {"new_state": seen[-200:], "emits": [{"kind": "talk.heard", "payload": len(seen)}]}
 
