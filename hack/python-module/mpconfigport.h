@@ -1,10 +1,10 @@
-/* MicroPython for rules: the language and its own types, nothing of a machine. */
+/* The MicroPython configuration for rules: the language and its built-in types, without any access to the host. */
 #include <port/mpconfigport_common.h>
 
 #define MICROPY_CONFIG_ROM_LEVEL (MICROPY_CONFIG_ROM_LEVEL_EXTRA_FEATURES)
 #define MICROPY_ENABLE_COMPILER (1)
-#define MICROPY_ENABLE_EXTERNAL_IMPORT (1) /* of the files that a build gives */
-#define MICROPY_ENABLE_GC (0)              /* a call ends before it could matter */
+#define MICROPY_ENABLE_EXTERNAL_IMPORT (1) /* only of the files that the build registers */
+#define MICROPY_ENABLE_GC (0)              /* calls are too short to need garbage collection */
 #define MICROPY_ENABLE_FINALISER (0)
 #define MICROPY_QSTR_BYTES_IN_HASH (2)
 #define MICROPY_NLR_SETJMP (1)
@@ -14,7 +14,7 @@
 #define MICROPY_ERROR_REPORTING (MICROPY_ERROR_REPORTING_DETAILED)
 #define MICROPY_CPYTHON_COMPAT (1)
 #define MICROPY_USE_INTERNAL_PRINTF (0)
-#define MICROPY_OPT_MAP_LOOKUP_CACHE (0) /* dict.c has its own */
+#define MICROPY_OPT_MAP_LOOKUP_CACHE (0) /* dict.c has its own cache */
 #define MICROPY_PY_MATH_SPECIAL_FUNCTIONS (1)
 #define MICROPY_PY_ALL_INPLACE_SPECIAL_METHODS (1)
 #define MICROPY_PY_BUILTINS_RANGE_BINOP (1)
@@ -32,9 +32,9 @@
 #define MICROPY_PY_BUILTINS_EXECFILE (0)
 #define MICROPY_PY_BUILTINS_HELP (0)
 #define MICROPY_PY_BUILTINS_INPUT (0)
-#define MICROPY_PY_BUILTINS_STR_CENTER (0) /* library/_additions.py has it with all arguments */
+#define MICROPY_PY_BUILTINS_STR_CENTER (0) /* library/_additions.py has a version with all arguments */
 #define MICROPY_PY_CMATH (0)
-#define MICROPY_PY_COLLECTIONS_ORDEREDDICT (0) /* every dict is one */
+#define MICROPY_PY_COLLECTIONS_ORDEREDDICT (0) /* every dict is ordered */
 #define MICROPY_PY_DEFLATE (0)
 #define MICROPY_PY_ERRNO (0)
 #define MICROPY_PY_FRAMEBUF (0)

@@ -1,4 +1,4 @@
-/* What unwind.c has; wasi-libc wants exceptions of the engine for it. */
+/* Declare setjmp and longjmp for unwind.c. The header of wasi-libc requires WebAssembly exception handling. */
 typedef int jmp_buf[4];
 int setjmp(jmp_buf) __attribute__((returns_twice));
 void longjmp(jmp_buf, int) __attribute__((noreturn));

@@ -1,8 +1,12 @@
-"""Exceptions without those of an engine, for a module that was built with ``-enable-emscripten-sjlj``.
+"""Support setjmp and longjmp in a module built with ``-enable-emscripten-sjlj``, without WebAssembly exceptions.
 
-``unwind.py invokes OBJECT...`` writes assembly with the global `unwinding` and an invoke_ function for each signature
-that the objects ask for. ``unwind.py rewrite FROM INTO`` makes every function of the linked module return right after a
-call that left `unwinding` set; the functions that write it are left alone (unwind.c).
+A longjmp sets the global `unwinding` (see unwind.c), and every function then returns to its caller until an invoke_
+function clears it. This script provides both halves:
+
+- ``unwind.py invokes OBJECT...`` prints assembly that defines `unwinding`, and an invoke_ function for each signature
+  that the object files reference.
+- ``unwind.py rewrite INPUT OUTPUT`` inserts a check after every call in the linked module, which returns if `unwinding`
+  is set. The functions that write `unwinding` are not changed.
 """
 
 import re
@@ -10,7 +14,7 @@ import sys
 from pathlib import Path
 
 TYPES = {"i": "i32", "j": "i64", "f": "f32", "d": "f64"}
-HEAD = """.globaltype __stack_pointer, i32
+PREAMBLE = """.globaltype __stack_pointer, i32
 .globl unwinding
 .globaltype unwinding, i32
 unwinding:
@@ -23,24 +27,27 @@ unwind:
   end_function"""
 
 
-def invokes(objects: list[str]) -> None:
-    """Prints the assembly; the first letter of a signature is the result, the others are the parameters."""
-    asked = {name for path in objects for name in re.findall(rb"(invoke_[vijfd]+)\0", Path(path).read_bytes())}
-    print(HEAD)
-    for name in sorted(one.decode() for one in asked):
-        result, *given = name.removeprefix("invoke_")
-        types, answer = [TYPES[letter] for letter in given], TYPES.get(result, "")
+def print_invokes(objects: list[str]) -> None:
+    """Print assembly for `unwinding` and for the invoke_ functions that the object files reference.
+
+    In a name such as ``invoke_vii``, the first letter is the result type and the others are the parameter types.
+    """
+    names = {name for path in objects for name in re.findall(rb"(invoke_[vijfd]+)\0", Path(path).read_bytes())}
+    print(PREAMBLE)
+    for name in sorted(symbol.decode() for symbol in names):
+        result, *parameter_letters = name.removeprefix("invoke_")
+        types, result_type = [TYPES[letter] for letter in parameter_letters], TYPES.get(result, "")
         parameters = "\n".join(f"  local.get {index + 1}" for index in range(len(types)))
         print(f""".globl {name}
 .type {name},@function
 {name}:
-  .functype {name} ({", ".join(["i32", *types])}) -> ({answer})
+  .functype {name} ({", ".join(["i32", *types])}) -> ({result_type})
   .local i32
   global.get __stack_pointer
   local.set {len(types) + 1}
 {parameters}
   local.get 0
-  call_indirect ({", ".join(types)}) -> ({answer})
+  call_indirect ({", ".join(types)}) -> ({result_type})
   global.get unwinding
   if
   i32.const 0
@@ -51,28 +58,29 @@ def invokes(objects: list[str]) -> None:
   end_function""")
 
 
-UNWINDING = 1  # the number of the global, after the stack pointer
+UNWINDING = 1  # The index of the global. Index 0 is the stack pointer.
 TYPE, FUNCTION, CODE = 1, 3, 10
 CALL, CALL_INDIRECT, GLOBAL_SET = 0x10, 0x11, 0x24
 ZERO = {0x7F: b"\x41\x00", 0x7E: b"\x42\x00", 0x7D: b"\x43" + bytes(4), 0x7C: b"\x44" + bytes(8)}
-# How many numbers in LEB128 follow an instruction; what is not named has none.
-BLOCKS_BRANCHES_VARIABLES = dict.fromkeys((2, 3, 4, 0x0C, 0x0D, CALL, *range(0x20, 0x27), 0x3F, 0x40, 0x41, 0x42), 1)
-NUMBERS = {**BLOCKS_BRANCHES_VARIABLES, CALL_INDIRECT: 2, **dict.fromkeys(range(0x28, 0x3F), 2)}
+# The number of LEB128 immediates after each opcode; unlisted opcodes have none. Blocks, branches, direct calls,
+# variables, memory.size, memory.grow and integer constants have one. Indirect calls, loads and stores have two.
+ONE_IMMEDIATE = dict.fromkeys((2, 3, 4, 0x0C, 0x0D, CALL, *range(0x20, 0x27), 0x3F, 0x40, 0x41, 0x42), 1)
+IMMEDIATE_COUNTS = {**ONE_IMMEDIATE, CALL_INDIRECT: 2, **dict.fromkeys(range(0x28, 0x3F), 2)}
 
 
-def number(data: bytes, at: int) -> tuple[int, int]:
-    """Returns an unsigned number and the place behind it."""
+def read_leb128(data: bytes, offset: int) -> tuple[int, int]:
+    """Decode an unsigned LEB128 number, and return it with the offset of the next byte."""
     value = shift = 0
     while True:
-        value |= (data[at] & 127) << shift
+        value |= (data[offset] & 127) << shift
         shift += 7
-        at += 1
-        if data[at - 1] < 128:
-            return value, at
+        offset += 1
+        if data[offset - 1] < 128:
+            return value, offset
 
 
-def leb(value: int) -> bytes:
-    """Returns an unsigned number as LEB128."""
+def encode_leb128(value: int) -> bytes:
+    """Encode an unsigned integer as LEB128."""
     out = bytearray()
     while value > 127:
         out.append(value & 127 | 128)
@@ -80,76 +88,86 @@ def leb(value: int) -> bytes:
     return bytes([*out, value])
 
 
-def after(code: bytes, at: int) -> int:
-    """Returns where the next instruction begins."""
-    op = code[at]
-    at += 1
-    count = NUMBERS.get(op, 0)
-    if op in (0x43, 0x44):  # constants of floating point
-        return at + (4 if op == 0x43 else 8)
+def next_instruction(code: bytes, offset: int) -> int:
+    """Return the offset of the instruction that follows the one at ``offset``."""
+    op = code[offset]
+    offset += 1
+    count = IMMEDIATE_COUNTS.get(op, 0)
+    if op in (0x43, 0x44):  # f32.const, f64.const
+        return offset + (4 if op == 0x43 else 8)
     if op == 0x0E:  # br_table
-        count, at = number(code, at)
+        count, offset = read_leb128(code, offset)
         count += 1
     if op == 0xFC:  # saturating conversions, memory.copy, memory.fill
-        which, at = number(code, at)
-        count = {10: 2, 11: 1}.get(which, 0)
+        subopcode, offset = read_leb128(code, offset)
+        count = {10: 2, 11: 1}.get(subopcode, 0)
     for _ in range(count):
-        _, at = number(code, at)
-    return at
+        _, offset = read_leb128(code, offset)
+    return offset
 
 
-def results(types: bytes, functions: bytes) -> list[bytes]:
-    """Returns the types of what each function returns."""
-    count, at = number(types, 0)
-    found = []
+def result_types(types: bytes, functions: bytes) -> list[bytes]:
+    """Return the result types of each function, given the module's type section and function section."""
+    count, offset = read_leb128(types, 0)
+    results_by_type = []
     for _ in range(count):
-        parameters, at = number(types, at + 1)
-        many, at = number(types, at + parameters)
-        found.append(types[at : at + many])
-        at += many
-    count, at = number(functions, 0)
-    return [found[functions[at + index]] for index in range(count)]  # there are fewer than 128 types
+        parameters, offset = read_leb128(types, offset + 1)
+        result_count, offset = read_leb128(types, offset + parameters)
+        results_by_type.append(types[offset : offset + result_count])
+        offset += result_count
+    count, offset = read_leb128(functions, 0)
+    # The module has fewer than 128 types, so each type index is a single byte.
+    return [results_by_type[functions[offset + index]] for index in range(count)]
 
 
-def returning(function: bytes, result: bytes) -> bytes:
-    """Returns the body of a function that ends after a call which left `unwinding` set."""
-    leave = b"\x23" + leb(UNWINDING) + b"\x04\x40" + b"".join(ZERO[one] for one in result) + b"\x0f\x0b"
-    groups, at = number(function, 0)
+def add_unwind_checks(function: bytes, result: bytes) -> bytes:
+    """Return a function body with a check after each call, which returns zeros if `unwinding` is set.
+
+    ``result`` has the function's result types. A function that writes `unwinding` is returned unchanged.
+    """
+    return_if_unwinding = (
+        b"\x23"
+        + encode_leb128(UNWINDING)
+        + b"\x04\x40"
+        + b"".join(ZERO[value_type] for value_type in result)
+        + b"\x0f\x0b"
+    )
+    groups, offset = read_leb128(function, 0)
     for _ in range(groups):
-        at = number(function, at)[1] + 1
-    new, begin = bytearray(), 0
-    while at < len(function):
-        end = after(function, at)
-        if function[at] == GLOBAL_SET and number(function, at + 1)[0] == UNWINDING:
+        offset = read_leb128(function, offset)[1] + 1
+    rewritten, copied_up_to = bytearray(), 0
+    while offset < len(function):
+        end = next_instruction(function, offset)
+        if function[offset] == GLOBAL_SET and read_leb128(function, offset + 1)[0] == UNWINDING:
             return function
-        if function[at] in (CALL, CALL_INDIRECT):
-            new += function[begin:end] + leave
-            begin = end
-        at = end
-    return bytes(new + function[begin:])
+        if function[offset] in (CALL, CALL_INDIRECT):
+            rewritten += function[copied_up_to:end] + return_if_unwinding
+            copied_up_to = end
+        offset = end
+    return bytes(rewritten + function[copied_up_to:])
 
 
 def rewrite(code: bytes) -> bytes:
-    """Returns the module with every function rewritten."""
-    sections, at = [], 8
-    while at < len(code):
-        size, start = number(code, at + 1)
-        sections.append((code[at], code[start : start + size]))
-        at = start + size
-    of = dict(sections)
-    count, at = number(of[CODE], 0)
-    body = bytearray(leb(count))
-    for result in results(of[TYPE], of[FUNCTION]):
-        size, at = number(of[CODE], at)
-        function = returning(of[CODE][at : at + size], result)
-        body += leb(len(function)) + function
-        at += size
+    """Return a WebAssembly module with the checks of `unwinding` added to all its functions."""
+    sections, offset = [], 8
+    while offset < len(code):
+        size, start = read_leb128(code, offset + 1)
+        sections.append((code[offset], code[start : start + size]))
+        offset = start + size
+    by_id = dict(sections)
+    count, offset = read_leb128(by_id[CODE], 0)
+    body = bytearray(encode_leb128(count))
+    for result in result_types(by_id[TYPE], by_id[FUNCTION]):
+        size, offset = read_leb128(by_id[CODE], offset)
+        function = add_unwind_checks(by_id[CODE][offset : offset + size], result)
+        body += encode_leb128(len(function)) + function
+        offset += size
     parts = [(section, bytes(body) if section == CODE else content) for section, content in sections]
-    return code[:8] + b"".join(bytes([section]) + leb(len(content)) + content for section, content in parts)
+    return code[:8] + b"".join(bytes([section]) + encode_leb128(len(content)) + content for section, content in parts)
 
 
 if __name__ == "__main__":
     if sys.argv[1] == "invokes":
-        invokes(sys.argv[2:])
+        print_invokes(sys.argv[2:])
     else:
         Path(sys.argv[3]).write_bytes(rewrite(Path(sys.argv[2]).read_bytes()))
