@@ -15,8 +15,8 @@ from agentworld_node.supervisor.lockfile import is_running
 HOLDER = """
 import sys, time
 from pathlib import Path
-from agentworld_node.supervisor.lockfile import Lock
-Lock(Path(sys.argv[1])).acquire()
+from agentworld_node.supervisor.lockfile import SupervisorLock
+SupervisorLock(Path(sys.argv[1])).acquire()
 print("held", flush=True)
 time.sleep(60)
 """
