@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.integration, needs_linux("LD_PRELOAD")]
 
 REPOSITORY = Path(__file__).parents[3]
 LIBRARY = REPOSITORY / "build" / "old-sqlite" / "libsqlite3.so.0"
-STORE_TESTS = ("storage", "maintenance", "alerts/test_queue.py", "ledger/test_long_start.py")
+STORE_TESTS = ("storage", "maintenance", "alerts/test_queue.py", "ledger/test_resumable_startup.py")
 
 
 @pytest.fixture

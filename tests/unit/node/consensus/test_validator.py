@@ -340,9 +340,7 @@ class TestTime:
         monkeypatch: pytest.MonkeyPatch,
         caplog: pytest.LogCaptureFixture,
     ) -> None:
-        """The clock is an hour ahead. The sequencer's blocks get no verdict, so the round fails and it yields the
-        lease.
-        """
+        """Its blocks are an hour in the future and get no verdict, so the round fails and it yields the lease."""
         shorten_timeouts(world)
         name = world.writer() or ""
         ahead = world.nodes[name]

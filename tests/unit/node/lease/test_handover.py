@@ -1,6 +1,4 @@
-"""Planned handover of the sequencer lease between running nodes: any node accepts the request, or explains a
-refusal.
-"""
+"""Planned handover of the sequencer lease: any running node accepts the request, or explains why it is refused."""
 
 from __future__ import annotations
 

@@ -38,7 +38,7 @@ def test_every_deferred_module_exists(name: str) -> None:
 def test_deferred_modules_still_work_for_other_code_in_the_process() -> None:
     program = """
 import libp2p.network.swarm
-print(libp2p.network.swarm.ResourceManager().limits is not None)  # by a name that stood for another until now
+print(libp2p.network.swarm.ResourceManager().limits is not None)  # this name was a lazy placeholder until now
 from libp2p.rcmgr import ResourceManager
 print(ResourceManager().limits is not None)
 """

@@ -196,9 +196,7 @@ class CrashDisk:
         self.operations += 1
 
     def finish(self) -> None:
-        """Cut the power after an operation if that is due. The operation has taken effect, but its caller never learns
-        so.
-        """
+        """Cut the power after an operation if that is due. The operation takes effect, but does not return."""
         if self._power_at is not None and self.operations >= self._power_at:
             self._off = True
             raise PowerCut

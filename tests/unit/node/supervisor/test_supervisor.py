@@ -1,3 +1,5 @@
+"""How the supervisor applies manifests: convergence, notices and refusals."""
+
 from __future__ import annotations
 
 from pathlib import Path

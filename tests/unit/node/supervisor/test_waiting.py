@@ -26,7 +26,7 @@ time.sleep(60)
 async def test_a_supervisor_without_disk_space_for_its_record_is_reported_and_can_be_stopped(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # a stand-in for the supervisor
+    # This process stands in for the supervisor.
     with subprocess.Popen([sys.executable, "-c", HOLDER, str(tmp_path)], stdout=subprocess.PIPE) as holder:  # noqa: ASYNC220
         assert holder.stdout is not None
         assert holder.stdout.readline() == b"held\n"

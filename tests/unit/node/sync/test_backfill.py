@@ -309,9 +309,8 @@ async def test_a_gateway_prunes_old_blocks_only_once_a_peer_can_serve_them(alone
         while first.height < height:
             await alone.commit("v0", [someone.act("agent.move", {"to": [first.height, 0]})])
             await alone.height(first.height)
-            await (
-                ledger.wait_until_idle()
-            )  # else the next snapshot may be left out, and old blocks stay until the one after it
+            # Without this wait, the next snapshot may be skipped, and old blocks would stay until the one after it.
+            await ledger.wait_until_idle()
         return len(list(ledger._world.blobs()))
 
     await grow_to(10)

@@ -1,6 +1,4 @@
-"""Equivocation evidence is stored before it is gossiped, fetched if it is missing, and shown and verified by the
-CLI.
-"""
+"""Equivocation evidence is stored before it is gossiped, fetched if missing, and shown and verified by the CLI."""
 
 from __future__ import annotations
 
