@@ -47,7 +47,9 @@ def point_at(y: int) -> Point | None:
     x = pow(square, (P + 3) // 8, P)
     if x * x % P != square:
         x = x * pow(2, (P - 1) // 4, P) % P
-    return None if x * x % P != square else (P - x if x & 1 else x, y)
+    if x * x % P != square:
+        return None
+    return (P - x if x & 1 else x, y)
 
 
 def encode_point(point: Point, *, non_canonical: bool = False) -> bytes:
@@ -56,14 +58,17 @@ def encode_point(point: Point, *, non_canonical: bool = False) -> bytes:
     With ``non_canonical``, encode y + p instead of y. This fits only if y is less than 19.
     """
     x, y = point
-    return (y + P * non_canonical | (x & 1) << 255).to_bytes(32, "little")
+    if non_canonical:
+        y += P
+    return (y | (x & 1) << 255).to_bytes(32, "little")
 
 
 BASE = point_at(4 * pow(5, -1, P) % P) or NEUTRAL
+# Multiplying a point by the group order leaves its small-order component, which has order 8 unless 4 times it is zero.
 OF_ORDER_8 = next(
-    found
+    torsion
     for y in range(2, 100)
-    if (point := point_at(y)) is not None and multiply(4, found := multiply(ORDER, point)) != NEUTRAL
+    if (point := point_at(y)) is not None and multiply(4, torsion := multiply(ORDER, point)) != NEUTRAL
 )
 
 

@@ -78,7 +78,7 @@ EVENT_DESCRIPTIONS = {
 """The description of each event kind. It is empty if the name is self-explanatory."""
 # The placeholder that the page shows for each format field of a state key.
 _KEY_PLACEHOLDERS = {"{}": "ID", "{:04d}": "PIECE", "{:020d}": "NUMBER"}
-_MOST_TEXT = 64
+_MIN_ABBREVIATED_LENGTH = 32
 
 
 def sections() -> dict[str, str]:
@@ -93,7 +93,9 @@ def sections() -> dict[str, str]:
 
 def _event_lines(examples: dict[str, WorldEvent]) -> Iterator[str]:
     """Yield a Markdown list item for each event kind. Exit if a kind has no description or no example."""
-    if differing := {*EVENT_DESCRIPTIONS} ^ {*EVENT_KINDS} or {*EVENT_DESCRIPTIONS} - {*examples}:
+    mismatched = {*EVENT_DESCRIPTIONS} ^ {*EVENT_KINDS}
+    without_example = {*EVENT_DESCRIPTIONS} - {*examples}
+    if differing := mismatched or without_example:
         raise SystemExit(f"hack/wirespec/events.py: no sentence for, or no example of {sorted(differing)}")
     for kind, meaning in EVENT_DESCRIPTIONS.items():
         yield " ".join(filter(None, [f"- `{kind}`:", meaning, f"`{_format_payload(examples[kind].payload)}`"]))
@@ -130,7 +132,9 @@ def _abbreviate(value: Any) -> Any:
         return {key: _abbreviate(item) for key, item in value.items()}
     if isinstance(value, list):
         return [_abbreviate(item) for item in value]
-    return f"{value[:8]}…" if isinstance(value, str) and len(value) >= _MOST_TEXT // 2 and " " not in value else value
+    if isinstance(value, str) and len(value) >= _MIN_ABBREVIATED_LENGTH and " " not in value:
+        return f"{value[:8]}…"
+    return value
 
 
 def _run_scenario() -> tuple[dict[str, Any], dict[str, WorldEvent]]:

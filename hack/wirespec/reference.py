@@ -123,10 +123,10 @@ def _external_link(body: str) -> str:
 
 def _format_size(count: int) -> str:
     """Format a size in the largest of MiB, KiB and bytes that divides it exactly."""
-    return next(
-        (f"{count >> shift} {unit}" for shift, unit in ((20, "MiB"), (10, "KiB")) if count % (1 << shift) == 0),
-        f"{count} bytes",
-    )
+    for unit_bytes, unit in ((2**20, "MiB"), (2**10, "KiB")):
+        if count % unit_bytes == 0:
+            return f"{count // unit_bytes} {unit}"
+    return f"{count} bytes"
 
 
 def _link(name: str) -> str:

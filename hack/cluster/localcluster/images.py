@@ -35,11 +35,11 @@ _APPLETS = (
 
 def reference(image: str) -> str:
     """Return the full name of an image. The registry defaults to `localhost` and the tag to `latest`."""
-    first = image.partition("/")[0]
-    with_host = (
-        image if "/" in image and (first == "localhost" or "." in first or ":" in first) else f"localhost/{image}"
-    )
-    return with_host if ":" in with_host.rpartition("/")[2] else f"{with_host}:latest"
+    host = image.partition("/")[0]
+    has_registry = "/" in image and (host == "localhost" or "." in host or ":" in host)
+    name = image if has_registry else f"localhost/{image}"
+    has_tag = ":" in name.rpartition("/")[2]
+    return name if has_tag else f"{name}:latest"
 
 
 def name_for_target(target: str, tag: str) -> str:
