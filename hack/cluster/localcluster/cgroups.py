@@ -48,11 +48,6 @@ def remove(folders: Folders, node: int | None = None) -> None:
     wait_until(gone, what=f"the control groups {name} to become empty")
 
 
-def existing_roots(folders: Folders) -> list[Path]:
-    """Return the cluster's top-level cgroup directories that currently exist."""
-    return [path for hierarchy in _hierarchies() if (path := hierarchy / f"aw-{folders.name}").exists()]
-
-
 def _hierarchies() -> list[Path]:
     """Return the mount points of all cgroup v1 hierarchies, or of the single v2 hierarchy."""
     if (ROOT / "cgroup.procs").exists():

@@ -27,7 +27,7 @@ class Step:
         self._last_shown_at = self.started
 
     def update(self, detail: str) -> None:
-        """Show what the step is doing, at most every 0.2 seconds on a terminal and every 15 seconds otherwise."""
+        """Show the step's current activity, at most every 0.2 seconds on a terminal and every 15 seconds otherwise."""
         now = time.monotonic()
         if now - self._last_shown_at < (0.2 if self._is_terminal else 15):
             return

@@ -25,14 +25,14 @@ LOCK_TIMEOUT_SECONDS = 3 * 3600
 
 @contextmanager
 def locked(path: Path, *, waiting_for: str, seconds: float = LOCK_TIMEOUT_SECONDS) -> Iterator[None]:
-    """Hold a lock file, so that two runs of this tool do not change the same thing at once."""
+    """Hold a lock file, so that two runs of this tool cannot change the same resource concurrently."""
     path.parent.mkdir(parents=True, exist_ok=True)
     while True:
         with path.open("a") as handle:
             if not _try_lock(handle.fileno()):
                 say(f"  … waiting for {waiting_for}")
                 wait_until(partial(_try_lock, handle.fileno()), what=f"{waiting_for} ({path})", seconds=seconds)
-            # The previous holder may have deleted the file. A lock on a deleted file excludes nobody, so we retry.
+            # The previous holder may have deleted the file. A lock on a deleted file has no effect, so we retry.
             if path.exists() and os.path.samestat(os.fstat(handle.fileno()), path.stat()):
                 yield
                 return
