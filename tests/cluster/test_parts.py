@@ -45,7 +45,7 @@ def test_addresses_of_a_slot_lie_in_its_networks() -> None:
     nodes, pods, services = networks(addresses)
     for node in range(1, MAX_NODES + 1):
         assert ipaddress.IPv4Address(addresses.node_ip(node)) in nodes
-        assert ipaddress.IPv4Network(addresses.pods_of(node)).subnet_of(pods)
+        assert ipaddress.IPv4Network(addresses.pod_cidr(node)).subnet_of(pods)
     assert ipaddress.IPv4Address(addresses.host_ip) in nodes
     assert {ipaddress.IPv4Address(ip) in services for ip in (addresses.dns_ip, addresses.kubernetes_ip)} == {True}
 

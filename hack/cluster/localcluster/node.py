@@ -179,10 +179,10 @@ class Node:
             f"route add default via {addresses.host_ip}",
         ]
         node_commands += [
-            f"route add {addresses.pods_of(other)} via {addresses.node_ip(other)}" for other in other_nodes
+            f"route add {addresses.pod_cidr(other)} via {addresses.node_ip(other)}" for other in other_nodes
         ]
         run(["nsenter", "-t", str(pid), "-n", "ip", "-batch", "-"], text="\n".join(node_commands) + "\n")
-        host_commands = [f"route replace {addresses.pods_of(self.number)} via {ip}"]
+        host_commands = [f"route replace {addresses.pod_cidr(self.number)} via {ip}"]
         host_commands += [f"route replace {addresses.service_network} via {ip}"] if self.number == 1 else []
         run(["ip", "-batch", "-"], text="\n".join(host_commands) + "\n")
         for key in ("ip_forward", "conf/all/rp_filter", "conf/default/rp_filter"):
@@ -201,7 +201,7 @@ class Node:
         values = {
             "node": self.name,
             "node_ip": addresses.node_ip(self.number),
-            "pods_of_node": addresses.pods_of(self.number),
+            "pods_of_node": addresses.pod_cidr(self.number),
             "pod_network": addresses.pod_network,
             "dns_ip": addresses.dns_ip,
             "cgroup": cgroups.path_of(self.machine.folders, self.number),

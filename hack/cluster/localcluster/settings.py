@@ -120,7 +120,7 @@ class Addresses:
         """The CIDR that contains the pod addresses of all nodes."""
         return f"10.{210 + self.slot}.0.0/16"
 
-    def pods_of(self, node: int) -> str:
+    def pod_cidr(self, node: int) -> str:
         """Return the CIDR of one node's pods."""
         return f"10.{210 + self.slot}.{node}.0/24"
 
