@@ -36,9 +36,7 @@ async def node(alone: MemoryWorld) -> RunningNode:
 
 @pytest.fixture(scope="session", autouse=True)
 def commands_built_once() -> Iterator[None]:
-    """Build the command tree once per session, because ``CliRunner`` would otherwise rebuild it for every
-    invocation.
-    """
+    """Build the command tree once per session. ``CliRunner`` would otherwise rebuild it for every invocation."""
 
     @functools.cache
     def build_full_group(app: typer.Typer) -> TyperGroup:

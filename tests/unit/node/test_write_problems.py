@@ -23,7 +23,7 @@ from tests.unit.node.test_node import get
 @pytest.fixture(autouse=True)
 def short_lock_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     for store in (WorldFile, VotesFile):
-        monkeypatch.setattr(store, "patience_seconds", 0.01)
+        monkeypatch.setattr(store, "busy_timeout_seconds", 0.01)
 
 
 @contextlib.contextmanager

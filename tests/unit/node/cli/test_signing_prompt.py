@@ -115,12 +115,13 @@ def test_join_distinguishes_signers_from_parties_that_are_only_listed(
     founders: Founders, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     draft = founders.complete("ada", "bo", "cy")
-    meeting = SimpleNamespace(
-        ask=AsyncMock(return_value=draft),
+    exchange = SimpleNamespace(
+        fetch_draft=AsyncMock(return_value=draft),
         early_votes=AsyncMock(return_value=EarlyVotes(7, frozenset({"ada-0", "bo-0", "cy-0"}))),
-        agree=AsyncMock(side_effect=NotAvailable("the test ends here")),
+        compare_clocks=AsyncMock(return_value=[]),
+        sign_until_complete=AsyncMock(side_effect=NotAvailable("the test ends here")),
     )
-    monkeypatch.setattr(join_command, "open_genesis_exchange", lambda *_: contextlib.nullcontext(meeting))
+    monkeypatch.setattr(join_command, "open_genesis_exchange", lambda *_: contextlib.nullcontext(exchange))
     invitation = Invitation(world_id="aurora", genesis_hash=genesis_hash(draft.document), peers=[])
     output = CliRunner().invoke(app, ["join", invitation.text(), "--as", "eve"]).output
     lines = dict(re.findall(r"(?m)^  (\w+): .*; (.*)", output))
