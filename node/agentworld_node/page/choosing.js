@@ -1,69 +1,69 @@
 // Details: those of what is chosen, else of the block.
 
-import { show, showAgent, showBlock, showEntry, showModule, showObject, showRow } from "./details.js";
+import { showDetails, showAgent, showBlock, showTableRow, showModule, showObject, showEventRow } from "./details.js";
 import { $, el } from "./dom.js";
 import { showLine } from "./lines.js";
 import { showActing } from "./playing.js";
 import { draw, onDraw, view } from "./view.js";
 
-let asking = new AbortController();
-let detailed = {};
+let pendingRequest = new AbortController();
+let lastRendered = {};
 
-onDraw(async (now) => {
+onDraw(async (scene) => {
   // A town shows its block only to who asks.
-  const [isChosen, { classList }] = [Object.keys(view.chosen).length > 0, document.body];
-  classList.toggle("chosen", isChosen);
+  const [hasSelection, { classList }] = [Object.keys(view.selection).length > 0, document.body];
+  classList.toggle("chosen", hasSelection);
   classList.toggle("town", view.live.isTown());
-  if (!isChosen && classList.contains("town")) return asking.abort();
-  const held = $("details").matches(":hover, :focus-within") || performance.now() - detailed.at < 1500;
-  const stays = view.chosen.row || view.chosen.acting || view.chosen.line;
-  const same = stays || now.height === detailed.height || (held && !view.past);
-  if (detailed.chosen === view.chosen && same) return;
-  asking.abort();
-  asking = new AbortController();
-  const { signal } = asking;
-  detailed = { chosen: view.chosen, height: now.height, at: performance.now() };
+  if (!hasSelection && classList.contains("town")) return pendingRequest.abort();
+  const isBeingRead = $("details").matches(":hover, :focus-within") || performance.now() - lastRendered.time < 1500;
+  const isStatic = view.selection.row || view.selection.acting || view.selection.line;
+  const isUpToDate = isStatic || scene.height === lastRendered.height || (isBeingRead && !view.past);
+  if (lastRendered.selection === view.selection && isUpToDate) return;
+  pendingRequest.abort();
+  pendingRequest = new AbortController();
+  const { signal } = pendingRequest;
+  lastRendered = { selection: view.selection, height: scene.height, time: performance.now() };
   try {
-    if (view.chosen.row) await showRow(view.chosen.row, signal);
-    else if (view.chosen.agent) await showAgent(now, view.chosen.agent, !view.past, choose, signal);
-    else if (view.chosen.module) await showModule(now, view.chosen.module, !view.past, choose, signal);
-    else if (view.chosen.entry) await showEntry(now, view.chosen.entry, !view.past, choose, signal);
-    else if (view.chosen.object) showObject(now, view.chosen.object, !view.past);
-    else if (view.chosen.line) showLine(view.chosen.line);
-    else if (view.chosen.acting) showActing(choose);
-    else await showBlock(now, view.validators, signal);
+    if (view.selection.row) await showEventRow(view.selection.row, signal);
+    else if (view.selection.agent) await showAgent(scene, view.selection.agent, !view.past, select, signal);
+    else if (view.selection.module) await showModule(scene, view.selection.module, !view.past, select, signal);
+    else if (view.selection.entry) await showTableRow(scene, view.selection.entry, !view.past, select, signal);
+    else if (view.selection.object) showObject(scene, view.selection.object, !view.past);
+    else if (view.selection.line) showLine(view.selection.line);
+    else if (view.selection.acting) showActing(select);
+    else await showBlock(scene, view.validators, signal);
   } catch (error) {
-    if (!signal.aborted) show("Details", el("p", { className: "bad", textContent: error.message }));
+    if (!signal.aborted) showDetails("Details", el("p", { className: "bad", textContent: error.message }));
   }
 });
 
 /** Has the details made anew the next time, though the same is chosen. */
-export const forgetDetails = () => (detailed = {});
+export const invalidateDetails = () => (lastRendered = {});
 
-let opener = null;
-const narrow = matchMedia("(max-width: 820px)"); // there the details lie above the rest
+let previousFocus = null;
+const narrowScreen = matchMedia("(max-width: 820px)"); // there the details lie above the rest
 
-export function choose(what) {
+export function select(selection) {
   const kinds = ["agent", "module", "object", "entry", "row", "block"];
-  if (kinds.some((kind) => what[kind] && what[kind] === view.chosen[kind])) return close();
-  opener ??= document.activeElement;
-  view.chosen = what;
+  if (kinds.some((kind) => selection[kind] && selection[kind] === view.selection[kind])) return close();
+  previousFocus ??= document.activeElement;
+  view.selection = selection;
   draw();
-  if (narrow.matches) $("details-title").focus();
+  if (narrowScreen.matches) $("details-title").focus();
 }
 
 function close() {
-  view.chosen = {};
+  view.selection = {};
   draw();
-  opener?.focus();
-  opener = null;
+  previousFocus?.focus();
+  previousFocus = null;
 }
 
 $("close").onclick = close;
-$("when").onclick = () => choose({ block: true });
-document.addEventListener("click", ({ target: { line } }) => line && choose({ line })); // numbers in tables
+$("when").onclick = () => select({ block: true });
+document.addEventListener("click", ({ target: { line } }) => line && select({ line })); // numbers in tables
 document.addEventListener("keydown", (event) => {
   if (event.key === "Escape" && document.body.classList.contains("chosen")) close();
 });
 
-$("act").onclick = () => choose({ acting: true });
+$("act").onclick = () => select({ acting: true });

@@ -2,25 +2,25 @@
 //
 // An address is relative to that of the page; other programs give whole ones. clients/typescript makes a package of it.
 
-import { refusalOf } from "./payloads.js";
-import { check, checkBlock, checkNextDirectory, message, provedValue } from "./proof.js";
-import { contentId, decode, encode, fromJson, signedAction, unhex, utf8 } from "./wire.js";
+import { findSchemaViolation } from "./payloads.js";
+import { check, checkBlock, checkNextDirectory, decodeMessage, verifyStateProof } from "./proof.js";
+import { contentId, decode, encode, fromJson, signAction, unhex, utf8 } from "./wire.js";
 
 export { makeKey, readKey } from "./keys.js";
 export { contentId, decode, encode, fromJson, hex, toJson, unhex } from "./wire.js";
 
-const REPEATED = 20; // so often the same answer is taken for one that may change
-const SILENT_MS = 60_000; // a stream that is so long without a sign of life has ended
-const DESCRIPTION_MS = 5000; // so long an action waits for the description of the world
-const pause = (ms) => new Promise((done) => setTimeout(done, ms));
+const MAX_IDENTICAL_RETRIES = 20; // so often the same answer is taken for one that may change
+const STREAM_IDLE_TIMEOUT_MS = 60_000; // a stream that is so long without a sign of life has ended
+const DESCRIPTION_TIMEOUT_MS = 5000; // so long an action waits for the description of the world
+const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 /** @type {(gateway: string) => string} */
-const folder = (gateway) => gateway.replace(/[^/]$/, "$&/");
+const withTrailingSlash = (gateway) => gateway.replace(/[^/]$/, "$&/");
 
 /** An answer of a gateway that is an error, or none; `code` is one of docs/wire-messages.md, or empty. */
 export class GatewayError extends Error {
-  /** @param {string} says @param {{ code?: string, retryable?: boolean }} [error] */
-  constructor(says, { code = "", retryable = true } = {}) {
-    super(says);
+  /** @param {string} message @param {{ code?: string, retryable?: boolean }} [error] */
+  constructor(message, { code = "", retryable = true } = {}) {
+    super(message);
     this.code = code;
     this.retryable = retryable;
   }
@@ -28,18 +28,18 @@ export class GatewayError extends Error {
 
 /** An action was refused, and has changed nothing; `code` says why for programs. */
 export class ActionNotTaken extends Error {
-  /** @param {string} says @param {string} code */
-  constructor(says, code) {
-    super(says);
+  /** @param {string} message @param {string} code */
+  constructor(message, code) {
+    super(message);
     this.code = code;
   }
 }
 
 /** Nobody has said what became of an action: submit the same `action` again, which counts once. */
 export class OutcomeUnknown extends Error {
-  /** @param {string} says @param {SignedAction} action */
-  constructor(says, action) {
-    super(says);
+  /** @param {string} message @param {SignedAction} action */
+  constructor(message, action) {
+    super(message);
     this.action = action;
   }
 }
@@ -53,7 +53,7 @@ export function inWords({ field, message, remedy }) {
 }
 
 /** Returns an address with that of the page before it, or nothing for what is none. */
-function whole(address) {
+function resolveUrl(address) {
   try {
     return new URL(address, globalThis.location?.href).href;
   } catch {
@@ -62,22 +62,22 @@ function whole(address) {
 }
 
 /** Returns an answer. Asks again when the gateway says so; throws an Error that says what is wrong. */
-async function ask(address, accept, { headers = {}, ...options } = {}) {
-  if (!/^https?:/.test(whole(address))) {
-    const says = `gateway: ${address} is no address of the web; give one such as http://127.0.0.1:8080`;
-    throw new GatewayError(says, { code: "invalid_field", retryable: false });
+async function request(address, accept, { headers = {}, ...options } = {}) {
+  if (!/^https?:/.test(resolveUrl(address))) {
+    const message = `gateway: ${address} is no address of the web; give one such as http://127.0.0.1:8080`;
+    throw new GatewayError(message, { code: "invalid_field", retryable: false });
   }
-  for (let [before, times] = ["", 0]; ; times++) {
+  for (let [lastMessage, retries] = ["", 0]; ; retries++) {
     const response = await fetch(address, { headers: { Accept: accept, ...headers }, ...options }).catch((error) => {
       throw options.signal?.aborted ? error : new GatewayError("the gateway does not answer");
     });
     if (response.ok) return response;
     const { error, status } = (await response.json().catch(() => null)) ?? {};
-    const waits = status === "pooled" && "not in a block yet; it may still come";
-    const says = error ? inWords(error) : waits || `the gateway answers ${response.status}`;
-    if (says !== before || error?.code === "paused") [before, times] = [says, 0]; // something goes on there
-    if (!error?.retry_after_ms || times === REPEATED) throw new GatewayError(says, error);
-    await pause(error.retry_after_ms);
+    const pendingMessage = status === "pooled" && "not in a block yet; it may still come";
+    const message = error ? inWords(error) : pendingMessage || `the gateway answers ${response.status}`;
+    if (message !== lastMessage || error?.code === "paused") [lastMessage, retries] = [message, 0]; // something goes on there
+    if (!error?.retry_after_ms || retries === MAX_IDENTICAL_RETRIES) throw new GatewayError(message, error);
+    await sleep(error.retry_after_ms);
   }
 }
 
@@ -88,10 +88,10 @@ async function ask(address, accept, { headers = {}, ...options } = {}) {
  * @returns {Promise<any>}
  */
 export async function get(address, signal) {
-  return fromJson(await (await ask(address, "application/json", { signal })).text());
+  return fromJson(await (await request(address, "application/json", { signal })).text());
 }
 
-const descriptions = new Map(); // by gateway the last one that was asked for, or null where none came
+const descriptionCache = new Map(); // by gateway the last one that was asked for, or null where none came
 
 /**
  * Returns what can be done in a world: the `actions` of every world, and its `modules` with theirs, as JSON Schema.
@@ -99,17 +99,17 @@ const descriptions = new Map(); // by gateway the last one that was asked for, o
  * @returns {Promise<any>}
  */
 export function description({ gateway = "", signal } = {}) {
-  const found = get(`${folder(gateway)}v1/description`, signal);
-  descriptions.set(folder(gateway), found.catch(() => null)); // then the world alone says what it refuses
-  return found;
+  const pending = get(`${withTrailingSlash(gateway)}v1/description`, signal);
+  descriptionCache.set(withTrailingSlash(gateway), pending.catch(() => null)); // then the world alone says what it refuses
+  return pending;
 }
 
 /** Throws ActionNotTaken for a payload that a module would refuse by its schema, which is read anew before that. */
 async function checkPayload(gateway, kind, payload) {
-  if (descriptions.has(gateway) && !refusalOf(await descriptions.get(gateway), kind, payload)) return;
-  description({ gateway, signal: AbortSignal.timeout(DESCRIPTION_MS) });
-  const why = refusalOf(await descriptions.get(gateway), kind, payload);
-  if (why) throw new ActionNotTaken(`refused: ${why}`, "denied");
+  if (descriptionCache.has(gateway) && !findSchemaViolation(await descriptionCache.get(gateway), kind, payload)) return;
+  description({ gateway, signal: AbortSignal.timeout(DESCRIPTION_TIMEOUT_MS) });
+  const violation = findSchemaViolation(await descriptionCache.get(gateway), kind, payload);
+  if (violation) throw new ActionNotTaken(`refused: ${violation}`, "denied");
 }
 
 /**
@@ -123,13 +123,13 @@ async function checkPayload(gateway, kind, payload) {
  * @returns {AsyncGenerator<[string, any], void, void>}
  */
 export async function* rows({ gateway = "", module, table, begins = "", after = "", height, signal }) {
-  const start = `row/${module}/${table}/`;
-  for (let next = after && start + after; next !== null; ) {
-    const query = new URLSearchParams({ prefix: start + begins, after: next, limit: "256" });
+  const tablePrefix = `row/${module}/${table}/`;
+  for (let next = after && tablePrefix + after; next !== null; ) {
+    const query = new URLSearchParams({ prefix: tablePrefix + begins, after: next, limit: "256" });
     if (height !== undefined) query.set("height", `${height}`);
-    const part = await get(`${folder(gateway)}v1/state?${query}`, signal);
-    ({ height, next } = part);
-    for (const { key, value_cbor: row } of part.entries) yield [key.slice(start.length), decode(unhex(row))];
+    const page = await get(`${withTrailingSlash(gateway)}v1/state?${query}`, signal);
+    ({ height, next } = page);
+    for (const { key, value_cbor: row } of page.entries) yield [key.slice(tablePrefix.length), decode(unhex(row))];
   }
 }
 
@@ -153,50 +153,50 @@ export async function* rows({ gateway = "", module, table, begins = "", after = 
  * @returns {AsyncGenerator<BlockEvents, void, void>}
  */
 export async function* follow({ gateway = "", from, kind = "", agent = "", signal, patience = 300_000 } = {}) {
-  const start = folder(gateway);
+  const baseUrl = withTrailingSlash(gateway);
   let next = from;
-  for (let heard = Date.now(); ; await pause(1000)) {
-    const silence = new AbortController();
+  for (let lastContact = Date.now(); ; await sleep(1000)) {
+    const connection = new AbortController();
     let timer;
-    const wait = () => {
+    const restartIdleTimer = () => {
       clearTimeout(timer);
-      timer = setTimeout(() => silence.abort(), SILENT_MS);
+      timer = setTimeout(() => connection.abort(), STREAM_IDLE_TIMEOUT_MS);
     };
     try {
       signal?.throwIfAborted();
-      signal?.addEventListener("abort", () => silence.abort(), { signal: silence.signal });
-      wait();
-      next ??= (await get(`${start}v1/status`, silence.signal)).head.height + 1;
+      signal?.addEventListener("abort", () => connection.abort(), { signal: connection.signal });
+      restartIdleTimer();
+      next ??= (await get(`${baseUrl}v1/status`, connection.signal)).head.height + 1;
       const query = new URLSearchParams({ from: next, ...(kind && { kind }), ...(agent && { agent }) });
-      const response = await ask(`${start}v1/events?${query}`, "text/event-stream", { signal: silence.signal });
-      for await (const { event, id, data } of messagesOf(response.body, wait)) {
-        heard = Date.now();
+      const response = await request(`${baseUrl}v1/events?${query}`, "text/event-stream", { signal: connection.signal });
+      for await (const { event, id, data } of readServerSentEvents(response.body, restartIdleTimer)) {
+        lastContact = Date.now();
         if (event === "problem") throw new GatewayError(inWords(data.error), { ...data.error, retryable: false });
         clearTimeout(timer); // who takes long over a block is not waiting for the gateway
         if (data) yield data;
         next = (data?.height ?? Number(id)) + 1; // without data, nothing else was wanted up to there
-        wait();
+        restartIdleTimer();
       }
-      heard = Date.now();
+      lastContact = Date.now();
     } catch (error) {
       signal?.throwIfAborted();
-      if ((error instanceof GatewayError && !error.retryable) || Date.now() - heard > patience) throw error;
+      if ((error instanceof GatewayError && !error.retryable) || Date.now() - lastContact > patience) throw error;
     } finally {
       clearTimeout(timer);
-      silence.abort(); // also when nobody wants more
+      connection.abort(); // also when nobody wants more
     }
   }
 }
 
 /** Yields the server-sent events of a body; `heard` is called whenever something comes. */
-async function* messagesOf(body, heard) {
+async function* readServerSentEvents(body, onChunk) {
   const reader = body.pipeThrough(new TextDecoderStream()).getReader();
-  for (let rest = ""; ; ) {
+  for (let buffered = ""; ; ) {
     const { done, value } = await reader.read();
     if (done) return;
-    heard();
-    const messages = (rest + value).split("\n\n");
-    rest = messages.pop();
+    onChunk();
+    const messages = (buffered + value).split("\n\n");
+    buffered = messages.pop();
     for (const message of messages) {
       const fields = Object.fromEntries(message.split("\n").map((line) => line.split(/: ?(.*)/s, 2)));
       if (fields.data || fields.id) yield { ...fields, data: fields.data && fromJson(fields.data) };
@@ -204,28 +204,28 @@ async function* messagesOf(body, heard) {
   }
 }
 
-const answered = () => {};
-const newest = new WeakMap(); // of each agent, the last action that it has submitted
+const noop = () => {};
+const lastSubmissions = new WeakMap(); // of each agent, the last action that it has submitted
 
 /** Submits what an agent signs when its action before has come: a world refuses what comes after a later one. */
-async function inOrder(agent, signing) {
-  const before = Promise.resolve(newest.get(agent)?.arrive());
+async function submitInOrder(agent, pendingAction) {
+  const previousDelivered = Promise.resolve(lastSubmissions.get(agent)?.ensureDelivered());
   // To know that an action has come, who follows sends it once more: it counts once, and the answer does not wait.
-  const comes = () => before.then(async () => post(agent, await signing, "")).catch(() => {});
-  const mine = { arrive: () => (mine.arrival ??= comes()), arrival: null };
-  newest.set(agent, mine);
+  const deliver = () => previousDelivered.then(async () => postAction(agent, await pendingAction, "")).catch(() => {});
+  const submission = { ensureDelivered: () => (submission.delivery ??= deliver()), delivery: null };
+  lastSubmissions.set(agent, submission);
   try {
-    await Promise.allSettled([signing, before]); // also what is not signed keeps its place
-    return await committed(agent, await signing);
+    await Promise.allSettled([pendingAction, previousDelivered]); // also what is not signed keeps its place
+    return await submitAndWait(agent, await pendingAction);
   } finally {
-    mine.arrive = answered;
+    submission.ensureDelivered = noop;
   }
 }
 
-async function committed(agent, action) {
+async function submitAndWait(agent, action) {
   let receipt;
   try {
-    receipt = await post(agent, action, "?wait=committed");
+    receipt = await postAction(agent, action, "?wait=committed");
   } catch (error) {
     if (error.code && !error.retryable) throw new ActionNotTaken(error.message, error.code);
     throw new OutcomeUnknown(error.message, action);
@@ -234,9 +234,9 @@ async function committed(agent, action) {
   return receipt;
 }
 
-async function post({ gateway }, { bytes }, query) {
+async function postAction({ gateway }, { bytes }, query) {
   const options = { method: "POST", headers: { "Content-Type": "application/cbor" }, body: bytes };
-  return fromJson(await (await ask(`${gateway}v1/actions${query}`, "application/json", options)).text());
+  return fromJson(await (await request(`${gateway}v1/actions${query}`, "application/json", options)).text());
 }
 
 /** @typedef {{ id: string, bytes: Uint8Array }} SignedAction */
@@ -262,7 +262,7 @@ export class Agent {
     this.key = key;
     /** @type {Uint8Array} */
     this.publicKey = publicKey;
-    this.gateway = folder(gateway);
+    this.gateway = withTrailingSlash(gateway);
     this.nonce = 0;
   }
 
@@ -274,7 +274,7 @@ export class Agent {
    * @returns {Promise<SignedAction>}
    */
   async sign(kind, payload) {
-    return signedAction(nextAction(this, kind, payload));
+    return signAction(prepareAction(this, kind, payload));
   }
 
   /**
@@ -284,7 +284,7 @@ export class Agent {
    * @returns {Promise<Receipt>}
    */
   async submit(action) {
-    return inOrder(this, Promise.resolve(action));
+    return submitInOrder(this, Promise.resolve(action));
   }
 
   /**
@@ -296,8 +296,8 @@ export class Agent {
    * @returns {Promise<Receipt>}
    */
   async act(kind, payload) {
-    const action = nextAction(this, kind, decode(encode(payload))); // as it is now
-    return inOrder(this, checkPayload(this.gateway, kind, action.payload).then(() => signedAction(action)));
+    const action = prepareAction(this, kind, decode(encode(payload))); // as it is now
+    return submitInOrder(this, checkPayload(this.gateway, kind, action.payload).then(() => signAction(action)));
   }
 
   /**
@@ -310,7 +310,7 @@ export class Agent {
 }
 
 /** Returns all that the next action of an agent is signed with. */
-function nextAction(agent, kind, payload) {
+function prepareAction(agent, kind, payload) {
   const { world, id, key, publicKey } = agent;
   const time = Date.now();
   const nonce = (agent.nonce = Math.max(agent.nonce + 1, time * 1000));
@@ -321,7 +321,7 @@ function nextAction(agent, kind, payload) {
 export class Prover {
   #directories = [];
   /** @type {Promise<any>} */
-  #last = Promise.resolve();
+  #lastLookup = Promise.resolve();
 
   /**
    * `gateway` is an address, or nothing for that of the page.
@@ -330,28 +330,28 @@ export class Prover {
    */
   constructor(genesisHash, gateway = "") {
     this.genesisHash = genesisHash;
-    this.gateway = folder(gateway);
+    this.gateway = withTrailingSlash(gateway);
   }
 
-  async #bytes(path) {
-    return new Uint8Array(await (await ask(this.gateway + path, "application/cbor")).arrayBuffer());
+  async #fetchCbor(path) {
+    return new Uint8Array(await (await request(this.gateway + path, "application/cbor")).arrayBuffer());
   }
 
-  #directory(epoch) {
+  #getDirectory(epoch) {
     // One question after the other, since each directory is checked against the one before it.
-    const found = this.#last.then(() => this.#fetchedDirectory(epoch));
-    this.#last = found.catch(() => {});
-    return found;
+    const result = this.#lastLookup.then(() => this.#fetchDirectories(epoch));
+    this.#lastLookup = result.catch(() => {});
+    return result;
   }
 
-  async #fetchedDirectory(epoch) {
+  async #fetchDirectories(epoch) {
     if (!this.#directories.length) {
-      const genesis = await this.#bytes("v1/genesis");
+      const genesis = await this.#fetchCbor("v1/genesis");
       check(contentId(genesis) === this.genesisHash, "the gateway has another genesis");
-      this.#directories = [message("genesis", genesis).directory];
+      this.#directories = [decodeMessage("genesis", genesis).directory];
     }
     while (this.#directories.length < epoch) {
-      const next = message("directory", await this.#bytes(`v1/directories/${this.#directories.length + 1}`));
+      const next = decodeMessage("directory", await this.#fetchCbor(`v1/directories/${this.#directories.length + 1}`));
       await checkNextDirectory(this.#directories.at(-1), next);
       this.#directories.push(next);
     }
@@ -373,9 +373,9 @@ export class Prover {
    * @returns {Promise<import("./proof.js").Bundle>}
    */
   async block(height) {
-    const bundle = message("block_bundle", await this.#bytes(`v1/blocks/${height}`));
+    const bundle = decodeMessage("block_bundle", await this.#fetchCbor(`v1/blocks/${height}`));
     check(bundle.block.height === height, "the gateway has sent another block");
-    await checkBlock(bundle, await this.#directory(bundle.block.directory_epoch));
+    await checkBlock(bundle, await this.#getDirectory(bundle.block.directory_epoch));
     return bundle;
   }
 
@@ -388,11 +388,11 @@ export class Prover {
    */
   async value(key, height) {
     const path = key.split("/").map(encodeURIComponent).join("/");
-    const answer = await get(`${this.gateway}v1/state/${path}?proof=1${height ? `&height=${height}` : ""}`);
-    const bundle = await this.block(height ?? answer.height);
-    const { nodes } = message("state_proof", unhex(answer.proof));
-    const found = provedValue(bundle.block.state_root, utf8.encode(key), nodes);
-    return { ...bundle, value: found && decode(found) };
+    const response = await get(`${this.gateway}v1/state/${path}?proof=1${height ? `&height=${height}` : ""}`);
+    const bundle = await this.block(height ?? response.height);
+    const { nodes } = decodeMessage("state_proof", unhex(response.proof));
+    const encoded = verifyStateProof(bundle.block.state_root, utf8.encode(key), nodes);
+    return { ...bundle, value: encoded && decode(encoded) };
   }
 
   /**
@@ -405,9 +405,9 @@ export class Prover {
     const bundle = await this.block(height);
     const { block, batch } = bundle;
     check(contentId(encode(batch.encoded)) === block.action_root, "the actions are not those of the block");
-    const bytes = await this.#bytes(`v1/blobs/${block.receipts_root}`);
+    const bytes = await this.#fetchCbor(`v1/blobs/${block.receipts_root}`);
     check(contentId(bytes) === block.receipts_root, "the receipts are not those of the block");
-    const receipt = message("receipts", bytes).receipts.find((one) => one.action_id === id);
+    const receipt = decodeMessage("receipts", bytes).receipts.find((candidate) => candidate.action_id === id);
     const action = batch.actions[receipt?.position];
     check(action?.action_id === id, "the block has no such action");
     return { ...bundle, action, receipt };

@@ -1,64 +1,64 @@
 // The connection. After each break everything is read anew, so it matters not what was missed.
 
-import { Myself } from "./acting.js";
-import { forgetDetails } from "./choosing.js";
+import { Player } from "./acting.js";
+import { invalidateDetails } from "./choosing.js";
 import { description, get } from "./client.js";
-import { trust } from "./details.js";
-import { $, clock } from "./dom.js";
-import { countRows, follow, readGovernance, sceneAt } from "./gateway.js";
-import { recall } from "./time.js";
-import { draw, later, notify, view } from "./view.js";
+import { trustGenesis } from "./details.js";
+import { $, formatTime } from "./dom.js";
+import { refreshRowCounts, followBlocks, loadGovernanceKeys, fetchScene } from "./gateway.js";
+import { loadHistory } from "./time.js";
+import { draw, scheduleDraw, notify, view } from "./view.js";
 
-const HEALTH_MS = 3000;
-const AGAIN_MS = 2000;
-const SPANS = 250;
+const HEALTH_INTERVAL_MS = 3000;
+const RECONNECT_DELAY_MS = 2000;
+const TIMELINE_BUCKETS = 250;
 
 let stream = null;
-let attempt = 0;
+let currentAttempt = 0;
 let genesis = null;
-let counted = 0; // the block up to which the slider shows what happened
+let timelineHeight = 0; // the block up to which the slider shows what happened
 
 export async function connect() {
-  const mine = ++attempt;
-  const again = () => mine === attempt && setTimeout(() => mine === attempt && connect(), AGAIN_MS);
+  const attempt = ++currentAttempt;
+  const scheduleReconnect = () => attempt === currentAttempt && setTimeout(() => attempt === currentAttempt && connect(), RECONNECT_DELAY_MS);
   stream?.close();
   try {
     const status = await get("v1/status");
     if (genesis !== status.genesis_hash) {
       if (genesis) {
         notify("The world was started anew: what was here before is gone.");
-        view.past = view.other = null;
-        view.chosen = {};
-        counted = 0;
+        view.past = view.compared = null;
+        view.selection = {};
+        timelineHeight = 0;
       }
       genesis = status.genesis_hash;
-      trust(genesis);
-      if (!status.roles.some((role) => role === "gateway" || role === "validator")) view.mayAct = false;
-      view.me = await Myself.of(status.world_id, genesis);
+      trustGenesis(genesis);
+      if (!status.roles.some((role) => role === "gateway" || role === "validator")) view.canAct = false;
+      view.me = await Player.load(status.world_id, genesis);
       $("world").textContent = document.title = status.world_id;
     }
-    await readGovernance();
-    const read = await sceneAt(null);
-    const said = await description(); // not older than the scene, which tells when it is out of date
-    if (mine !== attempt) return;
-    const codes = (one) => Object.values(one?.modules ?? {}).map((module) => module.wasm_hash).join();
-    const showsActions = view.chosen.acting && view.me.id && !view.chosen.joining;
-    if (showsActions && codes(said) !== codes(view.described)) forgetDetails(); // the form is that of other rules
-    view.described = said;
-    view.live = read;
-    recall(view.live);
+    await loadGovernanceKeys();
+    const liveScene = await fetchScene(null);
+    const worldDescription = await description(); // not older than the scene, which tells when it is out of date
+    if (attempt !== currentAttempt) return;
+    const moduleHashes = (source) => Object.values(source?.modules ?? {}).map((module) => module.wasm_hash).join();
+    const showsActions = view.selection.acting && view.me.id && !view.selection.joining;
+    if (showsActions && moduleHashes(worldDescription) !== moduleHashes(view.description)) invalidateDetails(); // the form is that of other rules
+    view.description = worldDescription;
+    view.live = liveScene;
+    loadHistory(view.live);
     await showHealth();
     draw();
-    stream = follow(view.live.height + 1, take, notify, again);
+    stream = followBlocks(view.live.height + 1, onBlock, notify, scheduleReconnect);
   } catch (error) {
-    showLost(error);
-    again();
+    showDisconnected(error);
+    scheduleReconnect();
   }
 }
 
-function take(block) {
+function onBlock(block) {
   view.live.add(block);
-  later();
+  scheduleDraw();
   if (view.live.outdated) connect();
 }
 
@@ -67,27 +67,27 @@ async function showHealth() {
   try {
     const [status, consensus] = await Promise.all([get("v1/status"), get("v1/consensus")]);
     view.validators = consensus.validators;
-    if (view.live && !view.live.isCounted) countRows(view.live, true).then(later, () => {}); // the next time tells
-    if (view.live && view.live.height - counted >= view.live.height / SPANS) {
-      ({ buckets: view.buckets, to: counted } = await get(`v1/timeline?buckets=${SPANS}`));
-      later();
+    if (view.live && !view.live.hasCurrentRowCounts) refreshRowCounts(view.live, true).then(scheduleDraw, () => {}); // the next time tells
+    if (view.live && view.live.height - timelineHeight >= view.live.height / TIMELINE_BUCKETS) {
+      ({ buckets: view.buckets, to: timelineHeight } = await get(`v1/timeline?buckets=${TIMELINE_BUCKETS}`));
+      scheduleDraw();
     }
     const { stalled, message } = consensus.verdict;
-    const touched = view.validators.filter((one) => one.in_touch).length;
-    const behind = status.sync.state !== "in_sync" && status.sync.reason;
-    const quiet = view.live?.time ? `Quiet since ${clock(view.live.time)}` : "No block yet";
-    const fresh = view.live?.time && Date.now() - view.live.time < 15_000;
-    $("state").className = stalled || behind ? "bad" : "";
-    $("state").textContent = stalled ? "Stalled" : behind ? "Behind" : fresh ? "Moving" : quiet;
-    const writer = `${status.writer.holder ?? "nobody"} writes`;
-    const touch = `${touched} of ${view.validators.length} validators in touch`;
-    $("more").textContent = stalled ? message : behind || `${writer} · ${touch}`;
+    const reachableCount = view.validators.filter((validator) => validator.in_touch).length;
+    const behindReason = status.sync.state !== "in_sync" && status.sync.reason;
+    const quietText = view.live?.time ? `Quiet since ${formatTime(view.live.time)}` : "No block yet";
+    const isRecent = view.live?.time && Date.now() - view.live.time < 15_000;
+    $("state").className = stalled || behindReason ? "bad" : "";
+    $("state").textContent = stalled ? "Stalled" : behindReason ? "Behind" : isRecent ? "Moving" : quietText;
+    const sequencerText = `${status.writer.holder ?? "nobody"} writes`;
+    const reachableText = `${reachableCount} of ${view.validators.length} validators in touch`;
+    $("more").textContent = stalled ? message : behindReason || `${sequencerText} · ${reachableText}`;
   } catch (error) {
-    showLost(error);
+    showDisconnected(error);
   }
 }
 
-function showLost(error) {
+function showDisconnected(error) {
   $("state").className = "bad";
   $("state").textContent = "Not connected";
   $("more").textContent = `${error.message}. The page goes on by itself when it can.`;
@@ -96,9 +96,9 @@ function showLost(error) {
 // A browser has six connections to an address, and a hidden page would keep one of them.
 document.addEventListener("visibilitychange", () => {
   if (document.hidden) {
-    attempt++;
+    currentAttempt++;
     stream?.close();
   } else connect();
 });
 
-setInterval(showHealth, HEALTH_MS);
+setInterval(showHealth, HEALTH_INTERVAL_MS);

@@ -1,10 +1,10 @@
 // Inputs for the payload of an action: one for each field that its schema names, or else one for JSON.
 
 import { el } from "./dom.js";
-import { meaning, shown } from "./payloads.js";
+import { describeSchema, toDisplayText } from "./payloads.js";
 import { fromJson, toJson } from "./wire.js";
 
-function read(name, text) {
+function parseJson(name, text) {
   try {
     return fromJson(text);
   } catch (error) {
@@ -13,30 +13,30 @@ function read(name, text) {
 }
 
 /** Returns the element for a value, and what reads it: undefined where nothing is given. */
-function input(name, schema, value, isNeeded) {
-  const [type, orNull] = [schema.type].flat();
-  const choices = schema.enum ?? (type === "boolean" ? [false, true, ...(orNull ? [null] : [])] : null);
+function createInput(name, schema, value, isRequired) {
+  const [type, nullable] = [schema.type].flat();
+  const choices = schema.enum ?? (type === "boolean" ? [false, true, ...(nullable ? [null] : [])] : null);
   if (choices) {
-    const all = isNeeded || "default" in schema ? choices : [undefined, ...choices];
-    const made = el("select", { name }, ...all.map((one) => el("option", { selected: one === value }, shown(one))));
-    return [made, () => all[made.selectedIndex]];
+    const options = isRequired || "default" in schema ? choices : [undefined, ...choices];
+    const element = el("select", { name }, ...options.map((option) => el("option", { selected: option === value }, toDisplayText(option))));
+    return [element, () => options[element.selectedIndex]];
   }
   if (isPair(schema)) {
-    const parts = [0, 1].map((at) => input(name, schema.items, value?.[at], isNeeded));
-    parts.forEach(([made], at) => (made.ariaLabel = `${name}, ${at ? "second" : "first"}`));
-    const both = () => (parts.some(([made]) => made.value) ? parts.map(([, given]) => given() ?? null) : undefined);
-    return [el("div", { className: "pair" }, ...parts.map(([made]) => made)), both];
+    const parts = [0, 1].map((index) => createInput(name, schema.items, value?.[index], isRequired));
+    parts.forEach(([element], index) => (element.ariaLabel = `${name}, ${index ? "second" : "first"}`));
+    const readPair = () => (parts.some(([element]) => element.value) ? parts.map(([, readValue]) => readValue() ?? null) : undefined);
+    return [el("div", { className: "pair" }, ...parts.map(([element]) => element)), readPair];
   }
   const isText = (text) => type === "string" || (!type && !/^([[{"].*|-?(0|[1-9]\d*)|true|false|null)$/s.test(text));
-  const first = value === null ? "" : typeof value === "string" && !isText(value) ? toJson(value) : shown(value);
-  const made = el("input", { name, value: first, required: isNeeded && !orNull && type !== "string" });
-  if (type === "integer") Object.assign(made, { type: "number", min: schema.minimum ?? "", max: schema.maximum ?? "" });
-  else made.placeholder = { array: '["as", "JSON"]', object: '{"as": "JSON"}' }[type] ?? "";
-  const isMeant = isNeeded || "default" in schema; // an empty input is then a value, where the type has such a one
-  const empty = isMeant && orNull ? null : isMeant && type === "string" ? "" : undefined;
-  const number = () => (/^-?\d+$/.test(made.value) ? BigInt(made.value) : made.valueAsNumber);
-  const given = () => (isText(made.value) ? made.value : type === "integer" ? number() : read(name, made.value));
-  return [made, () => (made.value === "" ? empty : given())];
+  const initialText = value === null ? "" : typeof value === "string" && !isText(value) ? toJson(value) : toDisplayText(value);
+  const element = el("input", { name, value: initialText, required: isRequired && !nullable && type !== "string" });
+  if (type === "integer") Object.assign(element, { type: "number", min: schema.minimum ?? "", max: schema.maximum ?? "" });
+  else element.placeholder = { array: '["as", "JSON"]', object: '{"as": "JSON"}' }[type] ?? "";
+  const emptyIsValue = isRequired || "default" in schema; // an empty input is then a value, where the type has such a one
+  const emptyValue = emptyIsValue && nullable ? null : emptyIsValue && type === "string" ? "" : undefined;
+  const readNumber = () => (/^-?\d+$/.test(element.value) ? BigInt(element.value) : element.valueAsNumber);
+  const readValue = () => (isText(element.value) ? element.value : type === "integer" ? readNumber() : parseJson(name, element.value));
+  return [element, () => (element.value === "" ? emptyValue : readValue())];
 }
 
 const isPair = ({ type, items, minItems, maxItems }) =>
@@ -46,23 +46,23 @@ const isPair = ({ type, items, minItems, maxItems }) =>
  * Returns the elements for a payload, and a function that reads it. They begin with the defaults, or else with the
  * example. `inputs` remembers the inputs, so that a later call reuses the input of each field that is unchanged.
  */
-export function payloadInputs({ properties, required = [] }, example = {}, inputs = new Map()) {
-  const reused = (key, create) => inputs.get(key) ?? inputs.set(key, create()).get(key);
+export function createPayloadInputs({ properties, required = [] }, example = {}, inputs = new Map()) {
+  const getOrCreate = (key, create) => inputs.get(key) ?? inputs.set(key, create()).get(key);
   if (!properties) {
-    const settings = { rows: 3, spellcheck: false, ariaLabel: "Payload, as JSON", value: toJson(example) };
-    const made = reused("", () => el("textarea", settings));
-    const box = el("details", { open: made.value !== "{}" }, el("summary", {}, made.ariaLabel), made);
-    return [[box], () => read("The payload", made.value)];
+    const properties = { rows: 3, spellcheck: false, ariaLabel: "Payload, as JSON", value: toJson(example) };
+    const element = getOrCreate("", () => el("textarea", properties));
+    const box = el("details", { open: element.value !== "{}" }, el("summary", {}, element.ariaLabel), element);
+    return [[box], () => parseJson("The payload", element.value)];
   }
   const fields = Object.entries(properties).map(([name, schema]) => {
-    const isNeeded = required.includes(name);
-    const value = isNeeded && Object.hasOwn(example, name) ? example[name] : schema.default;
-    const key = toJson([name, isNeeded, { ...schema, description: null }]);
-    const [made, given] = reused(key, () => input(name, schema, value, isNeeded));
-    const limits = made.tagName === "INPUT" && (meaning(schema) || "text, or JSON");
-    const hint = [schema.description, limits, !isNeeded && "optional"].filter(Boolean).join(" · ");
-    return { name, given, label: el("label", {}, name, made, el("small", {}, hint)) };
+    const isRequired = required.includes(name);
+    const value = isRequired && Object.hasOwn(example, name) ? example[name] : schema.default;
+    const key = toJson([name, isRequired, { ...schema, description: null }]);
+    const [element, readValue] = getOrCreate(key, () => createInput(name, schema, value, isRequired));
+    const limits = element.tagName === "INPUT" && (describeSchema(schema) || "text, or JSON");
+    const hint = [schema.description, limits, !isRequired && "optional"].filter(Boolean).join(" · ");
+    return { name, readValue, label: el("label", {}, name, element, el("small", {}, hint)) };
   });
-  const entries = () => fields.map(({ name, given }) => [name, given()]).filter(([, value]) => value !== undefined);
+  const entries = () => fields.map(({ name, readValue }) => [name, readValue()]).filter(([, value]) => value !== undefined);
   return [fields.map(({ label }) => label), () => Object.fromEntries(entries())];
 }

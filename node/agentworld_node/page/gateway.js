@@ -2,32 +2,32 @@
 
 import { get, inWords } from "./client.js";
 import { fromJson } from "./wire.js";
-import { KEPT_ROWS, Scene } from "./world.js";
+import { MAX_TABLE_ROWS, Scene } from "./world.js";
 
-export const BLOCKS_BEFORE = 255; // of which events are shown when a moment is opened
-const PREFIXES = ["agent/", "object/", "modstate/", "active/", "resource/", "rows/"];
-const [TABLES, PARTS] = [32, 48]; // so many tables are read, in so many answers of at most 1 MiB
-const EPOCHS = 64; // so far back the keys of governance are known
+export const HISTORY_BLOCKS = 255; // of which events are shown when a moment is opened
+const SCENE_PREFIXES = ["agent/", "object/", "modstate/", "active/", "resource/", "rows/"];
+const [MAX_TABLES, MAX_ROW_REQUESTS] = [32, 48]; // so many tables are read, in so many answers of at most 1 MiB
+const MAX_EPOCHS = 64; // so far back the keys of governance are known
 
 /** Returns blocks with their events, from one height to another. */
-export async function blocks(from, to, signal) {
-  const found = [];
+export async function fetchBlocks(from, to, signal) {
+  const blocks = [];
   for (let next = from; next !== null && next <= to; ) {
-    const part = await get(`v1/events?from=${next}&to=${to}`, signal);
-    found.push(...part.blocks);
-    next = part.next;
+    const page = await get(`v1/events?from=${next}&to=${to}`, signal);
+    blocks.push(...page.blocks);
+    next = page.next;
   }
-  return found;
+  return blocks;
 }
 
 /**
  * Returns the entries of the state that begin so, or of them those that are not what they were after a block. They are
  * null where that takes more answers than `may` has `left`.
  */
-export async function entriesOf(prefix, height, signal, since, may = { left: Infinity }) {
+export async function fetchEntries(prefix, height, signal, since, budget = { requestsLeft: Infinity }) {
   const entries = [];
   for (let after = ""; after !== null; ) {
-    if (may.left-- <= 0) return { height, entries: null };
+    if (budget.requestsLeft-- <= 0) return { height, entries: null };
     const query = new URLSearchParams({ prefix, after, limit: 4096, ...(height !== null && { height }) });
     if (since !== undefined) query.set("since", since);
     const page = await get(`v1/state?${query}`, signal);
@@ -41,29 +41,29 @@ export async function entriesOf(prefix, height, signal, since, may = { left: Inf
 let governance = [];
 
 /** Reads which keys govern the world, or have done so: their agents are helpers. */
-export async function readGovernance() {
-  const all = [await get("v1/directories/latest")];
-  while (all.at(-1).epoch > 1 && all.length < EPOCHS) all.push(await get(`v1/directories/${all.at(-1).epoch - 1}`));
-  governance = [...new Set(all.flatMap((directory) => directory.governance.map((key) => key.public_key)))];
+export async function loadGovernanceKeys() {
+  const directories = [await get("v1/directories/latest")];
+  while (directories.at(-1).epoch > 1 && directories.length < MAX_EPOCHS) directories.push(await get(`v1/directories/${directories.at(-1).epoch - 1}`));
+  governance = [...new Set(directories.flatMap((directory) => directory.governance.map((key) => key.public_key)))];
 }
 
 /** Returns the entries that begin in one of some ways, all of one block. */
-async function entriesAt(wanted, [first, ...others], signal) {
-  const { height, entries } = await entriesOf(first, wanted, signal);
-  const more = await Promise.all(others.map((prefix) => entriesOf(prefix, height, signal)));
-  return { height, entries: entries.concat(...more.map((part) => part.entries)) };
+async function fetchPrefixes(requestedHeight, [first, ...others], signal) {
+  const { height, entries } = await fetchEntries(first, requestedHeight, signal);
+  const results = await Promise.all(others.map((prefix) => fetchEntries(prefix, height, signal)));
+  return { height, entries: entries.concat(...results.map((result) => result.entries)) };
 }
 
 /** Returns what a scene is made of. Of the tables the maps come first, then the others from the smallest on. */
-export async function stateAt(wanted, signal) {
-  let { height, entries } = await entriesAt(wanted, PREFIXES, signal);
-  const tables = entries.filter(({ key }) => key.startsWith("rows/")).map((one) => [one.key.slice(5), one.value.count]);
-  tables.sort(([a, one], [b, other]) => b.endsWith("/map") - a.endsWith("/map") || one - other);
-  const [unread, may] = [[], { left: PARTS }];
-  let all = 0;
-  for (const [place, [name, count]] of tables.entries()) {
-    const fits = place < TABLES && (all += count) <= KEPT_ROWS;
-    const rows = fits && (await entriesOf(`row/${name}/`, height, signal, undefined, may)).entries;
+export async function fetchState(requestedHeight, signal) {
+  let { height, entries } = await fetchPrefixes(requestedHeight, SCENE_PREFIXES, signal);
+  const tables = entries.filter(({ key }) => key.startsWith("rows/")).map((entry) => [entry.key.slice(5), entry.value.count]);
+  tables.sort(([a, countA], [b, countB]) => b.endsWith("/map") - a.endsWith("/map") || countA - countB);
+  const [unread, budget] = [[], { requestsLeft: MAX_ROW_REQUESTS }];
+  let totalRows = 0;
+  for (const [index, [name, count]] of tables.entries()) {
+    const fits = index < MAX_TABLES && (totalRows += count) <= MAX_TABLE_ROWS;
+    const rows = fits && (await fetchEntries(`row/${name}/`, height, signal, undefined, budget)).entries;
     if (rows) entries = entries.concat(rows);
     else unread.push(name);
   }
@@ -71,46 +71,46 @@ export async function stateAt(wanted, signal) {
 }
 
 /** Returns the world after a block, or as it is now, with what happened in this block. */
-export async function sceneAt(wanted, signal) {
-  const { height, entries, ...more } = await stateAt(wanted, signal);
-  const scene = new Scene(height, entries, more);
-  for (const block of height ? await blocks(height, height, signal) : []) scene.add(block);
+export async function fetchScene(requestedHeight, signal) {
+  const { height, entries, ...options } = await fetchState(requestedHeight, signal);
+  const scene = new Scene(height, entries, options);
+  for (const block of height ? await fetchBlocks(height, height, signal) : []) scene.add(block);
   return scene;
 }
 
 /** Returns the world after a block with no more in it than the entries that begin so. */
-export const partAt = async (height, prefixes) =>
-  new Scene(height, (await entriesAt(height, prefixes)).entries, { governance });
+export const fetchPartialScene = async (height, prefixes) =>
+  new Scene(height, (await fetchPrefixes(height, prefixes)).entries, { governance });
 
 /** Counts the rows of a scene anew, those of the newest block if it is live. */
-export async function countRows(scene, isLive) {
-  scene.isCounted = true;
-  scene.count((await entriesOf("rows/", isLive ? null : scene.height)).entries);
+export async function refreshRowCounts(scene, isLive) {
+  scene.hasCurrentRowCounts = true;
+  scene.setRowCounts((await fetchEntries("rows/", isLive ? null : scene.height)).entries);
 }
 
-const MOST_CHANGED = 1000;
+const MAX_CHANGED_ROWS = 1000;
 
 /** Returns the rows of modules that differ between two blocks: the first of them, and whether there are more. */
-export async function changedRows(from, to) {
-  const { entries, next } = await get(`v1/state?prefix=row/&since=${from}&height=${to}&limit=${MOST_CHANGED}`);
+export async function fetchChangedRows(from, to) {
+  const { entries, next } = await get(`v1/state?prefix=row/&since=${from}&height=${to}&limit=${MAX_CHANGED_ROWS}`);
   return { entries, hasMore: next !== null };
 }
 
 /** Adds to a scene what happened in the blocks before it was made. */
-export async function addEarlier(scene, signal) {
+export async function backfillHistory(scene, signal) {
   const last = scene.height - 1;
-  if (last > 0) scene.precede(await blocks(Math.max(1, last + 1 - BLOCKS_BEFORE), last, signal));
+  if (last > 0) scene.prependHistory(await fetchBlocks(Math.max(1, last + 1 - HISTORY_BLOCKS), last, signal));
 }
 
 /** Calls `take` with each new block from a height on, `problem` with what is wrong, and `ended` once in the end. */
-export function follow(from, take, problem, ended) {
+export function followBlocks(from, onBlock, onProblem, onEnd) {
   const stream = new EventSource(`v1/events?from=${from}`);
-  stream.addEventListener("block", (event) => take(fromJson(event.data)));
-  stream.addEventListener("problem", (event) => problem(inWords(JSON.parse(event.data).error)));
+  stream.addEventListener("block", (event) => onBlock(fromJson(event.data)));
+  stream.addEventListener("problem", (event) => onProblem(inWords(JSON.parse(event.data).error)));
   // A browser alone would not try again after an error of a proxy.
   stream.onerror = () => {
     stream.close();
-    ended();
+    onEnd();
   };
   return stream;
 }

@@ -5,64 +5,64 @@ import { get, inWords } from "./client.js";
 import { $, el } from "./dom.js";
 import { notify } from "./view.js";
 
-const LOOK_MS = 1000;
+const POLL_INTERVAL_MS = 1000;
 const SPEEDS = [1, 2, 5, 10];
-const isHere = ["127.0.0.1", "localhost"].includes(location.hostname);
+const isLocal = ["127.0.0.1", "localhost"].includes(location.hostname);
 
-let now = {};
-let tried = null; // the supervisor that has been asked whether it listens to this page
-let wishes = 0;
+let timeState = {};
+let probedSupervisor = null; // the supervisor that has been asked whether it listens to this page
+let commandCounter = 0;
 
-const pace = el("span", { id: "pace" });
-const pause = el("button", { id: "pause", onclick: () => wish({ do: now.paused ? "run" : "pause" }) });
-const step = el("button", { id: "step", textContent: "Step", onclick: () => wish({ do: "step" }) });
-const faster = el("select", { id: "faster", ariaLabel: "Speed of the world", title: "Speed of the world" });
+const paceLabel = el("span", { id: "pace" });
+const pauseButton = el("button", { id: "pause", onclick: () => sendCommand({ do: timeState.paused ? "run" : "pause" }) });
+const stepButton = el("button", { id: "step", textContent: "Step", onclick: () => sendCommand({ do: "step" }) });
+const speedSelect = el("select", { id: "faster", ariaLabel: "Speed of the world", title: "Speed of the world" });
 const controls = el("div", { id: "holding", role: "group", ariaLabel: "Time of the world", hidden: true });
-step.title = "Let in the actions that wait, and one beat";
-faster.append(...SPEEDS.map((value) => el("option", { value, textContent: `${value}×` })));
-faster.onchange = () => wish({ speed: Number(faster.value) });
-controls.append(pause, step, faster);
-$("state").after(pace);
+stepButton.title = "Let in the actions that wait, and one beat";
+speedSelect.append(...SPEEDS.map((value) => el("option", { value, textContent: `${value}×` })));
+speedSelect.onchange = () => sendCommand({ speed: Number(speedSelect.value) });
+controls.append(pauseButton, stepButton, speedSelect);
+$("state").after(paceLabel);
 $("state").parentElement.after(controls);
 
-async function ask(body) {
-  const answer = await (await fetch(`${now.control}/v1/time`, { method: "POST", body: JSON.stringify(body) })).json();
-  if (answer.error) throw new Error(inWords(answer.error));
-  return answer;
+async function postToSupervisor(body) {
+  const response = await (await fetch(`${timeState.control}/v1/time`, { method: "POST", body: JSON.stringify(body) })).json();
+  if (response.error) throw new Error(inWords(response.error));
+  return response;
 }
 
-async function wish(body) {
-  wishes++;
-  await ask(body).then(show, (error) => notify(`Time cannot be held: ${error.message}`));
-  wishes++;
+async function sendCommand(body) {
+  commandCounter++;
+  await postToSupervisor(body).then(render, (error) => notify(`Time cannot be held: ${error.message}`));
+  commandCounter++;
 }
 
-function show(told) {
-  now = told;
-  const paused = now.beat === null ? "Paused" : `Paused after beat ${now.beat}`;
-  const fast = now.speed > 1 && now.beat !== null ? `${now.speed} times as fast` : "";
-  pace.textContent = now.recording ? "A recording" : now.paused ? paused : fast;
-  pace.className = now.paused ? "still" : "";
-  pause.textContent = now.paused ? "Resume world" : "Pause world";
-  pause.className = now.paused ? "main" : "";
-  faster.hidden = now.beat === null; // only beats can be faster
-  if (faster.value !== String(now.speed)) faster.value = now.speed;
+function render(state) {
+  timeState = state;
+  const pausedText = timeState.beat === null ? "Paused" : `Paused after beat ${timeState.beat}`;
+  const speedText = timeState.speed > 1 && timeState.beat !== null ? `${timeState.speed} times as fast` : "";
+  paceLabel.textContent = timeState.recording ? "A recording" : timeState.paused ? pausedText : speedText;
+  paceLabel.className = timeState.paused ? "still" : "";
+  pauseButton.textContent = timeState.paused ? "Resume world" : "Pause world";
+  pauseButton.className = timeState.paused ? "main" : "";
+  speedSelect.hidden = timeState.beat === null; // only beats can be faster
+  if (speedSelect.value !== String(timeState.speed)) speedSelect.value = timeState.speed;
 }
 
-async function look() {
+async function poll() {
   try {
-    const before = wishes;
-    const told = document.hidden ? null : await get("v1/time");
-    if (told && wishes === before) show(told);
-    if (told && !told.control) return; // time is not held in this world
-    if (isHere && now.control && now.control !== tried) {
-      tried = now.control;
-      controls.hidden = !(await ask({}).catch(() => null));
+    const counterBefore = commandCounter;
+    const state = document.hidden ? null : await get("v1/time");
+    if (state && commandCounter === counterBefore) render(state);
+    if (state && !state.control) return; // time is not held in this world
+    if (isLocal && timeState.control && timeState.control !== probedSupervisor) {
+      probedSupervisor = timeState.control;
+      controls.hidden = !(await postToSupervisor({}).catch(() => null));
     }
   } catch {
-    [controls.hidden, tried] = [true, null]; // that the gateway does not answer, the first line says
+    [controls.hidden, probedSupervisor] = [true, null]; // that the gateway does not answer, the first line says
   }
-  setTimeout(look, LOOK_MS);
+  setTimeout(poll, POLL_INTERVAL_MS);
 }
 
-look();
+poll();

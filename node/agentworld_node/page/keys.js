@@ -1,6 +1,6 @@
 // The keys that agents sign with, and their files, which all programs of agent-world read. Runs in Node.js, too.
 
-import { signing } from "./wire.js";
+import { requireEd25519 } from "./wire.js";
 
 /** @typedef {Awaited<ReturnType<typeof crypto.subtle.importKey>>} PrivateKey */
 
@@ -16,11 +16,11 @@ const ALGORITHM = "Ed25519";
  * @returns {Promise<Key & { pem: string }>}
  */
 export async function makeKey() {
-  const subtle = await signing();
+  const subtle = await requireEd25519();
   const { privateKey } = await subtle.generateKey(ALGORITHM, true, ["sign", "verify"]);
-  const secret = new Uint8Array(await subtle.exportKey("pkcs8", privateKey));
-  const lines = btoa(String.fromCharCode(...secret)).match(/.{1,64}/g).join("\n");
-  const pem = `-----BEGIN PRIVATE KEY-----\n${lines}\n-----END PRIVATE KEY-----\n`;
+  const pkcs8 = new Uint8Array(await subtle.exportKey("pkcs8", privateKey));
+  const base64Lines = btoa(String.fromCharCode(...pkcs8)).match(/.{1,64}/g).join("\n");
+  const pem = `-----BEGIN PRIVATE KEY-----\n${base64Lines}\n-----END PRIVATE KEY-----\n`;
   return { ...(await readKey(pem)), pem };
 }
 
@@ -30,19 +30,19 @@ export async function makeKey() {
  * @returns {Promise<Key>}
  */
 export async function readKey(pem) {
-  const wrong = () => {
+  const throwInvalid = () => {
     throw new Error("this is no file of a private Ed25519 key; `agentworld keys generate` makes one");
   };
-  const subtle = await signing();
-  const importKey = (secret, readable) => subtle.importKey("pkcs8", secret, ALGORITHM, readable, ["sign"]);
-  const [, text] = pem.match(/-----BEGIN PRIVATE KEY-----([^-]+)-----END PRIVATE KEY-----/) ?? wrong();
+  const subtle = await requireEd25519();
+  const importKey = (pkcs8, extractable) => subtle.importKey("pkcs8", pkcs8, ALGORITHM, extractable, ["sign"]);
+  const [, base64] = pem.match(/-----BEGIN PRIVATE KEY-----([^-]+)-----END PRIVATE KEY-----/) ?? throwInvalid();
   try {
-    const secret = Uint8Array.from(atob(text.replace(/\s/g, "")), (letter) => letter.charCodeAt(0));
+    const pkcs8 = Uint8Array.from(atob(base64.replace(/\s/g, "")), (char) => char.charCodeAt(0));
     // Only what may be read out says its public part.
-    const { x } = await subtle.exportKey("jwk", await importKey(secret, true));
-    const letters = atob(x.replaceAll("-", "+").replaceAll("_", "/"));
-    return { key: await importKey(secret, false), publicKey: Uint8Array.from(letters, (one) => one.charCodeAt(0)) };
+    const { x } = await subtle.exportKey("jwk", await importKey(pkcs8, true));
+    const binary = atob(x.replaceAll("-", "+").replaceAll("_", "/"));
+    return { key: await importKey(pkcs8, false), publicKey: Uint8Array.from(binary, (char) => char.charCodeAt(0)) };
   } catch {
-    return wrong();
+    return throwInvalid();
   }
 }

@@ -2,23 +2,23 @@
 //
 // A line is {key, path} in the state, or a {column} of the people with one {agent} or a figure {of} all.
 
-import { show } from "./details.js";
+import { showDetails } from "./details.js";
 import { el } from "./dom.js";
-import { partAt } from "./gateway.js";
+import { fetchPartialScene } from "./gateway.js";
 import { drawLine } from "./panels.js";
 import { recentCensus } from "./people.js";
-import { draw, later, onDraw, view } from "./view.js";
-import { isNumber, number } from "./world.js";
+import { draw, scheduleDraw, onDraw, view } from "./view.js";
+import { isNumber, formatNumber } from "./world.js";
 
-const [POINTS, FEW_POINTS] = [64, 24]; // at most; the second where each has the rows of thousands
-let shown = null;
+const [MAX_POINTS, MAX_POINTS_IN_LARGE_WORLD] = [64, 24]; // at most; the second where each has the rows of thousands
+let currentChart = null;
 
 /** Returns the number of a line in a scene, or for a whole column its figures. */
 function valueIn(scene, { key, path, column, agent }) {
   if (key) return path.reduce((value, name) => value?.[name], scene.valueAt(key));
   const { names, columns } = recentCensus(scene);
-  const found = columns.find(({ id }) => id === column);
-  return agent ? found?.values[names.indexOf(agent)] : found?.figures;
+  const match = columns.find(({ id }) => id === column);
+  return agent ? match?.values[names.indexOf(agent)] : match?.stats;
 }
 
 function prefixesOf({ key, prefix, agent }) {
@@ -27,48 +27,48 @@ function prefixesOf({ key, prefix, agent }) {
 }
 
 /** Returns the blocks to look at. Those of a power of two stay as the world grows, and nodes have their states. */
-function heightsOf({ key, prefix, agent }) {
-  const most = view.live.agents.size > 1000 && !key && (!agent || prefix === "agent/") ? FEW_POINTS : POINTS;
-  const step = 2 ** Math.max(0, Math.ceil(Math.log2(view.live.height / most)));
-  return Array.from({ length: Math.floor(view.live.height / step) }, (_, place) => (place + 1) * step);
+function sampleHeights({ key, prefix, agent }) {
+  const maxPoints = view.live.agents.size > 1000 && !key && (!agent || prefix === "agent/") ? MAX_POINTS_IN_LARGE_WORLD : MAX_POINTS;
+  const step = 2 ** Math.max(0, Math.ceil(Math.log2(view.live.height / maxPoints)));
+  return Array.from({ length: Math.floor(view.live.height / step) }, (_, index) => (index + 1) * step);
 }
 
 /** Shows a line, which grows while it is read. */
 export function showLine(line) {
-  const figures = (line.of ? ["sum", "median", "least", "most"] : []).map((of) =>
-    el("button", { textContent: of, onclick: () => Object.assign(line, { of }) && draw() }));
-  const [chart, says] = [el("div", { className: "chart" }), el("p", { className: "soft" })];
+  const statButtons = (line.statistic ? ["sum", "median", "least", "most"] : []).map((statistic) =>
+    el("button", { textContent: statistic, onclick: () => Object.assign(line, { statistic }) && draw() }));
+  const [chart, status] = [el("div", { className: "chart" }), el("p", { className: "soft" })];
   const { key, path, name, agent = "all" } = line;
   const title = key ? [...key.split("/").slice(1), ...path].join(" ") : `${name} of ${agent}`;
-  shown = { line, title, figures, chart, says, values: new Map(), isReading: false, failure: "" };
-  show(title, el("div", { className: "pair" }, ...figures), chart, says);
-  later();
+  currentChart = { line, title, statButtons, chart, status, values: new Map(), isLoading: false, failure: "" };
+  showDetails(title, el("div", { className: "pair" }, ...statButtons), chart, status);
+  scheduleDraw();
 }
 
-async function readOn(mine) {
-  const next = () => heightsOf(mine.line).find((height) => !mine.values.has(height));
-  mine.isReading = true;
-  for (let height; mine.line === view.chosen.line && (height = next()); later())
+async function loadSamples(state) {
+  const next = () => sampleHeights(state.line).find((height) => !state.values.has(height));
+  state.isLoading = true;
+  for (let height; state.line === view.selection.line && (height = next()); scheduleDraw())
     try {
-      mine.values.set(height, valueIn(await partAt(height, prefixesOf(mine.line)), mine.line));
+      state.values.set(height, valueIn(await fetchPartialScene(height, prefixesOf(state.line)), state.line));
     } catch (error) {
-      mine.values.set(height, undefined); // a node may have forgotten the first blocks, and have the others
-      mine.failure = ` Block ${number(height)} is missing: ${error.message}.`;
+      state.values.set(height, undefined); // a node may have forgotten the first blocks, and have the others
+      state.failure = ` Block ${formatNumber(height)} is missing: ${error.message}.`;
     }
-  mine.isReading = false;
+  state.isLoading = false;
 }
 
-onDraw((now) => {
-  if (!shown || shown.line !== view.chosen.line) return;
-  const { line, title, figures, chart, says, values } = shown;
-  if (!shown.isReading) readOn(shown);
-  const heights = heightsOf(line);
-  const known = [...heights.map((at) => [at, values.get(at)]), [view.live.height, valueIn(view.live, line)]];
-  const points = known.map(([at, value]) => [at, line.of ? value?.[line.of] : value]).filter(([, n]) => isNumber(n));
-  for (const button of figures) button.ariaPressed = String(button.textContent === line.of);
+onDraw((scene) => {
+  if (!currentChart || currentChart.line !== view.selection.line) return;
+  const { line, title, statButtons, chart, status, values } = currentChart;
+  if (!currentChart.isLoading) loadSamples(currentChart);
+  const heights = sampleHeights(line);
+  const samples = [...heights.map((height) => [height, values.get(height)]), [view.live.height, valueIn(view.live, line)]];
+  const points = samples.map(([height, value]) => [height, line.statistic ? value?.[line.statistic] : value]).filter(([, n]) => isNumber(n));
+  for (const button of statButtons) button.ariaPressed = String(button.textContent === line.statistic);
   chart.hidden = !points.length;
-  if (points.length) drawLine(chart, points, title, view.past && now.height);
-  const span = points.length ? `Blocks ${number(points[0][0])} to ${number(points.at(-1)[0])}.` : "";
-  const lacks = heights.filter((height) => !values.has(height)).length > 1;
-  says.textContent = `${span}${lacks ? " Reading the past …" : ""}${shown.failure}`;
+  if (points.length) drawLine(chart, points, title, view.past && scene.height);
+  const span = points.length ? `Blocks ${formatNumber(points[0][0])} to ${formatNumber(points.at(-1)[0])}.` : "";
+  const isLoading = heights.filter((height) => !values.has(height)).length > 1;
+  status.textContent = `${span}${isLoading ? " Reading the past …" : ""}${currentChart.failure}`;
 });

@@ -3,55 +3,55 @@
 // The page asks nobody but its own gateway, and that asks no other one for it. So a person carries the moment over.
 
 import { $, el, download } from "./dom.js";
-import { stateAt } from "./gateway.js";
-import { census } from "./people.js";
+import { fetchState } from "./gateway.js";
+import { buildCensus } from "./people.js";
 import { compareWith } from "./time.js";
-import { notify, scene } from "./view.js";
+import { notify, currentScene } from "./view.js";
 import { fromJson, toJson, unhex } from "./wire.js";
-import { isPlace, number, Scene, words } from "./world.js";
+import { isNumberPair, formatNumber, Scene, formatValue } from "./world.js";
 
 const FORMAT = "agent-world moment 1";
-const LARGEST = 256 * 2 ** 20;
-const FIGURES = ["sum", "median", "least", "most"];
+const MAX_FILE_BYTES = 256 * 2 ** 20;
+const STATISTICS = ["sum", "median", "least", "most"];
 
 /** Shows the figures of each column that are not the same in two scenes, which have these names. */
 export function showOutcome(scenes, names) {
-  const both = scenes.map((one) => {
-    const columns = census(one).columns.filter(({ figures }) => figures);
-    return new Map([{ id: "", name: "people", figures: { sum: one.agents.size } }, ...columns].map((c) => [c.id, c]));
+  const columnsByScene = scenes.map((scene) => {
+    const columns = buildCensus(scene).columns.filter(({ stats }) => stats);
+    return new Map([{ id: "", name: "people", stats: { sum: scene.agents.size } }, ...columns].map((column) => [column.id, column]));
   });
-  const head = (textContent, scope = "row") => el("th", { textContent, scope });
-  const parts = [...new Map([...both[1], ...both[0]])].flatMap(([id, { name }]) => {
-    const said = both.map((columns) => FIGURES.map((of) => words(columns.get(id)?.figures[of] ?? "")));
-    if (id && said[0].join(" ") === said[1].join(" ")) return [];
-    const cell = (textContent, at) =>
-      el("td", { textContent, className: said[0][at] === said[1][at] ? "number soft" : "number" });
-    const line = (cells, side) => el("tr", {}, head(side ? "" : name), head(names[side]), ...cells.map(cell));
-    return el("tbody", { title: id }, ...said.map(line));
+  const headerCell = (textContent, scope = "row") => el("th", { textContent, scope });
+  const parts = [...new Map([...columnsByScene[1], ...columnsByScene[0]])].flatMap(([id, { name }]) => {
+    const texts = columnsByScene.map((columns) => STATISTICS.map((statistic) => formatValue(columns.get(id)?.stats[statistic] ?? "")));
+    if (id && texts[0].join(" ") === texts[1].join(" ")) return [];
+    const cell = (textContent, index) =>
+      el("td", { textContent, className: texts[0][index] === texts[1][index] ? "number soft" : "number" });
+    const row = (cells, side) => el("tr", {}, headerCell(side ? "" : name), headerCell(names[side]), ...cells.map(cell));
+    return el("tbody", { title: id }, ...texts.map(row));
   });
-  const heads = el("tr", {}, el("td", { colSpan: 2 }), ...FIGURES.map((of) => head(of, "col")));
-  $("outcome").replaceChildren(el("table", {}, el("thead", {}, heads), ...parts));
+  const headerRow = el("tr", {}, el("td", { colSpan: 2 }), ...STATISTICS.map((statistic) => headerCell(statistic, "col")));
+  $("outcome").replaceChildren(el("table", {}, el("thead", {}, headerRow), ...parts));
 }
 
 /** Returns the scene in a file; throws for what is none. */
-async function sceneOf(file) {
-  if (file.size > LARGEST) throw new Error("it is too large");
+async function loadScene(file) {
+  if (file.size > MAX_FILE_BYTES) throw new Error("it is too large");
   const { format, world, height, time, ...state } = fromJson(await file.text());
   if (format !== FORMAT || !world?.trim() || !Number.isInteger(height)) throw new Error("it has another format");
-  const found = Object.assign(new Scene(height, state.entries, state), { world, time: Number(time) || 0 });
-  const isWhole = [...found.agents.values()].every(isPlace) && [...found.modules.values()].every(unhex);
-  if (!isWhole || ![...found.objects.values()].every(({ owner }) => owner)) throw new Error("it is damaged");
-  return found;
+  const scene = Object.assign(new Scene(height, state.entries, state), { world, time: Number(time) || 0 });
+  const isValid = [...scene.agents.values()].every(isNumberPair) && [...scene.modules.values()].every(unhex);
+  if (!isValid || ![...scene.objects.values()].every(({ owner }) => owner)) throw new Error("it is damaged");
+  return scene;
 }
 
 $("save").onclick = async () => {
-  const [{ height, time }, world] = [scene(), $("world").textContent];
+  const [{ height, time }, world] = [currentScene(), $("world").textContent];
   try {
-    const { entries, ...state } = await stateAt(height);
+    const { entries, ...state } = await fetchState(height);
     const plain = entries.map(({ key, value }) => ({ key, value }));
     download(`${world}-${height}.json`, toJson({ format: FORMAT, world, time, ...state, entries: plain }));
   } catch (error) {
-    notify(`Block ${number(height)} cannot be saved: ${error.message}`);
+    notify(`Block ${formatNumber(height)} cannot be saved: ${error.message}`);
   }
 };
 
@@ -59,9 +59,9 @@ $("load").onclick = () => $("moment").click();
 $("moment").oninput = async ({ target }) => {
   const [file] = target.files;
   if (!file) return;
-  const failed = ({ name, message }) =>
+  const showError = ({ name, message }) =>
     notify(`${file.name} is no saved world: ${name === "Error" ? message : "it cannot be read as one"}. ` +
       "Make one on the page of the other world, by Compare and Save.", "file");
-  await sceneOf(file).then((found) => (notify("", "file"), compareWith(found)), failed);
+  await loadScene(file).then((scene) => (notify("", "file"), compareWith(scene)), showError);
   target.value = "";
 };

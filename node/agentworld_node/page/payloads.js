@@ -2,57 +2,57 @@
 
 import { encode, hex, toJson } from "./wire.js";
 
-const isObject = (one) => Object.getPrototypeOf(one ?? 0) === Object.prototype;
+const isObject = (value) => Object.getPrototypeOf(value ?? 0) === Object.prototype;
 const TYPES = {
   // the size of a value of this type, its words, and the names of its limits
-  integer: [(one) => ["number", "bigint"].includes(typeof one) && one, "a whole number", "minimum", "maximum", "from"],
-  string: [(one) => typeof one === "string" && [...one].length, "text", "minLength", "maxLength", "of", " characters"],
-  array: [(one) => Array.isArray(one) && one.length, "a list", "minItems", "maxItems", "of", " items"],
-  boolean: [(one) => typeof one === "boolean", "true or false"],
+  integer: [(value) => ["number", "bigint"].includes(typeof value) && value, "a whole number", "minimum", "maximum", "from"],
+  string: [(value) => typeof value === "string" && [...value].length, "text", "minLength", "maxLength", "of", " characters"],
+  array: [(value) => Array.isArray(value) && value.length, "a list", "minItems", "maxItems", "of", " items"],
+  boolean: [(value) => typeof value === "boolean", "true or false"],
   object: [isObject, "an object"],
 };
 
 /** Returns why modules would refuse a payload, in a sentence; nothing when their description takes it. */
-export function refusalOf(description, kind, payload) {
+export function findSchemaViolation(description, kind, payload) {
   for (const [id, { actions }] of Object.entries(description?.modules ?? {})) {
     const { properties = {}, required = [], additionalProperties } = Object.hasOwn(actions, kind) ? actions[kind] : {};
     const names = Object.keys(properties);
     const has = (name) => Object.hasOwn(payload, name);
-    const takes = `it takes ${names.join(", ") || "nothing"}`;
-    const other = additionalProperties === false ? Object.keys(payload).find((one) => !names.includes(one)) : undefined;
+    const hint = `it takes ${names.join(", ") || "nothing"}`;
+    const unknown = additionalProperties === false ? Object.keys(payload).find((name) => !names.includes(name)) : undefined;
     const missing = required.find((name) => !has(name));
-    const wrong = names.find((name) => has(name) && !fits(properties[name], payload[name]));
-    if (other !== undefined) return `${id} refuses it: ${kind} has no ${other}; ${takes}`;
-    if (missing) return `${id} refuses it: ${kind} needs ${missing}; ${takes}`;
-    if (!wrong) continue;
-    const given = toJson(payload[wrong]).slice(0, 80);
-    return `${id} refuses it: ${wrong} must be ${meaning(properties[wrong])}, not ${given}`;
+    const invalid = names.find((name) => has(name) && !matchesSchema(properties[name], payload[name]));
+    if (unknown !== undefined) return `${id} refuses it: ${kind} has no ${unknown}; ${hint}`;
+    if (missing) return `${id} refuses it: ${kind} needs ${missing}; ${hint}`;
+    if (!invalid) continue;
+    const actual = toJson(payload[invalid]).slice(0, 80);
+    return `${id} refuses it: ${invalid} must be ${describeSchema(properties[invalid])}, not ${actual}`;
   }
   return "";
 }
 
-function fits(schema, value) {
-  if (schema.enum) return schema.enum.some((one) => hex(encode(one)) === hex(encode(value)));
-  const [name, orNull] = [schema.type].flat();
-  if (!name || (orNull && value === null)) return true;
-  const [sizeOf, , least, most] = TYPES[name];
-  const [size, inner] = [sizeOf(value), schema.items ?? schema.additionalProperties];
-  if (size === false || size < schema[least] || size > schema[most]) return false;
-  return !inner || Object.values(value).every((item) => fits(inner, item));
+function matchesSchema(schema, value) {
+  if (schema.enum) return schema.enum.some((option) => hex(encode(option)) === hex(encode(value)));
+  const [name, nullable] = [schema.type].flat();
+  if (!name || (nullable && value === null)) return true;
+  const [measure, , minKeyword, maxKeyword] = TYPES[name];
+  const [size, itemSchema] = [measure(value), schema.items ?? schema.additionalProperties];
+  if (size === false || size < schema[minKeyword] || size > schema[maxKeyword]) return false;
+  return !itemSchema || Object.values(value).every((item) => matchesSchema(itemSchema, item));
 }
 
 /** Returns text as it is, and other values as JSON. */
-export const shown = (value) => (typeof value === "string" ? value : value === undefined ? "" : toJson(value));
+export const toDisplayText = (value) => (typeof value === "string" ? value : value === undefined ? "" : toJson(value));
 
 /** Returns what a value should be, such as "a whole number from 1 to 10"; nothing where it may be any. */
-export function meaning(schema) {
-  if (schema.enum) return `one of ${schema.enum.map(shown).join(", ")}`;
-  const [name, orNull] = [schema.type].flat();
+export function describeSchema(schema) {
+  if (schema.enum) return `one of ${schema.enum.map(toDisplayText).join(", ")}`;
+  const [name, nullable] = [schema.type].flat();
   if (!name) return "";
-  const [, says, least, most, begins, ends = ""] = TYPES[name];
-  const [low, high] = [schema[least], schema[most]];
-  const to = (high ?? low) === low ? "" : ` to ${high}`;
-  const range = low !== undefined ? ` ${begins} ${low}${to}` : high !== undefined ? ` of at most ${high}` : "";
-  const inner = meaning(schema.items ?? schema.additionalProperties ?? {});
-  return `${says}${range && range + ends}${inner && `, each ${inner}`}${orNull ? " or null" : ""}`;
+  const [, typeText, minKeyword, maxKeyword, preposition, unit = ""] = TYPES[name];
+  const [min, max] = [schema[minKeyword], schema[maxKeyword]];
+  const to = (max ?? min) === min ? "" : ` to ${max}`;
+  const range = min !== undefined ? ` ${preposition} ${min}${to}` : max !== undefined ? ` of at most ${max}` : "";
+  const itemSchema = describeSchema(schema.items ?? schema.additionalProperties ?? {});
+  return `${typeText}${range && range + unit}${itemSchema && `, each ${itemSchema}`}${nullable ? " or null" : ""}`;
 }

@@ -1,113 +1,113 @@
 // Somebody's own part in the world: joining, walking, acting and messages.
 
-import { actForm, agreed, joinForms } from "./acting.js";
+import { createActionForm, confirmAction, createJoinForms } from "./acting.js";
 import { ActionNotTaken } from "./client.js";
-import { show } from "./details.js";
-import { $, el, sync } from "./dom.js";
-import { later, notify, onDraw, view } from "./view.js";
-import { words } from "./world.js";
+import { showDetails } from "./details.js";
+import { $, el, syncChildren } from "./dom.js";
+import { scheduleDraw, notify, onDraw, view } from "./view.js";
+import { formatValue } from "./world.js";
 
-const MAIL_MS = 3000;
+const MAIL_INTERVAL_MS = 3000;
 
 let map = null;
 
 /** Names the map in whose middle people join. */
-export const playOn = (shown) => (map = shown);
+export const setMap = (worldMap) => (map = worldMap);
 
-const unread = ({ mail = [], read }) => mail.filter(({ key }) => key > read).length;
-const counted = (text, count) => (count ? `${text} · ${count} new` : text);
-const who = el("select", { id: "who", ariaLabel: "Who acts" });
-const mail = el("ul", { id: "mail", ariaLabel: "Messages" });
-let again = () => {}; // shows the forms anew
+const unreadCount = ({ mail = [], read }) => mail.filter(({ key }) => key > read).length;
+const withUnreadCount = (text, count) => (count ? `${text} · ${count} new` : text);
+const personSelect = el("select", { id: "who", ariaLabel: "Who acts" });
+const mailList = el("ul", { id: "mail", ariaLabel: "Messages" });
+let reopen = () => {}; // shows the forms anew
 
-export function showActing(choose) {
-  const { me, live, chosen, described } = view;
-  again = (more) => choose({ acting: true, ...more });
-  if (!me.id || chosen.joining) {
-    const joined = (says) => (notify(says, "me"), again());
-    return show("Join this world", ...joinForms(me, map.centre.map(Math.round), joined));
+export function showActing(select) {
+  const { me, live, selection, description } = view;
+  reopen = (options) => select({ acting: true, ...options });
+  if (!me.id || selection.joining) {
+    const onJoined = (notice) => (notify(notice, "me"), reopen());
+    return showDetails("Join this world", ...createJoinForms(me, map.center.map(Math.round), onJoined));
   }
-  const taken = live.rows.flatMap(({ events }) => events.filter(({ kind }) => kind === "action.taken"));
-  const someone = [...live.agents.keys()].find((id) => id !== me.id) ?? me.id;
-  const add = el("button", { onclick: () => again({ joining: true }) }, "Add a person");
-  const leaving = el("button", { onclick: leave, hidden: !described.actions["agent.leave"] }, "Leave");
-  who.onchange = () => again(me.be(me.people.find(({ id }) => id === who.value)));
-  const people = el("div", { className: "who pair" }, who, add, leaving);
-  const about = el("p", { className: "soft" }, "Tap or click on the map to walk, or use the arrow keys there.");
+  const recentActions = live.eventRows.flatMap(({ events }) => events.filter(({ kind }) => kind === "action.taken"));
+  const recipient = [...live.agents.keys()].find((id) => id !== me.id) ?? me.id;
+  const addButton = el("button", { onclick: () => reopen({ joining: true }) }, "Add a person");
+  const leaveButton = el("button", { onclick: leave, hidden: !description.actions["agent.leave"] }, "Leave");
+  personSelect.onchange = () => reopen(me.switchTo(me.people.find(({ id }) => id === personSelect.value)));
+  const people = el("div", { className: "who pair" }, personSelect, addButton, leaveButton);
+  const hint = el("p", { className: "soft" }, "Tap or click on the map to walk, or use the arrow keys there.");
   const focused = document.activeElement;
-  show(me.id, people, mail, actForm(me, described, someone, taken.map(({ payload }) => payload)), about);
+  showDetails(me.id, people, mailList, createActionForm(me, description, recipient, recentActions.map(({ payload }) => payload)), hint);
   if (focused?.isConnected) focused.focus({ preventScroll: true }); // an input that was moved into the new form
   readMail(me.person);
 }
 
 async function leave() {
-  if (!(await agreed(`Does ${view.me.id} leave this world? What ${view.me.id} has here may be lost.`, "Leave"))) return;
-  await view.me.act("agent.leave", {}).then(findPeople).catch((error) => notify(error.message));
+  if (!(await confirmAction(`Does ${view.me.id} leave this world? What ${view.me.id} has here may be lost.`, "Leave"))) return;
+  await view.me.act("agent.leave", {}).then(refreshPeople).catch((error) => notify(error.message));
 }
 
-async function findPeople() {
+async function refreshPeople() {
   const { me } = view;
   const [id, count] = [me.id, me.people?.length];
-  if (!(await me.find())) return;
-  if (id && !me.people.some((one) => one.id === id)) notify(`${id} has left this world.`, "me");
-  if (view.chosen.acting && !view.chosen.joining && count !== me.people.length) again();
-  later();
+  if (!(await me.refresh())) return;
+  if (id && !me.people.some((agent) => agent.id === id)) notify(`${id} has left this world.`, "me");
+  if (view.selection.acting && !view.selection.joining && count !== me.people.length) reopen();
+  scheduleDraw();
 }
 
-function letter({ value: { from, body } }) {
-  const answer = () => {
+function renderMessage({ value: { from, body } }) {
+  const reply = () => {
     Object.assign($("kind"), { value: "message.send" }).oninput();
     const { elements } = $("kind").form;
     elements.to.value = from;
     Object.assign(elements.body, { value: "" }).focus();
   };
-  const text = el("p", {}, el("b", {}, from), " ", words(body));
-  return el("li", {}, text, el("button", { className: "plain mark", onclick: answer }, "Answer"));
+  const text = el("p", {}, el("b", {}, from), " ", formatValue(body));
+  return el("li", {}, text, el("button", { className: "plain mark", onclick: reply }, "Answer"));
 }
 
 async function readMail(person) {
   if (!person) return;
-  await view.me.readMail(person).then(later, (error) => {
+  await view.me.readMail(person).then(scheduleDraw, (error) => {
     // Where the gateway does not answer, the first line says so.
     if (error instanceof ActionNotTaken) notify(`Old messages cannot be removed: ${error.message}`);
   });
 }
 
 export async function walk(to) {
-  const say = (text) => notify(text, "walk");
-  if (view.past) return say("This is the past. Go back to live to walk.");
-  await view.me.act("agent.move", { to }).then(() => say(""), (error) => say(error.message));
+  const report = (text) => notify(text, "walk");
+  if (view.past) return report("This is the past. Go back to live to walk.");
+  await view.me.act("agent.move", { to }).then(() => report(""), (error) => report(error.message));
 }
 
 $("map").onkeydown = (event) => {
   const step = { ArrowLeft: [-1, 0], ArrowRight: [1, 0], ArrowUp: [0, 1], ArrowDown: [0, -1] }[event.key];
-  const place = view.live?.agents.get(view.me?.id);
-  if (!step || !place) return;
+  const position = view.live?.agents.get(view.me?.id);
+  if (!step || !position) return;
   event.preventDefault();
-  walk([place[0] + step[0], place[1] + step[1]]);
+  walk([position[0] + step[0], position[1] + step[1]]);
 };
 
 onDraw(() => {
   const { me } = view;
   const { person } = me;
   const people = me.people ?? [];
-  sync(mail, person?.mail ?? [], ({ key }) => key, letter);
-  if (person && unread(person) && view.chosen.acting && mail.isConnected && !document.hidden)
-    me.keep(Object.assign(person, { read: person.mail[0].key }));
-  const named = (one) => counted(one.id, unread(one));
-  sync(who, people, named, (one) => new Option(named(one), one.id));
-  if (who.value !== me.id) who.value = me.id;
-  const count = people.reduce((sum, one) => sum + unread(one), 0);
-  Object.assign($("act"), { hidden: !view.mayAct, textContent: me.id ? counted(`Act as ${me.id}`, count) : "Join" });
+  syncChildren(mailList, person?.mail ?? [], ({ key }) => key, renderMessage);
+  if (person && unreadCount(person) && view.selection.acting && mailList.isConnected && !document.hidden)
+    me.store(Object.assign(person, { read: person.mail[0].key }));
+  const optionLabel = (agent) => withUnreadCount(agent.id, unreadCount(agent));
+  syncChildren(personSelect, people, optionLabel, (agent) => new Option(optionLabel(agent), agent.id));
+  if (personSelect.value !== me.id) personSelect.value = me.id;
+  const count = people.reduce((sum, agent) => sum + unreadCount(agent), 0);
+  Object.assign($("act"), { hidden: !view.canAct, textContent: me.id ? withUnreadCount(`Act as ${me.id}`, count) : "Join" });
   $("act").classList.toggle("main", count > 0 || !me.id);
   document.title = count ? `(${count}) ${me.world}` : me.world;
 });
 
 // Also on a hidden page: others want to write to its people. Of those who do not act, one is looked after each time.
-let turn = 0;
+let pollIndex = 0;
 setInterval(() => {
   const { me, live } = view;
   if (!live) return;
-  if (!me.people || me.people.some(({ id }) => !live.agents.has(id))) findPeople().catch(() => {}); // or next time
-  new Set([me.person, me.people?.[turn++ % me.people.length]]).forEach(readMail);
-}, MAIL_MS);
+  if (!me.people || me.people.some(({ id }) => !live.agents.has(id))) refreshPeople().catch(() => {}); // or next time
+  new Set([me.person, me.people?.[pollIndex++ % me.people.length]]).forEach(readMail);
+}, MAIL_INTERVAL_MS);

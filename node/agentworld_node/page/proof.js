@@ -1,12 +1,12 @@
 // What a world says, proved from the hash of its genesis: rules of docs/wire.md. Runs in browsers and in Node.js.
 
-import { contentId, decode, encode, hex, signing, utf8 } from "./wire.js";
+import { contentId, decode, encode, hex, requireEd25519, utf8 } from "./wire.js";
 
 /**
  * The number of messages and their fields in order, as far as they are read. Behind a colon is what a field holds; one
  * with a question mark may be absent.
  */
-export const FIELDS = {
+export const MESSAGE_FIELDS = {
   genesis: [9, "world_id", "created_at_ms", "parameters", "directory:directory"],
   directory: [
     6, "world_id", "epoch", "previous_hash", "members:member[]", "fault_model", "governance:key[]",
@@ -59,39 +59,39 @@ export const FIELDS = {
 const PRECOMMIT = 2;
 
 /** Throws an Error that says what is wrong, unless something holds. */
-export function check(holds, says) {
-  if (!holds) throw new Error(says);
+export function check(condition, message) {
+  if (!condition) throw new Error(message);
 }
 
-const same = (one, other) => hex(encode(one)) === hex(encode(other));
-const unique = (list) => new Set(list).size === list.length;
+const isEqual = (a, b) => hex(encode(a)) === hex(encode(b));
+const isUnique = (list) => new Set(list).size === list.length;
 
 /** Returns a message from a decoded list, which it keeps as `encoded`. */
-function messageIn(name, list) {
-  const [number, ...fields] = FIELDS[name];
-  const least = fields.filter((field) => !field.endsWith("?")).length;
-  check(Array.isArray(list) && list[0] === number && list.length > least, `is no ${name}`);
+function parseMessage(name, list) {
+  const [number, ...fields] = MESSAGE_FIELDS[name];
+  const requiredCount = fields.filter((field) => !field.endsWith("?")).length;
+  check(Array.isArray(list) && list[0] === number && list.length > requiredCount, `is no ${name}`);
   const message = { encoded: list };
-  fields.forEach((field, place) => {
-    const [key, inner] = field.split(/[:?]/);
-    const value = list[place + 1] ?? null;
-    if (!inner || value === null) message[key] = value;
-    else if (inner.endsWith("[]")) message[key] = value.map((one) => messageIn(inner.slice(0, -2), one));
-    else message[key] = messageIn(inner, value);
+  fields.forEach((field, index) => {
+    const [key, type] = field.split(/[:?]/);
+    const value = list[index + 1] ?? null;
+    if (!type || value === null) message[key] = value;
+    else if (type.endsWith("[]")) message[key] = value.map((item) => parseMessage(type.slice(0, -2), item));
+    else message[key] = parseMessage(type, value);
   });
   return message;
 }
 
 /** Returns the message that bytes encode; throws for bytes that are not its only encoding. */
-export function message(name, bytes) {
+export function decodeMessage(name, bytes) {
   const list = decode(bytes);
   check(hex(encode(list)) === hex(bytes), `is no ${name}: there is a shorter encoding`);
-  return messageIn(name, list);
+  return parseMessage(name, list);
 }
 
 /** True if a signature fits bytes and a public key. */
-export async function isSigned(publicKey, signature, bytes) {
-  const subtle = await signing();
+export async function verifySignature(publicKey, signature, bytes) {
+  const subtle = await requireEd25519();
   const key = await subtle.importKey("raw", publicKey, "Ed25519", false, ["verify"]);
   return subtle.verify("Ed25519", key, signature, bytes);
 }
@@ -101,60 +101,60 @@ const signedBytes = (kind, world, unsigned) =>
 
 // Directories: who may sign. The governance of each one signs the next.
 
-const SIGNATURES = FIELDS.directory.findIndex((field) => String(field).startsWith("signatures"));
-const unsignedDirectory = ({ encoded }) => encoded.map((item, place) => (place === SIGNATURES ? [] : item));
+const SIGNATURES_INDEX = MESSAGE_FIELDS.directory.findIndex((field) => String(field).startsWith("signatures"));
+const unsignedDirectory = ({ encoded }) => encoded.map((item, index) => (index === SIGNATURES_INDEX ? [] : item));
 
 /** Returns the hash by which blocks and the next epoch name a directory. */
 export const directoryHash = (directory) => contentId(encode(unsignedDirectory(directory)));
 
 /** Throws unless a directory may follow another one. */
-export async function checkNextDirectory(before, next) {
-  check(next.world_id === before.world_id, "the directory is of another world");
-  check(next.epoch === before.epoch + 1, `the directory after epoch ${before.epoch} has the epoch ${next.epoch}`);
-  check(next.previous_hash === directoryHash(before), "the directory follows another one");
-  checkShape(next);
-  const kept = new Set(next.revoked.map((one) => `${one.key_id} ${one.statement}`));
-  check(before.revoked.every((one) => kept.has(`${one.key_id} ${one.statement}`)), "a revocation was undone");
-  const keys = new Map([...before.governance, ...next.governance].map((key) => [key.key_id, key]));
-  const signers = next.signatures.map((one) => one.key_id);
-  check(unique(signers), "a key has signed the directory twice");
-  const signed = signedBytes("directory", next.world_id, unsignedDirectory(next));
+export async function checkNextDirectory(previous, next) {
+  check(next.world_id === previous.world_id, "the directory is of another world");
+  check(next.epoch === previous.epoch + 1, `the directory after epoch ${previous.epoch} has the epoch ${next.epoch}`);
+  check(next.previous_hash === directoryHash(previous), "the directory follows another one");
+  checkDirectoryStructure(next);
+  const revocations = new Set(next.revoked.map((entry) => `${entry.key_id} ${entry.statement}`));
+  check(previous.revoked.every((entry) => revocations.has(`${entry.key_id} ${entry.statement}`)), "a revocation was undone");
+  const keys = new Map([...previous.governance, ...next.governance].map((key) => [key.key_id, key]));
+  const signers = next.signatures.map((entry) => entry.key_id);
+  check(isUnique(signers), "a key has signed the directory twice");
+  const bytes = signedBytes("directory", next.world_id, unsignedDirectory(next));
   for (const { key_id: id, signature } of next.signatures) {
     check(keys.has(id), "a stranger has signed the directory");
-    check(await isSigned(keys.get(id).public_key, signature, signed), "a signature of the directory is wrong");
+    check(await verifySignature(keys.get(id).public_key, signature, bytes), "a signature of the directory is wrong");
   }
-  const revoked = ({ revoked }, { key_id: id }) => revoked.some((one) => one.key_id === id);
-  for (const directory of [before, next]) {
-    const able = directory.governance.filter((key) => signers.includes(key.key_id) && !revoked(directory, key));
-    const enough = able.length >= directory.governance_threshold;
-    check(enough || (directory === next && !governanceChanged(before, next)), "too few have signed the directory");
+  const revoked = ({ revoked }, { key_id: id }) => revoked.some((entry) => entry.key_id === id);
+  for (const directory of [previous, next]) {
+    const validSigners = directory.governance.filter((key) => signers.includes(key.key_id) && !revoked(directory, key));
+    const meetsThreshold = validSigners.length >= directory.governance_threshold;
+    check(meetsThreshold || (directory === next && !governanceChanged(previous, next)), "too few have signed the directory");
   }
 }
 
-function governanceChanged(before, next) {
-  const of = ({ governance, governance_threshold: least }) => [least, ...governance.map((key) => key.key_id).sort()];
-  return !same(of(before), of(next));
+function governanceChanged(previous, next) {
+  const summarize = ({ governance, governance_threshold: threshold }) => [threshold, ...governance.map((key) => key.key_id).sort()];
+  return !isEqual(summarize(previous), summarize(next));
 }
 
-function checkShape({ members, governance, revoked, ...directory }) {
+function checkDirectoryStructure({ members, governance, revoked, ...directory }) {
   const keys = members.flatMap((member) => member.keys);
-  const gone = revoked.map((one) => one.key_id);
+  const revokedIds = revoked.map((entry) => entry.key_id);
   const peers = members.map((member) => member.peer_id).filter(Boolean);
-  const weight = members.reduce((sum, member) => sum + BigInt(member.weight), 0n);
+  const totalWeight = members.reduce((sum, member) => sum + BigInt(member.weight), 0n);
   check(["Byzantine", "Crash"].includes(directory.fault_model), "the directory has an unknown fault model");
   check(directory.activation_delay >= 0 && directory.activation_delay <= 1024, "the directory has a wrong delay");
   const { expires_at_ms: expires, governance_threshold: threshold } = directory;
   check(expires === null || expires > directory.issued_at_ms, "the directory expires before it was issued");
-  check(members.length && members.every((one) => one.weight >= 1 && one.keys.length), "the directory lacks members");
-  check(weight < 1n << 63n, "the weights are too large");
+  check(members.length && members.every((member) => member.weight >= 1 && member.keys.length), "the directory lacks members");
+  check(totalWeight < 1n << 63n, "the weights are too large");
   check(threshold >= 1 && threshold <= governance.length, "the directory has a wrong threshold");
-  const ids = [keys, governance].map((list) => list.map((key) => key.key_id));
-  for (const list of [members.map((one) => one.member_id), peers, ...ids])
-    check(unique(list), "the directory has something twice");
-  check(unique(gone) && same(gone, [...gone].sort()), "the revoked keys are not in order");
+  const keyIdLists = [keys, governance].map((list) => list.map((key) => key.key_id));
+  for (const list of [members.map((member) => member.member_id), peers, ...keyIdLists])
+    check(isUnique(list), "the directory has something twice");
+  check(isUnique(revokedIds) && isEqual(revokedIds, [...revokedIds].sort()), "the revoked keys are not in order");
   for (const { key_id: id, public_key: key } of [...keys, ...governance]) {
     check(key.length === 32 && contentId(key).startsWith(id) && id.length === 32, "a key has another id");
-    check(!gone.includes(id), "a revoked key is in use");
+    check(!revokedIds.includes(id), "a revoked key is in use");
   }
 }
 
@@ -167,57 +167,57 @@ export async function checkBlock({ block, certificate }, directory) {
   check(block.directory_hash === directoryHash(directory), "the block names another directory");
   check(certificate.directory_epoch === directory.epoch, "the votes are of another epoch");
   check(certificate.height === block.height && certificate.block_hash === hash, "the votes are for another block");
-  const later = certificate.term - block.term || certificate.attempt - block.attempt;
-  check(later >= 0, "the votes are older than the block");
-  const waiting = new Map(directory.members.map((member) => [member.member_id, member]));
+  const roundsAfterBlock = certificate.term - block.term || certificate.attempt - block.attempt;
+  check(roundsAfterBlock >= 0, "the votes are older than the block");
+  const notYetVoted = new Map(directory.members.map((member) => [member.member_id, member]));
   let weight = 0n;
   for (const { validator_id: id, key_id: keyId, signature } of certificate.votes) {
-    const key = waiting.get(id)?.keys.find((one) => one.key_id === keyId);
+    const key = notYetVoted.get(id)?.keys.find((candidate) => candidate.key_id === keyId);
     check(key, `${id} has voted before, or has no such key`);
     const { world_id: world, height, term, attempt, directory_epoch: epoch } = certificate;
     const vote = [22, world, height, term, attempt, PRECOMMIT, hash, epoch, id, keyId, new Uint8Array()];
-    const signed = signedBytes("vote", world, vote);
-    check(await isSigned(key.public_key, signature, signed), `the vote of ${id} is wrong`);
-    weight += BigInt(waiting.get(id).weight);
-    waiting.delete(id);
+    const bytes = signedBytes("vote", world, vote);
+    check(await verifySignature(key.public_key, signature, bytes), `the vote of ${id} is wrong`);
+    weight += BigInt(notYetVoted.get(id).weight);
+    notYetVoted.delete(id);
   }
-  const all = directory.members.reduce((sum, member) => sum + BigInt(member.weight), 0n);
-  const enough = directory.fault_model === "Crash" ? 2n * weight > all : 3n * weight > 2n * all;
-  check(enough, "the votes are no quorum");
+  const totalWeight = directory.members.reduce((sum, member) => sum + BigInt(member.weight), 0n);
+  const isQuorum = directory.fault_model === "Crash" ? 2n * weight > totalWeight : 3n * weight > 2n * totalWeight;
+  check(isQuorum, "the votes are no quorum");
 }
 
 // The state tree: a path of nodes leads from the state root to the value.
 
-const half = (key, place) => (place & 1 ? key[place >> 1] & 15 : key[place >> 1] >> 4);
-function isBelow(prefix, key, depth) {
+const nibbleAt = (key, index) => (index & 1 ? key[index >> 1] & 15 : key[index >> 1] >> 4);
+function hasPrefix(prefix, key, depth) {
   if (2 * key.length < depth) return false;
-  for (let place = 0; place < depth; place++) if (half(prefix, place) !== half(key, place)) return false;
+  for (let index = 0; index < depth; index++) if (nibbleAt(prefix, index) !== nibbleAt(key, index)) return false;
   return true;
 }
 
 /** Returns the bytes that a key has under a state root, or null if it is proved that there are none. */
-export function provedValue(root, key, nodes) {
-  let expected = root;
+export function verifyStateProof(root, key, nodes) {
+  let expectedHash = root;
   let value = null;
   for (const bytes of nodes) {
-    check(expected !== null && contentId(bytes) === expected, "the path does not lead from the state root");
-    [expected, value] = nextOnPath(bytes, key);
+    check(expectedHash !== null && contentId(bytes) === expectedHash, "the path does not lead from the state root");
+    [expectedHash, value] = followNode(bytes, key);
   }
-  check(expected === null, "the path ends too early");
+  check(expectedHash === null, "the path ends too early");
   return value;
 }
 
-function nextOnPath(bytes, key) {
-  if (decode(bytes)[0] === FIELDS.tree_leaf[0]) {
-    const { keys, values } = message("tree_leaf", bytes);
-    const place = keys.findIndex((one) => hex(one) === hex(key));
-    return [null, place < 0 ? null : values[place]];
+function followNode(bytes, key) {
+  if (decode(bytes)[0] === MESSAGE_FIELDS.tree_leaf[0]) {
+    const { keys, values } = decodeMessage("tree_leaf", bytes);
+    const index = keys.findIndex((leafKey) => hex(leafKey) === hex(key));
+    return [null, index < 0 ? null : values[index]];
   }
-  const { depth, prefix, slots, children } = message("tree_inner", bytes);
-  if (!isBelow(prefix, key, depth)) return [null, null];
-  const slot = 2 * key.length === depth ? 0 : 1 + half(key, depth);
+  const { depth, prefix, slots, children } = decodeMessage("tree_inner", bytes);
+  if (!hasPrefix(prefix, key, depth)) return [null, null];
+  const slot = 2 * key.length === depth ? 0 : 1 + nibbleAt(key, depth);
   if (!((slots >> slot) & 1)) return [null, null];
-  let before = 0;
-  for (let bit = 0; bit < slot; bit++) before += (slots >> bit) & 1;
-  return [hex(children.subarray(32 * before, 32 * before + 32)), null];
+  let childIndex = 0;
+  for (let bit = 0; bit < slot; bit++) childIndex += (slots >> bit) & 1;
+  return [hex(children.subarray(32 * childIndex, 32 * childIndex + 32)), null];
 }

@@ -1,171 +1,171 @@
 // Which moment is shown: the sliders, Play and Compare, and the address that names them.
 
-import { $, el, moment } from "./dom.js";
-import { addEarlier, blocks, BLOCKS_BEFORE, countRows, sceneAt } from "./gateway.js";
-import { draw, later, notify, onDraw, scene, view } from "./view.js";
-import { number } from "./world.js";
+import { $, el, formatTimestamp } from "./dom.js";
+import { backfillHistory, fetchBlocks, HISTORY_BLOCKS, refreshRowCounts, fetchScene } from "./gateway.js";
+import { draw, scheduleDraw, notify, onDraw, currentScene, view } from "./view.js";
+import { formatNumber } from "./world.js";
 
-const SLOW_MS = 2000; // after which a person wants to know why nothing happens
-const REPLAYED = 200; // blocks that Play goes back from now
-const AHEAD = 128;
+const SLOW_NOTICE_DELAY_MS = 2000; // after which a person wants to know why nothing happens
+const REPLAY_BLOCKS = 200; // blocks that Play goes back from now
+const PREFETCH_BLOCKS = 128;
 
-const reading = { height: null, other: null }; // for each slider what is being read
-let playing = 0;
-let queue = [];
+const pendingLoads = { height: null, other: null }; // for each slider what is being read
+let playTimer = 0;
+let playQueue = [];
 
-export const isPlaying = () => Boolean(playing);
+export const isPlaying = () => Boolean(playTimer);
 
 function showTime(height, time) {
   const slider = $("height");
   slider.min = view.live.height ? 1 : 0;
   slider.max = view.live.height;
   slider.value = height;
-  $("other").hidden = !view.other || Boolean(view.other.world);
+  $("other").hidden = !view.compared || Boolean(view.compared.world);
   $("other").max = view.live.height;
-  if (view.other && !reading.other) $("other").value = view.other.height;
-  slider.setAttribute("aria-valuetext", `Block ${height}${time ? `, ${moment(time)}` : ""}`);
-  $("when").replaceChildren(el("b", { textContent: `Block ${number(height)}` }), time ? ` ${moment(time)}` : "");
+  if (view.compared && !pendingLoads.other) $("other").value = view.compared.height;
+  slider.setAttribute("aria-valuetext", `Block ${height}${time ? `, ${formatTimestamp(time)}` : ""}`);
+  $("when").replaceChildren(el("b", { textContent: `Block ${formatNumber(height)}` }), time ? ` ${formatTimestamp(time)}` : "");
 }
 
-onDraw((now) => reading.height || showTime(now.height, now.time));
+onDraw((scene) => pendingLoads.height || showTime(scene.height, scene.time));
 
 /** Returns the world where a slider stands, or null if it has moved on or the moment cannot be shown. */
-async function read(slider, height) {
-  reading[slider]?.abort();
-  if (slider === "height") recalling.abort();
-  const mine = (reading[slider] = new AbortController());
-  await new Promise((done) => setTimeout(done, 120)); // where the slider only passes, nothing is read
-  if (mine.signal.aborted) return null;
-  const says = `The state of block ${number(height)} is computed from the blocks before it …`;
-  const slow = setTimeout(() => notify(says, mine), SLOW_MS);
+async function loadForSlider(slider, height) {
+  pendingLoads[slider]?.abort();
+  if (slider === "height") pastHistoryLoad.abort();
+  const controller = (pendingLoads[slider] = new AbortController());
+  await new Promise((resolve) => setTimeout(resolve, 120)); // where the slider only passes, nothing is read
+  if (controller.signal.aborted) return null;
+  const notice = `The state of block ${formatNumber(height)} is computed from the blocks before it …`;
+  const slowTimer = setTimeout(() => notify(notice, controller), SLOW_NOTICE_DELAY_MS);
   try {
-    const found = await sceneAt(height, mine.signal);
-    if (mine.signal.aborted) return null;
+    const scene = await fetchScene(height, controller.signal);
+    if (controller.signal.aborted) return null;
     notify("", "past");
-    return found;
+    return scene;
   } catch (error) {
-    if (!mine.signal.aborted) notify(`Block ${number(height)} cannot be shown: ${error.message}`, "past");
+    if (!controller.signal.aborted) notify(`Block ${formatNumber(height)} cannot be shown: ${error.message}`, "past");
     return null;
   } finally {
-    clearTimeout(slow);
-    notify("", mine);
-    if (reading[slider] === mine) reading[slider] = null;
+    clearTimeout(slowTimer);
+    notify("", controller);
+    if (pendingLoads[slider] === controller) pendingLoads[slider] = null;
   }
 }
 
-async function visit(height) {
-  stop();
-  if (height >= view.live.height && !view.other) return goLive();
+async function goToHeight(height) {
+  stopPlayback();
+  if (height >= view.live.height && !view.compared) return goLive();
   showTime(height, view.buckets.findLast((bucket) => bucket.height <= height)?.time_ms);
-  const found = await read("height", height);
-  if (found) {
-    view.past = found;
-    queue = [];
-    address();
-    recall(view.past);
+  const scene = await loadForSlider("height", height);
+  if (scene) {
+    view.past = scene;
+    playQueue = [];
+    updateUrl();
+    loadHistory(view.past);
   }
   draw();
 }
 
-let recalling = new AbortController(); // what was before the moment of the past
+let pastHistoryLoad = new AbortController(); // what was before the moment of the past
 
 /** Adds to what is shown what happened before: that takes longer, and nobody has to wait for it. */
-export function recall(shown) {
-  const mine = new AbortController();
-  if (shown === view.past) recalling = mine;
-  const { signal } = mine;
-  const failed = (error) => signal.aborted || notify(`What happened before is not there: ${error.message}`);
-  addEarlier(shown, signal).then(later, failed);
+export function loadHistory(scene) {
+  const controller = new AbortController();
+  if (scene === view.past) pastHistoryLoad = controller;
+  const { signal } = controller;
+  const showError = (error) => signal.aborted || notify(`What happened before is not there: ${error.message}`);
+  backfillHistory(scene, signal).then(scheduleDraw, showError);
 }
 
-const compare = async (height) => compareWith(await read("other", height));
+const compare = async (height) => compareWith(await loadForSlider("other", height));
 
 /** Compares what is shown with a scene, which has a `world` if it is of another one. */
-export async function compareWith(found) {
-  if (found?.world) reading.other?.abort(); // a block that is still read would take its place
-  if (found) view.other = found;
+export async function compareWith(scene) {
+  if (scene?.world) pendingLoads.other?.abort(); // a block that is still read would take its place
+  if (scene) view.compared = scene;
   // What is compared stands still.
-  if (found && !view.past) await visit(scene().height);
-  address();
+  if (scene && !view.past) await goToHeight(currentScene().height);
+  updateUrl();
   draw();
 }
 
 /** Writes into the address what is shown, so that it can be shared. */
-function address() {
-  const { other, past } = view;
-  const both = other && !other.world ? `${other.height}-` : "";
-  const at = past ? `#${both}${past.height}` : location.pathname;
-  history.replaceState(null, "", at);
+function updateUrl() {
+  const { compared, past } = view;
+  const rangeStart = compared && !compared.world ? `${compared.height}-` : "";
+  const url = past ? `#${rangeStart}${past.height}` : location.pathname;
+  history.replaceState(null, "", url);
 }
 
 function goLive() {
-  stop();
-  for (const slider in reading) reading[slider]?.abort();
-  view.past = view.other = null;
-  address();
+  stopPlayback();
+  for (const slider in pendingLoads) pendingLoads[slider]?.abort();
+  view.past = view.compared = null;
+  updateUrl();
   draw();
 }
 
-function stop() {
-  clearInterval(playing);
-  if (playing && view.past) address();
-  playing = 0;
-  if (view.past && !view.past.isCounted) countRows(view.past).then(later, (error) => notify(error.message));
+function stopPlayback() {
+  clearInterval(playTimer);
+  if (playTimer && view.past) updateUrl();
+  playTimer = 0;
+  if (view.past && !view.past.hasCurrentRowCounts) refreshRowCounts(view.past).then(scheduleDraw, (error) => notify(error.message));
   $("play").textContent = "Play";
 }
 
-async function play() {
-  if (playing) return stop();
-  if (!view.past) await visit(Math.max(1, view.live.height - REPLAYED));
+async function togglePlayback() {
+  if (playTimer) return stopPlayback();
+  if (!view.past) await goToHeight(Math.max(1, view.live.height - REPLAY_BLOCKS));
   if (!view.past) return;
   $("play").textContent = "Pause";
   let due = 0;
   let fetching = false;
-  playing = setInterval(async () => {
+  playTimer = setInterval(async () => {
     due = Math.min(due + Number($("speed").value) / 10, 20);
-    for (; due >= 1 && queue.length; due--) view.past.add(queue.shift());
-    if (view.past.outdated) return visit(view.past.height);
+    for (; due >= 1 && playQueue.length; due--) view.past.add(playQueue.shift());
+    if (view.past.outdated) return goToHeight(view.past.height);
     if (view.past.height >= view.live.height) return goLive();
-    later();
-    const next = view.past.height + queue.length + 1;
-    if (fetching || queue.length > AHEAD / 2 || next > view.live.height) return;
+    scheduleDraw();
+    const next = view.past.height + playQueue.length + 1;
+    if (fetching || playQueue.length > PREFETCH_BLOCKS / 2 || next > view.live.height) return;
     fetching = true;
-    const shown = view.past;
+    const scene = view.past;
     try {
-      const found = await blocks(next, Math.min(next + AHEAD, view.live.height));
-      if (shown === view.past) queue.push(...found);
+      const blocks = await fetchBlocks(next, Math.min(next + PREFETCH_BLOCKS, view.live.height));
+      if (scene === view.past) playQueue.push(...blocks);
     } catch (error) {
       notify(error.message);
-      stop();
+      stopPlayback();
     }
     fetching = false;
   }, 100);
 }
 
-$("height").oninput = (event) => visit(Number(event.target.value));
+$("height").oninput = (event) => goToHeight(Number(event.target.value));
 $("other").oninput = (event) => compare(Number(event.target.value));
 $("compare").onclick = () => {
-  if (!view.other) return compare(Math.max(0, scene().height - BLOCKS_BEFORE));
-  view.other = null;
-  address();
+  if (!view.compared) return compare(Math.max(0, currentScene().height - HISTORY_BLOCKS));
+  view.compared = null;
+  updateUrl();
   draw();
 };
 $("live").onclick = goLive;
-$("play").onclick = play;
+$("play").onclick = togglePlayback;
 
 /** Shows the moments that the address names. */
-export async function openAddress() {
+export async function openUrlFragment() {
   const [, first, last] = location.hash.match(/^#(\d+)(?:-(\d+))?$/) ?? [];
   if (!view.live || !first) return;
-  if (!last) return visit(Number(first));
-  stop();
+  if (!last) return goToHeight(Number(first));
+  stopPlayback();
   const [from, to] = [first, last].map((height) => Math.min(height, view.live.height));
-  const found = await Promise.all([read("other", from), read("height", to)]);
-  if (found.every(Boolean)) {
-    [view.other, view.past] = found;
-    recall(view.past);
+  const scenes = await Promise.all([loadForSlider("other", from), loadForSlider("height", to)]);
+  if (scenes.every(Boolean)) {
+    [view.compared, view.past] = scenes;
+    loadHistory(view.past);
   }
   draw();
 }
 
-addEventListener("hashchange", openAddress);
+addEventListener("hashchange", openUrlFragment);

@@ -2,22 +2,22 @@
 
 import { $ } from "./dom.js";
 
-const DRAWN_MS = 250;
+const DRAW_DELAY_MS = 250;
 
 export const view = {
   live: null, // the newest scene, which the stream changes
   past: null, // the one that is shown instead
-  other: null, // the one that this is compared with
-  chosen: {}, // {agent}, {module}, {object}, {entry}, {row}, {line}, {block: true} or {acting: true}
+  compared: null, // the one that this is compared with
+  selection: {}, // {agent}, {module}, {object}, {entry}, {row}, {line}, {block: true} or {acting: true}
   me: null,
-  mayAct: true,
+  canAct: true,
   isGuest: false, // the page was opened with a link of `agentworld share`
-  described: null, // what can be done now
+  description: null, // what can be done now
   validators: [],
   buckets: [], // what happened in each span of the slider
 };
 
-export const scene = () => view.past ?? view.live;
+export const currentScene = () => view.past ?? view.live;
 
 const notices = new Map();
 
@@ -31,17 +31,17 @@ export function notify(text, topic = "") {
 
 $("notice").onclick = () => [...notices.keys()].forEach((topic) => notify("", topic));
 
-const painters = [];
-let waiting = 0;
+const renderers = [];
+let drawTimer = 0;
 
 /** Has a function called with the scene whenever the page is drawn. */
-export const onDraw = (painter) => painters.push(painter);
+export const onDraw = (render) => renderers.push(render);
 
 export function draw() {
-  clearTimeout(waiting);
-  waiting = 0;
-  if (scene()) for (const painter of painters) painter(scene());
+  clearTimeout(drawTimer);
+  drawTimer = 0;
+  if (currentScene()) for (const render of renderers) render(currentScene());
 }
 
 /** Draws soon: lists are drawn at most four times a second. */
-export const later = () => (waiting ||= setTimeout(draw, DRAWN_MS));
+export const scheduleDraw = () => (drawTimer ||= setTimeout(draw, DRAW_DELAY_MS));

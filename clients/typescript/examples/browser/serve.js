@@ -11,26 +11,26 @@ const files = new Map([
   ["/agentworld.js", { type: "text/javascript", file: new URL(import.meta.resolve("agent-world")) }],
 ]);
 
-const server = http.createServer((question, answer) => {
-  const { url = "", method } = question;
-  const { host = "", origin, cookie, ...headers } = question.headers; // the first three are of this server alone
+const server = http.createServer((incoming, response) => {
+  const { url = "", method } = incoming;
+  const { host = "", origin, cookie, ...headers } = incoming.headers; // the first three are of this server alone
   const { type, file } = files.get(url) ?? {};
   // Behind `//` stands another host, and `..` leads to other files: their scripts would run as those of this page.
   const address = url.startsWith("/v1/") ? new URL(url, gateway) : null;
   // Other websites can give their names the address of this machine.
-  if (!/^(localhost|127\.0\.0\.1)(:\d+)?$/.test(host)) answer.writeHead(403).end();
+  if (!/^(localhost|127\.0\.0\.1)(:\d+)?$/.test(host)) response.writeHead(403).end();
   else if (file) {
-    answer.setHeader("Content-Type", `${type}; charset=utf-8`);
-    createReadStream(file).pipe(answer);
+    response.setHeader("Content-Type", `${type}; charset=utf-8`);
+    createReadStream(file).pipe(response);
   } else if (address?.pathname.startsWith("/v1/")) {
-    const passed = request(address, { method, headers }, (found) => {
-      answer.writeHead(found.statusCode ?? 502, found.headers);
-      found.pipe(answer);
+    const upstream = request(address, { method, headers }, (upstreamResponse) => {
+      response.writeHead(upstreamResponse.statusCode ?? 502, upstreamResponse.headers);
+      upstreamResponse.pipe(response);
     });
-    passed.on("error", () => (answer.headersSent ? answer.destroy() : answer.writeHead(502).end()));
-    answer.on("close", () => passed.destroy()); // who leaves follows no more
-    question.pipe(passed);
-  } else answer.writeHead(404).end();
+    upstream.on("error", () => (response.headersSent ? response.destroy() : response.writeHead(502).end()));
+    response.on("close", () => upstream.destroy()); // who leaves follows no more
+    incoming.pipe(upstream);
+  } else response.writeHead(404).end();
 });
 server.listen(Number(port), "127.0.0.1", () => {
   const address = server.address();

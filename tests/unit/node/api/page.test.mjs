@@ -6,10 +6,10 @@ import { pathToFileURL } from "node:url";
 
 const [folder, vectors] = process.argv.slice(2);
 const read = (name) => import(pathToFileURL(`${folder}/${name}.js`));
-const { contentId, decode, encode, fromJson, hex, signedAction, toJson, unhex } = await read("wire");
-const { Scene, switchOf, told, words } = await read("world");
-const { changesIn, compared, differences } = await read("changes");
-const { checkBlock, checkNextDirectory, FIELDS, isSigned, message, provedValue } = await read("proof");
+const { contentId, decode, encode, fromJson, hex, signAction, toJson, unhex } = await read("wire");
+const { Scene, filterIdOf, describeRow, formatValue } = await read("world");
+const { diffTableRows, diffScenes, diffValues } = await read("changes");
+const { checkBlock, checkNextDirectory, MESSAGE_FIELDS, verifySignature, decodeMessage, verifyStateProof } = await read("proof");
 const wire = JSON.parse(readFileSync(vectors));
 
 function real(value) {
@@ -49,7 +49,7 @@ for (const { value, encoding } of actions) {
   const known = wire.keys.find(({ public_key }) => public_key === value.public_key.$bytes);
   if (!known) continue;
   const secret = Uint8Array.of(...unhex("302e020100300506032b657004220420"), ...unhex(known.seed));
-  const { id, bytes } = await signedAction({
+  const { id, bytes } = await signAction({
     world: value.world_id,
     actor: value.actor_id,
     kind: value.action_kind,
@@ -64,19 +64,19 @@ for (const { value, encoding } of actions) {
 }
 
 // The proof code matches the wire schema, and validates blocks and membership directories as nodes do.
-for (const [name, [number, ...fields]] of Object.entries(FIELDS)) {
+for (const [name, [number, ...fields]] of Object.entries(MESSAGE_FIELDS)) {
   const known = wire.schema.find((one) => one.name === name);
   const names = known.fields.map((field) => field.name).slice(0, fields.length);
   assert.deepEqual([number, ...fields.map((field) => field.split(/[:?]/)[0])], [known.number, ...names]);
 }
 for (const { name, case: what, encoding } of wire.messages)
-  if (name in FIELDS) assert.doesNotThrow(() => message(name, unhex(encoding)), what);
+  if (name in MESSAGE_FIELDS) assert.doesNotThrow(() => decodeMessage(name, unhex(encoding)), what);
 const encodingOf = (name) => unhex(wire.messages.find((entry) => entry.case === name).encoding);
-const first = message("genesis", encodingOf("the genesis document")).directory;
+const first = decodeMessage("genesis", encodingOf("the genesis document")).directory;
 const holds = (work) => work.then(() => true, () => false);
 const judged = { votes: 0, directories: 0 };
 for (const { why, valid, place = "", bundle } of wire.judged_blocks) {
-  const block = message("block_bundle", unhex(bundle));
+  const block = decodeMessage("block_bundle", unhex(bundle));
   if (valid || /^certificate|^block.directory_epoch/.test(place)) {
     const { directory } = block.batch;
     const governs = directory?.activation_delay === 0 ? directory : first;
@@ -91,13 +91,13 @@ for (const { why, valid, place = "", bundle } of wire.judged_blocks) {
 }
 assert.ok(judged.votes > 10 && judged.directories > 10);
 for (const { why, public_key: key, signed_bytes: signed, signature, verifies } of wire.edge_signatures)
-  assert.equal(await isSigned(unhex(key), unhex(signature), unhex(signed)), verifies, why);
+  assert.equal(await verifySignature(unhex(key), unhex(signature), unhex(signed)), verifies, why);
 for (const { why, public_key: key, signed_bytes: signed, signature } of wire.unverifiable)
-  assert.equal(await isSigned(unhex(key), unhex(signature), unhex(signed)), false, why);
+  assert.equal(await verifySignature(unhex(key), unhex(signature), unhex(signed)), false, why);
 
 // Two concurrent block proofs both succeed, whichever response arrives first.
 const { Prover } = await read("client");
-const renewed = wire.judged_blocks.map(({ valid, bundle }) => valid && message("block_bundle", unhex(bundle)))
+const renewed = wire.judged_blocks.map(({ valid, bundle }) => valid && decodeMessage("block_bundle", unhex(bundle)))
   .find((bundle) => bundle && bundle.block.directory_epoch === 2);
 const answers = {
   genesis: encodingOf("the genesis document"),
@@ -116,14 +116,14 @@ assert.deepEqual(both.map(({ block }) => block.directory_epoch), [2, 2]);
 globalThis.fetch = fetch;
 
 // A Merkle path proves the value or the absence of a key. Any other path is rejected.
-const pathOf = (name) => message("state_proof", encodingOf(name)).nodes;
+const pathOf = (name) => decodeMessage("state_proof", encodingOf(name)).nodes;
 const [found, missing] = [pathOf("proof of the object lamp"), pathOf("proof that there is no key nothing")];
 const [root, key] = [contentId(found[0]), new TextEncoder().encode("object/lamp")];
-assert.equal(decode(provedValue(root, key, found)).owner, "ada");
-assert.equal(provedValue(root, key.subarray(1), found), null);
-assert.equal(provedValue(contentId(missing[0]), new TextEncoder().encode("nothing"), missing), null);
-assert.throws(() => provedValue(contentId(missing[0]), new TextEncoder().encode("agent/ada"), missing), /too early/);
-for (const nodes of [missing, [...found, ...found], []]) assert.throws(() => provedValue(root, key, nodes));
+assert.equal(decode(verifyStateProof(root, key, found)).owner, "ada");
+assert.equal(verifyStateProof(root, key.subarray(1), found), null);
+assert.equal(verifyStateProof(contentId(missing[0]), new TextEncoder().encode("nothing"), missing), null);
+assert.throws(() => verifyStateProof(contentId(missing[0]), new TextEncoder().encode("agent/ada"), missing), /too early/);
+for (const nodes of [missing, [...found, ...found], []]) assert.throws(() => verifyStateProof(root, key, nodes));
 
 // A scene only lists the blocks up to its initial height, and applies later blocks to its state.
 const event = (kind, payload, caused_by) => ({ kind, payload, caused_by });
@@ -139,7 +139,7 @@ scene.add(block(2, [did("a", "ada", "agent.move"), did("b", "bob", "message.send
   event("action.rejected", { actor_id: "bob", code: "not_found", reason: "nobody is not registered" }, "b"),
 ]));
 assert.deepEqual(scene.agents.get("ada"), [3, 4]);
-assert.deepEqual(scene.rows.map((row) => [row.height, row.who, ...told(row)]), [
+assert.deepEqual(scene.eventRows.map((row) => [row.height, row.actor, ...describeRow(row)]), [
   [1, "ada", "moved to 0, 0"],
   [2, "ada", "moved to 3, 4"],
   [2, "bob", "message.send", "refused: nobody is not registered"],
@@ -151,7 +151,7 @@ scene.add(block(3, [did("c", "eve", "market.sell")], [
   event("module.emitted", sold, "c"),
   event("module.state_updated", kept, "c"),
 ]));
-assert.deepEqual(told(scene.rows.at(-1)), ["market.sell price 12", "traded: price 11"]);
+assert.deepEqual(describeRow(scene.eventRows.at(-1)), ["market.sell price 12", "traded: price 11"]);
 assert.deepEqual([...scene.series.get("market")], [["traded price", [[3, 11]]]]);
 assert.equal(scene.modules.get("market"), kept.state);
 const rich = new Scene(0, []);
@@ -159,24 +159,24 @@ const earned = { module_id: "bank", kind: "bank.earned", payload: { gold: 2n ** 
 rich.add(block(1, [], [event("module.emitted", earned, ""),
   event("module.state_updated", { module_id: "bank", state: hex(encode({ gold: 2n ** 60n + 1n })) }, "")]));
 assert.deepEqual([...rich.series.get("bank").values()], [[[1, 2n ** 60n + 1n]], [[1, 2n ** 60n + 1n]]]);
-assert.equal(words({ a: [1, -2000], b: null }), "a 1, −2,000, b nothing");
-assert.deepEqual([words(unhex("6c616b65")), words(unhex("00ff"))], ["lake", "2 bytes"]);
+assert.equal(formatValue({ a: [1, -2000], b: null }), "a 1, −2,000, b nothing");
+assert.deepEqual([formatValue(unhex("6c616b65")), formatValue(unhex("00ff"))], ["lake", "2 bytes"]);
 
 // The intermediate steps of a proposal are hidden by default. Its application and refused actions are always shown.
-const switches = (kinds, refused) => kinds.map((kind) => switchOf({ kind, refused }));
+const switches = (kinds, refused) => kinds.map((kind) => filterIdOf({ kind, refused }));
 assert.deepEqual(switches(["agent.move", "artifact.put", "proposal.approve"]), ["moves", "governance", "governance"]);
 assert.deepEqual(switches(["proposal.apply", "market.sell"]), [null, null]);
 assert.deepEqual(switches(["agent.move", "proposal.create"], true), [null, null]);
 
 // List items that start with a unique name are compared by that name, and other items by position.
 const market = (price, ...rows) => ({ price, accounts: rows, bids: [1, price] });
-assert.deepEqual(differences(market(5, ["ada", 1], ["bob", 2]), market(7, ["bob", 2], ["ada", 3], ["eve", 0])), [
+assert.deepEqual(diffValues(market(5, ["ada", 1], ["bob", 2]), market(7, ["bob", 2], ["ada", 3], ["eve", 0])), [
   [["price"], 5, 7],
   [["accounts", "ada"], 1, 3],
   [["accounts", "eve"], undefined, 0],
   [["bids"], [1, 5], [1, 7]],
 ]);
-assert.deepEqual(differences({ constructor: 1 }, {}), [[["constructor"], 1, undefined]]);
+assert.deepEqual(diffValues({ constructor: 1 }, {}), [[["constructor"], 1, undefined]]);
 
 // A comparison of two heights covers agents and their resources, objects, and module versions and states.
 const keeps = (fish) => hex(encode({ fish, names: ["ada"] }));
@@ -190,7 +190,7 @@ const at = (height, place, version, fish) => new Scene(height, [
 ]);
 const later = at(2, [3, 4], "1.0.1", 8);
 later.add(block(3, [], [event("resources.charged", { actor_id: "ada", cost: { power: 2 } }, "")]));
-const changed = compared(at(1, [0, 0], "1.0.0", 10), later);
+const changed = diffScenes(at(1, [0, 0], "1.0.0", 10), later);
 assert.deepEqual(changed.map(({ kind, id, path, before, after }) => [kind, id, path, before, after]), [
   ["module", "lake", ["version"], "1.0.0", "1.0.1"],
   ["module", "lake", ["fish"], 10, 8],
@@ -202,12 +202,12 @@ assert.deepEqual(changed.map(({ kind, id, path, before, after }) => [kind, id, p
 // Row counts come from the state, and must be read again after rows have changed.
 const sizes = (count) => [{ key: "rows/town/players", value: { count } }, { key: "rows/town/offers", value: { count: 1 } }];
 const town = new Scene(1, sizes(2));
-assert.deepEqual([town.tables.get("town"), town.isCounted], [{ players: 2, offers: 1 }, true]);
+assert.deepEqual([town.rowCounts.get("town"), town.hasCurrentRowCounts], [{ players: 2, offers: 1 }, true]);
 town.add(block(2, [], [event("module.rows_changed", { module_id: "town", rows: { "players/ada": null } }, "")]));
-assert.deepEqual([town.rows, town.isCounted], [[], false]);
-town.count(sizes(3));
-assert.equal(town.tables.get("town").players, 3);
-assert.deepEqual(changesIn([
+assert.deepEqual([town.eventRows, town.hasCurrentRowCounts], [[], false]);
+town.setRowCounts(sizes(3));
+assert.equal(town.rowCounts.get("town").players, 3);
+assert.deepEqual(diffTableRows([
   { key: "row/town/players/ada", before: { gold: 5, wood: 1 }, value: { gold: 7, wood: 1 } },
   { key: "row/town/offers/00012/bob", value: { wood: 2 } },
 ]).map(({ id, path, before, after }) => [id, path, before, after]), [
@@ -215,16 +215,16 @@ assert.deepEqual(changesIn([
   ["town", ["offers", "00012", "bob"], undefined, { wood: 2 }],
 ]);
 
-// A scene is spread out, and worth a map, only if its agents are not all at the same position.
+// A scene without looks needs a map only if its agents are not all at the same position.
 const still = new Scene(1, ["ada", "bob"].map((id) => ({ key: `agent/${id}`, value: { position: [0, 0] } })));
-assert.equal(still.isSpread(), false);
-assert.equal(later.isSpread(), true);
+assert.equal(still.needsMap(), false);
+assert.equal(later.needsMap(), true);
 
 // Prepending earlier blocks adds their rows at the front and does not change the state.
 still.add(block(5, [did("z", "ada", "agent.move")], []));
 const away = event("agent.moved", { agent_id: "bob", to: [9, 9] }, "y");
-still.precede([block(4, [did("y", "bob", "agent.move")], [away])]);
-assert.deepEqual(still.rows.map((row) => row.height), [4, 5]);
+still.prependHistory([block(4, [did("y", "bob", "agent.move")], [away])]);
+assert.deepEqual(still.eventRows.map((row) => row.height), [4, 5]);
 assert.deepEqual(still.agents.get("bob"), [0, 0]);
 
 // Governance agents are hidden. Rules override the appearance that an agent chooses, and invalid values are ignored.
@@ -256,9 +256,9 @@ assert.deepEqual(["bob", "b\u043eb", "\u202ebob", "Eve", ""].map((label) => call
 assert.equal(called("bob", { key: "row/town/map/eve", value: { label: "Mayor" } }), "Mayor");
 
 // The map is fitted to the majority of the positions, so an outlier cannot distort it.
-const { extentOf } = await read("extent");
-const dot = (goal, look = {}) => ({ goal, look });
-const fitted = (all, wanted = () => false) => (({ box, far }) => [...box, far])(extentOf(all, wanted));
+const { computeExtent } = await read("extent");
+const dot = (target, look = {}) => ({ target, look });
+const fitted = (all, wanted = () => false) => (({ box, outlierCount }) => [...box, outlierCount])(computeExtent(all, wanted));
 const folk = [dot([0, 0]), dot([10, 30]), dot([20, 10]), dot([40, 20])];
 assert.deepEqual(fitted(folk), [0, 40, 0, 30, 0]);
 assert.deepEqual(fitted([...folk, dot([1e6, 0])]), [0, 40, 0, 30, 1]);
@@ -270,8 +270,8 @@ assert.deepEqual(fitted([dot([0, 0]), dot([1e6, 0])]), [0, 1e6, 0, 0, 0]);
 assert.deepEqual(fitted([]), [Infinity, -Infinity, Infinity, -Infinity, 0]);
 
 // The agent table has a column for each value keyed by agent id, in rows or module state, and one for nearby agents.
-const { census, inOrder, recentCensus } = await read("people");
-const { columns } = census(village);
+const { buildCensus, sortedIndexes, recentCensus } = await read("people");
+const { columns } = buildCensus(village);
 assert.deepEqual(columns.map(({ id, values }) => [id, ...values]), [
   ["lake boats", undefined, 3, undefined],
   ["lake caught", undefined, undefined, 4],
@@ -281,21 +281,21 @@ assert.deepEqual(columns.map(({ id, values }) => [id, ...values]), [
   ["town people knows", { bob: 1 }, undefined, undefined],
   ["position", [0, 0], [6, 8], [6, 9]],
 ]);
-assert.equal(columns[2].figures.sum, 2n ** 60n + 1n);
-assert.deepEqual([true, false].map((way) => inOrder([0, 1, 2], [undefined, 9, 10], way)), [[2, 1, 0], [1, 2, 0]]);
+assert.equal(columns[2].stats.sum, 2n ** 60n + 1n);
+assert.deepEqual([true, false].map((way) => sortedIndexes([0, 1, 2], [undefined, 9, 10], way)), [[2, 1, 0], [1, 2, 0]]);
 
 const mixed = Array.from({ length: 500 }, (_, place) => (place * 37) % 101);
-assert.deepEqual(inOrder([...mixed.keys()], mixed, true, 7), inOrder([...mixed.keys()], mixed, true).slice(0, 7));
+assert.deepEqual(sortedIndexes([...mixed.keys()], mixed, true, 7), sortedIndexes([...mixed.keys()], mixed, true).slice(0, 7));
 
 // The incremental census of a large world equals the full one, and the scene records which agents changed.
 const city = new Scene(1, Array.from({ length: 3000 }, (_, n) => person(`p${n}`, [n % 97, n % 89])));
-recentCensus(city).at = -Infinity;
-city.stirred.clear();
+recentCensus(city).builtAt = -Infinity;
+city.dirtyAgents.clear();
 city.add(block(2, [], [event("agent.moved", { agent_id: "p1", to: [500, 0] }, ""), event("agent.left", { agent_id: "p2" }, ""),
   event("agent.registered", { agent_id: "new", position: [0, 0] }, "")]));
-assert.deepEqual([...city.stirred], ["p1", "p2", "new"]);
+assert.deepEqual([...city.dirtyAgents], ["p1", "p2", "new"]);
 while (recentCensus(city).height < 2) await new Promise(setImmediate);
-assert.deepEqual(recentCensus(city).columns, census(city).columns);
+assert.deepEqual(recentCensus(city).columns, buildCensus(city).columns);
 
 // Speech expires after a few seconds of world time. An agent that leaves is removed, and an unread table stays unread.
 const spoke = (payload) => event("module.emitted", { module_id: "town", kind: "town.said", payload }, "s");
@@ -307,5 +307,5 @@ village.add(block(9, [], [event("resources.granted", { agent_id: "eve", kind: "p
   event("module.rows_changed", { module_id: "town", rows: { "map/wood/1": null, "offers/a": 1, "in no table": 1 } }, "")]));
 assert.deepEqual([village.speech.size, village.agents.has("eve"), village.places().map(({ id }) => id)], [0, false, ["lamp"]]);
 assert.deepEqual(village.resources.get("eve"), { power: 5 }, "they wait for her");
-assert.deepEqual(told(village.rows.at(-1)), ["eve was removed by law: debts"]);
-assert.deepEqual((await read("changes")).rowsOfBoth(village, still).unread, ["town/offers"]);
+assert.deepEqual(describeRow(village.eventRows.at(-1)), ["eve was removed by law: debts"]);
+assert.deepEqual((await read("changes")).pairTableRows(village, still).unread, ["town/offers"]);

@@ -293,9 +293,10 @@ async def test_javascript_refuses_the_payloads_that_python_refuses(tmp_path: Pat
     worlds = [{"actions": {}, "modules": {"m": {"actions": {"x.y": one}}}} for one in schemas]
     cases = [(world, payload) for world in worlds for payload in payloads]
     program = f"""
-import {{ refusalOf }} from "{PAGE_DIR}/payloads.js";
+import {{ findSchemaViolation }} from "{PAGE_DIR}/payloads.js";
 import {{ fromJson }} from "{PAGE_DIR}/wire.js";
-for (const [world, payload] of fromJson({json.dumps(json.dumps(cases))})) console.log(refusalOf(world, "x.y", payload));
+for (const [world, payload] of fromJson({json.dumps(json.dumps(cases))}))
+  console.log(findSchemaViolation(world, "x.y", payload));
 """
     _, printed = await run(tmp_path, program)
     ours = [module_refusal(world, "x.y", payload) for world, payload in cases]
