@@ -1,4 +1,6 @@
-// Deterministic CBOR, BLAKE3, and signed actions, as docs/wire.md describes them. Runs in browsers and in Node.js.
+// Wire format primitives: deterministic CBOR, JSON with 64-bit integers, BLAKE3, and action signing.
+//
+// The formats are specified in docs/protocol/wire.md. This module runs in browsers and in Node.js.
 
 /** @type {(bytes: Uint8Array) => string} */
 const hex = (bytes) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
@@ -8,7 +10,10 @@ const utf8 = new TextEncoder();
 const utf8Decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
 /**
- * Returns the one encoding of a value: null, a boolean, whole number, text, bytes, list, or map with text as keys.
+ * Return the canonical CBOR encoding of a value.
+ *
+ * The value may be null, a boolean, an integer, a string, a Uint8Array, an array, or an object with string keys. Throws
+ * for any other value, and for an integer that does not fit into 64 bits.
  * @param {any} value
  * @returns {Uint8Array}
  */
@@ -18,6 +23,7 @@ function encode(value) {
   return Uint8Array.from(out);
 }
 
+/** Append the head of a CBOR item (its major type and argument) in the shortest form. */
 function writeHead(out, major, number) {
   const n = BigInt(number);
   const power = n < 24n ? -1 : [8n, 16n, 32n, 64n].findIndex((bits) => n >> bits === 0n);
@@ -47,7 +53,8 @@ function writeValue(out, value) {
     for (const item of value) writeValue(out, item);
   } else if (typeof value === "object") {
     const keys = Object.keys(value).map((key) => [hex(encode(key)), key]);
-    keys.sort(([a], [b]) => a.length - b.length || (a < b ? -1 : 1)); // the shorter first
+    // Canonical order: shorter keys first, then bytewise.
+    keys.sort(([a], [b]) => a.length - b.length || (a < b ? -1 : 1));
     writeHead(out, 5, keys.length);
     for (const [, key] of keys) {
       writeValue(out, key);
@@ -57,7 +64,9 @@ function writeValue(out, value) {
 }
 
 /**
- * Returns the value that bytes encode; numbers beyond 2^53 become BigInt. Throws for what is no CBOR of ours.
+ * Decode one CBOR value. Integers beyond 2^53 become BigInt.
+ *
+ * Throws if the input is truncated, has trailing bytes, or uses floats, tags or indefinite lengths.
  * @param {Uint8Array} bytes
  * @returns {any}
  */
@@ -93,15 +102,18 @@ function decode(bytes) {
   return value;
 }
 
-const BIGINT_MARKER = `${Math.random()} `; // before large numbers in JSON: no text of others begins with it
+// JSON.parse and JSON.stringify cannot handle BigInt, so large integers pass through them as strings with this prefix.
+// The prefix is random, so that a string from another source is not mistaken for such an integer.
+const BIGINT_MARKER = `${Math.random()} `;
 
 /**
- * Returns the value of a text in JSON; numbers beyond 2^53 become BigInt, as by `decode`.
+ * Parse JSON without losing precision. Integers beyond 2^53 become BigInt, as in `decode`.
  * @param {string} text
  * @returns {any}
  */
 function fromJson(text) {
-  // Nonces have 16 digits, and are below 2^53 for as long as they do not begin with 9.
+  // Fast path for text without large integers. Nonces are common and have 16 digits, so the pattern lets 16-digit
+  // numbers pass unless they start with 9: all others are below 2^53.
   if (!/(^|[\s:,[-])(9|\d\d)\d{15}/.test(text)) return JSON.parse(text);
   const marked = text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|[^\s"[\]{}:,]+/g, (token) =>
     /^-?\d{16,}$/.test(token) && !Number.isSafeInteger(Number(token)) ? `"${BIGINT_MARKER}${token}"` : token);
@@ -111,7 +123,7 @@ function fromJson(text) {
 }
 
 /**
- * Returns a value as text in JSON, with BigInt as numbers, which `JSON.stringify` refuses.
+ * Serialize a value as JSON. Unlike `JSON.stringify`, this accepts BigInt and writes it as a number.
  * @param {any} value
  * @returns {string}
  */
@@ -120,10 +132,12 @@ function toJson(value) {
   return text.replace(new RegExp(`"${BIGINT_MARKER}(-?\\d+)"`, "g"), "$1");
 }
 
+// BLAKE3, which WebCrypto does not provide. The names follow its specification.
 const IV = [0x6a09e667, 0xbb67ae85, 0x3c6ef372, 0xa54ff53a, 0x510e527f, 0x9b05688c, 0x1f83d9ab, 0x5be0cd19];
 const MESSAGE_PERMUTATION = [2, 6, 3, 10, 7, 0, 4, 13, 1, 11, 12, 5, 9, 14, 15, 8];
 const [CHUNK_START, CHUNK_END, PARENT, ROOT] = [1, 2, 4, 8];
 
+/** Run the BLAKE3 compression function on a block of 16 words, and return the new chaining value. */
 function compress(chainingValue, words, counter, size, flags) {
   const state = Uint32Array.of(...chainingValue, ...IV.slice(0, 4), counter, 0, size, flags);
   const rotateRight = (x, n) => (x >>> n) | (x << (32 - n));
@@ -145,6 +159,11 @@ function compress(chainingValue, words, counter, size, flags) {
   return state.slice(0, 8).map((x, i) => x ^ state[i + 8]);
 }
 
+/**
+ * Return the chaining value of the BLAKE3 subtree over `bytes`.
+ *
+ * `counter` is the index of its first 1024-byte chunk. `rootFlag` is ROOT for the whole input, and 0 for a part of it.
+ */
 function hashSubtree(bytes, counter, rootFlag) {
   if (bytes.length > 1024) {
     let leftLength = 1024;
@@ -165,7 +184,7 @@ function hashSubtree(bytes, counter, rootFlag) {
 }
 
 /**
- * Returns the content id of bytes: their BLAKE3 in hexadecimal.
+ * Return the content id of `bytes`, which is their BLAKE3 hash in hexadecimal.
  * @param {Uint8Array} bytes
  * @returns {string}
  */
@@ -175,13 +194,13 @@ function contentId(bytes) {
   return hex(new Uint8Array(out.buffer));
 }
 
-/** What signs and checks is not there: the message says what has it. */
+/** Ed25519 is not available in this environment. The message tells the user where it is. */
 class CannotSign extends Error {}
 
 /** @type {Promise<typeof crypto.subtle> | undefined} */
 let ed25519Probe;
 
-/** Returns what signs and checks; throws CannotSign. */
+/** Return WebCrypto's `subtle` interface, or reject with CannotSign if it does not support Ed25519. */
 const requireEd25519 = () => (ed25519Probe ??= probeEd25519());
 
 async function probeEd25519() {
@@ -194,7 +213,11 @@ async function probeEd25519() {
   return subtle;
 }
 
-/** Returns a signed action, ready to be posted; `key` is a private key of WebCrypto, `publicKey` its 32 bytes. */
+/**
+ * Build and sign an action, and return its `id` and the encoded `bytes` to post.
+ *
+ * `key` is a WebCrypto private key, and `publicKey` is the raw 32-byte public key.
+ */
 async function signAction({ world, actor, kind, payload, nonce, time, key, publicKey }) {
   const body = encode(payload);
   const empty = new Uint8Array();
@@ -205,20 +228,22 @@ async function signAction({ world, actor, kind, payload, nonce, time, key, publi
   return { id, bytes: encodeAction(id, new Uint8Array(await (await requireEd25519()).sign("Ed25519", key, bytesToSign))) };
 }
 
-// The keys that agents sign with, and their files, which all programs of agent-world read. Runs in Node.js, too.
+// Generate agents' signing keys, and read them from the PEM files that all agent-world programs use.
+//
+// This module runs in browsers and in Node.js.
 
 
 /** @typedef {Awaited<ReturnType<typeof crypto.subtle.importKey>>} PrivateKey */
 
 /**
- * The key of an agent; its private part cannot be read out of `key`.
+ * An agent's key pair. The private `key` is not extractable.
  * @typedef {{ key: PrivateKey, publicKey: Uint8Array }} Key
  */
 
 const ALGORITHM = "Ed25519";
 
 /**
- * Returns a new key, with the text of its file as `pem`.
+ * Generate an Ed25519 key pair. `pem` in the result is the private key as the text of a key file.
  * @returns {Promise<Key & { pem: string }>}
  */
 async function makeKey() {
@@ -231,7 +256,9 @@ async function makeKey() {
 }
 
 /**
- * Returns the key of a file, such as `agentworld keys generate` makes.
+ * Import a key pair from the text of a key file, such as one from `agentworld keys generate`.
+ *
+ * Throws if the text does not contain a private Ed25519 key.
  * @param {string} pem its text
  * @returns {Promise<Key>}
  */
@@ -244,7 +271,7 @@ async function readKey(pem) {
   const [, base64] = pem.match(/-----BEGIN PRIVATE KEY-----([^-]+)-----END PRIVATE KEY-----/) ?? throwInvalid();
   try {
     const pkcs8 = Uint8Array.from(atob(base64.replace(/\s/g, "")), (char) => char.charCodeAt(0));
-    // Only what may be read out says its public part.
+    // WebCrypto reveals the public key only by exporting the private one, so import an extractable copy first.
     const { x } = await subtle.exportKey("jwk", await importKey(pkcs8, true));
     const binary = atob(x.replaceAll("-", "+").replaceAll("_", "/"));
     return { key: await importKey(pkcs8, false), publicKey: Uint8Array.from(binary, (char) => char.charCodeAt(0)) };
@@ -253,12 +280,20 @@ async function readKey(pem) {
   }
 }
 
-// What a world says, proved from the hash of its genesis: rules of docs/wire.md. Runs in browsers and in Node.js.
+// Light-client verification of membership directories, block certificates and state proofs.
+//
+// Trust starts at the genesis hash. The genesis contains the first membership directory (the signed list of
+// validators), the governance keys of each directory sign the next one, and a quorum of its validators signs each
+// block. A Merkle proof then links a value to the state root of a block. The rules are specified in
+// docs/protocol/wire.md.
+//
+// This module runs in browsers and in Node.js.
 
 
 /**
- * The number of messages and their fields in order, as far as they are read. Behind a colon is what a field holds; one
- * with a question mark may be absent.
+ * The schema of each wire message: its schema number, then its field names in order, up to the last one that we read.
+ *
+ * "name:type" is a nested message, "name:type[]" is a list of them, and "name?" is a trailing field that may be absent.
  */
 const MESSAGE_FIELDS = {
   genesis: [9, "world_id", "created_at_ms", "parameters", "directory:directory"],
@@ -299,7 +334,7 @@ const MESSAGE_FIELDS = {
 };
 
 /**
- * A block, its actions, and the votes for it; docs/wire-messages.md describes all fields.
+ * A block with its batch of actions and its certificate of votes. See docs/protocol/wire-messages.md for all fields.
  * @typedef {{
  *   block: {
  *     world_id: string, height: number, timestamp_ms: number, proposer_id: string, state_root: string,
@@ -312,7 +347,7 @@ const MESSAGE_FIELDS = {
 
 const PRECOMMIT = 2;
 
-/** Throws an Error that says what is wrong, unless something holds. */
+/** Throw an Error with `message` unless `condition` is truthy. */
 function check(condition, message) {
   if (!condition) throw new Error(message);
 }
@@ -320,7 +355,7 @@ function check(condition, message) {
 const isEqual = (a, b) => hex(encode(a)) === hex(encode(b));
 const isUnique = (list) => new Set(list).size === list.length;
 
-/** Returns a message from a decoded list, which it keeps as `encoded`. */
+/** Convert a decoded CBOR list to an object with the fields of the message `name`. `encoded` keeps the list. */
 function parseMessage(name, list) {
   const [number, ...fields] = MESSAGE_FIELDS[name];
   const requiredCount = fields.filter((field) => !field.endsWith("?")).length;
@@ -336,32 +371,38 @@ function parseMessage(name, list) {
   return message;
 }
 
-/** Returns the message that bytes encode; throws for bytes that are not its only encoding. */
+/** Decode the wire message `name`. Throws if `bytes` are not the canonical encoding of such a message. */
 function decodeMessage(name, bytes) {
   const list = decode(bytes);
   check(hex(encode(list)) === hex(bytes), `is no ${name}: there is a shorter encoding`);
   return parseMessage(name, list);
 }
 
-/** True if a signature fits bytes and a public key. */
+/** Return whether `signature` is a valid Ed25519 signature of `bytes` by `publicKey`. */
 async function verifySignature(publicKey, signature, bytes) {
   const subtle = await requireEd25519();
   const key = await subtle.importKey("raw", publicKey, "Ed25519", false, ["verify"]);
   return subtle.verify("Ed25519", key, signature, bytes);
 }
 
+/** Return the bytes that a signature covers: a domain prefix for the kind and world, then the unsigned message. */
 const signedBytes = (kind, world, unsigned) =>
   Uint8Array.of(...utf8.encode(`agentworld/v1/${kind}/${world}`), 0, ...encode(unsigned));
 
-// Directories: who may sign. The governance of each one signs the next.
+// Membership directories.
 
 const SIGNATURES_INDEX = MESSAGE_FIELDS.directory.findIndex((field) => String(field).startsWith("signatures"));
 const unsignedDirectory = ({ encoded }) => encoded.map((item, index) => (index === SIGNATURES_INDEX ? [] : item));
 
-/** Returns the hash by which blocks and the next epoch name a directory. */
+/** Return the hash by which blocks and the next directory refer to a directory. It excludes the signatures. */
 const directoryHash = (directory) => contentId(encode(unsignedDirectory(directory)));
 
-/** Throws unless a directory may follow another one. */
+/**
+ * Throw unless the membership directory `next` is a valid successor of `previous`.
+ *
+ * The previous governance must have signed it. If it changes the governance keys or threshold, the new governance must
+ * have signed it as well.
+ */
 async function checkNextDirectory(previous, next) {
   check(next.world_id === previous.world_id, "the directory is of another world");
   check(next.epoch === previous.epoch + 1, `the directory after epoch ${previous.epoch} has the epoch ${next.epoch}`);
@@ -390,6 +431,7 @@ function governanceChanged(previous, next) {
   return !isEqual(summarize(previous), summarize(next));
 }
 
+/** Throw unless a directory is well-formed. This does not check its signatures or its predecessor. */
 function checkDirectoryStructure({ members, governance, revoked, ...directory }) {
   const keys = members.flatMap((member) => member.keys);
   const revokedIds = revoked.map((entry) => entry.key_id);
@@ -412,7 +454,7 @@ function checkDirectoryStructure({ members, governance, revoked, ...directory })
   }
 }
 
-/** Throws unless a quorum of a directory has signed exactly this block. */
+/** Throw unless the certificate has valid votes for exactly this block from a quorum of the directory's members. */
 async function checkBlock({ block, certificate }, directory) {
   const hash = contentId(encode(block.encoded));
   check(block.world_id === directory.world_id, "the block is of another world");
@@ -440,16 +482,21 @@ async function checkBlock({ block, certificate }, directory) {
   check(isQuorum, "the votes are no quorum");
 }
 
-// The state tree: a path of nodes leads from the state root to the value.
+// State proofs. A proof is the list of tree nodes on the path from the state root to a key.
 
 const nibbleAt = (key, index) => (index & 1 ? key[index >> 1] & 15 : key[index >> 1] >> 4);
+/** Return whether the first `depth` nibbles of `key` equal those of `prefix`. */
 function hasPrefix(prefix, key, depth) {
   if (2 * key.length < depth) return false;
   for (let index = 0; index < depth; index++) if (nibbleAt(prefix, index) !== nibbleAt(key, index)) return false;
   return true;
 }
 
-/** Returns the bytes that a key has under a state root, or null if it is proved that there are none. */
+/**
+ * Verify a Merkle proof against a state root, and return the encoded value of `key`.
+ *
+ * Returns null if the proof shows that the key does not exist. Throws if the proof is invalid.
+ */
 function verifyStateProof(root, key, nodes) {
   let expectedHash = root;
   let value = null;
@@ -461,6 +508,11 @@ function verifyStateProof(root, key, nodes) {
   return value;
 }
 
+/**
+ * Look up `key` in one encoded tree node, and return [hash of the next node, value].
+ *
+ * The hash is null if the path ends at this node. The value is null unless the node is a leaf that contains the key.
+ */
 function followNode(bytes, key) {
   if (decode(bytes)[0] === MESSAGE_FIELDS.tree_leaf[0]) {
     const { keys, values } = decodeMessage("tree_leaf", bytes);
@@ -471,17 +523,21 @@ function followNode(bytes, key) {
   if (!hasPrefix(prefix, key, depth)) return [null, null];
   const slot = 2 * key.length === depth ? 0 : 1 + nibbleAt(key, depth);
   if (!((slots >> slot) & 1)) return [null, null];
+  // `slots` is a bitmap, and `children` holds a 32-byte hash for each bit that is set.
   let childIndex = 0;
   for (let bit = 0; bit < slot; bit++) childIndex += (slots >> bit) & 1;
   return [hex(children.subarray(32 * childIndex, 32 * childIndex + 32)), null];
 }
 
-// What is wrong with a payload, by the JSON Schema that a module has for it: the same as payloads.py of the node says.
+// Client-side validation of action payloads against the JSON Schemas that modules declare.
+//
+// The checks and messages match those of the node's payloads.py.
 
 
 const isObject = (value) => Object.getPrototypeOf(value ?? 0) === Object.prototype;
 const TYPES = {
-  // the size of a value of this type, its words, and the names of its limits
+  // Each entry is [measure, description, minimum keyword, maximum keyword, preposition, unit]. `measure` returns false
+  // for a value of another type, and otherwise the quantity that the limits apply to.
   integer: [(value) => ["number", "bigint"].includes(typeof value) && value, "a whole number", "minimum", "maximum", "from"],
   string: [(value) => typeof value === "string" && [...value].length, "text", "minLength", "maxLength", "of", " characters"],
   array: [(value) => Array.isArray(value) && value.length, "a list", "minItems", "maxItems", "of", " items"],
@@ -489,7 +545,7 @@ const TYPES = {
   object: [isObject, "an object"],
 };
 
-/** Returns why modules would refuse a payload, in a sentence; nothing when their description takes it. */
+/** Return a sentence that explains why a module would refuse the payload, or "" if it matches every schema. */
 function findSchemaViolation(description, kind, payload) {
   for (const [id, { actions }] of Object.entries(description?.modules ?? {})) {
     const { properties = {}, required = [], additionalProperties } = Object.hasOwn(actions, kind) ? actions[kind] : {};
@@ -518,10 +574,10 @@ function matchesSchema(schema, value) {
   return !itemSchema || Object.values(value).every((item) => matchesSchema(itemSchema, item));
 }
 
-/** Returns text as it is, and other values as JSON. */
+/** Return a string unchanged, "" for undefined, and any other value as JSON. */
 const toDisplayText = (value) => (typeof value === "string" ? value : value === undefined ? "" : toJson(value));
 
-/** Returns what a value should be, such as "a whole number from 1 to 10"; nothing where it may be any. */
+/** Describe the values that a schema allows, such as "a whole number from 1 to 10". Returns "" if it allows any. */
 function describeSchema(schema) {
   if (schema.enum) return `one of ${schema.enum.map(toDisplayText).join(", ")}`;
   const [name, nullable] = [schema.type].flat();
@@ -534,22 +590,27 @@ function describeSchema(schema) {
   return `${typeText}${range && range + unit}${itemSchema && `, each ${itemSchema}`}${nullable ? " or null" : ""}`;
 }
 
-// A client of gateways: it reads, follows, submits, and proves what they say. Runs in browsers and in Node.js.
+// The gateway client: read state, follow blocks, submit actions, and verify responses.
 //
-// An address is relative to that of the page; other programs give whole ones. clients/typescript makes a package of it.
+// This module runs in browsers and in Node.js. In a browser, URLs may be relative to the page; other programs must pass
+// absolute URLs. clients/typescript bundles this module and its imports into a package.
 
 
 export { makeKey, readKey };
 export { contentId, decode, encode, fromJson, hex, toJson, unhex };
 
-const MAX_IDENTICAL_RETRIES = 20; // so often the same answer is taken for one that may change
-const STREAM_IDLE_TIMEOUT_MS = 60_000; // a stream that is so long without a sign of life has ended
-const DESCRIPTION_TIMEOUT_MS = 5000; // so long an action waits for the description of the world
+const MAX_IDENTICAL_RETRIES = 20; // a request fails after this many retries with the same error
+const STREAM_IDLE_TIMEOUT_MS = 60_000; // an event stream that is silent for this long is reconnected
+const DESCRIPTION_TIMEOUT_MS = 5000; // how long an action waits for the world's description
 const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 /** @type {(gateway: string) => string} */
 const withTrailingSlash = (gateway) => gateway.replace(/[^/]$/, "$&/");
 
-/** An answer of a gateway that is an error, or none; `code` is one of docs/wire-messages.md, or empty. */
+/**
+ * The gateway returned an error, or could not be reached.
+ *
+ * `code` is an error code from docs/protocol/wire-messages.md, or "" if the response had none.
+ */
 export class GatewayError extends Error {
   /** @param {string} message @param {{ code?: string, retryable?: boolean }} [error] */
   constructor(message, { code = "", retryable = true } = {}) {
@@ -559,7 +620,7 @@ export class GatewayError extends Error {
   }
 }
 
-/** An action was refused, and has changed nothing; `code` says why for programs. */
+/** An action was refused and had no effect. `code` is the machine-readable reason. */
 export class ActionNotTaken extends Error {
   /** @param {string} message @param {string} code */
   constructor(message, code) {
@@ -568,7 +629,11 @@ export class ActionNotTaken extends Error {
   }
 }
 
-/** Nobody has said what became of an action: submit the same `action` again, which counts once. */
+/**
+ * The gateway did not report the outcome of an action, which may or may not have been executed.
+ *
+ * It is safe to submit the error's `action` again, because a world executes each action at most once.
+ */
 export class OutcomeUnknown extends Error {
   /** @param {string} message @param {SignedAction} action */
   constructor(message, action) {
@@ -578,14 +643,14 @@ export class OutcomeUnknown extends Error {
 }
 
 /**
- * Returns what an error of the gateway says, as the command line does.
+ * Format the error object of a gateway response as one line of text, as the command line does.
  * @param {{ field?: string, message: string, remedy?: string }} error
  */
 export function inWords({ field, message, remedy }) {
   return `${field ? `${field}: ` : ""}${message}${remedy ? `; ${remedy}` : ""}`;
 }
 
-/** Returns an address with that of the page before it, or nothing for what is none. */
+/** Resolve a URL against that of the page. Returns "" if it is invalid. */
 function resolveUrl(address) {
   try {
     return new URL(address, globalThis.location?.href).href;
@@ -594,7 +659,11 @@ function resolveUrl(address) {
   }
 }
 
-/** Returns an answer. Asks again when the gateway says so; throws an Error that says what is wrong. */
+/**
+ * Send an HTTP request and return the successful response, or throw GatewayError.
+ *
+ * An error with `retry_after_ms` is retried after that delay, until it has repeated MAX_IDENTICAL_RETRIES times.
+ */
 async function request(address, accept, { headers = {}, ...options } = {}) {
   if (!/^https?:/.test(resolveUrl(address))) {
     const message = `gateway: ${address} is no address of the web; give one such as http://127.0.0.1:8080`;
@@ -608,14 +677,18 @@ async function request(address, accept, { headers = {}, ...options } = {}) {
     const { error, status } = (await response.json().catch(() => null)) ?? {};
     const pendingMessage = status === "pooled" && "not in a block yet; it may still come";
     const message = error ? inWords(error) : pendingMessage || `the gateway answers ${response.status}`;
-    if (message !== lastMessage || error?.code === "paused") [lastMessage, retries] = [message, 0]; // something goes on there
+    // A different message means that the gateway is making progress, and a paused world may stay paused for any length
+    // of time. Neither should use up the retries.
+    if (message !== lastMessage || error?.code === "paused") [lastMessage, retries] = [message, 0];
     if (!error?.retry_after_ms || retries === MAX_IDENTICAL_RETRIES) throw new GatewayError(message, error);
     await sleep(error.retry_after_ms);
   }
 }
 
 /**
- * Returns an answer; numbers beyond 2^53 are BigInt.
+ * Send a GET request to a gateway, and return the parsed JSON. Integers beyond 2^53 become BigInt.
+ *
+ * Retries if the gateway asks for that. Throws GatewayError if the request fails.
  * @param {string} address
  * @param {AbortSignal} [signal]
  * @returns {Promise<any>}
@@ -624,20 +697,26 @@ export async function get(address, signal) {
   return fromJson(await (await request(address, "application/json", { signal })).text());
 }
 
-const descriptionCache = new Map(); // by gateway the last one that was asked for, or null where none came
+// The most recently requested description of each gateway, as a promise. It resolves to null if the request failed.
+const descriptionCache = new Map();
 
 /**
- * Returns what can be done in a world: the `actions` of every world, and its `modules` with theirs, as JSON Schema.
+ * Fetch the JSON Schemas of a world's actions: the built-in `actions`, and the `modules` with their own actions.
  * @param {{ gateway?: string, signal?: AbortSignal }} [where]
  * @returns {Promise<any>}
  */
 export function description({ gateway = "", signal } = {}) {
   const pending = get(`${withTrailingSlash(gateway)}v1/description`, signal);
-  descriptionCache.set(withTrailingSlash(gateway), pending.catch(() => null)); // then the world alone says what it refuses
+  // Without a description, payloads are not checked here. The world still refuses invalid ones.
+  descriptionCache.set(withTrailingSlash(gateway), pending.catch(() => null));
   return pending;
 }
 
-/** Throws ActionNotTaken for a payload that a module would refuse by its schema, which is read anew before that. */
+/**
+ * Throw ActionNotTaken if a payload violates the schema of a module.
+ *
+ * The cached description may be stale, so it is fetched again before a payload is refused.
+ */
 async function checkPayload(gateway, kind, payload) {
   if (descriptionCache.has(gateway) && !findSchemaViolation(await descriptionCache.get(gateway), kind, payload)) return;
   description({ gateway, signal: AbortSignal.timeout(DESCRIPTION_TIMEOUT_MS) });
@@ -646,9 +725,10 @@ async function checkPayload(gateway, kind, payload) {
 }
 
 /**
- * Yields the rows of a module's table as [key, row], in the order of keys: those whose keys begin so, behind `after`.
+ * Yield the rows of a module's table as [key, row], in key order.
  *
- * All are those after one block: the newest, or that of `height`.
+ * `begins` selects the keys with that prefix, and `after` skips the keys up to and including that one. All rows come
+ * from the state after a single block: the one at `height`, or the latest.
  * @param {{
  *   gateway?: string, module: string, table: string, begins?: string, after?: string, height?: number,
  *   signal?: AbortSignal,
@@ -667,7 +747,7 @@ export async function* rows({ gateway = "", module, table, begins = "", after = 
 }
 
 /**
- * A block as followers get it. `events` are described in docs/events.md; numbers beyond 2^53 are BigInt.
+ * A block as `follow` yields it. docs/events.md describes the `events`. Integers beyond 2^53 are BigInt.
  * @typedef {{
  *   height: number, timestamp_ms: number, block_hash: string,
  *   events: { event_id: number, tick: number, kind: string, payload: any, caused_by: string }[],
@@ -676,10 +756,10 @@ export async function* rows({ gateway = "", module, table, begins = "", after = 
  */
 
 /**
- * Yields each block once from a height on, or from the next one on, and goes on after a failure where it was.
+ * Yield each block exactly once, starting at the height `from` or, by default, at the next block.
  *
- * `kind` ("lake.*,agent.moved") and `agent` leave out other events. Throws when a gateway refuses, or answers nobody for
- * `patience` milliseconds.
+ * After a connection failure, the stream resumes where it stopped. `kind` (such as "lake.*,agent.moved") and `agent`
+ * filter the events. Throws if the gateway refuses the request, or is unreachable for `patience` milliseconds.
  * @param {{
  *   gateway?: string, from?: number, kind?: string, agent?: string, signal?: AbortSignal, patience?: number,
  * }} [what]
@@ -705,9 +785,10 @@ export async function* follow({ gateway = "", from, kind = "", agent = "", signa
       for await (const { event, id, data } of readServerSentEvents(response.body, restartIdleTimer)) {
         lastContact = Date.now();
         if (event === "problem") throw new GatewayError(inWords(data.error), { ...data.error, retryable: false });
-        clearTimeout(timer); // who takes long over a block is not waiting for the gateway
+        clearTimeout(timer); // the time that the caller spends on a block must not count as idle
         if (data) yield data;
-        next = (data?.height ?? Number(id)) + 1; // without data, nothing else was wanted up to there
+        // A message without data means that the filter matched nothing up to the height in its id.
+        next = (data?.height ?? Number(id)) + 1;
         restartIdleTimer();
       }
       lastContact = Date.now();
@@ -716,12 +797,12 @@ export async function* follow({ gateway = "", from, kind = "", agent = "", signa
       if ((error instanceof GatewayError && !error.retryable) || Date.now() - lastContact > patience) throw error;
     } finally {
       clearTimeout(timer);
-      connection.abort(); // also when nobody wants more
+      connection.abort(); // this also closes the connection when the caller stops iterating
     }
   }
 }
 
-/** Yields the server-sent events of a body; `heard` is called whenever something comes. */
+/** Parse a response body as server-sent events, and yield them. `onChunk` is called whenever any data arrives. */
 async function* readServerSentEvents(body, onChunk) {
   const reader = body.pipeThrough(new TextDecoderStream()).getReader();
   for (let buffered = ""; ; ) {
@@ -738,23 +819,31 @@ async function* readServerSentEvents(body, onChunk) {
 }
 
 const noop = () => {};
-const lastSubmissions = new WeakMap(); // of each agent, the last action that it has submitted
+const lastSubmissions = new WeakMap(); // the most recent submission of each agent
 
-/** Submits what an agent signs when its action before has come: a world refuses what comes after a later one. */
+/**
+ * Submit an action once the agent's previous action has reached the gateway, and return its receipt.
+ *
+ * A world refuses an action that arrives after one with a higher nonce, so concurrent requests must not overtake each
+ * other. `pendingAction` is a promise of the signed action.
+ */
 async function submitInOrder(agent, pendingAction) {
   const previousDelivered = Promise.resolve(lastSubmissions.get(agent)?.ensureDelivered());
-  // To know that an action has come, who follows sends it once more: it counts once, and the answer does not wait.
+  // The request below returns only when the action is committed, which is too long for the next action to wait. The
+  // next action therefore posts this one again without waiting for a block. Duplicates are executed only once.
   const deliver = () => previousDelivered.then(async () => postAction(agent, await pendingAction, "")).catch(() => {});
   const submission = { ensureDelivered: () => (submission.delivery ??= deliver()), delivery: null };
   lastSubmissions.set(agent, submission);
   try {
-    await Promise.allSettled([pendingAction, previousDelivered]); // also what is not signed keeps its place
+    // Wait for the previous action even if signing fails, or the next action could overtake it.
+    await Promise.allSettled([pendingAction, previousDelivered]);
     return await submitAndWait(agent, await pendingAction);
   } finally {
     submission.ensureDelivered = noop;
   }
 }
 
+/** Post an action and return its receipt once it is committed. Throws ActionNotTaken or OutcomeUnknown. */
 async function submitAndWait(agent, action) {
   let receipt;
   try {
@@ -775,17 +864,19 @@ async function postAction({ gateway }, { bytes }, query) {
 /** @typedef {{ id: string, bytes: Uint8Array }} SignedAction */
 
 /**
- * What became of an action; `results` is what its module answers.
+ * The outcome of a committed action. `results` holds the values that modules returned for it.
  * @typedef {{ action_id: string, height: number, position: number, ok: boolean, results?: any }} Receipt
  */
 
 /**
- * An agent of a world. With the `Actions` of `agentworld types typescript`, kinds and payloads have types.
+ * An agent that signs actions and submits them to a world.
+ *
+ * To type-check action kinds and payloads, pass the `Actions` type that `agentworld types typescript` generates.
  * @template [Actions=Record<string, Record<string, any>>]
  */
 export class Agent {
   /**
-   * `key` is a private key of WebCrypto, `publicKey` its 32 bytes: makeKey and readKey return both.
+   * Create an agent. `makeKey` and `readKey` return its `key` (a WebCrypto private key) and 32-byte `publicKey`.
    * @param {Key & { world: string, id: string, gateway?: string }} who
    */
   constructor({ world, id, key, publicKey, gateway = "" }) {
@@ -800,7 +891,7 @@ export class Agent {
   }
 
   /**
-   * Returns a signed action, which can be submitted at any time within ten minutes.
+   * Sign an action without submitting it. It can be submitted at any time within ten minutes.
    * @template {keyof Actions & string} Kind
    * @param {Kind} kind
    * @param {Actions[Kind]} payload
@@ -811,8 +902,9 @@ export class Agent {
   }
 
   /**
-   * Submits a signed action, and returns its receipt when it is in a block. However often this is done, it counts once.
-   * Throws ActionNotTaken or OutcomeUnknown.
+   * Submit a signed action, and return its receipt once it is committed.
+   *
+   * The action is executed at most once, however often it is submitted. Throws ActionNotTaken or OutcomeUnknown.
    * @param {SignedAction} action
    * @returns {Promise<Receipt>}
    */
@@ -821,20 +913,23 @@ export class Agent {
   }
 
   /**
-   * Signs and submits an action. What an agent does counts in this order, also when nobody waits for the answers.
-   * What does not fit the schema of a module is refused before it is signed.
+   * Sign and submit an action, and return its receipt once it is committed.
+   *
+   * An agent's actions are executed in the order of the calls, even if the caller does not await them. A payload that
+   * violates a module's schema is refused before it is signed. Throws ActionNotTaken or OutcomeUnknown.
    * @template {keyof Actions & string} Kind
    * @param {Kind} kind
    * @param {Actions[Kind]} payload
    * @returns {Promise<Receipt>}
    */
   async act(kind, payload) {
-    const action = prepareAction(this, kind, decode(encode(payload))); // as it is now
+    // Copy the payload, because the caller may modify it before it is signed.
+    const action = prepareAction(this, kind, decode(encode(payload)));
     return submitInOrder(this, checkPayload(this.gateway, kind, action.payload).then(() => signAction(action)));
   }
 
   /**
-   * Leaves the world, and throws as `act` does. With `agent.register` the agent comes back.
+   * Leave the world. Throws the same errors as `act`. The agent can rejoin with `agent.register`.
    * @returns {Promise<Receipt>}
    */
   async leave() {
@@ -842,7 +937,7 @@ export class Agent {
   }
 }
 
-/** Returns all that the next action of an agent is signed with. */
+/** Allocate the agent's next nonce, and return the arguments for `signAction`. */
 function prepareAction(agent, kind, payload) {
   const { world, id, key, publicKey } = agent;
   const time = Date.now();
@@ -850,14 +945,18 @@ function prepareAction(agent, kind, payload) {
   return { world, actor: id, kind, payload, nonce, time, key, publicKey };
 }
 
-/** Proves what a gateway says. Only the hash of the genesis is trusted. */
+/**
+ * A light client that verifies blocks, state and actions from a gateway. It trusts only the genesis hash.
+ *
+ * Each method throws if the verification fails.
+ */
 export class Prover {
   #directories = [];
   /** @type {Promise<any>} */
   #lastLookup = Promise.resolve();
 
   /**
-   * `gateway` is an address, or nothing for that of the page.
+   * Create a prover. `gateway` is the gateway's URL, and defaults to the URL of the page.
    * @param {string} genesisHash
    * @param {string} [gateway]
    */
@@ -870,13 +969,15 @@ export class Prover {
     return new Uint8Array(await (await request(this.gateway + path, "application/cbor")).arrayBuffer());
   }
 
+  /** Return the verified membership directory of an epoch. */
   #getDirectory(epoch) {
-    // One question after the other, since each directory is checked against the one before it.
+    // Lookups run one at a time, because each directory is verified against the previous one and then appended.
     const result = this.#lastLookup.then(() => this.#fetchDirectories(epoch));
     this.#lastLookup = result.catch(() => {});
     return result;
   }
 
+  /** Fetch and verify the missing directories up to an epoch, and return the directory of that epoch. */
   async #fetchDirectories(epoch) {
     if (!this.#directories.length) {
       const genesis = await this.#fetchCbor("v1/genesis");
@@ -892,7 +993,7 @@ export class Prover {
   }
 
   /**
-   * Returns the newest block that the gateway names, or null before the first.
+   * Fetch and verify the latest block that the gateway reports. Returns null if there is no block yet.
    * @returns {Promise<Bundle | null>}
    */
   async head() {
@@ -901,7 +1002,7 @@ export class Prover {
   }
 
   /**
-   * Returns a block that a quorum has signed.
+   * Fetch the block at a height, and verify that a quorum has signed it.
    * @param {number} height
    * @returns {Promise<Bundle>}
    */
@@ -913,8 +1014,9 @@ export class Prover {
   }
 
   /**
-   * Returns the value of a state key after a block or after the newest one, with the block that proves it. The value is
-   * null if there was none.
+   * Fetch and verify the value of a state key after the block at `height`, or after the latest block.
+   *
+   * Returns the block with the `value`, which is null if the key did not exist.
    * @param {string} key
    * @param {number} [height]
    * @returns {Promise<Bundle & { value: any }>}
@@ -929,7 +1031,7 @@ export class Prover {
   }
 
   /**
-   * Returns an action of a block with its receipt, and the block that proves them.
+   * Verify that the block at `height` contains an action, and return the block with the action and its receipt.
    * @param {string} id
    * @param {number} height
    * @returns {Promise<Bundle & { action: any, receipt: any }>}

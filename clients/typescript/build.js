@@ -1,9 +1,12 @@
-// Makes agentworld.js, the client in one file, of the modules that the page of each gateway serves.
+// Bundle the client modules of the gateway's page into the single file agentworld.js.
+//
+// The modules are concatenated without their imports, so their top-level names must be unique.
 
 import { readFileSync, writeFileSync } from "node:fs";
 
 const page = new URL("../../node/agentworld_node/page/", import.meta.url);
-const MODULES = ["wire", "keys", "proof", "payloads", "client"]; // each behind what it imports; the last is the client
+// Each module comes after its imports. Only the last one keeps its exports.
+const MODULES = ["wire", "keys", "proof", "payloads", "client"];
 
 const parts = MODULES.map((name) => {
   const text = readFileSync(new URL(`${name}.js`, page), "utf8")

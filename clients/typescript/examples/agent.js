@@ -1,4 +1,6 @@
-// An agent that registers, greets everybody who joins, and leaves after three: node agent.js [GATEWAY [KEY_FILE]]
+// An example agent that registers, greets each agent that joins, and exits after three greetings.
+//
+// Usage: node agent.js [GATEWAY [KEY_FILE]]
 
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { ActionNotTaken, Agent, follow, get, makeKey, Prover, readKey } from "agent-world";
@@ -12,7 +14,7 @@ await greeter.act("agent.register", { position: [0, 0] }).catch((error) => {
   if (!(error instanceof ActionNotTaken && error.code === "already_exists")) throw error;
 });
 
-// Only this hash is trusted: compare it with one that you have from elsewhere.
+// All proofs depend on this hash, so compare it with one from a source that you trust.
 const prover = new Prover(genesis, gateway);
 const head = await prover.head();
 console.log(`${world} ${genesis}: a quorum has signed block ${head?.block.height}`);

@@ -1,4 +1,7 @@
-// Acting from the browser: keys are made here, and stay in this browser unless a copy is wanted.
+// The agents that the user controls from this browser, and the forms for joining and acting.
+//
+// Keys are generated in the browser and stored in IndexedDB as non-extractable keys. A private key leaves the browser
+// only as a key file that is downloaded when the agent joins.
 
 import { Agent, get, hex, makeKey, readKey } from "./client.js";
 import { download, el } from "./dom.js";
@@ -14,10 +17,12 @@ const EXAMPLES = {
   "agent.move": { to: [3, 4] },
 };
 
-// Before these rules, a mailbox with 256 messages takes no more. So of more than MANY only the newest KEPT stay.
+// Before this protocol version, a mailbox with 256 messages refuses new ones. In such worlds, the page trims a mailbox
+// to its newest MAIL_TO_KEEP messages once it has more than MAIL_TRIM_THRESHOLD.
 const [SELF_TRIMMING_MAILBOX_VERSION, MAIL_TRIM_THRESHOLD, MAIL_TO_KEEP] = [3, 128, 64];
-const MAX_IMPORTED_AGENTS = 100; // agents that are taken over at once
+const MAX_IMPORTED_AGENTS = 100; // per import of key files
 
+/** Run one request on the IndexedDB store of agents, and return its result once the transaction has committed. */
 function withAgentStore(mode, operation) {
   return new Promise((resolve, reject) => {
     const openRequest = indexedDB.open("agent-world", 1);
@@ -25,7 +30,7 @@ function withAgentStore(mode, operation) {
     openRequest.onerror = () => reject(openRequest.error);
     openRequest.onsuccess = () => {
       const request = operation(openRequest.result.transaction("agents", mode).objectStore("agents"));
-      // A request succeeds before anything is stored, and also where the disk then has no room.
+      // A request reports success before its data is written, even if the disk then turns out to be full.
       request.transaction.oncomplete = () => resolve(request.result);
       request.transaction.onabort = () => reject(request.transaction.error);
     };
@@ -34,23 +39,32 @@ function withAgentStore(mode, operation) {
 
 const fetchEntry = async (key) => (await get(`v1/state?prefix=${key}&limit=1`)).entries.find((entry) => entry.key === key);
 
-/** The people of this browser in a world, and the one of them who acts. */
+/** The user's agents ("people") in one world. The inherited Agent members sign as the one that is active. */
 export class Player extends Agent {
-  people = null; // each {id, key, publicKey, used, read, mail}; null while the gateway has not said who is here
-  storedAgents = []; // also of other worlds, and who has left
-  #refreshesStarted = 0; // how often `find` has begun,
-  #lastRefreshFinished = 0; // and the last of these that has ended
+  // Each is {id, key, publicKey, used, read, mail}, where `used` is the time of the last use and `read` is the key of
+  // the newest message that has been read. Null until the gateway has confirmed which agents exist.
+  people = null;
+  storedAgents = []; // includes agents of other worlds, and agents that have left
+  #refreshesStarted = 0;
+  #lastRefreshFinished = 0;
 
+  /** Create the player for a world from the agents that are stored in this browser. */
   static async load(world, genesis) {
     const me = Object.assign(new Player({ world, id: null }), { genesis });
     const records = await withAgentStore("readonly", (agents) => agents.getAll()).catch(() => []);
     me.storedAgents = records.map((record) => (record.genesis === genesis ? record : { ...record, used: 0, read: "" }));
-    await me.refresh().catch(() => {}); // it is tried again, and the first line says that the gateway does not answer
+    // A failure is retried later, and the header already shows that the gateway is unreachable.
+    await me.refresh().catch(() => {});
     offerKeys(me.people ?? []);
     return me;
   }
 
-  /** Finds who is in this world with a key that is kept: so one is oneself in a fork. False when overtaken. */
+  /**
+   * Update `people` to the stored agents that are registered in this world with the same key.
+   *
+   * Agents are matched by id and key rather than by world, so the user keeps them in a fork. Returns false if a later
+   * call has finished first.
+   */
   async refresh() {
     if (view.canAct) {
       const role = (await fetch(location.pathname, { method: "HEAD" })).headers.get("Agentworld-May");
@@ -60,7 +74,8 @@ export class Player extends Agent {
     const refreshNumber = ++this.#refreshesStarted;
     const candidates = view.canAct ? this.storedAgents.toSorted((a, b) => b.used - a.used) : [];
     const entries = await Promise.all(candidates.map(({ id }) => fetchEntry(`agent/${id}`)));
-    if (refreshNumber < this.#lastRefreshFinished) return false; // it may not know of somebody who has joined since
+    // This result is stale, and may be missing an agent that has joined since.
+    if (refreshNumber < this.#lastRefreshFinished) return false;
     this.#lastRefreshFinished = refreshNumber;
     const registered = candidates.filter((agent, index) => entries[index]?.value.public_key === hex(agent.publicKey));
     this.people = registered.filter((agent) => agent === registered.find(({ id }) => id === agent.id));
@@ -77,14 +92,14 @@ export class Player extends Agent {
     if (person) this.store(Object.assign(person, { used: Date.now() }));
   }
 
-  /** Stores somebody, whose key cannot be read out any more; false where the browser stores nothing. */
+  /** Save an agent in IndexedDB. Its key stays non-extractable. Returns false if the browser cannot store it. */
   store({ id, key, publicKey, used = 0, read = "" }) {
     const { genesis } = this;
     const put = (agents) => agents.put({ id, key, publicKey, used, read, genesis }, `${genesis} ${id}`);
     return withAgentStore("readwrite", put).then(() => true, () => false);
   }
 
-  /** Takes over those of these who are in this world, and is the first of them; false when none is. */
+  /** Store those of the agents that exist in this world, and switch to the first. Returns false if none exists. */
   async adopt(agents) {
     this.storedAgents.unshift(...agents.map(({ id, key, publicKey }) => ({ id, key, publicKey, used: Date.now(), read: "" })));
     await this.refresh();
@@ -92,14 +107,17 @@ export class Player extends Agent {
     this.isStored = (await Promise.all(adopted.map((person) => this.store(person)))).every(Boolean);
     if (adopted.length) {
       this.switchTo(adopted[0]);
-      navigator.storage?.persist?.().catch(() => {}); // The browser may refuse; the form says to save the key.
+      // The browser may refuse persistent storage, which is why the form suggests saving a key file.
+      navigator.storage?.persist?.().catch(() => {});
     }
     return adopted.length > 0;
   }
 
   /**
-   * Takes over the agents of key files; without any, registers one with a file's key or a new one, of which `copy`
-   * saves a file. Returns what else the person has to know.
+   * Join the world, and return a notice for the user or "".
+   *
+   * If the key `files` belong to existing agents, these are adopted. Otherwise the agent `id` is registered, with the
+   * key from the first file, its stored key, or a new key. `saveKeyFile` downloads a new key as a file.
    */
   async join(id, position, { files, saveKeyFile, look }) {
     const importedKeys = await Promise.all([...files].map(async (file) => readKey(await file.text())));
@@ -108,7 +126,8 @@ export class Player extends Agent {
     const worldAgents = entries.map(({ key, value }) => ({ ...byKey.get(value.public_key), id: key.slice("agent/".length) }));
     const matching = worldAgents.filter(({ key }) => key).sort((a, b) => (b.id === id) - (a.id === id));
     if (matching.length && (await this.adopt(matching.slice(0, MAX_IMPORTED_AGENTS)))) return "";
-    // Who has left has the name still. And a key that was made for an attempt without an answer may have joined.
+    // Reuse keys where possible. An agent that has left still owns its name under its old key, and an earlier attempt
+    // that got no response may have registered `pendingKey`.
     const stored = this.storedAgents.find((item) => item.id === id && item.used);
     const { key, publicKey, pem } = importedKeys[0] ?? stored ?? (this.pendingKey ??= await makeKey());
     await new Agent({ world: this.world, id, key, publicKey }).act("agent.register", { position }).catch((error) => {
@@ -125,7 +144,7 @@ export class Player extends Agent {
     return lookCreated.then(() => "", (error) => `You have joined, without your icon and colour: ${error.message}`);
   }
 
-  /** Reads somebody's messages, and removes old ones where a full mailbox would take no more. */
+  /** Load an agent's newest messages into `person.mail`. Delete old ones if a full mailbox would refuse new mail. */
   async readMail(person) {
     const { entries } = await get(`v1/state?prefix=mail/${person.id}/&limit=256`);
     person.mail = entries.slice(-MAIL_TO_KEEP).reverse();
@@ -135,19 +154,21 @@ export class Player extends Agent {
     try {
       await agent.act("mailbox.clear", { up_to: Number(entries.at(-MAIL_TO_KEEP - 1).key.split("/")[2]) });
     } catch (error) {
-      if (error.code !== "not_found") throw error; // another program of this agent was faster
+      if (error.code !== "not_found") throw error; // another client of this agent has already deleted them
     } finally {
       person.isClearing = false;
     }
   }
 }
 
-// A browser keeps apart what it stores for each address. So the page of the other one hands keys over, when the person
-// says so; they cannot be read out there or here.
+// Key transfer between origins. Browser storage is separate for each origin, so a fork on another port cannot see the
+// user's keys. This page opens the other page in a popup, which asks the user for consent and posts the keys back. They
+// remain non-extractable on both sides.
 
 const KEY_TRANSFER = "agent-world-keys";
 const LOOPBACK_HOSTS = ["127.0.0.1", "localhost", "[::1]"];
 
+/** Open the page at `address` in a popup, and return the agents that it sends, or none if the popup is closed. */
 function requestKeys(address) {
   const { origin } = new URL(address);
   const popup = open(address, KEY_TRANSFER, "popup,width=520,height=420");
@@ -162,7 +183,7 @@ function requestKeys(address) {
   }).finally(() => (cleanup.abort(), popup.close()));
 }
 
-/** Offers the people of this page to the page of this machine that has opened it for that. */
+/** If a page on this machine opened us for a key transfer, send it our agents once the user consents. */
 function offerKeys(people) {
   if (window.name !== KEY_TRANSFER || !opener) return;
   onmessage = async ({ source, origin, data }) => {
@@ -174,7 +195,7 @@ function offerKeys(people) {
   opener.postMessage("ready", "*");
 }
 
-/** Asks before something that cannot be undone. */
+/** Ask the user to confirm an irreversible step in a modal dialog, and return whether they did. */
 export function confirmAction(question, confirmLabel) {
   const buttons = [el("button", {}, "Cancel"), el("button", { className: "main", value: "yes" }, confirmLabel)];
   const dialog = el("dialog", {}, el("p", {}, question), el("div", { className: "pair" }, ...buttons));
@@ -184,6 +205,7 @@ export function confirmAction(question, confirmLabel) {
   return new Promise((resolve) => (dialog.onclose = () => resolve(dialog.returnValue === "yes"))).finally(() => dialog.remove());
 }
 
+/** Create a form that calls `submit`, and shows the text that it returns or the error that it throws. */
 function createForm(fields, label, submit) {
   const status = el("p", { role: "status" });
   const button = el("button", { className: "main", textContent: label });
@@ -212,11 +234,11 @@ const ICONS = ["🙂", "😎", "🧙", "🤖", "🦊", "🐻", "🐱", "🐸", "
 const COLORS = ["tomato", "orange", "gold", "seagreen", "teal", "royalblue", "orchid", "hotpink", "sienna"];
 const createSelect = (name, emptyLabel, values) => el("select", { name }, new Option(emptyLabel, ""), ...values.map((value) => new Option(value)));
 
-/** Returns the forms to join with; `joined` is called afterwards, with what else the person has to know. */
+/** Create the forms for joining a world. On success, `onJoined` is called with a notice for the user or "". */
 export function createJoinForms(me, position, onJoined) {
   const guestName = `guest-${100 + crypto.getRandomValues(new Uint16Array(1))[0] % 900}`;
   const title = "small letters, digits and hyphens, at most 63";
-  // The keyboard of a phone begins with a capital letter, and adds a space after a suggested word.
+  // Phone keyboards capitalize the first letter and add a space after a suggested word, so tolerate both.
   const pattern = "[a-z0-9]([a-z0-9\\-]{0,61}[a-z0-9])?\\s*";
   const name = el("input", { value: guestName, required: true, pattern, title, autocapitalize: "none" });
   name.oninput = () => (name.value = name.value.toLowerCase().trimStart().replace(/\s+(?=\S)/g, "-"));
@@ -242,7 +264,12 @@ export function createJoinForms(me, position, onJoined) {
   return LOOPBACK_HOSTS.includes(location.hostname) ? [join, importForm] : [join];
 }
 
-/** Returns the kinds of actions with their schemas; of several, the last that names fields, else that of its module. */
+/**
+ * Return a map from each action kind to its schema.
+ *
+ * If several modules declare a kind, the last schema with properties wins. If none has properties, the module that the
+ * kind is named after wins.
+ */
 function collectActionSchemas({ actions, modules }) {
   const schemas = new Map(Object.entries(actions));
   for (const [id, module] of Object.entries(modules))
@@ -254,19 +281,27 @@ function collectActionSchemas({ actions, modules }) {
 }
 
 let lastKind = null;
-let currentForm = null; // the latest form to act with: {id, kind, other, inputs}
+let currentForm = null; // the most recent action form: {id, kind, otherKind, inputs}
 
-/** Returns a name without the capital letter and the space that the keyboard of a phone adds. */
+/** Undo the capitalization and the trailing space that phone keyboards add to a name. */
 const normalizeName = (name) => name.trim().toLowerCase();
 
-/** Returns of the actions of a world's own rules one that a newcomer can take, as far as the page can tell. */
+/**
+ * Guess an action kind that a new player can use.
+ *
+ * This is the most frequent module action among the recent ones, or the only module action, or else "message.send".
+ */
 function suggestKind(moduleKinds, recentActions) {
   const counts = moduleKinds.map((candidate) => recentActions.filter(({ kind }) => kind === candidate).length);
   const maxCount = Math.max(0, ...counts);
   return maxCount || moduleKinds.length === 1 ? moduleKinds[counts.indexOf(maxCount)] : "message.send";
 }
 
-/** Returns the form to act with; `taken` are actions of others, each {kind, payload}, and `to` somebody to write to. */
+/**
+ * Create the form for submitting an action.
+ *
+ * `recentActions`, each a {kind, payload}, provide example values. `to` is the default recipient of a message.
+ */
 export function createActionForm(me, description, to, recentActions) {
   const examples = Object.fromEntries(recentActions.map(({ kind, payload: readPayload }) => [kind, readPayload]));
   const examplePayloads = { ...EXAMPLES, "message.send": { to, body: "hello" }, ...examples };
@@ -274,12 +309,13 @@ export function createActionForm(me, description, to, recentActions) {
   const wildcards = [...schemas.keys()].filter((pattern) => pattern.endsWith("*"));
   const matchesWildcard = (kind) => wildcards.some((pattern) => kind.startsWith(pattern.slice(0, -1)));
   const kinds = new Set([...schemas.keys(), ...Object.keys(examples).filter(matchesWildcard)]);
-  const isBuiltIn = (name) => Object.hasOwn(description.actions, name); // those of the world's own rules come first
+  // Built-in actions are listed after those of modules.
+  const isBuiltIn = (name) => Object.hasOwn(description.actions, name);
   const options = [...kinds].filter((name) => !/\*$|^agent\.(register|leave)$/.test(name));
   options.sort((a, b) => isBuiltIn(a) - isBuiltIn(b));
   const kind = el("select", { id: "kind", ariaLabel: "Action" }, ...options.map((name) => new Option(name)));
   kind.append(new Option("other …", ""));
-  // When the rules change while somebody is typing, the new form takes over the unchanged inputs of the old one.
+  // If the modules change while the user is typing, the new form reuses the unchanged inputs of the old one.
   const previous = currentForm?.id === me.id && currentForm.kind.isConnected ? currentForm : null;
   const otherKind = previous?.otherKind ?? el("input", { id: "other-kind", required: true, autocapitalize: "none" });
   const formState = (currentForm = { id: me.id, kind, otherKind, inputs: new Map() });

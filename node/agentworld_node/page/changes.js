@@ -1,9 +1,14 @@
-// Where two values, or two moments of a world, differ. Runs in Node.js, too.
+// Structural diffs of values and of scenes. This module also runs in Node.js.
 
 import { encode, hex } from "./wire.js";
 import { isCollection, isInlineValue, decodeModuleState, formatValue } from "./world.js";
 
-/** Returns the parts of a list or dictionary by their names: rows that begin with a name of their own by that. */
+/**
+ * Return the parts of a dictionary or list as a Map by name.
+ *
+ * If every item of a list is a list with a unique first element, that element is its name, so that reordering is not
+ * reported as a change. Otherwise items are named by their position, from 1.
+ */
 export function namedParts(value) {
   if (!Array.isArray(value)) return new Map(Object.entries(value));
   const rows = value.filter((row) => Array.isArray(row) && row.length > 1);
@@ -13,7 +18,7 @@ export function namedParts(value) {
 
 const canonicalHex = (value) => (value === undefined ? "" : hex(encode(value)));
 
-/** Returns where two values differ, as lists of [path, before, after]; what is missing is undefined. */
+/** Return the differences between two values as a list of [path, before, after]. A missing side is undefined. */
 export function diffValues(before, after, path = []) {
   if (before === after) return [];
   if (isInlineValue(before) || isInlineValue(after) || Array.isArray(before) !== Array.isArray(after))
@@ -30,7 +35,7 @@ const objectSummary = (scene, id) => {
   return owner && { owner, ...(isCollection(data) && !Array.isArray(data) ? data : { data }) };
 };
 
-/** Returns where two moments of a world differ, as rows {kind, id, path, before, after}. */
+/** Return the differences in the modules, objects and agents of two scenes, as {kind, id, path, before, after}. */
 export function diffScenes(oldScene, newScene) {
   const rows = [];
   const compare = (kind, field, read) => {
@@ -40,7 +45,7 @@ export function diffScenes(oldScene, newScene) {
   };
   compare("module", "versions", (scene, id) => scene.versions.has(id) ? { version: scene.versions.get(id) } : {});
   compare("module", "modules", (scene, id) => {
-    const isUnchanged = oldScene.modules.get(id) === newScene.modules.get(id); // need not be decoded
+    const isUnchanged = oldScene.modules.get(id) === newScene.modules.get(id); // an unchanged state need not be decoded
     return isUnchanged || !scene.modules.has(id) ? {} : decodeModuleState(scene.modules.get(id));
   });
   compare("object", "objects", objectSummary);
@@ -48,7 +53,11 @@ export function diffScenes(oldScene, newScene) {
   return rows;
 }
 
-/** Returns the rows that two scenes keep, as entries with what they were before, and the tables that either lacks. */
+/**
+ * Pair up the table rows of two scenes as `entries` of {key, before, value}.
+ *
+ * `unread` in the result names the tables that were skipped, because one of the scenes has not loaded them.
+ */
 export function pairTableRows(oldScene, newScene) {
   const names = [...new Set([...oldScene.tableRows.keys(), ...newScene.tableRows.keys()])];
   const unread = names.filter((name) => oldScene.tableRows.get(name) === null || newScene.tableRows.get(name) === null);
@@ -60,7 +69,7 @@ export function pairTableRows(oldScene, newScene) {
   return { entries, unread };
 }
 
-/** Returns where rows of modules differ, of entries with what they were before, as `compared` does, with their keys. */
+/** Diff table rows, each a {key, before, value}. The result is like that of `diffScenes`, with the key as `entry`. */
 export const diffTableRows = (entries) =>
   entries.flatMap(({ key, before, value }) => {
     const [, id, ...rowPath] = key.split("/");

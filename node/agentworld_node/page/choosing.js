@@ -1,4 +1,4 @@
-// Details: those of what is chosen, else of the block.
+// The selection, and the dispatch that renders it in the details panel. The default is the displayed block.
 
 import { showDetails, showAgent, showBlock, showTableRow, showModule, showObject, showEventRow } from "./details.js";
 import { $, el } from "./dom.js";
@@ -10,7 +10,7 @@ let pendingRequest = new AbortController();
 let lastRendered = {};
 
 onDraw(async (scene) => {
-  // A town shows its block only to who asks.
+  // The town layout hides the details panel until the user selects something.
   const [hasSelection, { classList }] = [Object.keys(view.selection).length > 0, document.body];
   classList.toggle("chosen", hasSelection);
   classList.toggle("town", view.live.isTown());
@@ -37,12 +37,13 @@ onDraw(async (scene) => {
   }
 });
 
-/** Has the details made anew the next time, though the same is chosen. */
+/** Force the next redraw to rebuild the details panel, even if the selection has not changed. */
 export const invalidateDetails = () => (lastRendered = {});
 
 let previousFocus = null;
-const narrowScreen = matchMedia("(max-width: 820px)"); // there the details lie above the rest
+const narrowScreen = matchMedia("(max-width: 820px)"); // on narrow screens, the details cover the other panels
 
+/** Show a selection in the details panel. Selecting the same item again closes the panel. */
 export function select(selection) {
   const kinds = ["agent", "module", "object", "entry", "row", "block"];
   if (kinds.some((kind) => selection[kind] && selection[kind] === view.selection[kind])) return close();
@@ -61,7 +62,8 @@ function close() {
 
 $("close").onclick = close;
 $("when").onclick = () => select({ block: true });
-document.addEventListener("click", ({ target: { line } }) => line && select({ line })); // numbers in tables
+// Numbers in tables are buttons with a `line` property, which describes their chart.
+document.addEventListener("click", ({ target: { line } }) => line && select({ line }));
 document.addEventListener("keydown", (event) => {
   if (event.key === "Escape" && document.body.classList.contains("chosen")) close();
 });

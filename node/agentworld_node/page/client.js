@@ -1,6 +1,7 @@
-// A client of gateways: it reads, follows, submits, and proves what they say. Runs in browsers and in Node.js.
+// The gateway client: read state, follow blocks, submit actions, and verify responses.
 //
-// An address is relative to that of the page; other programs give whole ones. clients/typescript makes a package of it.
+// This module runs in browsers and in Node.js. In a browser, URLs may be relative to the page; other programs must pass
+// absolute URLs. clients/typescript bundles this module and its imports into a package.
 
 import { findSchemaViolation } from "./payloads.js";
 import { check, checkBlock, checkNextDirectory, decodeMessage, verifyStateProof } from "./proof.js";
@@ -9,14 +10,18 @@ import { contentId, decode, encode, fromJson, signAction, unhex, utf8 } from "./
 export { makeKey, readKey } from "./keys.js";
 export { contentId, decode, encode, fromJson, hex, toJson, unhex } from "./wire.js";
 
-const MAX_IDENTICAL_RETRIES = 20; // so often the same answer is taken for one that may change
-const STREAM_IDLE_TIMEOUT_MS = 60_000; // a stream that is so long without a sign of life has ended
-const DESCRIPTION_TIMEOUT_MS = 5000; // so long an action waits for the description of the world
+const MAX_IDENTICAL_RETRIES = 20; // a request fails after this many retries with the same error
+const STREAM_IDLE_TIMEOUT_MS = 60_000; // an event stream that is silent for this long is reconnected
+const DESCRIPTION_TIMEOUT_MS = 5000; // how long an action waits for the world's description
 const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 /** @type {(gateway: string) => string} */
 const withTrailingSlash = (gateway) => gateway.replace(/[^/]$/, "$&/");
 
-/** An answer of a gateway that is an error, or none; `code` is one of docs/wire-messages.md, or empty. */
+/**
+ * The gateway returned an error, or could not be reached.
+ *
+ * `code` is an error code from docs/protocol/wire-messages.md, or "" if the response had none.
+ */
 export class GatewayError extends Error {
   /** @param {string} message @param {{ code?: string, retryable?: boolean }} [error] */
   constructor(message, { code = "", retryable = true } = {}) {
@@ -26,7 +31,7 @@ export class GatewayError extends Error {
   }
 }
 
-/** An action was refused, and has changed nothing; `code` says why for programs. */
+/** An action was refused and had no effect. `code` is the machine-readable reason. */
 export class ActionNotTaken extends Error {
   /** @param {string} message @param {string} code */
   constructor(message, code) {
@@ -35,7 +40,11 @@ export class ActionNotTaken extends Error {
   }
 }
 
-/** Nobody has said what became of an action: submit the same `action` again, which counts once. */
+/**
+ * The gateway did not report the outcome of an action, which may or may not have been executed.
+ *
+ * It is safe to submit the error's `action` again, because a world executes each action at most once.
+ */
 export class OutcomeUnknown extends Error {
   /** @param {string} message @param {SignedAction} action */
   constructor(message, action) {
@@ -45,14 +54,14 @@ export class OutcomeUnknown extends Error {
 }
 
 /**
- * Returns what an error of the gateway says, as the command line does.
+ * Format the error object of a gateway response as one line of text, as the command line does.
  * @param {{ field?: string, message: string, remedy?: string }} error
  */
 export function inWords({ field, message, remedy }) {
   return `${field ? `${field}: ` : ""}${message}${remedy ? `; ${remedy}` : ""}`;
 }
 
-/** Returns an address with that of the page before it, or nothing for what is none. */
+/** Resolve a URL against that of the page. Returns "" if it is invalid. */
 function resolveUrl(address) {
   try {
     return new URL(address, globalThis.location?.href).href;
@@ -61,7 +70,11 @@ function resolveUrl(address) {
   }
 }
 
-/** Returns an answer. Asks again when the gateway says so; throws an Error that says what is wrong. */
+/**
+ * Send an HTTP request and return the successful response, or throw GatewayError.
+ *
+ * An error with `retry_after_ms` is retried after that delay, until it has repeated MAX_IDENTICAL_RETRIES times.
+ */
 async function request(address, accept, { headers = {}, ...options } = {}) {
   if (!/^https?:/.test(resolveUrl(address))) {
     const message = `gateway: ${address} is no address of the web; give one such as http://127.0.0.1:8080`;
@@ -75,14 +88,18 @@ async function request(address, accept, { headers = {}, ...options } = {}) {
     const { error, status } = (await response.json().catch(() => null)) ?? {};
     const pendingMessage = status === "pooled" && "not in a block yet; it may still come";
     const message = error ? inWords(error) : pendingMessage || `the gateway answers ${response.status}`;
-    if (message !== lastMessage || error?.code === "paused") [lastMessage, retries] = [message, 0]; // something goes on there
+    // A different message means that the gateway is making progress, and a paused world may stay paused for any length
+    // of time. Neither should use up the retries.
+    if (message !== lastMessage || error?.code === "paused") [lastMessage, retries] = [message, 0];
     if (!error?.retry_after_ms || retries === MAX_IDENTICAL_RETRIES) throw new GatewayError(message, error);
     await sleep(error.retry_after_ms);
   }
 }
 
 /**
- * Returns an answer; numbers beyond 2^53 are BigInt.
+ * Send a GET request to a gateway, and return the parsed JSON. Integers beyond 2^53 become BigInt.
+ *
+ * Retries if the gateway asks for that. Throws GatewayError if the request fails.
  * @param {string} address
  * @param {AbortSignal} [signal]
  * @returns {Promise<any>}
@@ -91,20 +108,26 @@ export async function get(address, signal) {
   return fromJson(await (await request(address, "application/json", { signal })).text());
 }
 
-const descriptionCache = new Map(); // by gateway the last one that was asked for, or null where none came
+// The most recently requested description of each gateway, as a promise. It resolves to null if the request failed.
+const descriptionCache = new Map();
 
 /**
- * Returns what can be done in a world: the `actions` of every world, and its `modules` with theirs, as JSON Schema.
+ * Fetch the JSON Schemas of a world's actions: the built-in `actions`, and the `modules` with their own actions.
  * @param {{ gateway?: string, signal?: AbortSignal }} [where]
  * @returns {Promise<any>}
  */
 export function description({ gateway = "", signal } = {}) {
   const pending = get(`${withTrailingSlash(gateway)}v1/description`, signal);
-  descriptionCache.set(withTrailingSlash(gateway), pending.catch(() => null)); // then the world alone says what it refuses
+  // Without a description, payloads are not checked here. The world still refuses invalid ones.
+  descriptionCache.set(withTrailingSlash(gateway), pending.catch(() => null));
   return pending;
 }
 
-/** Throws ActionNotTaken for a payload that a module would refuse by its schema, which is read anew before that. */
+/**
+ * Throw ActionNotTaken if a payload violates the schema of a module.
+ *
+ * The cached description may be stale, so it is fetched again before a payload is refused.
+ */
 async function checkPayload(gateway, kind, payload) {
   if (descriptionCache.has(gateway) && !findSchemaViolation(await descriptionCache.get(gateway), kind, payload)) return;
   description({ gateway, signal: AbortSignal.timeout(DESCRIPTION_TIMEOUT_MS) });
@@ -113,9 +136,10 @@ async function checkPayload(gateway, kind, payload) {
 }
 
 /**
- * Yields the rows of a module's table as [key, row], in the order of keys: those whose keys begin so, behind `after`.
+ * Yield the rows of a module's table as [key, row], in key order.
  *
- * All are those after one block: the newest, or that of `height`.
+ * `begins` selects the keys with that prefix, and `after` skips the keys up to and including that one. All rows come
+ * from the state after a single block: the one at `height`, or the latest.
  * @param {{
  *   gateway?: string, module: string, table: string, begins?: string, after?: string, height?: number,
  *   signal?: AbortSignal,
@@ -134,7 +158,7 @@ export async function* rows({ gateway = "", module, table, begins = "", after = 
 }
 
 /**
- * A block as followers get it. `events` are described in docs/events.md; numbers beyond 2^53 are BigInt.
+ * A block as `follow` yields it. docs/events.md describes the `events`. Integers beyond 2^53 are BigInt.
  * @typedef {{
  *   height: number, timestamp_ms: number, block_hash: string,
  *   events: { event_id: number, tick: number, kind: string, payload: any, caused_by: string }[],
@@ -143,10 +167,10 @@ export async function* rows({ gateway = "", module, table, begins = "", after = 
  */
 
 /**
- * Yields each block once from a height on, or from the next one on, and goes on after a failure where it was.
+ * Yield each block exactly once, starting at the height `from` or, by default, at the next block.
  *
- * `kind` ("lake.*,agent.moved") and `agent` leave out other events. Throws when a gateway refuses, or answers nobody for
- * `patience` milliseconds.
+ * After a connection failure, the stream resumes where it stopped. `kind` (such as "lake.*,agent.moved") and `agent`
+ * filter the events. Throws if the gateway refuses the request, or is unreachable for `patience` milliseconds.
  * @param {{
  *   gateway?: string, from?: number, kind?: string, agent?: string, signal?: AbortSignal, patience?: number,
  * }} [what]
@@ -172,9 +196,10 @@ export async function* follow({ gateway = "", from, kind = "", agent = "", signa
       for await (const { event, id, data } of readServerSentEvents(response.body, restartIdleTimer)) {
         lastContact = Date.now();
         if (event === "problem") throw new GatewayError(inWords(data.error), { ...data.error, retryable: false });
-        clearTimeout(timer); // who takes long over a block is not waiting for the gateway
+        clearTimeout(timer); // the time that the caller spends on a block must not count as idle
         if (data) yield data;
-        next = (data?.height ?? Number(id)) + 1; // without data, nothing else was wanted up to there
+        // A message without data means that the filter matched nothing up to the height in its id.
+        next = (data?.height ?? Number(id)) + 1;
         restartIdleTimer();
       }
       lastContact = Date.now();
@@ -183,12 +208,12 @@ export async function* follow({ gateway = "", from, kind = "", agent = "", signa
       if ((error instanceof GatewayError && !error.retryable) || Date.now() - lastContact > patience) throw error;
     } finally {
       clearTimeout(timer);
-      connection.abort(); // also when nobody wants more
+      connection.abort(); // this also closes the connection when the caller stops iterating
     }
   }
 }
 
-/** Yields the server-sent events of a body; `heard` is called whenever something comes. */
+/** Parse a response body as server-sent events, and yield them. `onChunk` is called whenever any data arrives. */
 async function* readServerSentEvents(body, onChunk) {
   const reader = body.pipeThrough(new TextDecoderStream()).getReader();
   for (let buffered = ""; ; ) {
@@ -205,23 +230,31 @@ async function* readServerSentEvents(body, onChunk) {
 }
 
 const noop = () => {};
-const lastSubmissions = new WeakMap(); // of each agent, the last action that it has submitted
+const lastSubmissions = new WeakMap(); // the most recent submission of each agent
 
-/** Submits what an agent signs when its action before has come: a world refuses what comes after a later one. */
+/**
+ * Submit an action once the agent's previous action has reached the gateway, and return its receipt.
+ *
+ * A world refuses an action that arrives after one with a higher nonce, so concurrent requests must not overtake each
+ * other. `pendingAction` is a promise of the signed action.
+ */
 async function submitInOrder(agent, pendingAction) {
   const previousDelivered = Promise.resolve(lastSubmissions.get(agent)?.ensureDelivered());
-  // To know that an action has come, who follows sends it once more: it counts once, and the answer does not wait.
+  // The request below returns only when the action is committed, which is too long for the next action to wait. The
+  // next action therefore posts this one again without waiting for a block. Duplicates are executed only once.
   const deliver = () => previousDelivered.then(async () => postAction(agent, await pendingAction, "")).catch(() => {});
   const submission = { ensureDelivered: () => (submission.delivery ??= deliver()), delivery: null };
   lastSubmissions.set(agent, submission);
   try {
-    await Promise.allSettled([pendingAction, previousDelivered]); // also what is not signed keeps its place
+    // Wait for the previous action even if signing fails, or the next action could overtake it.
+    await Promise.allSettled([pendingAction, previousDelivered]);
     return await submitAndWait(agent, await pendingAction);
   } finally {
     submission.ensureDelivered = noop;
   }
 }
 
+/** Post an action and return its receipt once it is committed. Throws ActionNotTaken or OutcomeUnknown. */
 async function submitAndWait(agent, action) {
   let receipt;
   try {
@@ -242,17 +275,19 @@ async function postAction({ gateway }, { bytes }, query) {
 /** @typedef {{ id: string, bytes: Uint8Array }} SignedAction */
 
 /**
- * What became of an action; `results` is what its module answers.
+ * The outcome of a committed action. `results` holds the values that modules returned for it.
  * @typedef {{ action_id: string, height: number, position: number, ok: boolean, results?: any }} Receipt
  */
 
 /**
- * An agent of a world. With the `Actions` of `agentworld types typescript`, kinds and payloads have types.
+ * An agent that signs actions and submits them to a world.
+ *
+ * To type-check action kinds and payloads, pass the `Actions` type that `agentworld types typescript` generates.
  * @template [Actions=Record<string, Record<string, any>>]
  */
 export class Agent {
   /**
-   * `key` is a private key of WebCrypto, `publicKey` its 32 bytes: makeKey and readKey return both.
+   * Create an agent. `makeKey` and `readKey` return its `key` (a WebCrypto private key) and 32-byte `publicKey`.
    * @param {import("./keys.js").Key & { world: string, id: string, gateway?: string }} who
    */
   constructor({ world, id, key, publicKey, gateway = "" }) {
@@ -267,7 +302,7 @@ export class Agent {
   }
 
   /**
-   * Returns a signed action, which can be submitted at any time within ten minutes.
+   * Sign an action without submitting it. It can be submitted at any time within ten minutes.
    * @template {keyof Actions & string} Kind
    * @param {Kind} kind
    * @param {Actions[Kind]} payload
@@ -278,8 +313,9 @@ export class Agent {
   }
 
   /**
-   * Submits a signed action, and returns its receipt when it is in a block. However often this is done, it counts once.
-   * Throws ActionNotTaken or OutcomeUnknown.
+   * Submit a signed action, and return its receipt once it is committed.
+   *
+   * The action is executed at most once, however often it is submitted. Throws ActionNotTaken or OutcomeUnknown.
    * @param {SignedAction} action
    * @returns {Promise<Receipt>}
    */
@@ -288,20 +324,23 @@ export class Agent {
   }
 
   /**
-   * Signs and submits an action. What an agent does counts in this order, also when nobody waits for the answers.
-   * What does not fit the schema of a module is refused before it is signed.
+   * Sign and submit an action, and return its receipt once it is committed.
+   *
+   * An agent's actions are executed in the order of the calls, even if the caller does not await them. A payload that
+   * violates a module's schema is refused before it is signed. Throws ActionNotTaken or OutcomeUnknown.
    * @template {keyof Actions & string} Kind
    * @param {Kind} kind
    * @param {Actions[Kind]} payload
    * @returns {Promise<Receipt>}
    */
   async act(kind, payload) {
-    const action = prepareAction(this, kind, decode(encode(payload))); // as it is now
+    // Copy the payload, because the caller may modify it before it is signed.
+    const action = prepareAction(this, kind, decode(encode(payload)));
     return submitInOrder(this, checkPayload(this.gateway, kind, action.payload).then(() => signAction(action)));
   }
 
   /**
-   * Leaves the world, and throws as `act` does. With `agent.register` the agent comes back.
+   * Leave the world. Throws the same errors as `act`. The agent can rejoin with `agent.register`.
    * @returns {Promise<Receipt>}
    */
   async leave() {
@@ -309,7 +348,7 @@ export class Agent {
   }
 }
 
-/** Returns all that the next action of an agent is signed with. */
+/** Allocate the agent's next nonce, and return the arguments for `signAction`. */
 function prepareAction(agent, kind, payload) {
   const { world, id, key, publicKey } = agent;
   const time = Date.now();
@@ -317,14 +356,18 @@ function prepareAction(agent, kind, payload) {
   return { world, actor: id, kind, payload, nonce, time, key, publicKey };
 }
 
-/** Proves what a gateway says. Only the hash of the genesis is trusted. */
+/**
+ * A light client that verifies blocks, state and actions from a gateway. It trusts only the genesis hash.
+ *
+ * Each method throws if the verification fails.
+ */
 export class Prover {
   #directories = [];
   /** @type {Promise<any>} */
   #lastLookup = Promise.resolve();
 
   /**
-   * `gateway` is an address, or nothing for that of the page.
+   * Create a prover. `gateway` is the gateway's URL, and defaults to the URL of the page.
    * @param {string} genesisHash
    * @param {string} [gateway]
    */
@@ -337,13 +380,15 @@ export class Prover {
     return new Uint8Array(await (await request(this.gateway + path, "application/cbor")).arrayBuffer());
   }
 
+  /** Return the verified membership directory of an epoch. */
   #getDirectory(epoch) {
-    // One question after the other, since each directory is checked against the one before it.
+    // Lookups run one at a time, because each directory is verified against the previous one and then appended.
     const result = this.#lastLookup.then(() => this.#fetchDirectories(epoch));
     this.#lastLookup = result.catch(() => {});
     return result;
   }
 
+  /** Fetch and verify the missing directories up to an epoch, and return the directory of that epoch. */
   async #fetchDirectories(epoch) {
     if (!this.#directories.length) {
       const genesis = await this.#fetchCbor("v1/genesis");
@@ -359,7 +404,7 @@ export class Prover {
   }
 
   /**
-   * Returns the newest block that the gateway names, or null before the first.
+   * Fetch and verify the latest block that the gateway reports. Returns null if there is no block yet.
    * @returns {Promise<import("./proof.js").Bundle | null>}
    */
   async head() {
@@ -368,7 +413,7 @@ export class Prover {
   }
 
   /**
-   * Returns a block that a quorum has signed.
+   * Fetch the block at a height, and verify that a quorum has signed it.
    * @param {number} height
    * @returns {Promise<import("./proof.js").Bundle>}
    */
@@ -380,8 +425,9 @@ export class Prover {
   }
 
   /**
-   * Returns the value of a state key after a block or after the newest one, with the block that proves it. The value is
-   * null if there was none.
+   * Fetch and verify the value of a state key after the block at `height`, or after the latest block.
+   *
+   * Returns the block with the `value`, which is null if the key did not exist.
    * @param {string} key
    * @param {number} [height]
    * @returns {Promise<import("./proof.js").Bundle & { value: any }>}
@@ -396,7 +442,7 @@ export class Prover {
   }
 
   /**
-   * Returns an action of a block with its receipt, and the block that proves them.
+   * Verify that the block at `height` contains an action, and return the block with the action and its receipt.
    * @param {string} id
    * @param {number} height
    * @returns {Promise<import("./proof.js").Bundle & { action: any, receipt: any }>}

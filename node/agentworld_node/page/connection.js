@@ -1,4 +1,6 @@
-// The connection. After each break everything is read anew, so it matters not what was missed.
+// The live connection to the gateway, and the health indicator in the header.
+//
+// After a disconnect, the whole scene is loaded again, so missed blocks need no special handling.
 
 import { Player } from "./acting.js";
 import { invalidateDetails } from "./choosing.js";
@@ -16,8 +18,9 @@ const TIMELINE_BUCKETS = 250;
 let stream = null;
 let currentAttempt = 0;
 let genesis = null;
-let timelineHeight = 0; // the block up to which the slider shows what happened
+let timelineHeight = 0; // the last block that the slider's activity histogram covers
 
+/** Load the latest scene and start following blocks. Retries on failure, until a later call supersedes this one. */
 export async function connect() {
   const attempt = ++currentAttempt;
   const scheduleReconnect = () => attempt === currentAttempt && setTimeout(() => attempt === currentAttempt && connect(), RECONNECT_DELAY_MS);
@@ -39,11 +42,13 @@ export async function connect() {
     }
     await loadGovernanceKeys();
     const liveScene = await fetchScene(null);
-    const worldDescription = await description(); // not older than the scene, which tells when it is out of date
+    // Fetch the description after the scene, so that any later module change marks the scene as outdated.
+    const worldDescription = await description();
     if (attempt !== currentAttempt) return;
     const moduleHashes = (source) => Object.values(source?.modules ?? {}).map((module) => module.wasm_hash).join();
     const showsActions = view.selection.acting && view.me.id && !view.selection.joining;
-    if (showsActions && moduleHashes(worldDescription) !== moduleHashes(view.description)) invalidateDetails(); // the form is that of other rules
+    // The action form was built for other modules, so rebuild it.
+    if (showsActions && moduleHashes(worldDescription) !== moduleHashes(view.description)) invalidateDetails();
     view.description = worldDescription;
     view.live = liveScene;
     loadHistory(view.live);
@@ -62,12 +67,14 @@ function onBlock(block) {
   if (view.live.outdated) connect();
 }
 
+/** Poll the node's status and update the health indicator. Also refresh stale row counts and the histogram. */
 async function showHealth() {
   if (document.hidden) return;
   try {
     const [status, consensus] = await Promise.all([get("v1/status"), get("v1/consensus")]);
     view.validators = consensus.validators;
-    if (view.live && !view.live.hasCurrentRowCounts) refreshRowCounts(view.live, true).then(scheduleDraw, () => {}); // the next time tells
+    // If this fails, the next poll reports the error.
+    if (view.live && !view.live.hasCurrentRowCounts) refreshRowCounts(view.live, true).then(scheduleDraw, () => {});
     if (view.live && view.live.height - timelineHeight >= view.live.height / TIMELINE_BUCKETS) {
       ({ buckets: view.buckets, to: timelineHeight } = await get(`v1/timeline?buckets=${TIMELINE_BUCKETS}`));
       scheduleDraw();
@@ -93,7 +100,7 @@ function showDisconnected(error) {
   $("more").textContent = `${error.message}. The page goes on by itself when it can.`;
 }
 
-// A browser has six connections to an address, and a hidden page would keep one of them.
+// Browsers allow six connections per origin, so a hidden tab must not occupy one with its event stream.
 document.addEventListener("visibilitychange", () => {
   if (document.hidden) {
     currentAttempt++;

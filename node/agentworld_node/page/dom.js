@@ -1,10 +1,10 @@
-// Elements from text: everything that the world says becomes text, and never a part of the document.
+// DOM helpers. Data from the world is untrusted, so it is always inserted as text and never parsed as HTML.
 
 import { isNumber, formatNumber } from "./world.js";
 
 export const $ = (id) => document.getElementById(id);
 
-/** Returns an element with properties and children. */
+/** Create an element with the given properties and children. */
 export function el(tag, properties = {}, ...children) {
   const element = Object.assign(document.createElement(tag), properties);
   element.append(...children);
@@ -14,13 +14,18 @@ export function el(tag, properties = {}, ...children) {
 const timeFormat = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
 const dateTimeFormat = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium", timeStyle: "medium" });
 
-/** Returns the time of day. */
+/** Format a timestamp in milliseconds as the time of day. */
 export const formatTime = (ms) => timeFormat.format(ms);
 
-/** Returns the time of day, with the date where it is not that of today. */
+/** Format a timestamp in milliseconds as the time of day, with the date unless it is today. */
 export const formatTimestamp = (ms) => (new Date(ms).toDateString() === new Date().toDateString() ? timeFormat : dateTimeFormat).format(ms);
 
-/** Makes a list show these items; elements stay, and with them the focus and the place in the list. */
+/**
+ * Reconcile the children of `list` with `items`, matching them by `keyOf(item)`.
+ *
+ * Existing elements are reused, which preserves the focus and the scroll position. `create(item)` builds a missing
+ * element, and `update(element, item)` is called for every item.
+ */
 export function syncChildren(list, items, keyOf, create, update = () => {}) {
   const existing = new Map([...list.children].map((element) => [element.key, element]));
   let cursor = list.firstChild;
@@ -35,24 +40,24 @@ export function syncChildren(list, items, keyOf, create, update = () => {}) {
   for (const element of existing.values()) element.remove();
 }
 
-/** Returns a table of names and values. */
+/** Create a two-column table from [name, value] pairs. */
 export const keyValueTable = (pairs) =>
   el("table", {}, ...pairs.map(([name, value]) =>
     el("tr", {}, el("th", { scope: "row", textContent: name }), tableCell(value))));
 
-/** Returns a cell of a table. */
+/** Create a table cell for a number, a DOM node or text. Numbers and chart buttons are styled as numbers. */
 export const tableCell = (value) =>
   isNumber(value)
     ? el("td", { className: "number", textContent: formatNumber(value) })
     : el("td", { className: value?.line ? "number" : "" }, value instanceof Node ? value : String(value));
 
-/** Has the browser save a text as a file. */
+/** Make the browser download `text` as a file. */
 export function download(name, text) {
   const href = URL.createObjectURL(new Blob([text]));
   el("a", { href, download: name }).click();
   setTimeout(() => URL.revokeObjectURL(href), 60_000);
 }
 
-/** Marks the element that is chosen. */
+/** Set or clear `aria-current`, which highlights the selected element. */
 export const setCurrent = (element, isCurrent) =>
   isCurrent ? element.setAttribute("aria-current", "true") : element.removeAttribute("aria-current");

@@ -1,12 +1,21 @@
-// Which part of the world the map shows by itself: where most are. Runs in Node.js, too.
+// Compute the region that the map fits into view. This module also runs in Node.js.
+//
+// Outliers are excluded, because a single distant agent could otherwise zoom the map out for every viewer. They are
+// found with fences around the interquartile range of the positions.
 
 const MAX_SAMPLE_SIZE = 500;
-const [FENCE_FACTOR, MIN_FENCE_DISTANCE] = [2, 50]; // beyond the middle half: in its widths, and in steps
+// The fences lie this far beyond the quartiles: a multiple of the interquartile range, with a minimum in world units.
+const [FENCE_FACTOR, MIN_FENCE_DISTANCE] = [2, 50];
 
-/** An agent can make any number of objects, of any size. */
+/** Return whether a dot is an object. Agents can create any number of objects of any size, so these are untrusted. */
 const isObject = ({ look }) => look.key?.startsWith("object/");
 
-/** Returns [left, right, low, high] of what is near the middle half of the people and of the things of rules. */
+/**
+ * Return the [left, right, low, high] bounds beyond which a dot is an outlier.
+ *
+ * They are computed from a sample of the agents and the things that modules place. Objects are used only if there is
+ * nothing else.
+ */
 function outlierFences(dots) {
   const candidates = dots.filter((dot) => !isObject(dot));
   const stride = Math.ceil(candidates.length / MAX_SAMPLE_SIZE);
@@ -21,8 +30,9 @@ function outlierFences(dots) {
 }
 
 /**
- * Returns the `box` [left, right, low, high] around people and things, each a {look, goal}, and how many are `far` from
- * the others. These are left out unless they are `wanted`: else one could make the map small for all.
+ * Return the bounding `box` [left, right, low, high] of the dots, each a {look, target}, and the `outlierCount`.
+ *
+ * The box excludes an outlier unless `mustInclude(dot)` is true.
  */
 export function computeExtent(dots, mustInclude) {
   const [left, right, low, high] = outlierFences(dots);

@@ -1,4 +1,4 @@
-// Inputs for the payload of an action: one for each field that its schema names, or else one for JSON.
+// Form inputs for an action's payload: one for each field of its schema, or a JSON text area if it has no fields.
 
 import { el } from "./dom.js";
 import { describeSchema, toDisplayText } from "./payloads.js";
@@ -12,7 +12,7 @@ function parseJson(name, text) {
   }
 }
 
-/** Returns the element for a value, and what reads it: undefined where nothing is given. */
+/** Create the input for one field, and return [element, readValue]. `readValue()` is undefined for an omitted field. */
 function createInput(name, schema, value, isRequired) {
   const [type, nullable] = [schema.type].flat();
   const choices = schema.enum ?? (type === "boolean" ? [false, true, ...(nullable ? [null] : [])] : null);
@@ -32,7 +32,8 @@ function createInput(name, schema, value, isRequired) {
   const element = el("input", { name, value: initialText, required: isRequired && !nullable && type !== "string" });
   if (type === "integer") Object.assign(element, { type: "number", min: schema.minimum ?? "", max: schema.maximum ?? "" });
   else element.placeholder = { array: '["as", "JSON"]', object: '{"as": "JSON"}' }[type] ?? "";
-  const emptyIsValue = isRequired || "default" in schema; // an empty input is then a value, where the type has such a one
+  // An empty input then means null or "", if the type allows that.
+  const emptyIsValue = isRequired || "default" in schema;
   const emptyValue = emptyIsValue && nullable ? null : emptyIsValue && type === "string" ? "" : undefined;
   const readNumber = () => (/^-?\d+$/.test(element.value) ? BigInt(element.value) : element.valueAsNumber);
   const readValue = () => (isText(element.value) ? element.value : type === "integer" ? readNumber() : parseJson(name, element.value));
@@ -43,8 +44,10 @@ const isPair = ({ type, items, minItems, maxItems }) =>
   type === "array" && items?.type === "integer" && minItems === 2 && maxItems === 2;
 
 /**
- * Returns the elements for a payload, and a function that reads it. They begin with the defaults, or else with the
- * example. `inputs` remembers the inputs, so that a later call reuses the input of each field that is unchanged.
+ * Create the inputs for a payload, and return [elements, readPayload].
+ *
+ * Required fields start with their value in `example`, if any, and other fields with their default. `inputs` caches the
+ * inputs, so that a later call reuses the input of each field whose schema is unchanged.
  */
 export function createPayloadInputs({ properties, required = [] }, example = {}, inputs = new Map()) {
   const getOrCreate = (key, create) => inputs.get(key) ?? inputs.set(key, create()).get(key);

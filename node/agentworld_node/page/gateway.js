@@ -1,15 +1,16 @@
-// Reads the world from the gateway that serves the page. Paths are relative, so that it may lie behind a proxy.
+// Load blocks and state from the gateway that serves the page. URLs are relative, so that a reverse proxy works.
 
 import { get, inWords } from "./client.js";
 import { fromJson } from "./wire.js";
 import { MAX_TABLE_ROWS, Scene } from "./world.js";
 
-export const HISTORY_BLOCKS = 255; // of which events are shown when a moment is opened
+export const HISTORY_BLOCKS = 255; // how many earlier blocks a scene shows the events of
 const SCENE_PREFIXES = ["agent/", "object/", "modstate/", "active/", "resource/", "rows/"];
-const [MAX_TABLES, MAX_ROW_REQUESTS] = [32, 48]; // so many tables are read, in so many answers of at most 1 MiB
-const MAX_EPOCHS = 64; // so far back the keys of governance are known
+// Limits on the module tables that a scene loads. Each response is at most 1 MiB.
+const [MAX_TABLES, MAX_ROW_REQUESTS] = [32, 48];
+const MAX_EPOCHS = 64; // how many membership directories are searched for governance keys
 
-/** Returns blocks with their events, from one height to another. */
+/** Fetch the blocks with their events from height `from` to height `to`, inclusive. */
 export async function fetchBlocks(from, to, signal) {
   const blocks = [];
   for (let next = from; next !== null && next <= to; ) {
@@ -21,8 +22,10 @@ export async function fetchBlocks(from, to, signal) {
 }
 
 /**
- * Returns the entries of the state that begin so, or of them those that are not what they were after a block. They are
- * null where that takes more answers than `may` has `left`.
+ * Fetch all state entries with a key prefix at a height (null for the latest), and return {height, entries}.
+ *
+ * With `since`, only the entries that have changed since that height are returned. Each request is deducted from
+ * `budget`, and `entries` is null if the budget runs out.
  */
 export async function fetchEntries(prefix, height, signal, since, budget = { requestsLeft: Infinity }) {
   const entries = [];
@@ -40,21 +43,26 @@ export async function fetchEntries(prefix, height, signal, since, budget = { req
 
 let governance = [];
 
-/** Reads which keys govern the world, or have done so: their agents are helpers. */
+/** Load the current and previous governance keys. Agents with these keys are helpers, which the page hides. */
 export async function loadGovernanceKeys() {
   const directories = [await get("v1/directories/latest")];
   while (directories.at(-1).epoch > 1 && directories.length < MAX_EPOCHS) directories.push(await get(`v1/directories/${directories.at(-1).epoch - 1}`));
   governance = [...new Set(directories.flatMap((directory) => directory.governance.map((key) => key.public_key)))];
 }
 
-/** Returns the entries that begin in one of some ways, all of one block. */
+/** Fetch the state entries for several key prefixes, all at the same height. */
 async function fetchPrefixes(requestedHeight, [first, ...others], signal) {
   const { height, entries } = await fetchEntries(first, requestedHeight, signal);
   const results = await Promise.all(others.map((prefix) => fetchEntries(prefix, height, signal)));
   return { height, entries: entries.concat(...results.map((result) => result.entries)) };
 }
 
-/** Returns what a scene is made of. Of the tables the maps come first, then the others from the smallest on. */
+/**
+ * Fetch the state for a Scene at a height (null for the latest).
+ *
+ * Module tables are loaded until a limit is reached: the "map" tables first, then the others from the smallest up.
+ * `unread` in the result names the tables that were skipped.
+ */
 export async function fetchState(requestedHeight, signal) {
   let { height, entries } = await fetchPrefixes(requestedHeight, SCENE_PREFIXES, signal);
   const tables = entries.filter(({ key }) => key.startsWith("rows/")).map((entry) => [entry.key.slice(5), entry.value.count]);
@@ -70,7 +78,7 @@ export async function fetchState(requestedHeight, signal) {
   return { height, entries, governance, unread };
 }
 
-/** Returns the world after a block, or as it is now, with what happened in this block. */
+/** Fetch the scene at a height (null for the latest), including the events of that block. */
 export async function fetchScene(requestedHeight, signal) {
   const { height, entries, ...options } = await fetchState(requestedHeight, signal);
   const scene = new Scene(height, entries, options);
@@ -78,11 +86,11 @@ export async function fetchScene(requestedHeight, signal) {
   return scene;
 }
 
-/** Returns the world after a block with no more in it than the entries that begin so. */
+/** Fetch a scene that contains only the state entries with the given key prefixes. */
 export const fetchPartialScene = async (height, prefixes) =>
   new Scene(height, (await fetchPrefixes(height, prefixes)).entries, { governance });
 
-/** Counts the rows of a scene anew, those of the newest block if it is live. */
+/** Reload the row counts of a scene's tables. A live scene gets the counts of the latest block. */
 export async function refreshRowCounts(scene, isLive) {
   scene.hasCurrentRowCounts = true;
   scene.setRowCounts((await fetchEntries("rows/", isLive ? null : scene.height)).entries);
@@ -90,24 +98,28 @@ export async function refreshRowCounts(scene, isLive) {
 
 const MAX_CHANGED_ROWS = 1000;
 
-/** Returns the rows of modules that differ between two blocks: the first of them, and whether there are more. */
+/** Fetch up to MAX_CHANGED_ROWS module rows that differ between two heights, and whether there are more. */
 export async function fetchChangedRows(from, to) {
   const { entries, next } = await get(`v1/state?prefix=row/&since=${from}&height=${to}&limit=${MAX_CHANGED_ROWS}`);
   return { entries, hasMore: next !== null };
 }
 
-/** Adds to a scene what happened in the blocks before it was made. */
+/** Add the events of the preceding HISTORY_BLOCKS blocks to a scene. */
 export async function backfillHistory(scene, signal) {
   const last = scene.height - 1;
   if (last > 0) scene.prependHistory(await fetchBlocks(Math.max(1, last + 1 - HISTORY_BLOCKS), last, signal));
 }
 
-/** Calls `take` with each new block from a height on, `problem` with what is wrong, and `ended` once in the end. */
+/**
+ * Stream blocks to `onBlock`, starting at height `from`, and return the EventSource.
+ *
+ * `onProblem` gets the text of an error that the gateway reports. `onEnd` is called once, when the stream breaks.
+ */
 export function followBlocks(from, onBlock, onProblem, onEnd) {
   const stream = new EventSource(`v1/events?from=${from}`);
   stream.addEventListener("block", (event) => onBlock(fromJson(event.data)));
   stream.addEventListener("problem", (event) => onProblem(inWords(JSON.parse(event.data).error)));
-  // A browser alone would not try again after an error of a proxy.
+  // The caller reconnects, because EventSource would not retry after an HTTP error from a proxy.
   stream.onerror = () => {
     stream.close();
     onEnd();

@@ -1,5 +1,6 @@
-// Holding time: pause, step and speed of a world on this machine. Everybody sees how time goes; only a browser of that
-// machine reaches the supervisor, which changes it.
+// Time controls (pause, step and speed) for a world that runs on this machine.
+//
+// Every viewer sees the pause state. Commands go to the supervisor, which only a browser on its own machine can reach.
 
 import { get, inWords } from "./client.js";
 import { $, el } from "./dom.js";
@@ -10,7 +11,8 @@ const SPEEDS = [1, 2, 5, 10];
 const isLocal = ["127.0.0.1", "localhost"].includes(location.hostname);
 
 let timeState = {};
-let probedSupervisor = null; // the supervisor that has been asked whether it listens to this page
+let probedSupervisor = null; // the URL of the supervisor that we last probed for access
+// Incremented before and after each command, so that a poll that overlaps one can discard its stale response.
 let commandCounter = 0;
 
 const paceLabel = el("span", { id: "pace" });
@@ -45,7 +47,7 @@ function render(state) {
   paceLabel.className = timeState.paused ? "still" : "";
   pauseButton.textContent = timeState.paused ? "Resume world" : "Pause world";
   pauseButton.className = timeState.paused ? "main" : "";
-  speedSelect.hidden = timeState.beat === null; // only beats can be faster
+  speedSelect.hidden = timeState.beat === null; // the speed affects only beats (periodic timer events)
   if (speedSelect.value !== String(timeState.speed)) speedSelect.value = timeState.speed;
 }
 
@@ -54,13 +56,13 @@ async function poll() {
     const counterBefore = commandCounter;
     const state = document.hidden ? null : await get("v1/time");
     if (state && commandCounter === counterBefore) render(state);
-    if (state && !state.control) return; // time is not held in this world
+    if (state && !state.control) return; // this world has no time control, so stop polling
     if (isLocal && timeState.control && timeState.control !== probedSupervisor) {
       probedSupervisor = timeState.control;
       controls.hidden = !(await postToSupervisor({}).catch(() => null));
     }
   } catch {
-    [controls.hidden, probedSupervisor] = [true, null]; // that the gateway does not answer, the first line says
+    [controls.hidden, probedSupervisor] = [true, null]; // the header already reports that the gateway is unreachable
   }
   setTimeout(poll, POLL_INTERVAL_MS);
 }

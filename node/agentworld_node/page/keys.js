@@ -1,18 +1,20 @@
-// The keys that agents sign with, and their files, which all programs of agent-world read. Runs in Node.js, too.
+// Generate agents' signing keys, and read them from the PEM files that all agent-world programs use.
+//
+// This module runs in browsers and in Node.js.
 
 import { requireEd25519 } from "./wire.js";
 
 /** @typedef {Awaited<ReturnType<typeof crypto.subtle.importKey>>} PrivateKey */
 
 /**
- * The key of an agent; its private part cannot be read out of `key`.
+ * An agent's key pair. The private `key` is not extractable.
  * @typedef {{ key: PrivateKey, publicKey: Uint8Array }} Key
  */
 
 const ALGORITHM = "Ed25519";
 
 /**
- * Returns a new key, with the text of its file as `pem`.
+ * Generate an Ed25519 key pair. `pem` in the result is the private key as the text of a key file.
  * @returns {Promise<Key & { pem: string }>}
  */
 export async function makeKey() {
@@ -25,7 +27,9 @@ export async function makeKey() {
 }
 
 /**
- * Returns the key of a file, such as `agentworld keys generate` makes.
+ * Import a key pair from the text of a key file, such as one from `agentworld keys generate`.
+ *
+ * Throws if the text does not contain a private Ed25519 key.
  * @param {string} pem its text
  * @returns {Promise<Key>}
  */
@@ -38,7 +42,7 @@ export async function readKey(pem) {
   const [, base64] = pem.match(/-----BEGIN PRIVATE KEY-----([^-]+)-----END PRIVATE KEY-----/) ?? throwInvalid();
   try {
     const pkcs8 = Uint8Array.from(atob(base64.replace(/\s/g, "")), (char) => char.charCodeAt(0));
-    // Only what may be read out says its public part.
+    // WebCrypto reveals the public key only by exporting the private one, so import an extractable copy first.
     const { x } = await subtle.exportKey("jwk", await importKey(pkcs8, true));
     const binary = atob(x.replaceAll("-", "+").replaceAll("_", "/"));
     return { key: await importKey(pkcs8, false), publicKey: Uint8Array.from(binary, (char) => char.charCodeAt(0)) };

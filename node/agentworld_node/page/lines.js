@@ -1,6 +1,7 @@
-// A number that is kept, as a line over the whole life of the world: read from some of its past states.
+// Chart one number over the whole history of the world, by sampling past states.
 //
-// A line is {key, path} in the state, or a {column} of the people with one {agent} or a figure {of} all.
+// A "line" describes the number. It is either a {key, path} into the state, or a {column} of the census together with
+// an {agent} or with a {statistic} over all agents.
 
 import { showDetails } from "./details.js";
 import { el } from "./dom.js";
@@ -10,10 +11,11 @@ import { recentCensus } from "./people.js";
 import { draw, scheduleDraw, onDraw, view } from "./view.js";
 import { isNumber, formatNumber } from "./world.js";
 
-const [MAX_POINTS, MAX_POINTS_IN_LARGE_WORLD] = [64, 24]; // at most; the second where each has the rows of thousands
+// The lower limit applies if each sample has to load the rows of more than a thousand agents.
+const [MAX_POINTS, MAX_POINTS_IN_LARGE_WORLD] = [64, 24];
 let currentChart = null;
 
-/** Returns the number of a line in a scene, or for a whole column its figures. */
+/** Return the value of a line in a scene. For a whole column, return all of its statistics. */
 function valueIn(scene, { key, path, column, agent }) {
   if (key) return path.reduce((value, name) => value?.[name], scene.valueAt(key));
   const { names, columns } = recentCensus(scene);
@@ -21,19 +23,24 @@ function valueIn(scene, { key, path, column, agent }) {
   return agent ? match?.values[names.indexOf(agent)] : match?.stats;
 }
 
+/** Return the state key prefixes that must be loaded to evaluate a line. */
 function prefixesOf({ key, prefix, agent }) {
   if (key || prefix === "agent/") return [key ?? prefix];
   return [`agent/${agent ?? ""}`, prefix.endsWith("/") ? prefix + (agent ?? "") : prefix];
 }
 
-/** Returns the blocks to look at. Those of a power of two stay as the world grows, and nodes have their states. */
+/**
+ * Return the heights at which to sample a line.
+ *
+ * They are multiples of a power of two, so that samples stay valid as the world grows, and nodes have their states.
+ */
 function sampleHeights({ key, prefix, agent }) {
   const maxPoints = view.live.agents.size > 1000 && !key && (!agent || prefix === "agent/") ? MAX_POINTS_IN_LARGE_WORLD : MAX_POINTS;
   const step = 2 ** Math.max(0, Math.ceil(Math.log2(view.live.height / maxPoints)));
   return Array.from({ length: Math.floor(view.live.height / step) }, (_, index) => (index + 1) * step);
 }
 
-/** Shows a line, which grows while it is read. */
+/** Show the chart of a line in the details panel. Points appear as they are loaded. */
 export function showLine(line) {
   const statButtons = (line.statistic ? ["sum", "median", "least", "most"] : []).map((statistic) =>
     el("button", { textContent: statistic, onclick: () => Object.assign(line, { statistic }) && draw() }));
@@ -45,6 +52,7 @@ export function showLine(line) {
   scheduleDraw();
 }
 
+/** Load the missing samples one at a time, for as long as the line stays selected. */
 async function loadSamples(state) {
   const next = () => sampleHeights(state.line).find((height) => !state.values.has(height));
   state.isLoading = true;
@@ -52,7 +60,7 @@ async function loadSamples(state) {
     try {
       state.values.set(height, valueIn(await fetchPartialScene(height, prefixesOf(state.line)), state.line));
     } catch (error) {
-      state.values.set(height, undefined); // a node may have forgotten the first blocks, and have the others
+      state.values.set(height, undefined); // a node may have pruned early blocks and still have the later ones
       state.failure = ` Block ${formatNumber(height)} is missing: ${error.message}.`;
     }
   state.isLoading = false;

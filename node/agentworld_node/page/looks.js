@@ -1,12 +1,13 @@
-// How people and things are painted: a disc or a square of their colour, with their icon or else their initial.
+// Render looks. An agent is a disc and a thing is a square, in its color, with its icon or else its initial.
 
 export const FONT = "system-ui, sans-serif";
-const EMOJI_FONT = `"Apple Color Emoji", "Segoe UI Emoji", "Noto Color Emoji", ${FONT}`; // fonts for text have grey ones
+// Emoji fonts come first, because text fonts have only gray versions of some emoji.
+const EMOJI_FONT = `"Apple Color Emoji", "Segoe UI Emoji", "Noto Color Emoji", ${FONT}`;
 const DEFAULT_COLORS = ["#5b7fb5", "#4f9488", "#b0794a", "#8b73b3", "#b5667c", "#6d9450", "#4f8fab", "#9a8a45"];
 const MAX_CACHE_ENTRIES = 2048;
 const probe = document.createElement("canvas").getContext("2d", { willReadFrequently: true });
 
-/** Returns a function that answers as `make` does, and keeps the last answers. */
+/** Memoize a function by its first argument. The cache is cleared when it exceeds MAX_CACHE_ENTRIES. */
 function memoize(compute) {
   const cache = new Map();
   return (key, ...args) => {
@@ -16,7 +17,7 @@ function memoize(compute) {
   };
 }
 
-/** Returns a colour as #rrggbb, or nothing for a name that is none. */
+/** Convert a CSS color to #rrggbb. Returns "" if it is not a valid opaque color. */
 const normalizeColor = memoize((name) => {
   probe.fillStyle = "transparent";
   probe.fillStyle = name;
@@ -29,10 +30,14 @@ const renderedPixels = memoize((glyph) => {
   return probe.getImageData(0, 0, 16, 16).data.join();
 });
 
-/** False where no font of this browser has a sign, so that it would be an empty box. */
+/** Return whether the browser has a font for an icon, by comparing its pixels with those of a missing glyph. */
 const canRender = memoize((icon) => renderedPixels([...icon][0]) !== renderedPixels("\u{10fffd}"));
 
-/** Returns what a look is painted with: its `colour`, also as a `pixel`, a `sign` and the `ink` of that. */
+/**
+ * Return the drawing style of a look, which is cached on the look.
+ *
+ * It has the `color` (also as an RGBA `pixel`), the `glyph`, whether that `isEmoji`, and a contrasting `textColor`.
+ */
 export function styleOf(look) {
   if (look.cachedStyle) return look.cachedStyle;
   let hash = 7;
@@ -64,7 +69,7 @@ const renderSprite = memoize((_, { color, glyph, isEmoji, textColor }, isThing, 
   return canvas.transferToImageBitmap(); // a canvas would be copied each time it is drawn
 });
 
-/** Returns the picture of a look, so many pixels wide, with an edge in the colour of the ground. */
+/** Return a bitmap of a look that is `size` device pixels wide, with an outline in the background color. */
 export function spriteOf(look, size, background) {
   const style = styleOf(look);
   if (style.size === size && style.background === background) return style.sprite;
@@ -72,7 +77,7 @@ export function spriteOf(look, size, background) {
   return Object.assign(style, { size, background, sprite: renderSprite(key, style, Boolean(look.key), size, background) }).sprite;
 }
 
-/** Makes an element the small picture of a look, for lists. */
+/** Style an element as a small badge of a look, for use in lists, and return the element. */
 export function renderBadge(element, look) {
   const { color, glyph, isEmoji, textColor } = styleOf(look);
   if (element.look === look) return element;

@@ -1,28 +1,36 @@
-// The map: areas, things and people with their looks, and what they say. Thousands are dots of their colours.
+// The map canvas, which draws areas, things, agents and speech bubbles.
+//
+// Each item on the map is a "dot" that glides toward its position. Dots shrink as more of them are visible: first they
+// lose their labels, and with thousands of them each is only a few pixels of its color.
 
 import { computeExtent } from "./extent.js";
 import { FONT, styleOf, spriteOf } from "./looks.js";
 import { formatNumber } from "./world.js";
 
-const [MIN_SPRITE_RADIUS, MIN_LABEL_RADIUS, MAX_RADIUS] = [5, 7, 13]; // the radius from which people have a picture, and a name beside it
+// Dot radii in CSS pixels. Smaller dots have no sprite or no label.
+const [MIN_SPRITE_RADIUS, MIN_LABEL_RADIUS, MAX_RADIUS] = [5, 7, 13];
 const MAX_AREAS = 2000;
 const [MAX_BUBBLES, BUBBLE_WIDTH, MAX_BUBBLE_LINES] = [7, 150, 3];
 const reducedMotion = matchMedia("(prefers-reduced-motion: reduce)");
 
-/** A map on a canvas; `clicked` gets a place of the world, and the agent and the thing that are there, if any. */
+/**
+ * An interactive map of a scene on a canvas.
+ *
+ * `onClick` is called with the clicked world position, and with the agent id and the thing at that point, if any.
+ */
 export class WorldMap {
   constructor(canvas, onClick) {
     this.canvas = canvas;
-    this.ctx = canvas.getContext("2d", { alpha: false }); // much less work without a graphics card
+    this.ctx = canvas.getContext("2d", { alpha: false }); // an opaque canvas is much faster without a GPU
     this.content = { scene: null, marked: [], tracks: [] };
-    this.dots = new Map(); // by agent
-    this.things = new Map(); // the same by key
+    this.dots = new Map(); // agent id -> dot
+    this.things = new Map(); // state key -> dot
     this.updateCount = 0;
-    this.bubbleOwners = new Set(); // who has a bubble keeps it, so that it can be read
+    this.bubbleOwners = new Set(); // these agents keep their bubbles, so that the user can finish reading
     this.center = [0, 0];
-    this.scale = 0; // pixels for one step; 0 is to be chosen
+    this.scale = 0; // pixels per world unit; 0 forces a new fit
     this.autoFit = true;
-    this.includeOutliers = false; // with those who are far from the others
+    this.includeOutliers = false; // whether the fit includes dots that are far from the rest
     this.frameRequest = 0;
     this.lastFrameTime = 0;
     this.#addPointerListeners(onClick);
@@ -34,23 +42,24 @@ export class WorldMap {
     }).observe(canvas);
   }
 
+  /** Reload the theme's colors from the style sheet. */
   updateColors() {
     const style = getComputedStyle(document.documentElement);
-    const cache = {}; // to ask the style costs more than to write a name
+    const cache = {}; // reading a computed style costs more than drawing a label
     this.themeColor = (name) => (cache[name] ??= style.getPropertyValue(`--${name}`).trim());
     const probe = new OffscreenCanvas(1, 1).getContext("2d");
-    const { width, height } = this.canvas; // which would be black until there is a scene
+    const { width, height } = this.canvas; // paint the canvas too, or it is black until the first scene
     for (const ctx of [probe, this.ctx])
       Object.assign(ctx, { fillStyle: this.themeColor("panel") }).fillRect(0, 0, width, height);
     [this.backgroundPixel] = new Int32Array(probe.getImageData(0, 0, 1, 1).data.buffer);
     this.requestDraw();
   }
 
-  /** Shows a scene, with marked agents and the ways that some have gone. */
+  /** Display a scene. `marked` lists the ids of agents to highlight, and `tracks` the paths to draw as lines. */
   show(scene, marked, tracks) {
     const { dots } = this;
     this.updateCount++;
-    // Of thousands, few have changed since the last time.
+    // There may be thousands of agents, so update only the changed ones if the scene is the same.
     for (const id of scene === this.content.scene ? scene.dirtyAgents : [...dots.keys(), ...scene.agents.keys()])
       if (scene.agents.has(id)) dots.set(id, updateDot(dots.get(id), scene.lookOf(id), scene.agents.get(id)));
       else dots.delete(id);
@@ -108,6 +117,7 @@ export class WorldMap {
     }, { passive: false });
   }
 
+  /** Return [world position, agent id or null, thing or undefined] for a pointer event. */
   #hitTest(event) {
     const box = this.canvas.getBoundingClientRect();
     const [left, top] = [event.clientX - box.left, event.clientY - box.top];
@@ -123,13 +133,14 @@ export class WorldMap {
     return [[Math.round(x), Math.round(y)], nearest && !nearest.key ? nearest.id : null, thing];
   }
 
+  /** Set the scale and center so that the bounding box of the dots fills the canvas. */
   #fitViewport(width, height) {
     let [left, right, low, high] = this.box;
     if (left > right) [left, right, low, high] = [-10, 10, -10, 10];
     const idealScale = Math.min((width - 70) / Math.max(10, right - left), (height - 50) / Math.max(10, high - low));
     const center = [(left + right) / 2, (low + high) / 2];
     const offsetPixels = Math.hypot(center[0] - this.center[0], center[1] - this.center[1]) * this.scale;
-    // It does not breathe with every step.
+    // Keep the viewport while it is close enough, or the map would shift and zoom whenever an agent moves.
     if (this.scale && this.scale <= idealScale && this.scale > idealScale * 0.75 && offsetPixels < 40) return;
     this.scale = idealScale * 0.97;
     this.center = center;
@@ -167,7 +178,8 @@ export class WorldMap {
 
     const { radius } = this;
     const [size, background] = [2 * Math.round(radius * ratio), themeColor("panel")];
-    const snapToPixel = (middle, pixels) => Math.round(middle * ratio - pixels / 2) / ratio; // whole pixels are only copied
+    // A sprite that is aligned to device pixels is copied without resampling.
+    const snapToPixel = (middle, pixels) => Math.round(middle * ratio - pixels / 2) / ratio;
     const drawSprite = ({ look, left, top }, pixels = size, cssSize = pixels / ratio) =>
       ctx.drawImage(spriteOf(look, pixels, background), snapToPixel(left, pixels), snapToPixel(top, pixels), cssSize, cssSize);
     if (radius >= MIN_SPRITE_RADIUS) for (const dot of visibleDots) drawSprite(dot);
@@ -178,9 +190,9 @@ export class WorldMap {
       Object.assign(ctx, { strokeStyle: themeColor("mark"), lineWidth: 2 }).stroke();
       drawSprite(dot, 2 * Math.round(MAX_RADIUS * ratio));
     }
-    // What is said lies above all else, but names make room for it.
+    // Bubbles are drawn last, on top, but they reserve their space first so that labels avoid them.
     const bubbles = this.#layOutBubbles(labels, markedDots, width, height);
-    // A name may cover a thing that has none.
+    // A label may cover a thing that has no label of its own.
     const needsLabelSpace = (dot) => !markedDots.includes(dot) && (dot.look.label || !dot.look.key);
     const labeledDots = radius < MIN_LABEL_RADIUS ? [] : visibleDots.filter(needsLabelSpace);
     for (const { left, top } of [...markedDots, ...labeledDots]) labels.reserve(left, top, radius - 2);
@@ -190,7 +202,7 @@ export class WorldMap {
     for (const drawBubble of bubbles) drawBubble();
   }
 
-  /** Moves all a part of their way, and returns the people and things that are seen. Comes again until they arrive. */
+  /** Advance the animation by one frame, and return the visible dots. Requests frames until all dots have arrived. */
   #animate(now, width, height) {
     const easing = reducedMotion.matches ? 1 : 1 - Math.exp(-Math.min(100, now - this.lastFrameTime) / 200);
     const { scale, center: [centerX, centerY], radius = 0 } = this;
@@ -211,14 +223,15 @@ export class WorldMap {
     };
     this.areas.forEach(advance);
     for (const dot of this.points) if (advance(dot)) visibleDots.push(dot);
-    // Who stand in one place stand around it.
+    // Dots at the same position are spread around it in a spiral, so that they do not hide each other.
     const crowdSizes = new Map();
     for (const dot of radius < MIN_SPRITE_RADIUS ? [] : visibleDots) {
       const positionKey = dot.target[0] * 65_537 + dot.target[1], crowdIndex = crowdSizes.get(positionKey) ?? 0;
       crowdSizes.set(positionKey, crowdIndex + 1);
       if (dot.crowdIndex !== crowdIndex) [dot.crowdIndex, moving] = [crowdIndex, true];
     }
-    // The more are seen, the smaller each is; but not by each who comes or goes. Few stand closer, to have names.
+    // The radius shrinks as more dots are visible. A few dots get less spacing, so that they are large enough for
+    // labels. Small changes are ignored, or every dot would resize whenever one enters or leaves the view.
     const spacing = Math.min(6, 3.5 + visibleDots.length / 120);
     const idealRadius = Math.min(MAX_RADIUS, Math.max(1.6, Math.sqrt((width * height) / (visibleDots.length + 1)) / spacing));
     if (Math.abs(idealRadius - radius) > idealRadius / 8) [this.radius, moving] = [idealRadius, true];
@@ -242,7 +255,7 @@ export class WorldMap {
     if (text && labels.allocate([[x, y]], ctx.measureText(text).width, 13)) ctx.fillText(text, x, y + 11);
   }
 
-  /** Finds room for what some say, and returns for each a function that draws it. */
+  /** Allocate space for the speech bubbles that fit, and return a function for each that draws it. */
   #layOutBubbles(labels, markedDots, width, height) {
     const { ctx, themeColor, content: { scene } } = this;
     const maxBubbles = Math.min(MAX_BUBBLES, Math.ceil((width * height) / 60_000));
@@ -278,7 +291,7 @@ export class WorldMap {
     return drawCallbacks;
   }
 
-  /** Thousands of dots are written as pixels, with the ground, which is several times as fast as to draw them. */
+  /** Write the background and the dots directly as pixels. For thousands of dots, this is several times faster. */
   #drawPixels(dots, ratio) {
     const { width, height } = this.canvas;
     if (this.image?.width !== width || this.image.height !== height) {
@@ -291,7 +304,7 @@ export class WorldMap {
     for (const { left: x, top: y, pixel } of dots) {
       const left = Math.round(x * ratio - size / 2), top = Math.round(y * ratio - size / 2);
       if (left < 0 || top < 0 || left + size > width || top + size > height) continue;
-      // For so few pixels a call of fill would take twice as long.
+      // For so few pixels, calling fill() would take twice as long as this loop.
       for (let row = top; row < top + size; row++)
         for (let offset = row * width + left, end = offset + size; offset < end; offset++) pixels[offset] = pixel;
     }
@@ -303,7 +316,7 @@ export class WorldMap {
     const minStep = 56 / this.scale;
     const power = 10 ** Math.ceil(Math.log10(minStep / 5));
     const step = Math.max(1, [1, 2, 5].map((factor) => factor * power).find((candidate) => candidate >= minStep) ?? 10 * power);
-    // Lines are counted: at the end of the world, a number may be the same after a step.
+    // Count the lines instead of stepping to a limit: at huge coordinates, adding a step may not change a float.
     const lines = (from, pixels) =>
       Array.from({ length: Math.ceil(pixels / (step * this.scale)) }, (_, n) => (Math.ceil(from / step) + n) * step);
     const [left, bottom] = [this.center[0] - width / 2 / this.scale, this.center[1] - height / 2 / this.scale];
@@ -314,7 +327,7 @@ export class WorldMap {
     ctx.beginPath();
     for (const x of lines(left, width)) {
       const pixel = Math.round(toScreen([x, 0])[0]) + 0.5;
-      if (pixel < 40) continue; // there stand the numbers of the other axis
+      if (pixel < 40) continue; // leave room for the labels of the y axis
       ctx.moveTo(pixel, 0);
       ctx.lineTo(pixel, height - 18);
       if (pixel < width - 20) ctx.fillText(formatNumber(x), pixel - ctx.measureText(formatNumber(x)).width / 2, height - 5);
@@ -330,7 +343,12 @@ export class WorldMap {
   }
 }
 
-/** Returns a dot, or a new one, with a look and a goal: `x` and `y` are on its way, `left` and `top` on the canvas. */
+/**
+ * Set the look and target position of a dot, creating the dot if it is undefined, and return it.
+ *
+ * `x` and `y` are its animated world position, `dx` and `dy` its pixel offset in a crowd, and `left` and `top` its
+ * position on the canvas.
+ */
 function updateDot(dot, look, target) {
   dot ??= { x: target[0], y: target[1], dx: 0, dy: 0, left: 0, top: 0, crowdIndex: 0, look: null, target, pixel: 0 };
   if (dot.look !== look) dot.pixel = styleOf(look).pixel;
@@ -339,7 +357,7 @@ function updateDot(dot, look, target) {
   return dot;
 }
 
-/** Returns a text as the few lines of a bubble. */
+/** Wrap text into at most MAX_BUBBLE_LINES lines. Truncated text ends with an ellipsis. */
 function wrapBubbleText(ctx, text) {
   const lines = [""];
   for (const word of text.match(/\S{1,20}\s*/gu)) {
@@ -350,7 +368,7 @@ function wrapBubbleText(ctx, text) {
   return lines.slice(0, MAX_BUBBLE_LINES).map((line, index) => line.trim() + (isTruncated(index) ? " …" : ""));
 }
 
-/** Room for names and bubbles; one that has none is left out. */
+/** Tracks the occupied rectangles of one frame, so that labels and bubbles do not overlap. */
 class LabelLayout {
   constructor(ctx, width, height, themeColor) {
     Object.assign(this, { ctx, width, height, themeColor, occupied: [] });
@@ -360,7 +378,7 @@ class LabelLayout {
     this.occupied.push([x - radius, y - radius, 2 * radius, 2 * radius]);
   }
 
-  /** Returns the first of some corners at which a box has room, which is taken then. */
+  /** Occupy a rectangle at the first of the top-left `corners` where it fits, and return that corner or undefined. */
   allocate(corners, width, height) {
     const corner = corners.find(([left, top]) => {
       const overlaps = ([l, t, w, h]) => left < l + w && l < left + width && top < t + h && t < top + height;
@@ -371,6 +389,7 @@ class LabelLayout {
     return corner;
   }
 
+  /** Draw a dot's label below, beside or above it. If there is no room, skip the label unless `always` is set. */
   drawLabel({ look: { label }, left: x, top: y }, gap, font, colorName, always = false) {
     const ctx = Object.assign(this.ctx, { font, fillStyle: this.themeColor(colorName), strokeStyle: this.themeColor("panel") });
     const width = ctx.measureText(label).width;

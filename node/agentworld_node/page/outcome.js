@@ -1,6 +1,7 @@
-// What became of the people in two moments, and the file by which a moment of another world comes here.
+// Compare the agents' statistics in two scenes, and save and load scenes as files.
 //
-// The page asks nobody but its own gateway, and that asks no other one for it. So a person carries the moment over.
+// The page contacts only its own gateway, which does not proxy to other gateways. To compare two worlds, the user
+// therefore saves a scene on the page of one and loads it on the page of the other.
 
 import { $, el, download } from "./dom.js";
 import { fetchState } from "./gateway.js";
@@ -14,7 +15,7 @@ const FORMAT = "agent-world moment 1";
 const MAX_FILE_BYTES = 256 * 2 ** 20;
 const STATISTICS = ["sum", "median", "least", "most"];
 
-/** Shows the figures of each column that are not the same in two scenes, which have these names. */
+/** Show the statistics of each census column that differs between two scenes. `names` are the scenes' labels. */
 export function showOutcome(scenes, names) {
   const columnsByScene = scenes.map((scene) => {
     const columns = buildCensus(scene).columns.filter(({ stats }) => stats);
@@ -33,7 +34,7 @@ export function showOutcome(scenes, names) {
   $("outcome").replaceChildren(el("table", {}, el("thead", {}, headerRow), ...parts));
 }
 
-/** Returns the scene in a file; throws for what is none. */
+/** Load a scene from a saved file. Throws if the file is too large, has another format, or is damaged. */
 async function loadScene(file) {
   if (file.size > MAX_FILE_BYTES) throw new Error("it is too large");
   const { format, world, height, time, ...state } = fromJson(await file.text());

@@ -1,4 +1,4 @@
-// The lists: agents, modules with their charts, events, and the activity along the slider.
+// The panels for events, changes and modules, with line charts and the activity histogram along the slider.
 
 import { diffTableRows, diffScenes } from "./changes.js";
 import { $, formatTime, setCurrent, el, formatTimestamp, syncChildren } from "./dom.js";
@@ -7,14 +7,20 @@ import { tableHeading, stateTables } from "./tables.js";
 import { scheduleDraw } from "./view.js";
 import { involvesAgent, isNumber, formatNumber, decodeModuleState, filterIdOf, describeRow, formatValue } from "./world.js";
 
-const [MAX_EVENTS, MAX_EVENTS_IN_LARGE_WORLD] = [100, 25]; // the second among thousands, whose rows are all new each time
-const LARGE_WORLD_REFRESH_MS = 1000; // these stay so long: to make them costs the map a frame
+// With thousands of agents, every row is new on each redraw, so the live list is shorter.
+const [MAX_EVENTS, MAX_EVENTS_IN_LARGE_WORLD] = [100, 25];
+const LARGE_WORLD_REFRESH_MS = 1000; // rebuilding that list costs the map a frame, so it is throttled
 const MAX_CHANGES = 300;
-const [MAX_MODULE_ROWS, MAX_MODULE_ROWS_WITHOUT_MAP] = [12, 48]; // the second where there is no map
+// The number of rows that are shown of each list in a module's state.
+const [MAX_MODULE_ROWS, MAX_MODULE_ROWS_WITHOUT_MAP] = [12, 48];
 const PLACEHOLDER_ROW = {};
 const canHover = matchMedia("(hover: hover)");
 
-/** Shows the newest events, a row for each action; rows do not move away below a pointer or the focus. */
+/**
+ * Show the newest event rows that match the filters.
+ *
+ * The live list is frozen while it is hovered or focused, so that rows do not move away under the user.
+ */
 export function showEvents(scene, selection, select, isLive) {
   const list = $("events");
   const query = $("search").value.trim().toLowerCase();
@@ -47,11 +53,12 @@ export function showEvents(scene, selection, select, isLive) {
   }, (item, row) => row !== PLACEHOLDER_ROW && setCurrent(item.firstChild, row === selection.row));
 }
 
-/** Shows where two moments of a world differ. */
+/** Show the differences between two scenes. `rowChanges` holds the table rows that differ. */
 export function showChanges(oldScene, newScene, rowChanges, select) {
   const query = $("filter").value.trim().toLowerCase();
   const renderKey = [oldScene, oldScene.height, newScene, newScene.height, rowChanges.entries, query];
-  if ($("changes").renderKey?.every((input, index) => input === renderKey[index])) return; // rows stay, and with them the focus
+  // Rebuilding an unchanged list would lose the focus.
+  if ($("changes").renderKey?.every((input, index) => input === renderKey[index])) return;
   $("changes").renderKey = renderKey;
   const block = ({ height }) => `block ${formatNumber(height)}`;
   const worldName = $("world").textContent;
@@ -79,7 +86,7 @@ export function showChanges(oldScene, newScene, rowChanges, select) {
   $("changes").replaceChildren(...lines, ...(footer ? [el("li", { className: "message" }, footer)] : []));
 }
 
-/** Shows what each module keeps, and one of its numbers as a line; `choose` shows all that one keeps. */
+/** Show each module's state, table sizes and a chart of one of its numbers. `select` opens a module's details. */
 export function showModules(scene, select) {
   const ids = [...new Set([scene.versions, scene.modules, scene.series].flatMap((source) => [...source.keys()]))].sort();
   $("modules-title").replaceChildren("Modules ", el("span", { textContent: ids.length ? "" : "none yet" }));
@@ -116,7 +123,7 @@ export function showModules(scene, select) {
 const SVG_NAMESPACE = "http://www.w3.org/2000/svg";
 const [CHART_WIDTH, CHART_HEIGHT] = [300, 60];
 
-/** Draws [height, number] in a box, with a mark at the block `marked`. */
+/** Draw [height, value] points as an SVG line chart in `box`, with a vertical marker at the height `marked`. */
 export function drawLine(box, points, name, marked) {
   if (!box.firstChild) {
     const svg = document.createElementNS(SVG_NAMESPACE, "svg");
@@ -141,7 +148,7 @@ export function drawLine(box, points, name, marked) {
   list.replaceChildren(...pairs.flatMap(toElements));
 }
 
-/** Shows how much happened along the slider; refusals are red. */
+/** Draw the histogram of actions along the slider, with refusals in red. Bars outside `from`..`to` are dimmed. */
 export function showActivity(buckets, from, to, lastHeight) {
   const canvas = $("activity");
   const [width, ratio] = [canvas.clientWidth, devicePixelRatio];
@@ -151,6 +158,7 @@ export function showActivity(buckets, from, to, lastHeight) {
   ctx.scale(ratio, ratio);
   const style = getComputedStyle(document.documentElement);
   const [soft, bad] = ["--soft", "--bad"].map((name) => style.getPropertyValue(name));
+  // Scale to the 97th percentile, so that a few spikes do not flatten the other bars.
   const limit = buckets.map(({ actions }) => actions).sort((a, b) => a - b)[Math.floor(buckets.length * 0.97)] || 1;
   const bucketWidth = (((buckets[1]?.height ?? lastHeight) - (buckets[0]?.height ?? 0)) / Math.max(1, lastHeight)) * width;
   for (const bucket of buckets) {

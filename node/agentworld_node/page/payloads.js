@@ -1,10 +1,13 @@
-// What is wrong with a payload, by the JSON Schema that a module has for it: the same as payloads.py of the node says.
+// Client-side validation of action payloads against the JSON Schemas that modules declare.
+//
+// The checks and messages match those of the node's payloads.py.
 
 import { encode, hex, toJson } from "./wire.js";
 
 const isObject = (value) => Object.getPrototypeOf(value ?? 0) === Object.prototype;
 const TYPES = {
-  // the size of a value of this type, its words, and the names of its limits
+  // Each entry is [measure, description, minimum keyword, maximum keyword, preposition, unit]. `measure` returns false
+  // for a value of another type, and otherwise the quantity that the limits apply to.
   integer: [(value) => ["number", "bigint"].includes(typeof value) && value, "a whole number", "minimum", "maximum", "from"],
   string: [(value) => typeof value === "string" && [...value].length, "text", "minLength", "maxLength", "of", " characters"],
   array: [(value) => Array.isArray(value) && value.length, "a list", "minItems", "maxItems", "of", " items"],
@@ -12,7 +15,7 @@ const TYPES = {
   object: [isObject, "an object"],
 };
 
-/** Returns why modules would refuse a payload, in a sentence; nothing when their description takes it. */
+/** Return a sentence that explains why a module would refuse the payload, or "" if it matches every schema. */
 export function findSchemaViolation(description, kind, payload) {
   for (const [id, { actions }] of Object.entries(description?.modules ?? {})) {
     const { properties = {}, required = [], additionalProperties } = Object.hasOwn(actions, kind) ? actions[kind] : {};
@@ -41,10 +44,10 @@ function matchesSchema(schema, value) {
   return !itemSchema || Object.values(value).every((item) => matchesSchema(itemSchema, item));
 }
 
-/** Returns text as it is, and other values as JSON. */
+/** Return a string unchanged, "" for undefined, and any other value as JSON. */
 export const toDisplayText = (value) => (typeof value === "string" ? value : value === undefined ? "" : toJson(value));
 
-/** Returns what a value should be, such as "a whole number from 1 to 10"; nothing where it may be any. */
+/** Describe the values that a schema allows, such as "a whole number from 1 to 10". Returns "" if it allows any. */
 export function describeSchema(schema) {
   if (schema.enum) return `one of ${schema.enum.map(toDisplayText).join(", ")}`;
   const [name, nullable] = [schema.type].flat();

@@ -1,14 +1,17 @@
-// All that is kept about the people of a world, in columns. Runs in Node.js, too.
+// Build the census: a table with a row for each agent, and a column for each value that is stored by agent id.
+//
+// Columns are discovered in resources, module tables and module state. The work is written as generators, so that it
+// can be time-sliced in large worlds without stalling the map. This module also runs in Node.js.
 
 import { namedParts } from "./changes.js";
 import { isCollection, isNumber, isInlineValue, decodeModuleState, formatValue } from "./world.js";
 
 const MAX_COLUMNS = 24;
 export const NEIGHBOR_DISTANCE = 10;
-const SLICE_SIZE = 250; // people who are counted without a break
+const SLICE_SIZE = 250; // agents that are processed between two yields
 const [SLICE_MS, SLICE_DELAY_MS] = [2, 16];
 
-/** Calls a function with each item and its place, with breaks. */
+/** Call `callback` with each item and its index, and yield after every SLICE_SIZE items. */
 function* forEachInSlices(items, callback) {
   let index = 0;
   for (const item of items) {
@@ -17,7 +20,7 @@ function* forEachInSlices(items, callback) {
   }
 }
 
-/** Returns all that may be kept by the names of agents, as [name, how its keys in the state begin, rows]. */
+/** Return every collection of a scene that may be keyed by agent id, as [name, state key prefix, Map]. */
 function columnSources({ tableRows, modules, resources }) {
   const sources = [["has", "resource/", resources]];
   for (const [name, rows] of tableRows) if (rows && !name.endsWith("/map")) sources.push([name, `row/${name}/`, rows]);
@@ -31,11 +34,17 @@ function columnSources({ tableRows, modules, resources }) {
   return sources;
 }
 
-/** Returns for each place how many of the others are near it. */
+/**
+ * Return, for each position, the number of other positions within NEIGHBOR_DISTANCE.
+ *
+ * Positions are bucketed in a grid, so that each is compared only with those in the nine surrounding cells.
+ */
 function* countNeighbors(positions) {
   const grid = new Map();
-  const cellKey = (x, y) => (Math.floor(x / NEIGHBOR_DISTANCE) * 4099 + Math.floor(y / NEIGHBOR_DISTANCE)) | 0; // whole numbers are found faster
-  // Who stand in one place are one spot: else a crowd would take the square of its number.
+  // Integer keys are faster to look up than strings.
+  const cellKey = (x, y) => (Math.floor(x / NEIGHBOR_DISTANCE) * 4099 + Math.floor(y / NEIGHBOR_DISTANCE)) | 0;
+  // Equal positions are merged into one spot, or a crowd would take quadratic time. A spot's `near` starts at -1,
+  // because an agent is not its own neighbor.
   const spots = [];
   yield* forEachInSlices(positions, ([x, y]) => {
     const cellSpots = grid.get(cellKey(x, y)) ?? grid.set(cellKey(x, y), []).get(cellKey(x, y));
@@ -49,6 +58,7 @@ function* countNeighbors(positions) {
   return spots.map(({ near }) => near);
 }
 
+/** Add the agents of each spot in `others` to the `near` count of every spot in `spots` that is close enough. */
 function addNeighbors(spots, others = []) {
   for (const spot of spots)
     for (const { x, y, count } of others)
@@ -57,10 +67,11 @@ function addNeighbors(spots, others = []) {
 
 const ascending = (a, b) => (a < b ? -1 : a > b ? 1 : 0);
 
-/** Returns sum, median, least and most of the numbers among values; nothing where there are none. */
+/** Return {sum, median, least, most} of the numbers among `values`, or undefined if there are none. */
 function computeStats(values) {
   const numbers = values.filter(isNumber);
   if (!numbers.length) return undefined;
+  // Typed arrays sort faster, but the sum of large values is exact only with BigInt.
   const isSmall = numbers.every((value) => value < 2 ** 36 && value > -(2 ** 36));
   const sorted = isSmall ? new Float64Array(numbers).sort() : numbers.map(BigInt).sort(ascending);
   const sum = sorted.reduce((a, b) => a + b);
@@ -68,12 +79,14 @@ function computeStats(values) {
 }
 
 /**
- * Returns the `names` of the people of a scene, and `columns` with `values` in their order. A column has an `id`, a
- * short `name`, the `prefix` of the keys of the state that it comes from, and `figures` if it has numbers.
+ * Build the census of a scene synchronously: its `height`, the agents' `names`, and the `columns`.
+ *
+ * A column has an `id`, a short `name`, `values` in the order of `names`, the `prefix` of the state keys that it comes
+ * from, and `stats` if it contains numbers.
  */
 export const buildCensus = (scene) => runFor(censusSteps(scene), Infinity);
 
-/** Goes on with a work for some time, and returns its result if it has one by then. */
+/** Advance a generator for up to `ms` milliseconds. Returns its result, or undefined if it has not finished. */
 function runFor(generator, ms) {
   for (const until = performance.now() + ms; performance.now() < until; ) {
     const { done, value } = generator.next();
@@ -87,7 +100,7 @@ function* censusSteps(scene) {
   const addValue = (column, index, value) => {
     const isRecord = isCollection(value) && !(Array.isArray(value) && (column.depth || isInlineValue(value)));
     const fields = isRecord && column.depth < 2 && Object.keys(value);
-    // What is kept by the names of others, such as friends, is one column.
+    // A nested record that is keyed by other agents, such as a list of friends, stays a single column.
     if (!fields || (column.depth && fields.some((field) => scene.agents.has(field)))) {
       if (!column.values && columns.length < MAX_COLUMNS) columns.push(Object.assign(column, { values: Array(names.length) }));
       if (column.values) column.values[index] = value;
@@ -110,13 +123,14 @@ function* censusSteps(scene) {
   return { height, names, columns: [...columns, { id: "position", name: "position", values: positions }] };
 }
 
-/** Returns the first of some places in a column by the order of its values; those without one come last either way. */
+/** Sort `indexes` by their `values`, and return the first `limit`. Empty values come last in both directions. */
 export function sortedIndexes(indexes, values, isDescending, limit = Infinity) {
   const sortKey = (value) => (isNumber(value) || value === undefined ? value : isInlineValue(value) && isNumber(value?.[0])
     ? value[0] : isCollection(value) ? Object.keys(value).length : formatValue(value));
   const [sortKeys, sign] = [values.map(sortKey), isDescending ? -1 : 1];
   const group = (key) => (key === undefined || key === "" ? 2 : isNumber(key) ? 0 : 1);
   const compare = (a, b) => group(sortKeys[a]) - group(sortKeys[b]) || sign * ascending(sortKeys[a], sortKeys[b]);
+  // To avoid sorting thousands of rows, keep only the best candidates and skip any index that sorts after them.
   let [best, cutoff] = [[], null];
   for (const index of indexes) {
     if (cutoff === null || compare(index, cutoff) < 0) best.push(index);
@@ -127,7 +141,11 @@ export function sortedIndexes(indexes, values, isDescending, limit = Infinity) {
 
 const censusCache = new WeakMap();
 
-/** Returns the census of a scene. That of thousands is some seconds old, and made anew between the frames of the map. */
+/**
+ * Return a cached census of a scene, and refresh it if it is stale.
+ *
+ * In a large world, the result may be a few seconds old, because it is rebuilt in slices between the map's frames.
+ */
 export function recentCensus(scene) {
   const [cached, { size }] = [censusCache.get(scene), scene.agents];
   const store = (census) => censusCache.set(scene, { ...census, builtAt: performance.now() });
@@ -138,7 +156,7 @@ export function recentCensus(scene) {
   };
   if (cached && (cached.height === scene.height || performance.now() - cached.builtAt < Math.min(2000, size - 200))) return cached;
   if (cached && size > SLICE_SIZE) {
-    cached.builtAt = Infinity; // it is good until there is the next one
+    cached.builtAt = Infinity; // do not start another rebuild while this one is running
     step(censusSteps(scene));
   } else store(buildCensus(scene));
   return censusCache.get(scene);

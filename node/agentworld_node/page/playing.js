@@ -1,4 +1,4 @@
-// Somebody's own part in the world: joining, walking, acting and messages.
+// The user's participation in the world: joining, walking, acting and reading messages.
 
 import { createActionForm, confirmAction, createJoinForms } from "./acting.js";
 import { ActionNotTaken } from "./client.js";
@@ -11,15 +11,16 @@ const MAIL_INTERVAL_MS = 3000;
 
 let map = null;
 
-/** Names the map in whose middle people join. */
+/** Set the map at whose center new agents join. */
 export const setMap = (worldMap) => (map = worldMap);
 
 const unreadCount = ({ mail = [], read }) => mail.filter(({ key }) => key > read).length;
 const withUnreadCount = (text, count) => (count ? `${text} · ${count} new` : text);
 const personSelect = el("select", { id: "who", ariaLabel: "Who acts" });
 const mailList = el("ul", { id: "mail", ariaLabel: "Messages" });
-let reopen = () => {}; // shows the forms anew
+let reopen = () => {}; // rebuilds the acting panel
 
+/** Show the acting panel: the forms for joining, or the mail and the action form of the active agent. */
 export function showActing(select) {
   const { me, live, selection, description } = view;
   reopen = (options) => select({ acting: true, ...options });
@@ -36,7 +37,7 @@ export function showActing(select) {
   const hint = el("p", { className: "soft" }, "Tap or click on the map to walk, or use the arrow keys there.");
   const focused = document.activeElement;
   showDetails(me.id, people, mailList, createActionForm(me, description, recipient, recentActions.map(({ payload }) => payload)), hint);
-  if (focused?.isConnected) focused.focus({ preventScroll: true }); // an input that was moved into the new form
+  if (focused?.isConnected) focused.focus({ preventScroll: true }); // the input was moved into the new form
   readMail(me.person);
 }
 
@@ -45,6 +46,7 @@ async function leave() {
   await view.me.act("agent.leave", {}).then(refreshPeople).catch((error) => notify(error.message));
 }
 
+/** Check which of the user's agents are in the world, and notify the user if the active one has left. */
 async function refreshPeople() {
   const { me } = view;
   const [id, count] = [me.id, me.people?.length];
@@ -68,7 +70,7 @@ function renderMessage({ value: { from, body } }) {
 async function readMail(person) {
   if (!person) return;
   await view.me.readMail(person).then(scheduleDraw, (error) => {
-    // Where the gateway does not answer, the first line says so.
+    // Other errors are ignored, because the header already reports an unreachable gateway.
     if (error instanceof ActionNotTaken) notify(`Old messages cannot be removed: ${error.message}`);
   });
 }
@@ -103,11 +105,13 @@ onDraw(() => {
   document.title = count ? `(${count}) ${me.world}` : me.world;
 });
 
-// Also on a hidden page: others want to write to its people. Of those who do not act, one is looked after each time.
+// Poll the mail even while the tab is hidden, or a full mailbox could refuse messages. Each poll covers the active
+// agent and, in turn, one of the user's other agents.
 let pollIndex = 0;
 setInterval(() => {
   const { me, live } = view;
   if (!live) return;
-  if (!me.people || me.people.some(({ id }) => !live.agents.has(id))) refreshPeople().catch(() => {}); // or next time
+  // A failure is retried by the next poll.
+  if (!me.people || me.people.some(({ id }) => !live.agents.has(id))) refreshPeople().catch(() => {});
   new Set([me.person, me.people?.[pollIndex++ % me.people.length]]).forEach(readMail);
 }, MAIL_INTERVAL_MS);

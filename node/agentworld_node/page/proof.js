@@ -1,10 +1,18 @@
-// What a world says, proved from the hash of its genesis: rules of docs/wire.md. Runs in browsers and in Node.js.
+// Light-client verification of membership directories, block certificates and state proofs.
+//
+// Trust starts at the genesis hash. The genesis contains the first membership directory (the signed list of
+// validators), the governance keys of each directory sign the next one, and a quorum of its validators signs each
+// block. A Merkle proof then links a value to the state root of a block. The rules are specified in
+// docs/protocol/wire.md.
+//
+// This module runs in browsers and in Node.js.
 
 import { contentId, decode, encode, hex, requireEd25519, utf8 } from "./wire.js";
 
 /**
- * The number of messages and their fields in order, as far as they are read. Behind a colon is what a field holds; one
- * with a question mark may be absent.
+ * The schema of each wire message: its schema number, then its field names in order, up to the last one that we read.
+ *
+ * "name:type" is a nested message, "name:type[]" is a list of them, and "name?" is a trailing field that may be absent.
  */
 export const MESSAGE_FIELDS = {
   genesis: [9, "world_id", "created_at_ms", "parameters", "directory:directory"],
@@ -45,7 +53,7 @@ export const MESSAGE_FIELDS = {
 };
 
 /**
- * A block, its actions, and the votes for it; docs/wire-messages.md describes all fields.
+ * A block with its batch of actions and its certificate of votes. See docs/protocol/wire-messages.md for all fields.
  * @typedef {{
  *   block: {
  *     world_id: string, height: number, timestamp_ms: number, proposer_id: string, state_root: string,
@@ -58,7 +66,7 @@ export const MESSAGE_FIELDS = {
 
 const PRECOMMIT = 2;
 
-/** Throws an Error that says what is wrong, unless something holds. */
+/** Throw an Error with `message` unless `condition` is truthy. */
 export function check(condition, message) {
   if (!condition) throw new Error(message);
 }
@@ -66,7 +74,7 @@ export function check(condition, message) {
 const isEqual = (a, b) => hex(encode(a)) === hex(encode(b));
 const isUnique = (list) => new Set(list).size === list.length;
 
-/** Returns a message from a decoded list, which it keeps as `encoded`. */
+/** Convert a decoded CBOR list to an object with the fields of the message `name`. `encoded` keeps the list. */
 function parseMessage(name, list) {
   const [number, ...fields] = MESSAGE_FIELDS[name];
   const requiredCount = fields.filter((field) => !field.endsWith("?")).length;
@@ -82,32 +90,38 @@ function parseMessage(name, list) {
   return message;
 }
 
-/** Returns the message that bytes encode; throws for bytes that are not its only encoding. */
+/** Decode the wire message `name`. Throws if `bytes` are not the canonical encoding of such a message. */
 export function decodeMessage(name, bytes) {
   const list = decode(bytes);
   check(hex(encode(list)) === hex(bytes), `is no ${name}: there is a shorter encoding`);
   return parseMessage(name, list);
 }
 
-/** True if a signature fits bytes and a public key. */
+/** Return whether `signature` is a valid Ed25519 signature of `bytes` by `publicKey`. */
 export async function verifySignature(publicKey, signature, bytes) {
   const subtle = await requireEd25519();
   const key = await subtle.importKey("raw", publicKey, "Ed25519", false, ["verify"]);
   return subtle.verify("Ed25519", key, signature, bytes);
 }
 
+/** Return the bytes that a signature covers: a domain prefix for the kind and world, then the unsigned message. */
 const signedBytes = (kind, world, unsigned) =>
   Uint8Array.of(...utf8.encode(`agentworld/v1/${kind}/${world}`), 0, ...encode(unsigned));
 
-// Directories: who may sign. The governance of each one signs the next.
+// Membership directories.
 
 const SIGNATURES_INDEX = MESSAGE_FIELDS.directory.findIndex((field) => String(field).startsWith("signatures"));
 const unsignedDirectory = ({ encoded }) => encoded.map((item, index) => (index === SIGNATURES_INDEX ? [] : item));
 
-/** Returns the hash by which blocks and the next epoch name a directory. */
+/** Return the hash by which blocks and the next directory refer to a directory. It excludes the signatures. */
 export const directoryHash = (directory) => contentId(encode(unsignedDirectory(directory)));
 
-/** Throws unless a directory may follow another one. */
+/**
+ * Throw unless the membership directory `next` is a valid successor of `previous`.
+ *
+ * The previous governance must have signed it. If it changes the governance keys or threshold, the new governance must
+ * have signed it as well.
+ */
 export async function checkNextDirectory(previous, next) {
   check(next.world_id === previous.world_id, "the directory is of another world");
   check(next.epoch === previous.epoch + 1, `the directory after epoch ${previous.epoch} has the epoch ${next.epoch}`);
@@ -136,6 +150,7 @@ function governanceChanged(previous, next) {
   return !isEqual(summarize(previous), summarize(next));
 }
 
+/** Throw unless a directory is well-formed. This does not check its signatures or its predecessor. */
 function checkDirectoryStructure({ members, governance, revoked, ...directory }) {
   const keys = members.flatMap((member) => member.keys);
   const revokedIds = revoked.map((entry) => entry.key_id);
@@ -158,7 +173,7 @@ function checkDirectoryStructure({ members, governance, revoked, ...directory })
   }
 }
 
-/** Throws unless a quorum of a directory has signed exactly this block. */
+/** Throw unless the certificate has valid votes for exactly this block from a quorum of the directory's members. */
 export async function checkBlock({ block, certificate }, directory) {
   const hash = contentId(encode(block.encoded));
   check(block.world_id === directory.world_id, "the block is of another world");
@@ -186,16 +201,21 @@ export async function checkBlock({ block, certificate }, directory) {
   check(isQuorum, "the votes are no quorum");
 }
 
-// The state tree: a path of nodes leads from the state root to the value.
+// State proofs. A proof is the list of tree nodes on the path from the state root to a key.
 
 const nibbleAt = (key, index) => (index & 1 ? key[index >> 1] & 15 : key[index >> 1] >> 4);
+/** Return whether the first `depth` nibbles of `key` equal those of `prefix`. */
 function hasPrefix(prefix, key, depth) {
   if (2 * key.length < depth) return false;
   for (let index = 0; index < depth; index++) if (nibbleAt(prefix, index) !== nibbleAt(key, index)) return false;
   return true;
 }
 
-/** Returns the bytes that a key has under a state root, or null if it is proved that there are none. */
+/**
+ * Verify a Merkle proof against a state root, and return the encoded value of `key`.
+ *
+ * Returns null if the proof shows that the key does not exist. Throws if the proof is invalid.
+ */
 export function verifyStateProof(root, key, nodes) {
   let expectedHash = root;
   let value = null;
@@ -207,6 +227,11 @@ export function verifyStateProof(root, key, nodes) {
   return value;
 }
 
+/**
+ * Look up `key` in one encoded tree node, and return [hash of the next node, value].
+ *
+ * The hash is null if the path ends at this node. The value is null unless the node is a leaf that contains the key.
+ */
 function followNode(bytes, key) {
   if (decode(bytes)[0] === MESSAGE_FIELDS.tree_leaf[0]) {
     const { keys, values } = decodeMessage("tree_leaf", bytes);
@@ -217,6 +242,7 @@ function followNode(bytes, key) {
   if (!hasPrefix(prefix, key, depth)) return [null, null];
   const slot = 2 * key.length === depth ? 0 : 1 + nibbleAt(key, depth);
   if (!((slots >> slot) & 1)) return [null, null];
+  // `slots` is a bitmap, and `children` holds a 32-byte hash for each bit that is set.
   let childIndex = 0;
   for (let bit = 0; bit < slot; bit++) childIndex += (slots >> bit) & 1;
   return [hex(children.subarray(32 * childIndex, 32 * childIndex + 32)), null];

@@ -1,4 +1,4 @@
-// The table of the people, which sorts by a click.
+// The table of agents, which is sorted by clicking a column header.
 
 import { $, setCurrent, el, syncChildren } from "./dom.js";
 import { renderBadge } from "./looks.js";
@@ -12,7 +12,8 @@ const canHover = matchMedia("(hover: hover)");
 let order = { by: "name", isDescending: false };
 let lastRenderKey = [];
 
-// Among thousands a hundred rows cost the map ten frames each time. So they are made for who scrolls.
+// With thousands of agents, rendering a hundred rows costs the map ten frames on each redraw. Only the visible rows are
+// therefore rendered until the user scrolls.
 const scrollBox = $("agents").closest(".scroll");
 let visibleRows = MAX_ROWS;
 function updateVisibleRows() {
@@ -23,7 +24,7 @@ function updateVisibleRows() {
 scrollBox.onscroll = updateVisibleRows;
 new ResizeObserver(updateVisibleRows).observe(scrollBox);
 
-/** Makes a row have a button for each cell {id, text, click, title, isNumber}; they stay, and with them the focus. */
+/** Render cells, each {id, text, click, title, isNumber, sorted}, as buttons. Reusing the buttons keeps the focus. */
 function renderCells(row, cells, role = "cell") {
   const create = () => el("div", { role }, el("button", { className: "plain" }));
   syncChildren(row, cells, ({ id }) => id, create, (cell, { text, click, title = text, isNumber = false, sorted = null }) => {
@@ -35,14 +36,14 @@ function renderCells(row, cells, role = "cell") {
   });
 }
 
-/** Shows the people whose names contain what is searched for, with all that is kept about them. */
+/** Show the agents whose names match the search field, with all columns of the census. */
 export function showPeople(scene, selection, select) {
   const [query, list, census] = [$("find").value.trim().toLowerCase(), $("agents"), recentCensus(scene)];
   if (census.height !== scene.height) scheduleDraw();
   const limit = census.names.length > LARGE_WORLD_AGENTS ? visibleRows : MAX_ROWS;
   const renderKey = [scene, query, order, limit, census, selection];
   if (renderKey.every((item, index) => item === lastRenderKey[index])) return;
-  // Rows do not change their places below a pointer.
+  // Keep the order while the list is hovered, so that rows do not move away under the pointer.
   const isFrozen = canHover.matches && list.matches(":hover") && renderKey.slice(0, 4).every((item, index) => item === lastRenderKey[index]);
   lastRenderKey = isFrozen ? renderKey.slice(0, 4) : renderKey;
   const [{ names }, isTown] = [census, document.body.classList.contains("town")];

@@ -1,4 +1,4 @@
-// What modules keep, as tables.
+// Render module state, table rows and object data as HTML tables.
 
 import { tableCell, el, keyValueTable } from "./dom.js";
 import { isCollection, isNumber, isInlineValue, formatNumber, formatValue } from "./world.js";
@@ -6,8 +6,10 @@ import { isCollection, isNumber, isInlineValue, formatNumber, formatValue } from
 const [NAME, VALUE] = [Symbol("name"), Symbol("value")];
 
 /**
- * Returns a value as tables: one for all single values in it, and one of up to `most` rows for each list. With its
- * `key` in the state, a click on a number shows it as a line.
+ * Render a value as a list of elements: one table for all inline fields, and one for each nested collection.
+ *
+ * `key` is the value's state key, which lets a click on a number open its chart. A collection with more than `maxRows`
+ * rows is truncated, and gets a button that calls `onShowAll`.
  */
 export function stateTables(state, maxRows, key, onShowAll) {
   const line = (...path) => ({ key, path });
@@ -25,17 +27,21 @@ export function stateTables(state, maxRows, key, onShowAll) {
   return [...(inlineRows.length ? [keyValueTable(inlineRows)] : []), ...lists];
 }
 
-/** Returns the title of a table with the number of its rows. */
+/** Create the heading of a table, with its number of rows. */
 export const tableHeading = (name, count) =>
   el("h4", {}, name, el("span", { textContent: ` ${formatNumber(count)} ${count === 1 ? "row" : "rows"}` }));
 
-/** Returns a value for a cell; a number with a line is a button that shows it. */
+/** Return the content of a cell. A number with a `line` becomes a button that opens this chart. */
 function cellContent(value, line) {
   if (!isNumber(value)) return formatValue(value);
   return line ? el("button", { className: "plain", textContent: formatNumber(value), title: "Show as a line", line }) : value;
 }
 
-/** Returns a table with a line for each [name, row]; `choose` gets a name that is clicked on. */
+/**
+ * Create a table from [name, row] entries.
+ *
+ * `select` is called with a name that the user clicks. `line(name, column)` describes the chart of a number.
+ */
 export function rowTable(entries, { isNamed = true, select, line } = {}) {
   const link = (name) => el("button", { className: "plain", textContent: name, onclick: () => select(name) });
   const renderName = select ? link : (name) => name;
@@ -51,13 +57,13 @@ export function rowTable(entries, { isNamed = true, select, line } = {}) {
   return el("table", { className: "rows" }, ...(hasHeader ? [el("tr", {}, ...head)] : []), ...bodyRows);
 }
 
-/** Returns the cell, which shows a long text as far as it goes, and all of it to who points at it. */
+/** Give a cell its full text as a tooltip, because long text is clipped to one line. Returns the cell. */
 function withTooltip(cell) {
   cell.title = cell.textContent;
   return cell;
 }
 
-/** Returns a table of what has changed, from lists of [path, before, after]. */
+/** Create a table of changes from a list of [path, before, after]. */
 export function changeTable(changes) {
   const side = (value, missing) => tableCell(value === undefined ? missing : cellContent(value));
   const name = (path) => el("th", { scope: "row", textContent: path.join(" ") });

@@ -1,15 +1,15 @@
-// Which moment is shown: the sliders, Play and Compare, and the address that names them.
+// Navigation through history: the sliders, playback, comparison, and the URL fragment that records them.
 
 import { $, el, formatTimestamp } from "./dom.js";
 import { backfillHistory, fetchBlocks, HISTORY_BLOCKS, refreshRowCounts, fetchScene } from "./gateway.js";
 import { draw, scheduleDraw, notify, onDraw, currentScene, view } from "./view.js";
 import { formatNumber } from "./world.js";
 
-const SLOW_NOTICE_DELAY_MS = 2000; // after which a person wants to know why nothing happens
-const REPLAY_BLOCKS = 200; // blocks that Play goes back from now
+const SLOW_NOTICE_DELAY_MS = 2000; // a load that takes longer than this shows a notice
+const REPLAY_BLOCKS = 200; // how far Play rewinds when it starts from the live scene
 const PREFETCH_BLOCKS = 128;
 
-const pendingLoads = { height: null, other: null }; // for each slider what is being read
+const pendingLoads = { height: null, other: null }; // the AbortController of each slider's current load
 let playTimer = 0;
 let playQueue = [];
 
@@ -29,12 +29,12 @@ function showTime(height, time) {
 
 onDraw((scene) => pendingLoads.height || showTime(scene.height, scene.time));
 
-/** Returns the world where a slider stands, or null if it has moved on or the moment cannot be shown. */
+/** Load the scene for a slider's position. Returns null if the slider has moved on or the load has failed. */
 async function loadForSlider(slider, height) {
   pendingLoads[slider]?.abort();
   if (slider === "height") pastHistoryLoad.abort();
   const controller = (pendingLoads[slider] = new AbortController());
-  await new Promise((resolve) => setTimeout(resolve, 120)); // where the slider only passes, nothing is read
+  await new Promise((resolve) => setTimeout(resolve, 120)); // debounce while the slider is being dragged
   if (controller.signal.aborted) return null;
   const notice = `The state of block ${formatNumber(height)} is computed from the blocks before it …`;
   const slowTimer = setTimeout(() => notify(notice, controller), SLOW_NOTICE_DELAY_MS);
@@ -53,6 +53,7 @@ async function loadForSlider(slider, height) {
   }
 }
 
+/** Display the scene at a height. At the latest height, return to the live scene unless a comparison is open. */
 async function goToHeight(height) {
   stopPlayback();
   if (height >= view.live.height && !view.compared) return goLive();
@@ -67,9 +68,9 @@ async function goToHeight(height) {
   draw();
 }
 
-let pastHistoryLoad = new AbortController(); // what was before the moment of the past
+let pastHistoryLoad = new AbortController(); // aborts the history load of the past scene
 
-/** Adds to what is shown what happened before: that takes longer, and nobody has to wait for it. */
+/** Load the earlier events of a scene in the background, so that the scene itself is displayed without delay. */
 export function loadHistory(scene) {
   const controller = new AbortController();
   if (scene === view.past) pastHistoryLoad = controller;
@@ -80,17 +81,17 @@ export function loadHistory(scene) {
 
 const compare = async (height) => compareWith(await loadForSlider("other", height));
 
-/** Compares what is shown with a scene, which has a `world` if it is of another one. */
+/** Compare the displayed scene with `scene`, which has a `world` property if it was loaded from a file. */
 export async function compareWith(scene) {
-  if (scene?.world) pendingLoads.other?.abort(); // a block that is still read would take its place
+  if (scene?.world) pendingLoads.other?.abort(); // a pending load would replace the scene from the file
   if (scene) view.compared = scene;
-  // What is compared stands still.
+  // A comparison needs a fixed height, so leave the live scene.
   if (scene && !view.past) await goToHeight(currentScene().height);
   updateUrl();
   draw();
 }
 
-/** Writes into the address what is shown, so that it can be shared. */
+/** Write the displayed heights to the URL fragment, so that the view can be shared as a link. */
 function updateUrl() {
   const { compared, past } = view;
   const rangeStart = compared && !compared.world ? `${compared.height}-` : "";
@@ -153,7 +154,7 @@ $("compare").onclick = () => {
 $("live").onclick = goLive;
 $("play").onclick = togglePlayback;
 
-/** Shows the moments that the address names. */
+/** Display the block (#300) or the comparison (#45-300) in the URL fragment. */
 export async function openUrlFragment() {
   const [, first, last] = location.hash.match(/^#(\d+)(?:-(\d+))?$/) ?? [];
   if (!view.live || !first) return;

@@ -1,27 +1,33 @@
-// What the page shows of which moment. Controls change it, and then have it drawn.
+// The shared state of the user interface. Controls modify `view`, and then call `draw` or `scheduleDraw`.
 
 import { $ } from "./dom.js";
 
 const DRAW_DELAY_MS = 250;
 
 export const view = {
-  live: null, // the newest scene, which the stream changes
-  past: null, // the one that is shown instead
-  compared: null, // the one that this is compared with
-  selection: {}, // {agent}, {module}, {object}, {entry}, {row}, {line}, {block: true} or {acting: true}
+  live: null, // the latest scene, which the block stream updates
+  past: null, // an earlier scene that is displayed instead of the live one
+  compared: null, // the scene that the displayed one is compared with
+  // The subject of the details panel: {agent}, {module}, {object}, {entry} (a table row), {row} (an event row), {line}
+  // (a chart), {block: true} or {acting: true}.
+  selection: {},
   me: null,
   canAct: true,
-  isGuest: false, // the page was opened with a link of `agentworld share`
-  description: null, // what can be done now
+  isGuest: false, // whether the page was opened with a link from `agentworld share`
+  description: null, // the schemas of the actions that the world currently accepts
   validators: [],
-  buckets: [], // what happened in each span of the slider
+  buckets: [], // the activity histogram along the slider
 };
 
 export const currentScene = () => view.past ?? view.live;
 
 const notices = new Map();
 
-/** Says something about a topic; no text takes it back. What is said of other topics stays: it may not be read yet. */
+/**
+ * Show a notice, replacing the previous one of its topic. An empty text removes it.
+ *
+ * Notices of other topics stay, because the user may not have read them yet.
+ */
 export function notify(text, topic = "") {
   if (text) notices.set(topic, text);
   else notices.delete(topic);
@@ -34,7 +40,7 @@ $("notice").onclick = () => [...notices.keys()].forEach((topic) => notify("", to
 const renderers = [];
 let drawTimer = 0;
 
-/** Has a function called with the scene whenever the page is drawn. */
+/** Register a function that is called with the displayed scene on every redraw. */
 export const onDraw = (render) => renderers.push(render);
 
 export function draw() {
@@ -43,5 +49,5 @@ export function draw() {
   if (currentScene()) for (const render of renderers) render(currentScene());
 }
 
-/** Draws soon: lists are drawn at most four times a second. */
+/** Schedule a redraw. Requests are coalesced, so that lists are redrawn at most four times a second. */
 export const scheduleDraw = () => (drawTimer ||= setTimeout(draw, DRAW_DELAY_MS));

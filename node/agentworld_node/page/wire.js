@@ -1,4 +1,6 @@
-// Deterministic CBOR, BLAKE3, and signed actions, as docs/wire.md describes them. Runs in browsers and in Node.js.
+// Wire format primitives: deterministic CBOR, JSON with 64-bit integers, BLAKE3, and action signing.
+//
+// The formats are specified in docs/protocol/wire.md. This module runs in browsers and in Node.js.
 
 /** @type {(bytes: Uint8Array) => string} */
 export const hex = (bytes) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
@@ -8,7 +10,10 @@ export const utf8 = new TextEncoder();
 const utf8Decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
 /**
- * Returns the one encoding of a value: null, a boolean, whole number, text, bytes, list, or map with text as keys.
+ * Return the canonical CBOR encoding of a value.
+ *
+ * The value may be null, a boolean, an integer, a string, a Uint8Array, an array, or an object with string keys. Throws
+ * for any other value, and for an integer that does not fit into 64 bits.
  * @param {any} value
  * @returns {Uint8Array}
  */
@@ -18,6 +23,7 @@ export function encode(value) {
   return Uint8Array.from(out);
 }
 
+/** Append the head of a CBOR item (its major type and argument) in the shortest form. */
 function writeHead(out, major, number) {
   const n = BigInt(number);
   const power = n < 24n ? -1 : [8n, 16n, 32n, 64n].findIndex((bits) => n >> bits === 0n);
@@ -47,7 +53,8 @@ function writeValue(out, value) {
     for (const item of value) writeValue(out, item);
   } else if (typeof value === "object") {
     const keys = Object.keys(value).map((key) => [hex(encode(key)), key]);
-    keys.sort(([a], [b]) => a.length - b.length || (a < b ? -1 : 1)); // the shorter first
+    // Canonical order: shorter keys first, then bytewise.
+    keys.sort(([a], [b]) => a.length - b.length || (a < b ? -1 : 1));
     writeHead(out, 5, keys.length);
     for (const [, key] of keys) {
       writeValue(out, key);
@@ -57,7 +64,9 @@ function writeValue(out, value) {
 }
 
 /**
- * Returns the value that bytes encode; numbers beyond 2^53 become BigInt. Throws for what is no CBOR of ours.
+ * Decode one CBOR value. Integers beyond 2^53 become BigInt.
+ *
+ * Throws if the input is truncated, has trailing bytes, or uses floats, tags or indefinite lengths.
  * @param {Uint8Array} bytes
  * @returns {any}
  */
@@ -93,15 +102,18 @@ export function decode(bytes) {
   return value;
 }
 
-const BIGINT_MARKER = `${Math.random()} `; // before large numbers in JSON: no text of others begins with it
+// JSON.parse and JSON.stringify cannot handle BigInt, so large integers pass through them as strings with this prefix.
+// The prefix is random, so that a string from another source is not mistaken for such an integer.
+const BIGINT_MARKER = `${Math.random()} `;
 
 /**
- * Returns the value of a text in JSON; numbers beyond 2^53 become BigInt, as by `decode`.
+ * Parse JSON without losing precision. Integers beyond 2^53 become BigInt, as in `decode`.
  * @param {string} text
  * @returns {any}
  */
 export function fromJson(text) {
-  // Nonces have 16 digits, and are below 2^53 for as long as they do not begin with 9.
+  // Fast path for text without large integers. Nonces are common and have 16 digits, so the pattern lets 16-digit
+  // numbers pass unless they start with 9: all others are below 2^53.
   if (!/(^|[\s:,[-])(9|\d\d)\d{15}/.test(text)) return JSON.parse(text);
   const marked = text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|[^\s"[\]{}:,]+/g, (token) =>
     /^-?\d{16,}$/.test(token) && !Number.isSafeInteger(Number(token)) ? `"${BIGINT_MARKER}${token}"` : token);
@@ -111,7 +123,7 @@ export function fromJson(text) {
 }
 
 /**
- * Returns a value as text in JSON, with BigInt as numbers, which `JSON.stringify` refuses.
+ * Serialize a value as JSON. Unlike `JSON.stringify`, this accepts BigInt and writes it as a number.
  * @param {any} value
  * @returns {string}
  */
@@ -120,10 +132,12 @@ export function toJson(value) {
   return text.replace(new RegExp(`"${BIGINT_MARKER}(-?\\d+)"`, "g"), "$1");
 }
 
+// BLAKE3, which WebCrypto does not provide. The names follow its specification.
 const IV = [0x6a09e667, 0xbb67ae85, 0x3c6ef372, 0xa54ff53a, 0x510e527f, 0x9b05688c, 0x1f83d9ab, 0x5be0cd19];
 const MESSAGE_PERMUTATION = [2, 6, 3, 10, 7, 0, 4, 13, 1, 11, 12, 5, 9, 14, 15, 8];
 const [CHUNK_START, CHUNK_END, PARENT, ROOT] = [1, 2, 4, 8];
 
+/** Run the BLAKE3 compression function on a block of 16 words, and return the new chaining value. */
 function compress(chainingValue, words, counter, size, flags) {
   const state = Uint32Array.of(...chainingValue, ...IV.slice(0, 4), counter, 0, size, flags);
   const rotateRight = (x, n) => (x >>> n) | (x << (32 - n));
@@ -145,6 +159,11 @@ function compress(chainingValue, words, counter, size, flags) {
   return state.slice(0, 8).map((x, i) => x ^ state[i + 8]);
 }
 
+/**
+ * Return the chaining value of the BLAKE3 subtree over `bytes`.
+ *
+ * `counter` is the index of its first 1024-byte chunk. `rootFlag` is ROOT for the whole input, and 0 for a part of it.
+ */
 function hashSubtree(bytes, counter, rootFlag) {
   if (bytes.length > 1024) {
     let leftLength = 1024;
@@ -165,7 +184,7 @@ function hashSubtree(bytes, counter, rootFlag) {
 }
 
 /**
- * Returns the content id of bytes: their BLAKE3 in hexadecimal.
+ * Return the content id of `bytes`, which is their BLAKE3 hash in hexadecimal.
  * @param {Uint8Array} bytes
  * @returns {string}
  */
@@ -175,13 +194,13 @@ export function contentId(bytes) {
   return hex(new Uint8Array(out.buffer));
 }
 
-/** What signs and checks is not there: the message says what has it. */
+/** Ed25519 is not available in this environment. The message tells the user where it is. */
 export class CannotSign extends Error {}
 
 /** @type {Promise<typeof crypto.subtle> | undefined} */
 let ed25519Probe;
 
-/** Returns what signs and checks; throws CannotSign. */
+/** Return WebCrypto's `subtle` interface, or reject with CannotSign if it does not support Ed25519. */
 export const requireEd25519 = () => (ed25519Probe ??= probeEd25519());
 
 async function probeEd25519() {
@@ -194,7 +213,11 @@ async function probeEd25519() {
   return subtle;
 }
 
-/** Returns a signed action, ready to be posted; `key` is a private key of WebCrypto, `publicKey` its 32 bytes. */
+/**
+ * Build and sign an action, and return its `id` and the encoded `bytes` to post.
+ *
+ * `key` is a WebCrypto private key, and `publicKey` is the raw 32-byte public key.
+ */
 export async function signAction({ world, actor, kind, payload, nonce, time, key, publicKey }) {
   const body = encode(payload);
   const empty = new Uint8Array();

@@ -1,4 +1,6 @@
-// Serves the example, and passes /v1/ on to a gateway, as a web server would: node serve.js [GATEWAY [PORT]]
+// Serve the example page, and proxy /v1/ to a gateway as a production web server would.
+//
+// Usage: node serve.js [GATEWAY [PORT]]
 
 import { createReadStream } from "node:fs";
 import http from "node:http";
@@ -13,11 +15,13 @@ const files = new Map([
 
 const server = http.createServer((incoming, response) => {
   const { url = "", method } = incoming;
-  const { host = "", origin, cookie, ...headers } = incoming.headers; // the first three are of this server alone
+  // These three headers are meant for this server, so they are not forwarded.
+  const { host = "", origin, cookie, ...headers } = incoming.headers;
   const { type, file } = files.get(url) ?? {};
-  // Behind `//` stands another host, and `..` leads to other files: their scripts would run as those of this page.
+  // Forward only paths under /v1/. A URL that starts with `//` names another host, and `..` reaches other files.
+  // Scripts from there would run with the origin of this page.
   const address = url.startsWith("/v1/") ? new URL(url, gateway) : null;
-  // Other websites can give their names the address of this machine.
+  // Check the Host header to prevent DNS rebinding, in which another site points its name at this machine.
   if (!/^(localhost|127\.0\.0\.1)(:\d+)?$/.test(host)) response.writeHead(403).end();
   else if (file) {
     response.setHeader("Content-Type", `${type}; charset=utf-8`);
@@ -28,7 +32,7 @@ const server = http.createServer((incoming, response) => {
       upstreamResponse.pipe(response);
     });
     upstream.on("error", () => (response.headersSent ? response.destroy() : response.writeHead(502).end()));
-    response.on("close", () => upstream.destroy()); // who leaves follows no more
+    response.on("close", () => upstream.destroy()); // end the event stream when the browser disconnects
     incoming.pipe(upstream);
   } else response.writeHead(404).end();
 });
