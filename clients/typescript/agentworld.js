@@ -29,7 +29,8 @@ function writeHead(out, major, number) {
   const power = n < 24n ? -1 : [8n, 16n, 32n, 64n].findIndex((bits) => n >> bits === 0n);
   if (power === -1 && n >= 24n) throw new RangeError(`${n} has more than 64 bits`);
   out.push((major << 5) | (power < 0 ? Number(n) : 24 + power));
-  for (let bitsLeft = power < 0 ? 0 : 8 * 2 ** power; bitsLeft > 0; bitsLeft -= 8) out.push(Number((n >> BigInt(bitsLeft - 8)) & 255n));
+  for (let bitsLeft = power < 0 ? 0 : 8 * 2 ** power; bitsLeft > 0; bitsLeft -= 8)
+    out.push(Number((n >> BigInt(bitsLeft - 8)) & 255n));
 }
 
 function writeBytes(out, major, bytes) {
@@ -90,7 +91,10 @@ function decode(bytes) {
       argument = wide <= Number.MAX_SAFE_INTEGER ? Number(wide) : wide;
     }
     if (major === 0) return argument;
-    if (major === 1) return typeof argument === "bigint" || argument === Number.MAX_SAFE_INTEGER ? -1n - BigInt(argument) : -1 - argument;
+    if (major === 1)
+      return typeof argument === "bigint" || argument === Number.MAX_SAFE_INTEGER
+        ? -1n - BigInt(argument)
+        : -1 - argument;
     if (major === 2) return readBytes(argument).slice();
     if (major === 3) return utf8Decoder.decode(readBytes(argument));
     if (major === 6 || argument > bytes.length) throw new TypeError("is no value of a world");
@@ -169,7 +173,13 @@ function hashSubtree(bytes, counter, rootFlag) {
     let leftLength = 1024;
     while (leftLength * 2 < bytes.length) leftLength *= 2;
     const leftHash = hashSubtree(bytes.subarray(0, leftLength), counter, 0);
-    return compress(IV, [...leftHash, ...hashSubtree(bytes.subarray(leftLength), counter + leftLength / 1024, 0)], 0, 64, PARENT | rootFlag);
+    return compress(
+      IV,
+      [...leftHash, ...hashSubtree(bytes.subarray(leftLength), counter + leftLength / 1024, 0)],
+      0,
+      64,
+      PARENT | rootFlag,
+    );
   }
   let chainingValue = IV;
   for (let offset = 0; offset === 0 || offset < bytes.length; offset += 64) {
@@ -225,7 +235,10 @@ async function signAction({ world, actor, kind, payload, nonce, time, key, publi
     encode([1, world, id, actor, kind, body, contentId(body), nonce, time, signature, publicKey]);
   const id = contentId(encodeAction("", empty));
   const bytesToSign = Uint8Array.of(...utf8.encode(`agentworld/v1/action/${world}`), 0, ...encodeAction(id, empty));
-  return { id, bytes: encodeAction(id, new Uint8Array(await (await requireEd25519()).sign("Ed25519", key, bytesToSign))) };
+  return {
+    id,
+    bytes: encodeAction(id, new Uint8Array(await (await requireEd25519()).sign("Ed25519", key, bytesToSign))),
+  };
 }
 
 // Generate agents' signing keys, and read them from the PEM files that all agent-world programs use.
@@ -409,7 +422,10 @@ async function checkNextDirectory(previous, next) {
   check(next.previous_hash === directoryHash(previous), "the directory follows another one");
   checkDirectoryStructure(next);
   const revocations = new Set(next.revoked.map((entry) => `${entry.key_id} ${entry.statement}`));
-  check(previous.revoked.every((entry) => revocations.has(`${entry.key_id} ${entry.statement}`)), "a revocation was undone");
+  check(
+    previous.revoked.every((entry) => revocations.has(`${entry.key_id} ${entry.statement}`)),
+    "a revocation was undone",
+  );
   const keys = new Map([...previous.governance, ...next.governance].map((key) => [key.key_id, key]));
   const signers = next.signatures.map((entry) => entry.key_id);
   check(isUnique(signers), "a key has signed the directory twice");
@@ -422,12 +438,18 @@ async function checkNextDirectory(previous, next) {
   for (const directory of [previous, next]) {
     const validSigners = directory.governance.filter((key) => signers.includes(key.key_id) && !revoked(directory, key));
     const meetsThreshold = validSigners.length >= directory.governance_threshold;
-    check(meetsThreshold || (directory === next && !governanceChanged(previous, next)), "too few have signed the directory");
+    check(
+      meetsThreshold || (directory === next && !governanceChanged(previous, next)),
+      "too few have signed the directory",
+    );
   }
 }
 
 function governanceChanged(previous, next) {
-  const summarize = ({ governance, governance_threshold: threshold }) => [threshold, ...governance.map((key) => key.key_id).sort()];
+  const summarize = ({ governance, governance_threshold: threshold }) => [
+    threshold,
+    ...governance.map((key) => key.key_id).sort(),
+  ];
   return !isEqual(summarize(previous), summarize(next));
 }
 
@@ -441,7 +463,10 @@ function checkDirectoryStructure({ members, governance, revoked, ...directory })
   check(directory.activation_delay >= 0 && directory.activation_delay <= 1024, "the directory has a wrong delay");
   const { expires_at_ms: expires, governance_threshold: threshold } = directory;
   check(expires === null || expires > directory.issued_at_ms, "the directory expires before it was issued");
-  check(members.length && members.every((member) => member.weight >= 1 && member.keys.length), "the directory lacks members");
+  check(
+    members.length && members.every((member) => member.weight >= 1 && member.keys.length),
+    "the directory lacks members",
+  );
   check(totalWeight < 1n << 63n, "the weights are too large");
   check(threshold >= 1 && threshold <= governance.length, "the directory has a wrong threshold");
   const keyIdLists = [keys, governance].map((list) => list.map((key) => key.key_id));
@@ -552,7 +577,8 @@ function findSchemaViolation(description, kind, payload) {
     const names = Object.keys(properties);
     const has = (name) => Object.hasOwn(payload, name);
     const hint = `it takes ${names.join(", ") || "nothing"}`;
-    const unknown = additionalProperties === false ? Object.keys(payload).find((name) => !names.includes(name)) : undefined;
+    const unknown =
+      additionalProperties === false ? Object.keys(payload).find((name) => !names.includes(name)) : undefined;
     const missing = required.find((name) => !has(name));
     const invalid = names.find((name) => has(name) && !matchesSchema(properties[name], payload[name]));
     if (unknown !== undefined) return `${id} refuses it: ${kind} has no ${unknown}; ${hint}`;
@@ -781,7 +807,9 @@ export async function* follow({ gateway = "", from, kind = "", agent = "", signa
       restartIdleTimer();
       next ??= (await get(`${baseUrl}v1/status`, connection.signal)).head.height + 1;
       const query = new URLSearchParams({ from: next, ...(kind && { kind }), ...(agent && { agent }) });
-      const response = await request(`${baseUrl}v1/events?${query}`, "text/event-stream", { signal: connection.signal });
+      const response = await request(`${baseUrl}v1/events?${query}`, "text/event-stream", {
+        signal: connection.signal,
+      });
       for await (const { event, id, data } of readServerSentEvents(response.body, restartIdleTimer)) {
         lastContact = Date.now();
         if (event === "problem") throw new GatewayError(inWords(data.error), { ...data.error, retryable: false });

@@ -37,7 +37,8 @@ function withAgentStore(mode, operation) {
   });
 }
 
-const fetchEntry = async (key) => (await get(`v1/state?prefix=${key}&limit=1`)).entries.find((entry) => entry.key === key);
+const fetchEntry = async (key) =>
+  (await get(`v1/state?prefix=${key}&limit=1`)).entries.find((entry) => entry.key === key);
 
 /** The user's agents ("people") in one world. The inherited Agent members sign as the one that is active. */
 export class Player extends Agent {
@@ -99,9 +100,11 @@ export class Player extends Agent {
     return withAgentStore("readwrite", put).then(() => true, () => false);
   }
 
-  /** Store those of the agents that exist in this world, and switch to the first. Returns false if none exists. */
+  /** Store each given agent that exists in this world, and switch to the first. Returns false if none exists. */
   async adopt(agents) {
-    this.storedAgents.unshift(...agents.map(({ id, key, publicKey }) => ({ id, key, publicKey, used: Date.now(), read: "" })));
+    this.storedAgents.unshift(
+      ...agents.map(({ id, key, publicKey }) => ({ id, key, publicKey, used: Date.now(), read: "" })),
+    );
     await this.refresh();
     const adopted = this.people.filter((person) => agents.some(({ key }) => key === person.key));
     this.isStored = (await Promise.all(adopted.map((person) => this.store(person)))).every(Boolean);
@@ -123,7 +126,10 @@ export class Player extends Agent {
     const importedKeys = await Promise.all([...files].map(async (file) => readKey(await file.text())));
     const { entries } = importedKeys.length ? await fetchEntries("agent/", null) : { entries: [] };
     const byKey = new Map(importedKeys.map((item) => [hex(item.publicKey), item]));
-    const worldAgents = entries.map(({ key, value }) => ({ ...byKey.get(value.public_key), id: key.slice("agent/".length) }));
+    const worldAgents = entries.map(({ key, value }) => ({
+      ...byKey.get(value.public_key),
+      id: key.slice("agent/".length),
+    }));
     const matching = worldAgents.filter(({ key }) => key).sort((a, b) => (b.id === id) - (a.id === id));
     if (matching.length && (await this.adopt(matching.slice(0, MAX_IMPORTED_AGENTS)))) return "";
     // Reuse keys where possible. An agent that has left still owns its name under its old key, and an earlier attempt
@@ -138,7 +144,8 @@ export class Player extends Agent {
     this.pendingKey = null;
     await this.adopt([{ id, key, publicKey }]);
     if (pem && (saveKeyFile || !this.isStored)) download(`${id}.pem`, pem);
-    if (!this.isStored) return `This browser stores nothing for this page. To be ${id} again, join with the key's file.`;
+    if (!this.isStored)
+      return `This browser stores nothing for this page. To be ${id} again, join with the key's file.`;
     if (!Object.keys(look).length) return "";
     const lookCreated = this.act("object.create", { object_id: id, data: look });
     return lookCreated.then(() => "", (error) => `You have joined, without your icon and colour: ${error.message}`);
@@ -176,7 +183,9 @@ function requestKeys(address) {
   const cleanup = new AbortController();
   return new Promise((resolve) => {
     const onMessage = ({ source, origin: senderOrigin, data }) =>
-      source === popup && senderOrigin === origin && (data === "ready" ? popup.postMessage(KEY_TRANSFER, origin) : resolve(data));
+      source === popup &&
+      senderOrigin === origin &&
+      (data === "ready" ? popup.postMessage(KEY_TRANSFER, origin) : resolve(data));
     addEventListener("message", onMessage, { signal: cleanup.signal });
     const closedPoll = setInterval(() => popup.closed && resolve([]), 500);
     cleanup.signal.onabort = () => clearInterval(closedPoll);
@@ -202,7 +211,9 @@ export function confirmAction(question, confirmLabel) {
   document.body.append(dialog);
   dialog.showModal();
   for (const button of buttons) button.onclick = () => dialog.close(button.value);
-  return new Promise((resolve) => (dialog.onclose = () => resolve(dialog.returnValue === "yes"))).finally(() => dialog.remove());
+  return new Promise((resolve) => (dialog.onclose = () => resolve(dialog.returnValue === "yes"))).finally(() =>
+    dialog.remove(),
+  );
 }
 
 /** Create a form that calls `submit`, and shows the text that it returns or the error that it throws. */
@@ -232,7 +243,8 @@ const labeled = (text, input) => el("label", {}, text, input);
 
 const ICONS = ["🙂", "😎", "🧙", "🤖", "🦊", "🐻", "🐱", "🐸", "🦉", "🐙", "🌻", "⭐"];
 const COLORS = ["tomato", "orange", "gold", "seagreen", "teal", "royalblue", "orchid", "hotpink", "sienna"];
-const createSelect = (name, emptyLabel, values) => el("select", { name }, new Option(emptyLabel, ""), ...values.map((value) => new Option(value)));
+const createSelect = (name, emptyLabel, values) =>
+  el("select", { name }, new Option(emptyLabel, ""), ...values.map((value) => new Option(value)));
 
 /** Create the forms for joining a world. On success, `onJoined` is called with a notice for the user or "". */
 export function createJoinForms(me, position, onJoined) {
@@ -250,17 +262,29 @@ export function createJoinForms(me, position, onJoined) {
   const saveKeyLabel = el("label", { className: "check" }, saveKeyFile, "Save my key as a file, too");
   const warning = "Otherwise the key is only in this browser. Safari deletes it after seven days without a visit.";
   const join = createForm([labeled("Name", name), looks, saveKeyLabel, el("small", {}, warning)], "Join", async () => {
-    const look = Object.fromEntries([icon, color].filter(({ value }) => value).map((input) => [input.name, input.value]));
+    const look = Object.fromEntries(
+      [icon, color].filter(({ value }) => value).map((input) => [input.name, input.value]),
+    );
     onJoined(await me.join(name.value.trim(), position, { files: file.files, saveKeyFile: saveKeyFile.checked, look }));
   });
   const hint = el("small", {}, "Choose them, then Join. Programs keep theirs in ~/.local/share/agentworld/.agents");
   join.append(el("h3", {}, "Somebody who is here already"), el("label", {}, "Files of keys", file, hint));
   const defaultAddress = location.host === "127.0.0.1:8080" ? "http://localhost:8080" : "http://127.0.0.1:8080";
-  const address = el("input", { type: "url", name: "address", required: true, pattern: "https?://.+", value: defaultAddress });
-  const importForm = createForm([labeled("Or mine at another address, as before a fork", address)], "Bring them", async () => {
-    if (!(await me.adopt(await requestKeys(address.value)))) throw new Error("nobody of this world has come");
-    onJoined("");
+  const address = el("input", {
+    type: "url",
+    name: "address",
+    required: true,
+    pattern: "https?://.+",
+    value: defaultAddress,
   });
+  const importForm = createForm(
+    [labeled("Or mine at another address, as before a fork", address)],
+    "Bring them",
+    async () => {
+      if (!(await me.adopt(await requestKeys(address.value)))) throw new Error("nobody of this world has come");
+      onJoined("");
+    },
+  );
   return LOOPBACK_HOSTS.includes(location.hostname) ? [join, importForm] : [join];
 }
 
@@ -303,7 +327,7 @@ function suggestKind(moduleKinds, recentActions) {
  * `recentActions`, each a {kind, payload}, provide example values. `to` is the default recipient of a message.
  */
 export function createActionForm(me, description, to, recentActions) {
-  const examples = Object.fromEntries(recentActions.map(({ kind, payload: readPayload }) => [kind, readPayload]));
+  const examples = Object.fromEntries(recentActions.map(({ kind, payload }) => [kind, payload]));
   const examplePayloads = { ...EXAMPLES, "message.send": { to, body: "hello" }, ...examples };
   const schemas = collectActionSchemas(description);
   const wildcards = [...schemas.keys()].filter((pattern) => pattern.endsWith("*"));
@@ -325,9 +349,17 @@ export function createActionForm(me, description, to, recentActions) {
     const schema = schemas.get(kind.value) ?? {};
     let inputs;
     [inputs, readPayload] = createPayloadInputs(schema, examplePayloads[kind.value], formState.inputs);
-    fieldBox.replaceChildren(kind.value ? el("p", {}, schema.description ?? "") : labeled("Kind", otherKind), ...inputs);
+    fieldBox.replaceChildren(
+      kind.value ? el("p", {}, schema.description ?? "") : labeled("Kind", otherKind),
+      ...inputs,
+    );
   };
-  kind.value = options.includes(lastKind) ? lastKind : suggestKind(options.filter((name) => !isBuiltIn(name)), recentActions);
+  kind.value = options.includes(lastKind)
+    ? lastKind
+    : suggestKind(
+        options.filter((name) => !isBuiltIn(name)),
+        recentActions,
+      );
   if (previous && [...options, ""].includes(previous.kind.value))
     [kind.value, formState.inputs] = [previous.kind.value, previous.inputs];
   kind.oninput = () => {

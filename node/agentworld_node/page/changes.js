@@ -1,7 +1,7 @@
 // Structural diffs of values and of scenes. This module also runs in Node.js.
 
 import { encode, hex } from "./wire.js";
-import { isCollection, isInlineValue, decodeModuleState, formatValue } from "./world.js";
+import { decodeModuleState, formatValue, isCollection, isInlineValue } from "./world.js";
 
 /**
  * Return the parts of a dictionary or list as a Map by name.

@@ -1,6 +1,6 @@
 // The selection, and the dispatch that renders it in the details panel. The default is the displayed block.
 
-import { showDetails, showAgent, showBlock, showTableRow, showModule, showObject, showEventRow } from "./details.js";
+import { showAgent, showBlock, showDetails, showEventRow, showModule, showObject, showTableRow } from "./details.js";
 import { $, el } from "./dom.js";
 import { showLine } from "./lines.js";
 import { showActing } from "./playing.js";

@@ -192,7 +192,9 @@ export async function* follow({ gateway = "", from, kind = "", agent = "", signa
       restartIdleTimer();
       next ??= (await get(`${baseUrl}v1/status`, connection.signal)).head.height + 1;
       const query = new URLSearchParams({ from: next, ...(kind && { kind }), ...(agent && { agent }) });
-      const response = await request(`${baseUrl}v1/events?${query}`, "text/event-stream", { signal: connection.signal });
+      const response = await request(`${baseUrl}v1/events?${query}`, "text/event-stream", {
+        signal: connection.signal,
+      });
       for await (const { event, id, data } of readServerSentEvents(response.body, restartIdleTimer)) {
         lastContact = Date.now();
         if (event === "problem") throw new GatewayError(inWords(data.error), { ...data.error, retryable: false });

@@ -7,9 +7,9 @@ import { invalidateDetails } from "./choosing.js";
 import { description, get } from "./client.js";
 import { trustGenesis } from "./details.js";
 import { $, formatTime } from "./dom.js";
-import { refreshRowCounts, followBlocks, loadGovernanceKeys, fetchScene } from "./gateway.js";
+import { fetchScene, followBlocks, loadGovernanceKeys, refreshRowCounts } from "./gateway.js";
 import { loadHistory } from "./time.js";
-import { draw, scheduleDraw, notify, view } from "./view.js";
+import { draw, notify, scheduleDraw, view } from "./view.js";
 
 const HEALTH_INTERVAL_MS = 3000;
 const RECONNECT_DELAY_MS = 2000;
@@ -23,7 +23,8 @@ let timelineHeight = 0; // the last block that the slider's activity histogram c
 /** Load the latest scene and start following blocks. Retries on failure, until a later call supersedes this one. */
 export async function connect() {
   const attempt = ++currentAttempt;
-  const scheduleReconnect = () => attempt === currentAttempt && setTimeout(() => attempt === currentAttempt && connect(), RECONNECT_DELAY_MS);
+  const scheduleReconnect = () =>
+    attempt === currentAttempt && setTimeout(() => attempt === currentAttempt && connect(), RECONNECT_DELAY_MS);
   stream?.close();
   try {
     const status = await get("v1/status");

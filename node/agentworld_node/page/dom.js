@@ -1,6 +1,6 @@
 // DOM helpers. Data from the world is untrusted, so it is always inserted as text and never parsed as HTML.
 
-import { isNumber, formatNumber } from "./world.js";
+import { formatNumber, isNumber } from "./world.js";
 
 export const $ = (id) => document.getElementById(id);
 
@@ -18,7 +18,8 @@ const dateTimeFormat = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium", t
 export const formatTime = (ms) => timeFormat.format(ms);
 
 /** Format a timestamp in milliseconds as the time of day, with the date unless it is today. */
-export const formatTimestamp = (ms) => (new Date(ms).toDateString() === new Date().toDateString() ? timeFormat : dateTimeFormat).format(ms);
+export const formatTimestamp = (ms) =>
+  (new Date(ms).toDateString() === new Date().toDateString() ? timeFormat : dateTimeFormat).format(ms);
 
 /**
  * Reconcile the children of `list` with `items`, matching them by `keyOf(item)`.

@@ -18,25 +18,33 @@ function createInput(name, schema, value, isRequired) {
   const choices = schema.enum ?? (type === "boolean" ? [false, true, ...(nullable ? [null] : [])] : null);
   if (choices) {
     const options = isRequired || "default" in schema ? choices : [undefined, ...choices];
-    const element = el("select", { name }, ...options.map((option) => el("option", { selected: option === value }, toDisplayText(option))));
+    const element = el(
+      "select",
+      { name },
+      ...options.map((option) => el("option", { selected: option === value }, toDisplayText(option))),
+    );
     return [element, () => options[element.selectedIndex]];
   }
   if (isPair(schema)) {
     const parts = [0, 1].map((index) => createInput(name, schema.items, value?.[index], isRequired));
     parts.forEach(([element], index) => (element.ariaLabel = `${name}, ${index ? "second" : "first"}`));
-    const readPair = () => (parts.some(([element]) => element.value) ? parts.map(([, readValue]) => readValue() ?? null) : undefined);
+    const readPair = () =>
+      parts.some(([element]) => element.value) ? parts.map(([, readValue]) => readValue() ?? null) : undefined;
     return [el("div", { className: "pair" }, ...parts.map(([element]) => element)), readPair];
   }
   const isText = (text) => type === "string" || (!type && !/^([[{"].*|-?(0|[1-9]\d*)|true|false|null)$/s.test(text));
-  const initialText = value === null ? "" : typeof value === "string" && !isText(value) ? toJson(value) : toDisplayText(value);
+  const initialText =
+    value === null ? "" : typeof value === "string" && !isText(value) ? toJson(value) : toDisplayText(value);
   const element = el("input", { name, value: initialText, required: isRequired && !nullable && type !== "string" });
-  if (type === "integer") Object.assign(element, { type: "number", min: schema.minimum ?? "", max: schema.maximum ?? "" });
+  if (type === "integer")
+    Object.assign(element, { type: "number", min: schema.minimum ?? "", max: schema.maximum ?? "" });
   else element.placeholder = { array: '["as", "JSON"]', object: '{"as": "JSON"}' }[type] ?? "";
   // An empty input then means null or "", if the type allows that.
   const emptyIsValue = isRequired || "default" in schema;
   const emptyValue = emptyIsValue && nullable ? null : emptyIsValue && type === "string" ? "" : undefined;
   const readNumber = () => (/^-?\d+$/.test(element.value) ? BigInt(element.value) : element.valueAsNumber);
-  const readValue = () => (isText(element.value) ? element.value : type === "integer" ? readNumber() : parseJson(name, element.value));
+  const readValue = () =>
+    isText(element.value) ? element.value : type === "integer" ? readNumber() : parseJson(name, element.value);
   return [element, () => (element.value === "" ? emptyValue : readValue())];
 }
 
@@ -52,8 +60,8 @@ const isPair = ({ type, items, minItems, maxItems }) =>
 export function createPayloadInputs({ properties, required = [] }, example = {}, inputs = new Map()) {
   const getOrCreate = (key, create) => inputs.get(key) ?? inputs.set(key, create()).get(key);
   if (!properties) {
-    const properties = { rows: 3, spellcheck: false, ariaLabel: "Payload, as JSON", value: toJson(example) };
-    const element = getOrCreate("", () => el("textarea", properties));
+    const attributes = { rows: 3, spellcheck: false, ariaLabel: "Payload, as JSON", value: toJson(example) };
+    const element = getOrCreate("", () => el("textarea", attributes));
     const box = el("details", { open: element.value !== "{}" }, el("summary", {}, element.ariaLabel), element);
     return [[box], () => parseJson("The payload", element.value)];
   }
@@ -66,6 +74,7 @@ export function createPayloadInputs({ properties, required = [] }, example = {},
     const hint = [schema.description, limits, !isRequired && "optional"].filter(Boolean).join(" · ");
     return { name, readValue, label: el("label", {}, name, element, el("small", {}, hint)) };
   });
-  const entries = () => fields.map(({ name, readValue }) => [name, readValue()]).filter(([, value]) => value !== undefined);
+  const entries = () =>
+    fields.map(({ name, readValue }) => [name, readValue()]).filter(([, value]) => value !== undefined);
   return [fields.map(({ label }) => label), () => Object.fromEntries(entries())];
 }

@@ -4,7 +4,7 @@ import { get, inWords } from "./client.js";
 import { fromJson } from "./wire.js";
 import { MAX_TABLE_ROWS, Scene } from "./world.js";
 
-export const HISTORY_BLOCKS = 255; // how many earlier blocks a scene shows the events of
+export const HISTORY_BLOCKS = 255; // a scene shows the events of this many earlier blocks
 const SCENE_PREFIXES = ["agent/", "object/", "modstate/", "active/", "resource/", "rows/"];
 // Limits on the module tables that a scene loads. Each response is at most 1 MiB.
 const [MAX_TABLES, MAX_ROW_REQUESTS] = [32, 48];
@@ -46,7 +46,8 @@ let governance = [];
 /** Load the current and previous governance keys. Agents with these keys are helpers, which the page hides. */
 export async function loadGovernanceKeys() {
   const directories = [await get("v1/directories/latest")];
-  while (directories.at(-1).epoch > 1 && directories.length < MAX_EPOCHS) directories.push(await get(`v1/directories/${directories.at(-1).epoch - 1}`));
+  while (directories.at(-1).epoch > 1 && directories.length < MAX_EPOCHS)
+    directories.push(await get(`v1/directories/${directories.at(-1).epoch - 1}`));
   governance = [...new Set(directories.flatMap((directory) => directory.governance.map((key) => key.public_key)))];
 }
 
@@ -65,7 +66,9 @@ async function fetchPrefixes(requestedHeight, [first, ...others], signal) {
  */
 export async function fetchState(requestedHeight, signal) {
   let { height, entries } = await fetchPrefixes(requestedHeight, SCENE_PREFIXES, signal);
-  const tables = entries.filter(({ key }) => key.startsWith("rows/")).map((entry) => [entry.key.slice(5), entry.value.count]);
+  const tables = entries
+    .filter(({ key }) => key.startsWith("rows/"))
+    .map((entry) => [entry.key.slice(5), entry.value.count]);
   tables.sort(([a, countA], [b, countB]) => b.endsWith("/map") - a.endsWith("/map") || countA - countB);
   const [unread, budget] = [[], { requestsLeft: MAX_ROW_REQUESTS }];
   let totalRows = 0;

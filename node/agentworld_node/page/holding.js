@@ -16,7 +16,10 @@ let probedSupervisor = null; // the URL of the supervisor that we last probed fo
 let commandCounter = 0;
 
 const paceLabel = el("span", { id: "pace" });
-const pauseButton = el("button", { id: "pause", onclick: () => sendCommand({ do: timeState.paused ? "run" : "pause" }) });
+const pauseButton = el("button", {
+  id: "pause",
+  onclick: () => sendCommand({ do: timeState.paused ? "run" : "pause" }),
+});
 const stepButton = el("button", { id: "step", textContent: "Step", onclick: () => sendCommand({ do: "step" }) });
 const speedSelect = el("select", { id: "faster", ariaLabel: "Speed of the world", title: "Speed of the world" });
 const controls = el("div", { id: "holding", role: "group", ariaLabel: "Time of the world", hidden: true });
@@ -28,7 +31,9 @@ $("state").after(paceLabel);
 $("state").parentElement.after(controls);
 
 async function postToSupervisor(body) {
-  const response = await (await fetch(`${timeState.control}/v1/time`, { method: "POST", body: JSON.stringify(body) })).json();
+  const response = await (
+    await fetch(`${timeState.control}/v1/time`, { method: "POST", body: JSON.stringify(body) })
+  ).json();
   if (response.error) throw new Error(inWords(response.error));
   return response;
 }

@@ -8,10 +8,10 @@ import { el } from "./dom.js";
 import { fetchPartialScene } from "./gateway.js";
 import { drawLine } from "./panels.js";
 import { recentCensus } from "./people.js";
-import { draw, scheduleDraw, onDraw, view } from "./view.js";
-import { isNumber, formatNumber } from "./world.js";
+import { draw, onDraw, scheduleDraw, view } from "./view.js";
+import { formatNumber, isNumber } from "./world.js";
 
-// The lower limit applies if each sample has to load the rows of more than a thousand agents.
+// The smaller limit applies if each sample has to load the rows of more than a thousand agents.
 const [MAX_POINTS, MAX_POINTS_IN_LARGE_WORLD] = [64, 24];
 let currentChart = null;
 
@@ -35,7 +35,8 @@ function prefixesOf({ key, prefix, agent }) {
  * They are multiples of a power of two, so that samples stay valid as the world grows, and nodes have their states.
  */
 function sampleHeights({ key, prefix, agent }) {
-  const maxPoints = view.live.agents.size > 1000 && !key && (!agent || prefix === "agent/") ? MAX_POINTS_IN_LARGE_WORLD : MAX_POINTS;
+  const maxPoints =
+    view.live.agents.size > 1000 && !key && (!agent || prefix === "agent/") ? MAX_POINTS_IN_LARGE_WORLD : MAX_POINTS;
   const step = 2 ** Math.max(0, Math.ceil(Math.log2(view.live.height / maxPoints)));
   return Array.from({ length: Math.floor(view.live.height / step) }, (_, index) => (index + 1) * step);
 }
@@ -71,8 +72,13 @@ onDraw((scene) => {
   const { line, title, statButtons, chart, status, values } = currentChart;
   if (!currentChart.isLoading) loadSamples(currentChart);
   const heights = sampleHeights(line);
-  const samples = [...heights.map((height) => [height, values.get(height)]), [view.live.height, valueIn(view.live, line)]];
-  const points = samples.map(([height, value]) => [height, line.statistic ? value?.[line.statistic] : value]).filter(([, n]) => isNumber(n));
+  const samples = [
+    ...heights.map((height) => [height, values.get(height)]),
+    [view.live.height, valueIn(view.live, line)],
+  ];
+  const points = samples
+    .map(([height, value]) => [height, line.statistic ? value?.[line.statistic] : value])
+    .filter(([, n]) => isNumber(n));
   for (const button of statButtons) button.ariaPressed = String(button.textContent === line.statistic);
   chart.hidden = !points.length;
   if (points.length) drawLine(chart, points, title, view.past && scene.height);

@@ -42,13 +42,21 @@ export function styleOf(look) {
   if (look.cachedStyle) return look.cachedStyle;
   let hash = 7;
   for (const char of look.id) hash = (hash * 31 + char.charCodeAt(0)) % 9973;
-  const color = (look.color && normalizeColor(look.color)) || (look.position ? "#8c8577" : DEFAULT_COLORS[hash % DEFAULT_COLORS.length]);
+  const color =
+    (look.color && normalizeColor(look.color)) ||
+    (look.position ? "#8c8577" : DEFAULT_COLORS[hash % DEFAULT_COLORS.length]);
   const [red, green, blue] = [1, 3, 5].map((offset) => parseInt(color.slice(offset, offset + 2), 16));
   const [initial] = `${look.label} ${look.id}`.toUpperCase().match(/[\p{L}\p{N}]/u) ?? "?";
   const glyph = look.icon && canRender(look.icon) ? look.icon : initial;
   const isEmoji = /\p{Extended_Pictographic}|\p{RI}/u.test(glyph);
   const textColor = 0.3 * red + 0.59 * green + 0.11 * blue > 160 ? "#1b1c1e" : "#ffffff";
-  return (look.cachedStyle = { color, glyph, isEmoji, textColor, pixel: (255 << 24) | (blue << 16) | (green << 8) | red });
+  return (look.cachedStyle = {
+    color,
+    glyph,
+    isEmoji,
+    textColor,
+    pixel: (255 << 24) | (blue << 16) | (green << 8) | red,
+  });
 }
 
 const renderSprite = memoize((_, { color, glyph, isEmoji, textColor }, isThing, size, background) => {
@@ -74,7 +82,11 @@ export function spriteOf(look, size, background) {
   const style = styleOf(look);
   if (style.size === size && style.background === background) return style.sprite;
   const key = `${style.color} ${style.glyph} ${Boolean(look.key)} ${size} ${background}`;
-  return Object.assign(style, { size, background, sprite: renderSprite(key, style, Boolean(look.key), size, background) }).sprite;
+  return Object.assign(style, {
+    size,
+    background,
+    sprite: renderSprite(key, style, Boolean(look.key), size, background),
+  }).sprite;
 }
 
 /** Style an element as a small badge of a look, for use in lists, and return the element. */

@@ -4,7 +4,7 @@
 // lose their labels, and with thousands of them each is only a few pixels of its color.
 
 import { computeExtent } from "./extent.js";
-import { FONT, styleOf, spriteOf } from "./looks.js";
+import { FONT, spriteOf, styleOf } from "./looks.js";
 import { formatNumber } from "./world.js";
 
 // Dot radii in CSS pixels. Smaller dots have no sprite or no label.
@@ -71,7 +71,8 @@ export class WorldMap {
     this.areas = things.filter(({ look }) => look.size).sort((a, b) => area(b) - area(a)).slice(0, MAX_AREAS);
     this.points = things.filter(({ look }) => !look.size).concat([...dots.values()]);
     const newlySelected = marked[0] !== this.content.marked[0] && dots.get(marked[0]);
-    if (newlySelected && !this.autoFit && !this.visibleDots?.includes(newlySelected)) this.center = [...newlySelected.target];
+    if (newlySelected && !this.autoFit && !this.visibleDots?.includes(newlySelected))
+      this.center = [...newlySelected.target];
     const mustInclude = ({ look }) => this.includeOutliers || (!look.key && marked.includes(look.id));
     ({ box: this.box, outlierCount: this.outlierCount } = computeExtent(this.areas.concat(this.points), mustInclude));
     this.content = { scene, marked, tracks };
@@ -128,7 +129,8 @@ export class WorldMap {
       const distance = Math.hypot(dot.left - left, dot.top - top);
       if (distance < minDistance) [nearest, minDistance] = [dot.look, distance];
     }
-    const containsClick = ({ target, look }) => [x, y].every((coordinate, axis) => 2 * Math.abs(coordinate - target[axis]) <= look.size[axis]);
+    const containsClick = ({ target, look }) =>
+      [x, y].every((coordinate, axis) => 2 * Math.abs(coordinate - target[axis]) <= look.size[axis]);
     const thing = nearest?.key ? nearest : this.areas?.findLast(containsClick)?.look;
     return [[Math.round(x), Math.round(y)], nearest && !nearest.key ? nearest.id : null, thing];
   }
@@ -181,7 +183,13 @@ export class WorldMap {
     // A sprite that is aligned to device pixels is copied without resampling.
     const snapToPixel = (middle, pixels) => Math.round(middle * ratio - pixels / 2) / ratio;
     const drawSprite = ({ look, left, top }, pixels = size, cssSize = pixels / ratio) =>
-      ctx.drawImage(spriteOf(look, pixels, background), snapToPixel(left, pixels), snapToPixel(top, pixels), cssSize, cssSize);
+      ctx.drawImage(
+        spriteOf(look, pixels, background),
+        snapToPixel(left, pixels),
+        snapToPixel(top, pixels),
+        cssSize,
+        cssSize,
+      );
     if (radius >= MIN_SPRITE_RADIUS) for (const dot of visibleDots) drawSprite(dot);
     const markedDots = [...new Set(marked)].map((id) => this.dots.get(id)).filter(Boolean);
     for (const dot of markedDots) {
@@ -233,7 +241,10 @@ export class WorldMap {
     // The radius shrinks as more dots are visible. A few dots get less spacing, so that they are large enough for
     // labels. Small changes are ignored, or every dot would resize whenever one enters or leaves the view.
     const spacing = Math.min(6, 3.5 + visibleDots.length / 120);
-    const idealRadius = Math.min(MAX_RADIUS, Math.max(1.6, Math.sqrt((width * height) / (visibleDots.length + 1)) / spacing));
+    const idealRadius = Math.min(
+      MAX_RADIUS,
+      Math.max(1.6, Math.sqrt((width * height) / (visibleDots.length + 1)) / spacing),
+    );
     if (Math.abs(idealRadius - radius) > idealRadius / 8) [this.radius, moving] = [idealRadius, true];
     if (moving) this.requestDraw();
     return visibleDots;
@@ -260,7 +271,8 @@ export class WorldMap {
     const { ctx, themeColor, content: { scene } } = this;
     const maxBubbles = Math.min(MAX_BUBBLES, Math.ceil((width * height) / 60_000));
     const speakers = new Set([...markedDots.map(({ look }) => look.id), ...this.bubbleOwners]);
-    if (this.lastBubbleUpdate !== this.updateCount) for (const id of [...scene.speech.keys()].reverse()) speakers.add(id);
+    if (this.lastBubbleUpdate !== this.updateCount)
+      for (const id of [...scene.speech.keys()].reverse()) speakers.add(id);
     [this.lastBubbleUpdate, this.bubbleOwners] = [this.updateCount, new Set()];
     const drawCallbacks = [];
     ctx.font = `12px ${FONT}`;
@@ -269,7 +281,10 @@ export class WorldMap {
       if (drawCallbacks.length === maxBubbles) break;
       if (!speech || !dot || dot.left < 0 || dot.left > width || dot.top < 0 || dot.top > height) continue;
       const lines = (speech.lines ??= wrapBubbleText(ctx, speech.text));
-      const [boxWidth, boxHeight] = [Math.max(...lines.map((line) => ctx.measureText(line).width)) + 16, lines.length * 15 + 8];
+      const [boxWidth, boxHeight] = [
+        Math.max(...lines.map((line) => ctx.measureText(line).width)) + 16,
+        lines.length * 15 + 8,
+      ];
       const [{ left, top }, gap] = [dot, (markedDots.includes(dot) ? MAX_RADIUS : this.radius) + 6];
       const x = Math.max(3, Math.min(width - boxWidth - 3, left - boxWidth / 2));
       const corner = labels.allocate([[x, top - gap - boxHeight], [x, top + gap]], boxWidth, boxHeight);
@@ -315,7 +330,10 @@ export class WorldMap {
     const { ctx, themeColor } = this;
     const minStep = 56 / this.scale;
     const power = 10 ** Math.ceil(Math.log10(minStep / 5));
-    const step = Math.max(1, [1, 2, 5].map((factor) => factor * power).find((candidate) => candidate >= minStep) ?? 10 * power);
+    const step = Math.max(
+      1,
+      [1, 2, 5].map((factor) => factor * power).find((candidate) => candidate >= minStep) ?? 10 * power,
+    );
     // Count the lines instead of stepping to a limit: at huge coordinates, adding a step may not change a float.
     const lines = (from, pixels) =>
       Array.from({ length: Math.ceil(pixels / (step * this.scale)) }, (_, n) => (Math.ceil(from / step) + n) * step);
@@ -330,7 +348,8 @@ export class WorldMap {
       if (pixel < 40) continue; // leave room for the labels of the y axis
       ctx.moveTo(pixel, 0);
       ctx.lineTo(pixel, height - 18);
-      if (pixel < width - 20) ctx.fillText(formatNumber(x), pixel - ctx.measureText(formatNumber(x)).width / 2, height - 5);
+      if (pixel < width - 20)
+        ctx.fillText(formatNumber(x), pixel - ctx.measureText(formatNumber(x)).width / 2, height - 5);
     }
     for (const y of lines(bottom, height)) {
       const pixel = Math.round(toScreen([0, y])[1]) + 0.5;
@@ -391,10 +410,19 @@ class LabelLayout {
 
   /** Draw a dot's label below, beside or above it. If there is no room, skip the label unless `always` is set. */
   drawLabel({ look: { label }, left: x, top: y }, gap, font, colorName, always = false) {
-    const ctx = Object.assign(this.ctx, { font, fillStyle: this.themeColor(colorName), strokeStyle: this.themeColor("panel") });
+    const ctx = Object.assign(this.ctx, {
+      font,
+      fillStyle: this.themeColor(colorName),
+      strokeStyle: this.themeColor("panel"),
+    });
     const width = ctx.measureText(label).width;
     const [below, above] = [y + gap, y - gap - 13];
-    const corners = [[x - width / 2, below], [x + gap + 2, y - 6], [x - gap - 2 - width, y - 6], [x - width / 2, above]];
+    const corners = [
+      [x - width / 2, below],
+      [x + gap + 2, y - 6],
+      [x - gap - 2 - width, y - 6],
+      [x - width / 2, above],
+    ];
     const [left, top] = this.allocate(corners, width, 12) ?? (always ? corners[0] : []);
     if (left === undefined) return;
     if (always) this.occupied.push([left, top, width, 12]);

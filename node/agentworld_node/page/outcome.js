@@ -3,13 +3,13 @@
 // The page contacts only its own gateway, which does not proxy to other gateways. To compare two worlds, the user
 // therefore saves a scene on the page of one and loads it on the page of the other.
 
-import { $, el, download } from "./dom.js";
+import { $, download, el } from "./dom.js";
 import { fetchState } from "./gateway.js";
 import { buildCensus } from "./people.js";
 import { compareWith } from "./time.js";
-import { notify, currentScene } from "./view.js";
+import { currentScene, notify } from "./view.js";
 import { fromJson, toJson, unhex } from "./wire.js";
-import { isNumberPair, formatNumber, Scene, formatValue } from "./world.js";
+import { formatNumber, formatValue, isNumberPair, Scene } from "./world.js";
 
 const FORMAT = "agent-world moment 1";
 const MAX_FILE_BYTES = 256 * 2 ** 20;
@@ -19,18 +19,28 @@ const STATISTICS = ["sum", "median", "least", "most"];
 export function showOutcome(scenes, names) {
   const columnsByScene = scenes.map((scene) => {
     const columns = buildCensus(scene).columns.filter(({ stats }) => stats);
-    return new Map([{ id: "", name: "people", stats: { sum: scene.agents.size } }, ...columns].map((column) => [column.id, column]));
+    return new Map(
+      [{ id: "", name: "people", stats: { sum: scene.agents.size } }, ...columns].map((column) => [column.id, column]),
+    );
   });
   const headerCell = (textContent, scope = "row") => el("th", { textContent, scope });
   const parts = [...new Map([...columnsByScene[1], ...columnsByScene[0]])].flatMap(([id, { name }]) => {
-    const texts = columnsByScene.map((columns) => STATISTICS.map((statistic) => formatValue(columns.get(id)?.stats[statistic] ?? "")));
+    const texts = columnsByScene.map((columns) =>
+      STATISTICS.map((statistic) => formatValue(columns.get(id)?.stats[statistic] ?? "")),
+    );
     if (id && texts[0].join(" ") === texts[1].join(" ")) return [];
     const cell = (textContent, index) =>
       el("td", { textContent, className: texts[0][index] === texts[1][index] ? "number soft" : "number" });
-    const row = (cells, side) => el("tr", {}, headerCell(side ? "" : name), headerCell(names[side]), ...cells.map(cell));
+    const row = (cells, side) =>
+      el("tr", {}, headerCell(side ? "" : name), headerCell(names[side]), ...cells.map(cell));
     return el("tbody", { title: id }, ...texts.map(row));
   });
-  const headerRow = el("tr", {}, el("td", { colSpan: 2 }), ...STATISTICS.map((statistic) => headerCell(statistic, "col")));
+  const headerRow = el(
+    "tr",
+    {},
+    el("td", { colSpan: 2 }),
+    ...STATISTICS.map((statistic) => headerCell(statistic, "col")),
+  );
   $("outcome").replaceChildren(el("table", {}, el("thead", {}, headerRow), ...parts));
 }
 

@@ -1,11 +1,19 @@
 // The panels for events, changes and modules, with line charts and the activity histogram along the slider.
 
-import { diffTableRows, diffScenes } from "./changes.js";
-import { $, formatTime, setCurrent, el, formatTimestamp, syncChildren } from "./dom.js";
+import { diffScenes, diffTableRows } from "./changes.js";
+import { $, el, formatTime, formatTimestamp, setCurrent, syncChildren } from "./dom.js";
 import { showOutcome } from "./outcome.js";
-import { tableHeading, stateTables } from "./tables.js";
+import { stateTables, tableHeading } from "./tables.js";
 import { scheduleDraw } from "./view.js";
-import { involvesAgent, isNumber, formatNumber, decodeModuleState, filterIdOf, describeRow, formatValue } from "./world.js";
+import {
+  decodeModuleState,
+  describeRow,
+  filterIdOf,
+  formatNumber,
+  formatValue,
+  involvesAgent,
+  isNumber,
+} from "./world.js";
 
 // With thousands of agents, every row is new on each redraw, so the live list is shorter.
 const [MAX_EVENTS, MAX_EVENTS_IN_LARGE_WORLD] = [100, 25];
@@ -30,16 +38,28 @@ export function showEvents(scene, selection, select, isLive) {
     describeRow(row);
     return (!selection.agent || involvesAgent(row, selection.agent)) && row.searchText.includes(query);
   };
-  const [rows, limit] = [[], isLive && !query && !selection.agent && scene.agents.size > 1000 ? MAX_EVENTS_IN_LARGE_WORLD : MAX_EVENTS];
+  const [rows, limit] = [
+    [],
+    isLive && !query && !selection.agent && scene.agents.size > 1000 ? MAX_EVENTS_IN_LARGE_WORLD : MAX_EVENTS,
+  ];
   for (let i = scene.eventRows.length - 1; i >= 0 && rows.length < limit; i--)
     if (matches(scene.eventRows[i])) rows.push(scene.eventRows[i]);
   const renderKey = [isLive, $("moves").checked, $("governance").checked, query, selection.agent].join();
-  const isFresh = list.renderKey === renderKey && list.selection === selection && performance.now() - list.renderedAt < LARGE_WORLD_REFRESH_MS;
-  if (limit === MAX_EVENTS_IN_LARGE_WORLD && isFresh && list.firstChild.key !== (rows[0] ?? PLACEHOLDER_ROW)) return scheduleDraw();
+  const isFresh =
+    list.renderKey === renderKey &&
+    list.selection === selection &&
+    performance.now() - list.renderedAt < LARGE_WORLD_REFRESH_MS;
+  if (limit === MAX_EVENTS_IN_LARGE_WORLD && isFresh && list.firstChild.key !== (rows[0] ?? PLACEHOLDER_ROW))
+    return scheduleDraw();
   const readingSelector = canHover.matches ? ":hover, :focus-within" : ":focus-within";
-  const isFrozen = isLive && list.renderKey === renderKey && list.firstChild.key !== PLACEHOLDER_ROW && list.matches(readingSelector);
+  const isFrozen =
+    isLive && list.renderKey === renderKey && list.firstChild.key !== PLACEHOLDER_ROW && list.matches(readingSelector);
   const newRowCount = isFrozen ? rows.indexOf(list.firstChild.key) : 0;
-  const subtitle = newRowCount ? `${newRowCount < 0 ? "many" : newRowCount} new` : selection.agent ? `of ${selection.agent}` : "";
+  const subtitle = newRowCount
+    ? `${newRowCount < 0 ? "many" : newRowCount} new`
+    : selection.agent
+      ? `of ${selection.agent}`
+      : "";
   $("events-title").replaceChildren("Events ", el("span", { textContent: subtitle }));
   Object.assign(list, { renderKey, selection, renderedAt: performance.now() });
   const items = isFrozen ? [...list.children].map((item) => item.key) : rows.length ? rows : [PLACEHOLDER_ROW];
@@ -62,13 +82,20 @@ export function showChanges(oldScene, newScene, rowChanges, select) {
   $("changes").renderKey = renderKey;
   const block = ({ height }) => `block ${formatNumber(height)}`;
   const worldName = $("world").textContent;
-  const names = oldScene.world ? [oldScene.world === worldName ? "saved" : oldScene.world, worldName] : [oldScene, newScene].map(block);
+  const names = oldScene.world
+    ? [oldScene.world === worldName ? "saved" : oldScene.world, worldName]
+    : [oldScene, newScene].map(block);
   showOutcome([oldScene, newScene], names);
   const searchText = (row) => `${row.kind} ${row.id} ${row.path.join(" ")}`.toLowerCase();
-  const changes = [...diffScenes(oldScene, newScene), ...diffTableRows(rowChanges.entries)].filter((row) => searchText(row).includes(query));
-  const times = oldScene.time && !oldScene.world ? ` · ${formatTimestamp(oldScene.time)} to ${formatTimestamp(newScene.time)}` : "";
+  const changes = [...diffScenes(oldScene, newScene), ...diffTableRows(rowChanges.entries)].filter((row) =>
+    searchText(row).includes(query),
+  );
+  const times =
+    oldScene.time && !oldScene.world ? ` · ${formatTimestamp(oldScene.time)} to ${formatTimestamp(newScene.time)}` : "";
   const count = `${formatNumber(changes.length)}${rowChanges.hasMore ? " and more" : ""}`;
-  const span = oldScene.world ? `, ${block(oldScene)}, to ${worldName}, ${block(newScene)}` : ` to ${formatNumber(newScene.height)}`;
+  const span = oldScene.world
+    ? `, ${block(oldScene)}, to ${worldName}, ${block(newScene)}`
+    : ` to ${formatNumber(newScene.height)}`;
   const unread = rowChanges.unread?.length ? ` · too large to compare: ${rowChanges.unread.join(", ")}` : "";
   const subtitle = `${count} from ${names[0]}${span}${times}${unread}`;
   $("changes-title").replaceChildren("Changes ", el("span", { textContent: subtitle }));
@@ -82,13 +109,19 @@ export function showChanges(oldScene, newScene, rowChanges, select) {
     return el("li", {}, el("button", { onclick }, el("i", {}, kind), el("b", {}, id), line));
   });
   const omitted = changes.length - lines.length;
-  const footer = !changes.length ? "Nothing differs." : omitted ? `and ${formatNumber(omitted)} more; search for them` : "";
+  const footer = !changes.length
+    ? "Nothing differs."
+    : omitted
+      ? `and ${formatNumber(omitted)} more; search for them`
+      : "";
   $("changes").replaceChildren(...lines, ...(footer ? [el("li", { className: "message" }, footer)] : []));
 }
 
 /** Show each module's state, table sizes and a chart of one of its numbers. `select` opens a module's details. */
 export function showModules(scene, select) {
-  const ids = [...new Set([scene.versions, scene.modules, scene.series].flatMap((source) => [...source.keys()]))].sort();
+  const ids = [
+    ...new Set([scene.versions, scene.modules, scene.series].flatMap((source) => [...source.keys()])),
+  ].sort();
   $("modules-title").replaceChildren("Modules ", el("span", { textContent: ids.length ? "" : "none yet" }));
   const create = (id) => {
     const name = el("button", { className: "plain", textContent: id, onclick: () => select(id) });
@@ -102,7 +135,9 @@ export function showModules(scene, select) {
     const lines = scene.series.get(id) ?? new Map();
     if (seriesSelect.length !== lines.size) {
       const names = [...lines.keys()];
-      const preferred = lines.has(seriesSelect.value) ? seriesSelect.value : names.find((name) => /price|total|^\w+$/.test(name));
+      const preferred = lines.has(seriesSelect.value)
+        ? seriesSelect.value
+        : names.find((name) => /price|total|^\w+$/.test(name));
       seriesSelect.replaceChildren(...names.map((name) => el("option", { textContent: name })));
       if (preferred) seriesSelect.value = preferred;
     }
@@ -112,11 +147,19 @@ export function showModules(scene, select) {
     if (lines.size) drawLine(chart, lines.get(seriesSelect.value), seriesSelect.value);
     const limit = document.body.classList.contains("placeless") ? MAX_MODULE_ROWS_WITHOUT_MAP : MAX_MODULE_ROWS;
     const [encodedState, rowCounts] = [scene.modules.get(id), scene.rowCounts.get(id)];
-    if (state.matches(":active") || (state.limit === limit && state.encodedState === encodedState && state.rowCounts === rowCounts)) return;
+    if (
+      state.matches(":active") ||
+      (state.limit === limit && state.encodedState === encodedState && state.rowCounts === rowCounts)
+    )
+      return;
     Object.assign(state, { limit, encodedState, rowCounts });
-    const parts = encodedState ? stateTables(decodeModuleState(encodedState), limit, `modstate/${id}`, () => select(id)) : [];
+    const parts = encodedState
+      ? stateTables(decodeModuleState(encodedState), limit, `modstate/${id}`, () => select(id))
+      : [];
     parts.push(...Object.entries(rowCounts ?? {}).map(([name, count]) => tableHeading(name, count)));
-    state.replaceChildren(...(parts.length ? parts : [el("p", { className: "soft", textContent: "keeps nothing yet" })]));
+    state.replaceChildren(
+      ...(parts.length ? parts : [el("p", { className: "soft", textContent: "keeps nothing yet" })]),
+    );
   });
 }
 
@@ -138,13 +181,20 @@ export function drawLine(box, points, name, marked) {
   const aboveLow = (value) => Number(BigInt(value) - BigInt(low));
   const [from, to] = [points[0][0], points.at(-1)[0]];
   const x = (height) => (((height - from) / Math.max(1, to - from)) * CHART_WIDTH).toFixed(1);
-  const y = (value) => (high > low ? CHART_HEIGHT - 3 - (aboveLow(value) / aboveLow(high)) * (CHART_HEIGHT - 6) : CHART_HEIGHT / 2).toFixed(1);
+  const y = (value) =>
+    (high > low
+      ? CHART_HEIGHT - 3 - (aboveLow(value) / aboveLow(high)) * (CHART_HEIGHT - 6)
+      : CHART_HEIGHT / 2
+    ).toFixed(1);
   const [svg, list] = box.children;
   svg.firstChild.setAttribute("d", `M${points.map(([height, value]) => `${x(height)} ${y(value)}`).join("L")}`);
   svg.lastChild.setAttribute("d", marked >= from && marked <= to ? `M${x(marked)} 0V${CHART_HEIGHT}` : "");
   svg.setAttribute("aria-label", `${name}, blocks ${from} to ${to}: ${low} to ${high}, last ${values.at(-1)}`);
   const pairs = [["last", values.at(-1)], ["high", high], ["low", low]];
-  const toElements = ([term, value]) => [el("dt", { textContent: term }), el("dd", { textContent: formatNumber(value) })];
+  const toElements = ([term, value]) => [
+    el("dt", { textContent: term }),
+    el("dd", { textContent: formatNumber(value) }),
+  ];
   list.replaceChildren(...pairs.flatMap(toElements));
 }
 
@@ -160,13 +210,19 @@ export function showActivity(buckets, from, to, lastHeight) {
   const [soft, bad] = ["--soft", "--bad"].map((name) => style.getPropertyValue(name));
   // Scale to the 97th percentile, so that a few spikes do not flatten the other bars.
   const limit = buckets.map(({ actions }) => actions).sort((a, b) => a - b)[Math.floor(buckets.length * 0.97)] || 1;
-  const bucketWidth = (((buckets[1]?.height ?? lastHeight) - (buckets[0]?.height ?? 0)) / Math.max(1, lastHeight)) * width;
+  const bucketWidth =
+    (((buckets[1]?.height ?? lastHeight) - (buckets[0]?.height ?? 0)) / Math.max(1, lastHeight)) * width;
   for (const bucket of buckets) {
     ctx.globalAlpha = bucket.height >= from && bucket.height <= to ? 1 : 0.4;
     for (const [color, count] of [[soft, bucket.actions], [bad, bucket.refusals]]) {
       const barHeight = count && Math.max(2, Math.min(1, count / limit) * 19);
       ctx.fillStyle = color;
-      ctx.fillRect(((bucket.height - 1) / lastHeight) * width, 20 - barHeight, Math.min(4, Math.max(1, bucketWidth - 1)), barHeight);
+      ctx.fillRect(
+        ((bucket.height - 1) / lastHeight) * width,
+        20 - barHeight,
+        Math.min(4, Math.max(1, bucketWidth - 1)),
+        barHeight,
+      );
     }
   }
 }

@@ -22,7 +22,8 @@ export function findSchemaViolation(description, kind, payload) {
     const names = Object.keys(properties);
     const has = (name) => Object.hasOwn(payload, name);
     const hint = `it takes ${names.join(", ") || "nothing"}`;
-    const unknown = additionalProperties === false ? Object.keys(payload).find((name) => !names.includes(name)) : undefined;
+    const unknown =
+      additionalProperties === false ? Object.keys(payload).find((name) => !names.includes(name)) : undefined;
     const missing = required.find((name) => !has(name));
     const invalid = names.find((name) => has(name) && !matchesSchema(properties[name], payload[name]));
     if (unknown !== undefined) return `${id} refuses it: ${kind} has no ${unknown}; ${hint}`;

@@ -4,7 +4,7 @@
 // can be time-sliced in large worlds without stalling the map. This module also runs in Node.js.
 
 import { namedParts } from "./changes.js";
-import { isCollection, isNumber, isInlineValue, decodeModuleState, formatValue } from "./world.js";
+import { decodeModuleState, formatValue, isCollection, isInlineValue, isNumber } from "./world.js";
 
 const MAX_COLUMNS = 24;
 export const NEIGHBOR_DISTANCE = 10;
@@ -48,12 +48,15 @@ function* countNeighbors(positions) {
   const spots = [];
   yield* forEachInSlices(positions, ([x, y]) => {
     const cellSpots = grid.get(cellKey(x, y)) ?? grid.set(cellKey(x, y), []).get(cellKey(x, y));
-    const spot = cellSpots.find((candidate) => candidate.x === x && candidate.y === y) ?? cellSpots[cellSpots.push({ x, y, count: 0, near: -1 }) - 1];
+    const spot =
+      cellSpots.find((candidate) => candidate.x === x && candidate.y === y) ??
+      cellSpots[cellSpots.push({ x, y, count: 0, near: -1 }) - 1];
     spot.count++;
     spots.push(spot);
   });
   yield* forEachInSlices(grid, ([key, cellSpots]) => {
-    for (const offset of [-4100, -4099, -4098, -1, 0, 1, 4098, 4099, 4100]) addNeighbors(cellSpots, grid.get((key + offset) | 0));
+    for (const offset of [-4100, -4099, -4098, -1, 0, 1, 4098, 4099, 4100])
+      addNeighbors(cellSpots, grid.get((key + offset) | 0));
   });
   return spots.map(({ near }) => near);
 }
@@ -62,7 +65,8 @@ function* countNeighbors(positions) {
 function addNeighbors(spots, others = []) {
   for (const spot of spots)
     for (const { x, y, count } of others)
-      if ((x - spot.x) * (x - spot.x) + (y - spot.y) * (y - spot.y) <= NEIGHBOR_DISTANCE * NEIGHBOR_DISTANCE) spot.near += count;
+      if ((x - spot.x) * (x - spot.x) + (y - spot.y) * (y - spot.y) <= NEIGHBOR_DISTANCE * NEIGHBOR_DISTANCE)
+        spot.near += count;
 }
 
 const ascending = (a, b) => (a < b ? -1 : a > b ? 1 : 0);
@@ -102,7 +106,8 @@ function* censusSteps(scene) {
     const fields = isRecord && column.depth < 2 && Object.keys(value);
     // A nested record that is keyed by other agents, such as a list of friends, stays a single column.
     if (!fields || (column.depth && fields.some((field) => scene.agents.has(field)))) {
-      if (!column.values && columns.length < MAX_COLUMNS) columns.push(Object.assign(column, { values: Array(names.length) }));
+      if (!column.values && columns.length < MAX_COLUMNS)
+        columns.push(Object.assign(column, { values: Array(names.length) }));
       if (column.values) column.values[index] = value;
       return;
     }
@@ -125,8 +130,14 @@ function* censusSteps(scene) {
 
 /** Sort `indexes` by their `values`, and return the first `limit`. Empty values come last in both directions. */
 export function sortedIndexes(indexes, values, isDescending, limit = Infinity) {
-  const sortKey = (value) => (isNumber(value) || value === undefined ? value : isInlineValue(value) && isNumber(value?.[0])
-    ? value[0] : isCollection(value) ? Object.keys(value).length : formatValue(value));
+  const sortKey = (value) =>
+    isNumber(value) || value === undefined
+      ? value
+      : isInlineValue(value) && isNumber(value?.[0])
+        ? value[0]
+        : isCollection(value)
+          ? Object.keys(value).length
+          : formatValue(value);
   const [sortKeys, sign] = [values.map(sortKey), isDescending ? -1 : 1];
   const group = (key) => (key === undefined || key === "" ? 2 : isNumber(key) ? 0 : 1);
   const compare = (a, b) => group(sortKeys[a]) - group(sortKeys[b]) || sign * ascending(sortKeys[a], sortKeys[b]);
@@ -154,7 +165,8 @@ export function recentCensus(scene) {
     if (census) store(census);
     else setTimeout(step, SLICE_DELAY_MS, generator);
   };
-  if (cached && (cached.height === scene.height || performance.now() - cached.builtAt < Math.min(2000, size - 200))) return cached;
+  if (cached && (cached.height === scene.height || performance.now() - cached.builtAt < Math.min(2000, size - 200)))
+    return cached;
   if (cached && size > SLICE_SIZE) {
     cached.builtAt = Infinity; // do not start another rebuild while this one is running
     step(censusSteps(scene));

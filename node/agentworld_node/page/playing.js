@@ -1,10 +1,10 @@
 // The user's participation in the world: joining, walking, acting and reading messages.
 
-import { createActionForm, confirmAction, createJoinForms } from "./acting.js";
+import { confirmAction, createActionForm, createJoinForms } from "./acting.js";
 import { ActionNotTaken } from "./client.js";
 import { showDetails } from "./details.js";
 import { $, el, syncChildren } from "./dom.js";
-import { scheduleDraw, notify, onDraw, view } from "./view.js";
+import { notify, onDraw, scheduleDraw, view } from "./view.js";
 import { formatValue } from "./world.js";
 
 const MAIL_INTERVAL_MS = 3000;
@@ -36,13 +36,25 @@ export function showActing(select) {
   const people = el("div", { className: "who pair" }, personSelect, addButton, leaveButton);
   const hint = el("p", { className: "soft" }, "Tap or click on the map to walk, or use the arrow keys there.");
   const focused = document.activeElement;
-  showDetails(me.id, people, mailList, createActionForm(me, description, recipient, recentActions.map(({ payload }) => payload)), hint);
+  showDetails(
+    me.id,
+    people,
+    mailList,
+    createActionForm(
+      me,
+      description,
+      recipient,
+      recentActions.map(({ payload }) => payload),
+    ),
+    hint,
+  );
   if (focused?.isConnected) focused.focus({ preventScroll: true }); // the input was moved into the new form
   readMail(me.person);
 }
 
 async function leave() {
-  if (!(await confirmAction(`Does ${view.me.id} leave this world? What ${view.me.id} has here may be lost.`, "Leave"))) return;
+  if (!(await confirmAction(`Does ${view.me.id} leave this world? What ${view.me.id} has here may be lost.`, "Leave")))
+    return;
   await view.me.act("agent.leave", {}).then(refreshPeople).catch((error) => notify(error.message));
 }
 
@@ -100,7 +112,10 @@ onDraw(() => {
   syncChildren(personSelect, people, optionLabel, (agent) => new Option(optionLabel(agent), agent.id));
   if (personSelect.value !== me.id) personSelect.value = me.id;
   const count = people.reduce((sum, agent) => sum + unreadCount(agent), 0);
-  Object.assign($("act"), { hidden: !view.canAct, textContent: me.id ? withUnreadCount(`Act as ${me.id}`, count) : "Join" });
+  Object.assign($("act"), {
+    hidden: !view.canAct,
+    textContent: me.id ? withUnreadCount(`Act as ${me.id}`, count) : "Join",
+  });
   $("act").classList.toggle("main", count > 0 || !me.id);
   document.title = count ? `(${count}) ${me.world}` : me.world;
 });

@@ -128,7 +128,10 @@ export async function checkNextDirectory(previous, next) {
   check(next.previous_hash === directoryHash(previous), "the directory follows another one");
   checkDirectoryStructure(next);
   const revocations = new Set(next.revoked.map((entry) => `${entry.key_id} ${entry.statement}`));
-  check(previous.revoked.every((entry) => revocations.has(`${entry.key_id} ${entry.statement}`)), "a revocation was undone");
+  check(
+    previous.revoked.every((entry) => revocations.has(`${entry.key_id} ${entry.statement}`)),
+    "a revocation was undone",
+  );
   const keys = new Map([...previous.governance, ...next.governance].map((key) => [key.key_id, key]));
   const signers = next.signatures.map((entry) => entry.key_id);
   check(isUnique(signers), "a key has signed the directory twice");
@@ -141,12 +144,18 @@ export async function checkNextDirectory(previous, next) {
   for (const directory of [previous, next]) {
     const validSigners = directory.governance.filter((key) => signers.includes(key.key_id) && !revoked(directory, key));
     const meetsThreshold = validSigners.length >= directory.governance_threshold;
-    check(meetsThreshold || (directory === next && !governanceChanged(previous, next)), "too few have signed the directory");
+    check(
+      meetsThreshold || (directory === next && !governanceChanged(previous, next)),
+      "too few have signed the directory",
+    );
   }
 }
 
 function governanceChanged(previous, next) {
-  const summarize = ({ governance, governance_threshold: threshold }) => [threshold, ...governance.map((key) => key.key_id).sort()];
+  const summarize = ({ governance, governance_threshold: threshold }) => [
+    threshold,
+    ...governance.map((key) => key.key_id).sort(),
+  ];
   return !isEqual(summarize(previous), summarize(next));
 }
 
@@ -160,7 +169,10 @@ function checkDirectoryStructure({ members, governance, revoked, ...directory })
   check(directory.activation_delay >= 0 && directory.activation_delay <= 1024, "the directory has a wrong delay");
   const { expires_at_ms: expires, governance_threshold: threshold } = directory;
   check(expires === null || expires > directory.issued_at_ms, "the directory expires before it was issued");
-  check(members.length && members.every((member) => member.weight >= 1 && member.keys.length), "the directory lacks members");
+  check(
+    members.length && members.every((member) => member.weight >= 1 && member.keys.length),
+    "the directory lacks members",
+  );
   check(totalWeight < 1n << 63n, "the weights are too large");
   check(threshold >= 1 && threshold <= governance.length, "the directory has a wrong threshold");
   const keyIdLists = [keys, governance].map((list) => list.map((key) => key.key_id));

@@ -1,10 +1,10 @@
 // The table of agents, which is sorted by clicking a column header.
 
-import { $, setCurrent, el, syncChildren } from "./dom.js";
+import { $, el, setCurrent, syncChildren } from "./dom.js";
 import { renderBadge } from "./looks.js";
-import { sortedIndexes, NEIGHBOR_DISTANCE, recentCensus } from "./people.js";
+import { NEIGHBOR_DISTANCE, recentCensus, sortedIndexes } from "./people.js";
 import { scheduleDraw } from "./view.js";
-import { isNumber, formatNumber, formatValue } from "./world.js";
+import { formatNumber, formatValue, isNumber } from "./world.js";
 
 const MAX_ROWS = 100;
 const [LARGE_WORLD_AGENTS, ROW_HEIGHT] = [1000, 24];
@@ -44,14 +44,18 @@ export function showPeople(scene, selection, select) {
   const renderKey = [scene, query, order, limit, census, selection];
   if (renderKey.every((item, index) => item === lastRenderKey[index])) return;
   // Keep the order while the list is hovered, so that rows do not move away under the pointer.
-  const isFrozen = canHover.matches && list.matches(":hover") && renderKey.slice(0, 4).every((item, index) => item === lastRenderKey[index]);
+  const isFrozen =
+    canHover.matches &&
+    list.matches(":hover") &&
+    renderKey.slice(0, 4).every((item, index) => item === lastRenderKey[index]);
   lastRenderKey = isFrozen ? renderKey.slice(0, 4) : renderKey;
   const [{ names }, isTown] = [census, document.body.classList.contains("town")];
   const columns = census.columns.filter(({ id }) => isTown || id !== "near");
   const matching = [...names.keys()].filter((index) => !query || names[index].toLowerCase().includes(query));
   const values = columns.find(({ id }) => id === order.by)?.values ?? names;
   const currentOrder = () => [...list.children].map(({ key }) => names.indexOf(key)).filter((index) => index >= 0);
-  const indexes = isFrozen && list.firstChild ? currentOrder() : sortedIndexes(matching, values, order.isDescending, limit);
+  const indexes =
+    isFrozen && list.firstChild ? currentOrder() : sortedIndexes(matching, values, order.isDescending, limit);
   const listed = Math.min(MAX_ROWS, matching.length);
   const count = `${listed < names.length ? `${listed} of ` : ""}${formatNumber(names.length)}`;
   const title = (document.querySelector("nav [data-tab=agents]").textContent = isTown ? "People" : "Agents");
@@ -85,8 +89,15 @@ export function showPeople(scene, selection, select) {
   });
 
   const statistics = columns.some((column) => column.stats) ? ["median", "sum"] : [];
-  syncChildren($("figures"), statistics, (statistic) => statistic, () => el("div", { role: "row" }), (row, statistic) => {
-    const cell = (item) => (item.stats ? numberCell(item, item.stats[statistic], { statistic }) : { id: item.id, text: "" });
-    renderCells(row, [{ id: "name", text: statistic }, ...columns.map(cell)]);
-  });
+  syncChildren(
+    $("figures"),
+    statistics,
+    (statistic) => statistic,
+    () => el("div", { role: "row" }),
+    (row, statistic) => {
+      const cell = (item) =>
+        item.stats ? numberCell(item, item.stats[statistic], { statistic }) : { id: item.id, text: "" };
+      renderCells(row, [{ id: "name", text: statistic }, ...columns.map(cell)]);
+    },
+  );
 }

@@ -1,7 +1,7 @@
 // Render module state, table rows and object data as HTML tables.
 
-import { tableCell, el, keyValueTable } from "./dom.js";
-import { isCollection, isNumber, isInlineValue, formatNumber, formatValue } from "./world.js";
+import { el, keyValueTable, tableCell } from "./dom.js";
+import { formatNumber, formatValue, isCollection, isInlineValue, isNumber } from "./world.js";
 
 const [NAME, VALUE] = [Symbol("name"), Symbol("value")];
 
@@ -16,12 +16,17 @@ export function stateTables(state, maxRows, key, onShowAll) {
   if (isInlineValue(state)) return [el("p", {}, cellContent(state, line()))];
   const title = (name) => (Array.isArray(state) ? `Part ${Number(name) + 1}` : name);
   const parts = Object.entries(state);
-  const inlineRows = parts.filter(([, value]) => isInlineValue(value)).map(([name, value]) => [title(name), cellContent(value, line(name))]);
+  const inlineRows = parts
+    .filter(([, value]) => isInlineValue(value))
+    .map(([name, value]) => [title(name), cellContent(value, line(name))]);
   const lists = parts.filter(([, value]) => !isInlineValue(value)).flatMap(([name, value]) => {
     const rows = Object.entries(value);
     const textContent = `Show all ${formatNumber(rows.length)}`;
     const showAllButton = el("button", { className: "plain mark", textContent, onclick: onShowAll });
-    const table = rowTable(rows.slice(0, maxRows), { isNamed: !Array.isArray(value), line: (...path) => line(name, ...path) });
+    const table = rowTable(rows.slice(0, maxRows), {
+      isNamed: !Array.isArray(value),
+      line: (...path) => line(name, ...path),
+    });
     return [tableHeading(title(name), rows.length), table, ...(rows.length > maxRows ? [showAllButton] : [])];
   });
   return [...(inlineRows.length ? [keyValueTable(inlineRows)] : []), ...lists];
@@ -34,7 +39,9 @@ export const tableHeading = (name, count) =>
 /** Return the content of a cell. A number with a `line` becomes a button that opens this chart. */
 function cellContent(value, line) {
   if (!isNumber(value)) return formatValue(value);
-  return line ? el("button", { className: "plain", textContent: formatNumber(value), title: "Show as a line", line }) : value;
+  return line
+    ? el("button", { className: "plain", textContent: formatNumber(value), title: "Show as a line", line })
+    : value;
 }
 
 /**
@@ -45,8 +52,13 @@ function cellContent(value, line) {
 export function rowTable(entries, { isNamed = true, select, line } = {}) {
   const link = (name) => el("button", { className: "plain", textContent: name, onclick: () => select(name) });
   const renderName = select ? link : (name) => name;
-  const rows = entries.map(([name, row]) =>
-    new Map([...(isNamed ? [[NAME, renderName(name)]] : []), ...(isCollection(row) ? Object.entries(row) : [[VALUE, row]])]));
+  const rows = entries.map(
+    ([name, row]) =>
+      new Map([
+        ...(isNamed ? [[NAME, renderName(name)]] : []),
+        ...(isCollection(row) ? Object.entries(row) : [[VALUE, row]]),
+      ]),
+  );
   const columns = [...new Set(rows.flatMap((row) => [...row.keys()]))];
   const hasHeader = entries.some(([, row]) => isCollection(row) && !Array.isArray(row));
   const head = columns.map((name) => el("th", { scope: "col", textContent: typeof name === "string" ? name : "" }));

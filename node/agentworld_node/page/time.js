@@ -1,8 +1,8 @@
 // Navigation through history: the sliders, playback, comparison, and the URL fragment that records them.
 
 import { $, el, formatTimestamp } from "./dom.js";
-import { backfillHistory, fetchBlocks, HISTORY_BLOCKS, refreshRowCounts, fetchScene } from "./gateway.js";
-import { draw, scheduleDraw, notify, onDraw, currentScene, view } from "./view.js";
+import { backfillHistory, fetchBlocks, fetchScene, HISTORY_BLOCKS, refreshRowCounts } from "./gateway.js";
+import { currentScene, draw, notify, onDraw, scheduleDraw, view } from "./view.js";
 import { formatNumber } from "./world.js";
 
 const SLOW_NOTICE_DELAY_MS = 2000; // a load that takes longer than this shows a notice
@@ -24,7 +24,10 @@ function showTime(height, time) {
   $("other").max = view.live.height;
   if (view.compared && !pendingLoads.other) $("other").value = view.compared.height;
   slider.setAttribute("aria-valuetext", `Block ${height}${time ? `, ${formatTimestamp(time)}` : ""}`);
-  $("when").replaceChildren(el("b", { textContent: `Block ${formatNumber(height)}` }), time ? ` ${formatTimestamp(time)}` : "");
+  $("when").replaceChildren(
+    el("b", { textContent: `Block ${formatNumber(height)}` }),
+    time ? ` ${formatTimestamp(time)}` : "",
+  );
 }
 
 onDraw((scene) => pendingLoads.height || showTime(scene.height, scene.time));
@@ -111,7 +114,8 @@ function stopPlayback() {
   clearInterval(playTimer);
   if (playTimer && view.past) updateUrl();
   playTimer = 0;
-  if (view.past && !view.past.hasCurrentRowCounts) refreshRowCounts(view.past).then(scheduleDraw, (error) => notify(error.message));
+  if (view.past && !view.past.hasCurrentRowCounts)
+    refreshRowCounts(view.past).then(scheduleDraw, (error) => notify(error.message));
   $("play").textContent = "Play";
 }
 

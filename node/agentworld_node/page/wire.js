@@ -29,7 +29,8 @@ function writeHead(out, major, number) {
   const power = n < 24n ? -1 : [8n, 16n, 32n, 64n].findIndex((bits) => n >> bits === 0n);
   if (power === -1 && n >= 24n) throw new RangeError(`${n} has more than 64 bits`);
   out.push((major << 5) | (power < 0 ? Number(n) : 24 + power));
-  for (let bitsLeft = power < 0 ? 0 : 8 * 2 ** power; bitsLeft > 0; bitsLeft -= 8) out.push(Number((n >> BigInt(bitsLeft - 8)) & 255n));
+  for (let bitsLeft = power < 0 ? 0 : 8 * 2 ** power; bitsLeft > 0; bitsLeft -= 8)
+    out.push(Number((n >> BigInt(bitsLeft - 8)) & 255n));
 }
 
 function writeBytes(out, major, bytes) {
@@ -90,7 +91,10 @@ export function decode(bytes) {
       argument = wide <= Number.MAX_SAFE_INTEGER ? Number(wide) : wide;
     }
     if (major === 0) return argument;
-    if (major === 1) return typeof argument === "bigint" || argument === Number.MAX_SAFE_INTEGER ? -1n - BigInt(argument) : -1 - argument;
+    if (major === 1)
+      return typeof argument === "bigint" || argument === Number.MAX_SAFE_INTEGER
+        ? -1n - BigInt(argument)
+        : -1 - argument;
     if (major === 2) return readBytes(argument).slice();
     if (major === 3) return utf8Decoder.decode(readBytes(argument));
     if (major === 6 || argument > bytes.length) throw new TypeError("is no value of a world");
@@ -169,7 +173,13 @@ function hashSubtree(bytes, counter, rootFlag) {
     let leftLength = 1024;
     while (leftLength * 2 < bytes.length) leftLength *= 2;
     const leftHash = hashSubtree(bytes.subarray(0, leftLength), counter, 0);
-    return compress(IV, [...leftHash, ...hashSubtree(bytes.subarray(leftLength), counter + leftLength / 1024, 0)], 0, 64, PARENT | rootFlag);
+    return compress(
+      IV,
+      [...leftHash, ...hashSubtree(bytes.subarray(leftLength), counter + leftLength / 1024, 0)],
+      0,
+      64,
+      PARENT | rootFlag,
+    );
   }
   let chainingValue = IV;
   for (let offset = 0; offset === 0 || offset < bytes.length; offset += 64) {
@@ -225,5 +235,8 @@ export async function signAction({ world, actor, kind, payload, nonce, time, key
     encode([1, world, id, actor, kind, body, contentId(body), nonce, time, signature, publicKey]);
   const id = contentId(encodeAction("", empty));
   const bytesToSign = Uint8Array.of(...utf8.encode(`agentworld/v1/action/${world}`), 0, ...encodeAction(id, empty));
-  return { id, bytes: encodeAction(id, new Uint8Array(await (await requireEd25519()).sign("Ed25519", key, bytesToSign))) };
+  return {
+    id,
+    bytes: encodeAction(id, new Uint8Array(await (await requireEd25519()).sign("Ed25519", key, bytesToSign))),
+  };
 }
