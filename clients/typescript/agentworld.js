@@ -25,12 +25,16 @@ function encode(value) {
 
 /** Append the head of a CBOR item (its major type and argument) in the shortest form. */
 function writeHead(out, major, number) {
-  const n = BigInt(number);
-  const power = n < 24n ? -1 : [8n, 16n, 32n, 64n].findIndex((bits) => n >> bits === 0n);
-  if (power === -1 && n >= 24n) throw new RangeError(`${n} has more than 64 bits`);
-  out.push((major << 5) | (power < 0 ? Number(n) : 24 + power));
-  for (let bitsLeft = power < 0 ? 0 : 8 * 2 ** power; bitsLeft > 0; bitsLeft -= 8)
-    out.push(Number((n >> BigInt(bitsLeft - 8)) & 255n));
+  const argument = BigInt(number);
+  if (argument < 24n) {
+    out.push((major << 5) | Number(argument));
+    return;
+  }
+  // The codes 24 to 27 announce an argument of 1, 2, 4 or 8 bytes.
+  const power = [8n, 16n, 32n, 64n].findIndex((bits) => argument >> bits === 0n);
+  if (power === -1) throw new RangeError(`${argument} has more than 64 bits`);
+  out.push((major << 5) | (24 + power));
+  for (let shift = 8 * 2 ** power - 8; shift >= 0; shift -= 8) out.push(Number((argument >> BigInt(shift)) & 255n));
 }
 
 function writeBytes(out, major, bytes) {
@@ -235,10 +239,9 @@ async function signAction({ world, actor, kind, payload, nonce, time, key, publi
     encode([1, world, id, actor, kind, body, contentId(body), nonce, time, signature, publicKey]);
   const id = contentId(encodeAction("", empty));
   const bytesToSign = Uint8Array.of(...utf8.encode(`agentworld/v1/action/${world}`), 0, ...encodeAction(id, empty));
-  return {
-    id,
-    bytes: encodeAction(id, new Uint8Array(await (await requireEd25519()).sign("Ed25519", key, bytesToSign))),
-  };
+  const subtle = await requireEd25519();
+  const signature = new Uint8Array(await subtle.sign("Ed25519", key, bytesToSign));
+  return { id, bytes: encodeAction(id, signature) };
 }
 
 // Generate agents' signing keys, and read them from the PEM files that all agent-world programs use.
@@ -560,14 +563,32 @@ function followNode(bytes, key) {
 
 
 const isObject = (value) => Object.getPrototypeOf(value ?? 0) === Object.prototype;
+
+// For each JSON Schema type, `measure` returns false for a value of another type, and otherwise the quantity that the
+// `limits` keywords apply to. The other fields are used to describe the type in words.
 const TYPES = {
-  // Each entry is [measure, description, minimum keyword, maximum keyword, preposition, unit]. `measure` returns false
-  // for a value of another type, and otherwise the quantity that the limits apply to.
-  integer: [(value) => ["number", "bigint"].includes(typeof value) && value, "a whole number", "minimum", "maximum", "from"],
-  string: [(value) => typeof value === "string" && [...value].length, "text", "minLength", "maxLength", "of", " characters"],
-  array: [(value) => Array.isArray(value) && value.length, "a list", "minItems", "maxItems", "of", " items"],
-  boolean: [(value) => typeof value === "boolean", "true or false"],
-  object: [isObject, "an object"],
+  integer: {
+    measure: (value) => ["number", "bigint"].includes(typeof value) && value,
+    limits: ["minimum", "maximum"],
+    noun: "a whole number",
+    preposition: "from",
+  },
+  string: {
+    measure: (value) => typeof value === "string" && [...value].length,
+    limits: ["minLength", "maxLength"],
+    noun: "text",
+    preposition: "of",
+    unit: " characters",
+  },
+  array: {
+    measure: (value) => Array.isArray(value) && value.length,
+    limits: ["minItems", "maxItems"],
+    noun: "a list",
+    preposition: "of",
+    unit: " items",
+  },
+  boolean: { measure: (value) => typeof value === "boolean", limits: [], noun: "true or false" },
+  object: { measure: isObject, limits: [], noun: "an object" },
 };
 
 /** Return a sentence that explains why a module would refuse the payload, or "" if it matches every schema. */
@@ -594,26 +615,34 @@ function matchesSchema(schema, value) {
   if (schema.enum) return schema.enum.some((option) => hex(encode(option)) === hex(encode(value)));
   const [name, nullable] = [schema.type].flat();
   if (!name || (nullable && value === null)) return true;
-  const [measure, , minKeyword, maxKeyword] = TYPES[name];
-  const [size, itemSchema] = [measure(value), schema.items ?? schema.additionalProperties];
+  const { measure, limits: [minKeyword, maxKeyword] } = TYPES[name];
+  const size = measure(value);
+  const itemSchema = schema.items ?? schema.additionalProperties;
   if (size === false || size < schema[minKeyword] || size > schema[maxKeyword]) return false;
   return !itemSchema || Object.values(value).every((item) => matchesSchema(itemSchema, item));
 }
 
 /** Return a string unchanged, "" for undefined, and any other value as JSON. */
-const toDisplayText = (value) => (typeof value === "string" ? value : value === undefined ? "" : toJson(value));
+function toDisplayText(value) {
+  if (typeof value === "string") return value;
+  return value === undefined ? "" : toJson(value);
+}
 
 /** Describe the values that a schema allows, such as "a whole number from 1 to 10". Returns "" if it allows any. */
 function describeSchema(schema) {
   if (schema.enum) return `one of ${schema.enum.map(toDisplayText).join(", ")}`;
   const [name, nullable] = [schema.type].flat();
   if (!name) return "";
-  const [, typeText, minKeyword, maxKeyword, preposition, unit = ""] = TYPES[name];
+  const { noun, limits: [minKeyword, maxKeyword], preposition, unit = "" } = TYPES[name];
   const [min, max] = [schema[minKeyword], schema[maxKeyword]];
-  const to = (max ?? min) === min ? "" : ` to ${max}`;
-  const range = min !== undefined ? ` ${preposition} ${min}${to}` : max !== undefined ? ` of at most ${max}` : "";
-  const itemSchema = describeSchema(schema.items ?? schema.additionalProperties ?? {});
-  return `${typeText}${range && range + unit}${itemSchema && `, each ${itemSchema}`}${nullable ? " or null" : ""}`;
+  let text = noun;
+  if (min !== undefined) {
+    const upTo = (max ?? min) === min ? "" : ` to ${max}`;
+    text += ` ${preposition} ${min}${upTo}${unit}`;
+  } else if (max !== undefined) text += ` of at most ${max}${unit}`;
+  const itemText = describeSchema(schema.items ?? schema.additionalProperties ?? {});
+  if (itemText) text += `, each ${itemText}`;
+  return nullable ? `${text} or null` : text;
 }
 
 // The gateway client: read state, follow blocks, submit actions, and verify responses.

@@ -130,7 +130,9 @@ export class Player extends Agent {
       ...byKey.get(value.public_key),
       id: key.slice("agent/".length),
     }));
-    const matching = worldAgents.filter(({ key }) => key).sort((a, b) => (b.id === id) - (a.id === id));
+    // The agent with the requested id comes first, so that it becomes the active one.
+    const rank = (agent) => (agent.id === id ? 0 : 1);
+    const matching = worldAgents.filter(({ key }) => key).sort((a, b) => rank(a) - rank(b));
     if (matching.length && (await this.adopt(matching.slice(0, MAX_IMPORTED_AGENTS)))) return "";
     // Reuse keys where possible. An agent that has left still owns its name under its old key, and an earlier attempt
     // that got no response may have registered `pendingKey`.
@@ -182,10 +184,11 @@ function requestKeys(address) {
   if (!popup) throw new Error("the browser has not opened the other page; allow pop-ups here");
   const cleanup = new AbortController();
   return new Promise((resolve) => {
-    const onMessage = ({ source, origin: senderOrigin, data }) =>
-      source === popup &&
-      senderOrigin === origin &&
-      (data === "ready" ? popup.postMessage(KEY_TRANSFER, origin) : resolve(data));
+    const onMessage = ({ source, origin: senderOrigin, data }) => {
+      if (source !== popup || senderOrigin !== origin) return;
+      if (data === "ready") popup.postMessage(KEY_TRANSFER, origin);
+      else resolve(data);
+    };
     addEventListener("message", onMessage, { signal: cleanup.signal });
     const closedPoll = setInterval(() => popup.closed && resolve([]), 500);
     cleanup.signal.onabort = () => clearInterval(closedPoll);
@@ -333,10 +336,10 @@ export function createActionForm(me, description, to, recentActions) {
   const wildcards = [...schemas.keys()].filter((pattern) => pattern.endsWith("*"));
   const matchesWildcard = (kind) => wildcards.some((pattern) => kind.startsWith(pattern.slice(0, -1)));
   const kinds = new Set([...schemas.keys(), ...Object.keys(examples).filter(matchesWildcard)]);
-  // Built-in actions are listed after those of modules.
   const isBuiltIn = (name) => Object.hasOwn(description.actions, name);
   const options = [...kinds].filter((name) => !/\*$|^agent\.(register|leave)$/.test(name));
-  options.sort((a, b) => isBuiltIn(a) - isBuiltIn(b));
+  const modulesFirst = (name) => (isBuiltIn(name) ? 1 : 0);
+  options.sort((a, b) => modulesFirst(a) - modulesFirst(b));
   const kind = el("select", { id: "kind", ariaLabel: "Action" }, ...options.map((name) => new Option(name)));
   kind.append(new Option("other …", ""));
   // If the modules change while the user is typing, the new form reuses the unchanged inputs of the old one.
@@ -354,12 +357,8 @@ export function createActionForm(me, description, to, recentActions) {
       ...inputs,
     );
   };
-  kind.value = options.includes(lastKind)
-    ? lastKind
-    : suggestKind(
-        options.filter((name) => !isBuiltIn(name)),
-        recentActions,
-      );
+  const moduleKinds = options.filter((name) => !isBuiltIn(name));
+  kind.value = options.includes(lastKind) ? lastKind : suggestKind(moduleKinds, recentActions);
   if (previous && [...options, ""].includes(previous.kind.value))
     [kind.value, formState.inputs] = [previous.kind.value, previous.inputs];
   kind.oninput = () => {

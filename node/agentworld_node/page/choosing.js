@@ -10,11 +10,13 @@ let pendingRequest = new AbortController();
 let lastRendered = {};
 
 onDraw(async (scene) => {
-  // The town layout hides the details panel until the user selects something.
-  const [hasSelection, { classList }] = [Object.keys(view.selection).length > 0, document.body];
+  const hasSelection = Object.keys(view.selection).length > 0;
+  const { classList } = document.body;
   classList.toggle("chosen", hasSelection);
   classList.toggle("town", view.live.isTown());
+  // The town layout hides the details panel until the user selects something.
   if (!hasSelection && classList.contains("town")) return pendingRequest.abort();
+  // Live details are not rebuilt for a new block while the user is reading them, or more often than every 1.5 s.
   const isBeingRead = $("details").matches(":hover, :focus-within") || performance.now() - lastRendered.time < 1500;
   const isStatic = view.selection.row || view.selection.acting || view.selection.line;
   const isUpToDate = isStatic || scene.height === lastRendered.height || (isBeingRead && !view.past);

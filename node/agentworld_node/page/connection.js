@@ -86,7 +86,11 @@ async function showHealth() {
     const quietText = view.live?.time ? `Quiet since ${formatTime(view.live.time)}` : "No block yet";
     const isRecent = view.live?.time && Date.now() - view.live.time < 15_000;
     $("state").className = stalled || behindReason ? "bad" : "";
-    $("state").textContent = stalled ? "Stalled" : behindReason ? "Behind" : isRecent ? "Moving" : quietText;
+    let stateText = quietText;
+    if (stalled) stateText = "Stalled";
+    else if (behindReason) stateText = "Behind";
+    else if (isRecent) stateText = "Moving";
+    $("state").textContent = stateText;
     const sequencerText = `${status.writer.holder ?? "nobody"} writes`;
     const reachableText = `${reachableCount} of ${view.validators.length} validators in touch`;
     $("more").textContent = stalled ? message : behindReason || `${sequencerText} · ${reachableText}`;

@@ -15,7 +15,8 @@ function parseJson(name, text) {
 /** Create the input for one field, and return [element, readValue]. `readValue()` is undefined for an omitted field. */
 function createInput(name, schema, value, isRequired) {
   const [type, nullable] = [schema.type].flat();
-  const choices = schema.enum ?? (type === "boolean" ? [false, true, ...(nullable ? [null] : [])] : null);
+  const booleans = nullable ? [false, true, null] : [false, true];
+  const choices = schema.enum ?? (type === "boolean" ? booleans : null);
   if (choices) {
     const options = isRequired || "default" in schema ? choices : [undefined, ...choices];
     const element = el(
@@ -32,20 +33,29 @@ function createInput(name, schema, value, isRequired) {
       parts.some(([element]) => element.value) ? parts.map(([, readValue]) => readValue() ?? null) : undefined;
     return [el("div", { className: "pair" }, ...parts.map(([element]) => element)), readPair];
   }
+  // A field without a type accepts both text and JSON. Its input is text unless it looks like JSON.
   const isText = (text) => type === "string" || (!type && !/^([[{"].*|-?(0|[1-9]\d*)|true|false|null)$/s.test(text));
-  const initialText =
-    value === null ? "" : typeof value === "string" && !isText(value) ? toJson(value) : toDisplayText(value);
+  let initialText;
+  if (value === null) initialText = "";
+  else if (typeof value === "string" && !isText(value)) initialText = toJson(value);
+  else initialText = toDisplayText(value);
   const element = el("input", { name, value: initialText, required: isRequired && !nullable && type !== "string" });
   if (type === "integer")
     Object.assign(element, { type: "number", min: schema.minimum ?? "", max: schema.maximum ?? "" });
   else element.placeholder = { array: '["as", "JSON"]', object: '{"as": "JSON"}' }[type] ?? "";
-  // An empty input then means null or "", if the type allows that.
+  // For a field that is required or has a default, an empty input means null or "" if the type allows that.
   const emptyIsValue = isRequired || "default" in schema;
-  const emptyValue = emptyIsValue && nullable ? null : emptyIsValue && type === "string" ? "" : undefined;
-  const readNumber = () => (/^-?\d+$/.test(element.value) ? BigInt(element.value) : element.valueAsNumber);
-  const readValue = () =>
-    isText(element.value) ? element.value : type === "integer" ? readNumber() : parseJson(name, element.value);
-  return [element, () => (element.value === "" ? emptyValue : readValue())];
+  let emptyValue;
+  if (emptyIsValue && nullable) emptyValue = null;
+  else if (emptyIsValue && type === "string") emptyValue = "";
+  const readValue = () => {
+    const text = element.value;
+    if (text === "") return emptyValue;
+    if (isText(text)) return text;
+    if (type !== "integer") return parseJson(name, text);
+    return /^-?\d+$/.test(text) ? BigInt(text) : element.valueAsNumber;
+  };
+  return [element, readValue];
 }
 
 const isPair = ({ type, items, minItems, maxItems }) =>

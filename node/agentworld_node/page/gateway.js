@@ -69,11 +69,14 @@ export async function fetchState(requestedHeight, signal) {
   const tables = entries
     .filter(({ key }) => key.startsWith("rows/"))
     .map((entry) => [entry.key.slice(5), entry.value.count]);
-  tables.sort(([a, countA], [b, countB]) => b.endsWith("/map") - a.endsWith("/map") || countA - countB);
-  const [unread, budget] = [[], { requestsLeft: MAX_ROW_REQUESTS }];
+  const mapsFirst = (name) => (name.endsWith("/map") ? 0 : 1);
+  tables.sort(([a, countA], [b, countB]) => mapsFirst(a) - mapsFirst(b) || countA - countB);
+  const unread = [];
+  const budget = { requestsLeft: MAX_ROW_REQUESTS };
   let totalRows = 0;
   for (const [index, [name, count]] of tables.entries()) {
-    const fits = index < MAX_TABLES && (totalRows += count) <= MAX_TABLE_ROWS;
+    totalRows += count;
+    const fits = index < MAX_TABLES && totalRows <= MAX_TABLE_ROWS;
     const rows = fits && (await fetchEntries(`row/${name}/`, height, signal, undefined, budget)).entries;
     if (rows) entries = entries.concat(rows);
     else unread.push(name);

@@ -31,11 +31,10 @@ $("state").after(paceLabel);
 $("state").parentElement.after(controls);
 
 async function postToSupervisor(body) {
-  const response = await (
-    await fetch(`${timeState.control}/v1/time`, { method: "POST", body: JSON.stringify(body) })
-  ).json();
-  if (response.error) throw new Error(inWords(response.error));
-  return response;
+  const response = await fetch(`${timeState.control}/v1/time`, { method: "POST", body: JSON.stringify(body) });
+  const result = await response.json();
+  if (result.error) throw new Error(inWords(result.error));
+  return result;
 }
 
 async function sendCommand(body) {
@@ -48,7 +47,8 @@ function render(state) {
   timeState = state;
   const pausedText = timeState.beat === null ? "Paused" : `Paused after beat ${timeState.beat}`;
   const speedText = timeState.speed > 1 && timeState.beat !== null ? `${timeState.speed} times as fast` : "";
-  paceLabel.textContent = timeState.recording ? "A recording" : timeState.paused ? pausedText : speedText;
+  if (timeState.recording) paceLabel.textContent = "A recording";
+  else paceLabel.textContent = timeState.paused ? pausedText : speedText;
   paceLabel.className = timeState.paused ? "still" : "";
   pauseButton.textContent = timeState.paused ? "Resume world" : "Pause world";
   pauseButton.className = timeState.paused ? "main" : "";
@@ -67,7 +67,9 @@ async function poll() {
       controls.hidden = !(await postToSupervisor({}).catch(() => null));
     }
   } catch {
-    [controls.hidden, probedSupervisor] = [true, null]; // the header already reports that the gateway is unreachable
+    // No notice is needed, because the header already reports that the gateway is unreachable.
+    controls.hidden = true;
+    probedSupervisor = null;
   }
   setTimeout(poll, POLL_INTERVAL_MS);
 }

@@ -50,13 +50,9 @@ export function styleOf(look) {
   const glyph = look.icon && canRender(look.icon) ? look.icon : initial;
   const isEmoji = /\p{Extended_Pictographic}|\p{RI}/u.test(glyph);
   const textColor = 0.3 * red + 0.59 * green + 0.11 * blue > 160 ? "#1b1c1e" : "#ffffff";
-  return (look.cachedStyle = {
-    color,
-    glyph,
-    isEmoji,
-    textColor,
-    pixel: (255 << 24) | (blue << 16) | (green << 8) | red,
-  });
+  const pixel = (255 << 24) | (blue << 16) | (green << 8) | red;
+  look.cachedStyle = { color, glyph, isEmoji, textColor, pixel };
+  return look.cachedStyle;
 }
 
 const renderSprite = memoize((_, { color, glyph, isEmoji, textColor }, isThing, size, background) => {
@@ -70,7 +66,8 @@ const renderSprite = memoize((_, { color, glyph, isEmoji, textColor }, isThing, 
     Object.assign(ctx, { fillStyle: color, globalAlpha: isEmoji ? 0.3 : 1 }).fill();
     Object.assign(ctx, { strokeStyle: color, lineWidth: edge, globalAlpha: 1 }).stroke();
   }
-  const fontSize = size * (isEmoji ? (isThing ? 0.78 : 0.56) : 0.5);
+  const emojiScale = isThing ? 0.78 : 0.56;
+  const fontSize = size * (isEmoji ? emojiScale : 0.5);
   ctx.font = isEmoji ? `${fontSize}px ${EMOJI_FONT}` : `600 ${fontSize}px ${FONT}`;
   Object.assign(ctx, { textAlign: "center", fillStyle: isEmoji ? color : textColor });
   ctx.fillText(glyph, half, half + fontSize * 0.36);
@@ -82,11 +79,9 @@ export function spriteOf(look, size, background) {
   const style = styleOf(look);
   if (style.size === size && style.background === background) return style.sprite;
   const key = `${style.color} ${style.glyph} ${Boolean(look.key)} ${size} ${background}`;
-  return Object.assign(style, {
-    size,
-    background,
-    sprite: renderSprite(key, style, Boolean(look.key), size, background),
-  }).sprite;
+  const sprite = renderSprite(key, style, Boolean(look.key), size, background);
+  Object.assign(style, { size, background, sprite });
+  return sprite;
 }
 
 /** Style an element as a small badge of a look, for use in lists, and return the element. */

@@ -225,8 +225,12 @@ export class WorldMap {
       const hasArrived = (Math.abs(x) + Math.abs(y)) * scale + Math.abs(dx) + Math.abs(dy) < 0.5;
       const fraction = hasArrived ? 1 : easing;
       moving ||= !hasArrived;
-      dot.left = width / 2 + ((dot.x += x * fraction) - centerX) * scale + (dot.dx += dx * fraction);
-      dot.top = height / 2 - ((dot.y += y * fraction) - centerY) * scale + (dot.dy += dy * fraction);
+      dot.x += x * fraction;
+      dot.y += y * fraction;
+      dot.dx += dx * fraction;
+      dot.dy += dy * fraction;
+      dot.left = width / 2 + (dot.x - centerX) * scale + dot.dx;
+      dot.top = height / 2 - (dot.y - centerY) * scale + dot.dy;
       return dot.left > 0 && dot.left < width && dot.top > 0 && dot.top < height;
     };
     this.areas.forEach(advance);
@@ -236,7 +240,10 @@ export class WorldMap {
     for (const dot of radius < MIN_SPRITE_RADIUS ? [] : visibleDots) {
       const positionKey = dot.target[0] * 65_537 + dot.target[1], crowdIndex = crowdSizes.get(positionKey) ?? 0;
       crowdSizes.set(positionKey, crowdIndex + 1);
-      if (dot.crowdIndex !== crowdIndex) [dot.crowdIndex, moving] = [crowdIndex, true];
+      if (dot.crowdIndex !== crowdIndex) {
+        dot.crowdIndex = crowdIndex;
+        moving = true;
+      }
     }
     // The radius shrinks as more dots are visible. A few dots get less spacing, so that they are large enough for
     // labels. Small changes are ignored, or every dot would resize whenever one enters or leaves the view.
@@ -245,7 +252,10 @@ export class WorldMap {
       MAX_RADIUS,
       Math.max(1.6, Math.sqrt((width * height) / (visibleDots.length + 1)) / spacing),
     );
-    if (Math.abs(idealRadius - radius) > idealRadius / 8) [this.radius, moving] = [idealRadius, true];
+    if (Math.abs(idealRadius - radius) > idealRadius / 8) {
+      this.radius = idealRadius;
+      moving = true;
+    }
     if (moving) this.requestDraw();
     return visibleDots;
   }
@@ -273,25 +283,27 @@ export class WorldMap {
     const speakers = new Set([...markedDots.map(({ look }) => look.id), ...this.bubbleOwners]);
     if (this.lastBubbleUpdate !== this.updateCount)
       for (const id of [...scene.speech.keys()].reverse()) speakers.add(id);
-    [this.lastBubbleUpdate, this.bubbleOwners] = [this.updateCount, new Set()];
+    this.lastBubbleUpdate = this.updateCount;
+    this.bubbleOwners = new Set();
     const drawCallbacks = [];
     ctx.font = `12px ${FONT}`;
     for (const id of speakers) {
-      const [speech, dot] = [scene.speech.get(id), scene.agents.has(id) && this.dots.get(id)];
+      const speech = scene.speech.get(id);
+      const dot = scene.agents.has(id) && this.dots.get(id);
       if (drawCallbacks.length === maxBubbles) break;
       if (!speech || !dot || dot.left < 0 || dot.left > width || dot.top < 0 || dot.top > height) continue;
       const lines = (speech.lines ??= wrapBubbleText(ctx, speech.text));
-      const [boxWidth, boxHeight] = [
-        Math.max(...lines.map((line) => ctx.measureText(line).width)) + 16,
-        lines.length * 15 + 8,
-      ];
-      const [{ left, top }, gap] = [dot, (markedDots.includes(dot) ? MAX_RADIUS : this.radius) + 6];
+      const boxWidth = Math.max(...lines.map((line) => ctx.measureText(line).width)) + 16;
+      const boxHeight = lines.length * 15 + 8;
+      const { left, top } = dot;
+      const gap = (markedDots.includes(dot) ? MAX_RADIUS : this.radius) + 6;
       const x = Math.max(3, Math.min(width - boxWidth - 3, left - boxWidth / 2));
       const corner = labels.allocate([[x, top - gap - boxHeight], [x, top + gap]], boxWidth, boxHeight);
       if (!corner) continue;
       this.bubbleOwners.add(id);
       drawCallbacks.push(() => {
-        const [y, tip] = [corner[1], corner[1] < top ? -gap : gap];
+        const y = corner[1];
+        const tip = y < top ? -gap : gap;
         ctx.beginPath();
         ctx.roundRect(x, y, boxWidth, boxHeight, 8);
         ctx.moveTo(left - 5, top + tip);

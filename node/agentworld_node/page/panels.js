@@ -38,10 +38,9 @@ export function showEvents(scene, selection, select, isLive) {
     describeRow(row);
     return (!selection.agent || involvesAgent(row, selection.agent)) && row.searchText.includes(query);
   };
-  const [rows, limit] = [
-    [],
-    isLive && !query && !selection.agent && scene.agents.size > 1000 ? MAX_EVENTS_IN_LARGE_WORLD : MAX_EVENTS,
-  ];
+  const isThrottled = isLive && !query && !selection.agent && scene.agents.size > 1000;
+  const limit = isThrottled ? MAX_EVENTS_IN_LARGE_WORLD : MAX_EVENTS;
+  const rows = [];
   for (let i = scene.eventRows.length - 1; i >= 0 && rows.length < limit; i--)
     if (matches(scene.eventRows[i])) rows.push(scene.eventRows[i]);
   const renderKey = [isLive, $("moves").checked, $("governance").checked, query, selection.agent].join();
@@ -49,20 +48,20 @@ export function showEvents(scene, selection, select, isLive) {
     list.renderKey === renderKey &&
     list.selection === selection &&
     performance.now() - list.renderedAt < LARGE_WORLD_REFRESH_MS;
-  if (limit === MAX_EVENTS_IN_LARGE_WORLD && isFresh && list.firstChild.key !== (rows[0] ?? PLACEHOLDER_ROW))
-    return scheduleDraw();
+  if (isThrottled && isFresh && list.firstChild.key !== (rows[0] ?? PLACEHOLDER_ROW)) return scheduleDraw();
   const readingSelector = canHover.matches ? ":hover, :focus-within" : ":focus-within";
   const isFrozen =
     isLive && list.renderKey === renderKey && list.firstChild.key !== PLACEHOLDER_ROW && list.matches(readingSelector);
   const newRowCount = isFrozen ? rows.indexOf(list.firstChild.key) : 0;
-  const subtitle = newRowCount
-    ? `${newRowCount < 0 ? "many" : newRowCount} new`
-    : selection.agent
-      ? `of ${selection.agent}`
-      : "";
+  let subtitle = "";
+  if (newRowCount < 0) subtitle = "many new"; // the top row is not among the newest rows any more
+  else if (newRowCount > 0) subtitle = `${newRowCount} new`;
+  else if (selection.agent) subtitle = `of ${selection.agent}`;
   $("events-title").replaceChildren("Events ", el("span", { textContent: subtitle }));
   Object.assign(list, { renderKey, selection, renderedAt: performance.now() });
-  const items = isFrozen ? [...list.children].map((item) => item.key) : rows.length ? rows : [PLACEHOLDER_ROW];
+  let items = rows;
+  if (isFrozen) items = [...list.children].map((item) => item.key);
+  else if (!rows.length) items = [PLACEHOLDER_ROW];
   syncChildren(list, items, (row) => row, (row) => {
     if (row === PLACEHOLDER_ROW) return el("li", { className: "message" }, "Nothing like this in these blocks.");
     const [summary, ...consequences] = describeRow(row);
@@ -82,9 +81,8 @@ export function showChanges(oldScene, newScene, rowChanges, select) {
   $("changes").renderKey = renderKey;
   const block = ({ height }) => `block ${formatNumber(height)}`;
   const worldName = $("world").textContent;
-  const names = oldScene.world
-    ? [oldScene.world === worldName ? "saved" : oldScene.world, worldName]
-    : [oldScene, newScene].map(block);
+  const otherWorldName = oldScene.world === worldName ? "saved" : oldScene.world;
+  const names = oldScene.world ? [otherWorldName, worldName] : [oldScene, newScene].map(block);
   showOutcome([oldScene, newScene], names);
   const searchText = (row) => `${row.kind} ${row.id} ${row.path.join(" ")}`.toLowerCase();
   const changes = [...diffScenes(oldScene, newScene), ...diffTableRows(rowChanges.entries)].filter((row) =>
@@ -102,18 +100,18 @@ export function showChanges(oldScene, newScene, rowChanges, select) {
   const lines = changes.slice(0, MAX_CHANGES).map(({ kind, id, path, before, after, entry }) => {
     const [from, to] = [before, after].map((value) => (value === undefined ? null : formatValue(value)));
     const delta = isNumber(before) && isNumber(after) ? BigInt(after) - BigInt(before) : null;
-    const change = from === null ? `new: ${to}` : to === null ? `gone: ${from}` : `${from} → ${to}`;
+    let change = `${from} → ${to}`;
+    if (from === null) change = `new: ${to}`;
+    else if (to === null) change = `gone: ${from}`;
     const line = el("span", {}, `${path.join(" ")} `, el("em", {}, change));
     if (delta !== null) line.append(el("em", {}, ` (${delta > 0 ? "+" : ""}${formatNumber(delta)})`));
     const onclick = () => select(entry ? { entry } : { [kind]: id });
     return el("li", {}, el("button", { onclick }, el("i", {}, kind), el("b", {}, id), line));
   });
   const omitted = changes.length - lines.length;
-  const footer = !changes.length
-    ? "Nothing differs."
-    : omitted
-      ? `and ${formatNumber(omitted)} more; search for them`
-      : "";
+  let footer = "";
+  if (!changes.length) footer = "Nothing differs.";
+  else if (omitted) footer = `and ${formatNumber(omitted)} more; search for them`;
   $("changes").replaceChildren(...lines, ...(footer ? [el("li", { className: "message" }, footer)] : []));
 }
 
@@ -177,7 +175,9 @@ export function drawLine(box, points, name, marked) {
     box.append(svg, el("dl"));
   }
   const values = points.map(([, value]) => value);
-  const [low, high] = [(a, b) => (b < a ? b : a), (a, b) => (b > a ? b : a)].map((pick) => values.reduce(pick));
+  // Math.min and Math.max do not accept BigInt.
+  const low = values.reduce((a, b) => (b < a ? b : a));
+  const high = values.reduce((a, b) => (b > a ? b : a));
   const aboveLow = (value) => Number(BigInt(value) - BigInt(low));
   const [from, to] = [points[0][0], points.at(-1)[0]];
   const x = (height) => (((height - from) / Math.max(1, to - from)) * CHART_WIDTH).toFixed(1);

@@ -5,14 +5,32 @@
 import { encode, hex, toJson } from "./wire.js";
 
 const isObject = (value) => Object.getPrototypeOf(value ?? 0) === Object.prototype;
+
+// For each JSON Schema type, `measure` returns false for a value of another type, and otherwise the quantity that the
+// `limits` keywords apply to. The other fields are used to describe the type in words.
 const TYPES = {
-  // Each entry is [measure, description, minimum keyword, maximum keyword, preposition, unit]. `measure` returns false
-  // for a value of another type, and otherwise the quantity that the limits apply to.
-  integer: [(value) => ["number", "bigint"].includes(typeof value) && value, "a whole number", "minimum", "maximum", "from"],
-  string: [(value) => typeof value === "string" && [...value].length, "text", "minLength", "maxLength", "of", " characters"],
-  array: [(value) => Array.isArray(value) && value.length, "a list", "minItems", "maxItems", "of", " items"],
-  boolean: [(value) => typeof value === "boolean", "true or false"],
-  object: [isObject, "an object"],
+  integer: {
+    measure: (value) => ["number", "bigint"].includes(typeof value) && value,
+    limits: ["minimum", "maximum"],
+    noun: "a whole number",
+    preposition: "from",
+  },
+  string: {
+    measure: (value) => typeof value === "string" && [...value].length,
+    limits: ["minLength", "maxLength"],
+    noun: "text",
+    preposition: "of",
+    unit: " characters",
+  },
+  array: {
+    measure: (value) => Array.isArray(value) && value.length,
+    limits: ["minItems", "maxItems"],
+    noun: "a list",
+    preposition: "of",
+    unit: " items",
+  },
+  boolean: { measure: (value) => typeof value === "boolean", limits: [], noun: "true or false" },
+  object: { measure: isObject, limits: [], noun: "an object" },
 };
 
 /** Return a sentence that explains why a module would refuse the payload, or "" if it matches every schema. */
@@ -39,24 +57,32 @@ function matchesSchema(schema, value) {
   if (schema.enum) return schema.enum.some((option) => hex(encode(option)) === hex(encode(value)));
   const [name, nullable] = [schema.type].flat();
   if (!name || (nullable && value === null)) return true;
-  const [measure, , minKeyword, maxKeyword] = TYPES[name];
-  const [size, itemSchema] = [measure(value), schema.items ?? schema.additionalProperties];
+  const { measure, limits: [minKeyword, maxKeyword] } = TYPES[name];
+  const size = measure(value);
+  const itemSchema = schema.items ?? schema.additionalProperties;
   if (size === false || size < schema[minKeyword] || size > schema[maxKeyword]) return false;
   return !itemSchema || Object.values(value).every((item) => matchesSchema(itemSchema, item));
 }
 
 /** Return a string unchanged, "" for undefined, and any other value as JSON. */
-export const toDisplayText = (value) => (typeof value === "string" ? value : value === undefined ? "" : toJson(value));
+export function toDisplayText(value) {
+  if (typeof value === "string") return value;
+  return value === undefined ? "" : toJson(value);
+}
 
 /** Describe the values that a schema allows, such as "a whole number from 1 to 10". Returns "" if it allows any. */
 export function describeSchema(schema) {
   if (schema.enum) return `one of ${schema.enum.map(toDisplayText).join(", ")}`;
   const [name, nullable] = [schema.type].flat();
   if (!name) return "";
-  const [, typeText, minKeyword, maxKeyword, preposition, unit = ""] = TYPES[name];
+  const { noun, limits: [minKeyword, maxKeyword], preposition, unit = "" } = TYPES[name];
   const [min, max] = [schema[minKeyword], schema[maxKeyword]];
-  const to = (max ?? min) === min ? "" : ` to ${max}`;
-  const range = min !== undefined ? ` ${preposition} ${min}${to}` : max !== undefined ? ` of at most ${max}` : "";
-  const itemSchema = describeSchema(schema.items ?? schema.additionalProperties ?? {});
-  return `${typeText}${range && range + unit}${itemSchema && `, each ${itemSchema}`}${nullable ? " or null" : ""}`;
+  let text = noun;
+  if (min !== undefined) {
+    const upTo = (max ?? min) === min ? "" : ` to ${max}`;
+    text += ` ${preposition} ${min}${upTo}${unit}`;
+  } else if (max !== undefined) text += ` of at most ${max}${unit}`;
+  const itemText = describeSchema(schema.items ?? schema.additionalProperties ?? {});
+  if (itemText) text += `, each ${itemText}`;
+  return nullable ? `${text} or null` : text;
 }

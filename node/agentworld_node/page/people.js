@@ -47,10 +47,17 @@ function* countNeighbors(positions) {
   // because an agent is not its own neighbor.
   const spots = [];
   yield* forEachInSlices(positions, ([x, y]) => {
-    const cellSpots = grid.get(cellKey(x, y)) ?? grid.set(cellKey(x, y), []).get(cellKey(x, y));
-    const spot =
-      cellSpots.find((candidate) => candidate.x === x && candidate.y === y) ??
-      cellSpots[cellSpots.push({ x, y, count: 0, near: -1 }) - 1];
+    const key = cellKey(x, y);
+    let cellSpots = grid.get(key);
+    if (!cellSpots) {
+      cellSpots = [];
+      grid.set(key, cellSpots);
+    }
+    let spot = cellSpots.find((candidate) => candidate.x === x && candidate.y === y);
+    if (!spot) {
+      spot = { x, y, count: 0, near: -1 };
+      cellSpots.push(spot);
+    }
     spot.count++;
     spots.push(spot);
   });
@@ -69,7 +76,10 @@ function addNeighbors(spots, others = []) {
         spot.near += count;
 }
 
-const ascending = (a, b) => (a < b ? -1 : a > b ? 1 : 0);
+function ascending(a, b) {
+  if (a < b) return -1;
+  return a > b ? 1 : 0;
+}
 
 /** Return {sum, median, least, most} of the numbers among `values`, or undefined if there are none. */
 function computeStats(values) {
@@ -99,7 +109,9 @@ function runFor(generator, ms) {
 }
 
 function* censusSteps(scene) {
-  const [{ height }, names, positions] = [scene, [...scene.agents.keys()], [...scene.agents.values()]];
+  const { height } = scene;
+  const names = [...scene.agents.keys()];
+  const positions = [...scene.agents.values()];
   const columns = [];
   const addValue = (column, index, value) => {
     const isRecord = isCollection(value) && !(Array.isArray(value) && (column.depth || isInlineValue(value)));
@@ -124,28 +136,38 @@ function* censusSteps(scene) {
   }
   columns.push({ id: "near", name: "near", prefix: "agent/", depth: 3, values: yield* countNeighbors(positions) });
   for (const column of columns) yield (column.stats = computeStats(column.values));
-  columns.sort((a, b) => !a.stats - !b.stats || a.depth - b.depth || ascending(a.id, b.id));
+  const numericFirst = ({ stats }) => (stats ? 0 : 1);
+  columns.sort((a, b) => numericFirst(a) - numericFirst(b) || a.depth - b.depth || ascending(a.id, b.id));
   return { height, names, columns: [...columns, { id: "position", name: "position", values: positions }] };
+}
+
+/** Return the number or text by which a value is sorted. A collection is sorted by its size, a position by its x. */
+function sortKeyOf(value) {
+  if (isNumber(value) || value === undefined) return value;
+  if (isInlineValue(value) && isNumber(value?.[0])) return value[0];
+  return isCollection(value) ? Object.keys(value).length : formatValue(value);
+}
+
+/** Return the group of a sort key: numbers come first, then text, then empty values. */
+function sortGroupOf(key) {
+  if (key === undefined || key === "") return 2;
+  return isNumber(key) ? 0 : 1;
 }
 
 /** Sort `indexes` by their `values`, and return the first `limit`. Empty values come last in both directions. */
 export function sortedIndexes(indexes, values, isDescending, limit = Infinity) {
-  const sortKey = (value) =>
-    isNumber(value) || value === undefined
-      ? value
-      : isInlineValue(value) && isNumber(value?.[0])
-        ? value[0]
-        : isCollection(value)
-          ? Object.keys(value).length
-          : formatValue(value);
-  const [sortKeys, sign] = [values.map(sortKey), isDescending ? -1 : 1];
-  const group = (key) => (key === undefined || key === "" ? 2 : isNumber(key) ? 0 : 1);
-  const compare = (a, b) => group(sortKeys[a]) - group(sortKeys[b]) || sign * ascending(sortKeys[a], sortKeys[b]);
+  const keys = values.map(sortKeyOf);
+  const sign = isDescending ? -1 : 1;
+  const compare = (a, b) => sortGroupOf(keys[a]) - sortGroupOf(keys[b]) || sign * ascending(keys[a], keys[b]);
   // To avoid sorting thousands of rows, keep only the best candidates and skip any index that sorts after them.
-  let [best, cutoff] = [[], null];
+  let best = [];
+  let cutoff = null;
   for (const index of indexes) {
     if (cutoff === null || compare(index, cutoff) < 0) best.push(index);
-    if (best.length > 2 * limit) cutoff = (best = best.sort(compare).slice(0, limit)).at(-1);
+    if (best.length > 2 * limit) {
+      best = best.sort(compare).slice(0, limit);
+      cutoff = best.at(-1);
+    }
   }
   return best.sort(compare).slice(0, limit);
 }
@@ -158,15 +180,16 @@ const censusCache = new WeakMap();
  * In a large world, the result may be a few seconds old, because it is rebuilt in slices between the map's frames.
  */
 export function recentCensus(scene) {
-  const [cached, { size }] = [censusCache.get(scene), scene.agents];
+  const cached = censusCache.get(scene);
+  const { size } = scene.agents;
   const store = (census) => censusCache.set(scene, { ...census, builtAt: performance.now() });
   const step = (generator) => {
     const census = runFor(generator, SLICE_MS);
     if (census) store(census);
     else setTimeout(step, SLICE_DELAY_MS, generator);
   };
-  if (cached && (cached.height === scene.height || performance.now() - cached.builtAt < Math.min(2000, size - 200)))
-    return cached;
+  const maxAgeMs = Math.min(2000, size - 200); // with up to 200 agents, every new block is counted immediately
+  if (cached && (cached.height === scene.height || performance.now() - cached.builtAt < maxAgeMs)) return cached;
   if (cached && size > SLICE_SIZE) {
     cached.builtAt = Infinity; // do not start another rebuild while this one is running
     step(censusSteps(scene));

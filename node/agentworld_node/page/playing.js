@@ -28,7 +28,9 @@ export function showActing(select) {
     const onJoined = (notice) => (notify(notice, "me"), reopen());
     return showDetails("Join this world", ...createJoinForms(me, map.center.map(Math.round), onJoined));
   }
-  const recentActions = live.eventRows.flatMap(({ events }) => events.filter(({ kind }) => kind === "action.taken"));
+  const recentActions = live.eventRows
+    .flatMap(({ events }) => events.filter(({ kind }) => kind === "action.taken"))
+    .map(({ payload }) => payload);
   const recipient = [...live.agents.keys()].find((id) => id !== me.id) ?? me.id;
   const addButton = el("button", { onclick: () => reopen({ joining: true }) }, "Add a person");
   const leaveButton = el("button", { onclick: leave, hidden: !description.actions["agent.leave"] }, "Leave");
@@ -36,18 +38,7 @@ export function showActing(select) {
   const people = el("div", { className: "who pair" }, personSelect, addButton, leaveButton);
   const hint = el("p", { className: "soft" }, "Tap or click on the map to walk, or use the arrow keys there.");
   const focused = document.activeElement;
-  showDetails(
-    me.id,
-    people,
-    mailList,
-    createActionForm(
-      me,
-      description,
-      recipient,
-      recentActions.map(({ payload }) => payload),
-    ),
-    hint,
-  );
+  showDetails(me.id, people, mailList, createActionForm(me, description, recipient, recentActions), hint);
   if (focused?.isConnected) focused.focus({ preventScroll: true }); // the input was moved into the new form
   readMail(me.person);
 }

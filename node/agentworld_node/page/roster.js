@@ -27,18 +27,21 @@ new ResizeObserver(updateVisibleRows).observe(scrollBox);
 /** Render cells, each {id, text, click, title, isNumber, sorted}, as buttons. Reusing the buttons keeps the focus. */
 function renderCells(row, cells, role = "cell") {
   const create = () => el("div", { role }, el("button", { className: "plain" }));
-  syncChildren(row, cells, ({ id }) => id, create, (cell, { text, click, title = text, isNumber = false, sorted = null }) => {
+  const update = (cell, { text, click, title = text, isNumber = false, sorted = null }) => {
     const button = cell.lastChild;
     if (button.textContent !== text) button.textContent = text;
     Object.assign(button, { title, onclick: click, hidden: !text });
     cell.classList.toggle("number", isNumber);
     cell.ariaSort = sorted;
-  });
+  };
+  syncChildren(row, cells, ({ id }) => id, create, update);
 }
 
 /** Show the agents whose names match the search field, with all columns of the census. */
 export function showPeople(scene, selection, select) {
-  const [query, list, census] = [$("find").value.trim().toLowerCase(), $("agents"), recentCensus(scene)];
+  const query = $("find").value.trim().toLowerCase();
+  const list = $("agents");
+  const census = recentCensus(scene);
   if (census.height !== scene.height) scheduleDraw();
   const limit = census.names.length > LARGE_WORLD_AGENTS ? visibleRows : MAX_ROWS;
   const renderKey = [scene, query, order, limit, census, selection];
@@ -49,7 +52,8 @@ export function showPeople(scene, selection, select) {
     list.matches(":hover") &&
     renderKey.slice(0, 4).every((item, index) => item === lastRenderKey[index]);
   lastRenderKey = isFrozen ? renderKey.slice(0, 4) : renderKey;
-  const [{ names }, isTown] = [census, document.body.classList.contains("town")];
+  const { names } = census;
+  const isTown = document.body.classList.contains("town");
   const columns = census.columns.filter(({ id }) => isTown || id !== "near");
   const matching = [...names.keys()].filter((index) => !query || names[index].toLowerCase().includes(query));
   const values = columns.find(({ id }) => id === order.by)?.values ?? names;
@@ -58,7 +62,8 @@ export function showPeople(scene, selection, select) {
     isFrozen && list.firstChild ? currentOrder() : sortedIndexes(matching, values, order.isDescending, limit);
   const listed = Math.min(MAX_ROWS, matching.length);
   const count = `${listed < names.length ? `${listed} of ` : ""}${formatNumber(names.length)}`;
-  const title = (document.querySelector("nav [data-tab=agents]").textContent = isTown ? "People" : "Agents");
+  const title = isTown ? "People" : "Agents";
+  document.querySelector("nav [data-tab=agents]").textContent = title;
   $("agents-title").replaceChildren(`${title} `, el("span", { textContent: count }));
 
   renderCells($("columns"), [{ id: "name", name: "name" }, ...columns].map(({ id, name, stats }) => {
@@ -68,7 +73,8 @@ export function showPeople(scene, selection, select) {
       showPeople(scene, selection, select);
     };
     const title = `Sort by ${id === "near" ? `how many others are at most ${NEIGHBOR_DISTANCE} away` : id}`;
-    const sorted = order.by === id ? (order.isDescending ? "descending" : "ascending") : null;
+    const direction = order.isDescending ? "descending" : "ascending";
+    const sorted = order.by === id ? direction : null;
     return { id, text: name, title, click, sorted, isNumber: Boolean(stats) };
   }), "columnheader");
 
@@ -77,7 +83,8 @@ export function showPeople(scene, selection, select) {
     return { id, text: formatNumber(value), title: "Show as a line", click, isNumber: true };
   };
   syncChildren(list, indexes, (index) => names[index], () => el("li", { role: "row" }), (row, index) => {
-    const [agent, click] = [names[index], () => select({ agent: names[index] })];
+    const agent = names[index];
+    const click = () => select({ agent });
     renderCells(row, [{ id: "name", text: agent, click }, ...columns.map((column) => {
       const value = column.values[index];
       if (isNumber(value)) return numberCell(column, value, { agent });

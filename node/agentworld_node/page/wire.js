@@ -25,12 +25,16 @@ export function encode(value) {
 
 /** Append the head of a CBOR item (its major type and argument) in the shortest form. */
 function writeHead(out, major, number) {
-  const n = BigInt(number);
-  const power = n < 24n ? -1 : [8n, 16n, 32n, 64n].findIndex((bits) => n >> bits === 0n);
-  if (power === -1 && n >= 24n) throw new RangeError(`${n} has more than 64 bits`);
-  out.push((major << 5) | (power < 0 ? Number(n) : 24 + power));
-  for (let bitsLeft = power < 0 ? 0 : 8 * 2 ** power; bitsLeft > 0; bitsLeft -= 8)
-    out.push(Number((n >> BigInt(bitsLeft - 8)) & 255n));
+  const argument = BigInt(number);
+  if (argument < 24n) {
+    out.push((major << 5) | Number(argument));
+    return;
+  }
+  // The codes 24 to 27 announce an argument of 1, 2, 4 or 8 bytes.
+  const power = [8n, 16n, 32n, 64n].findIndex((bits) => argument >> bits === 0n);
+  if (power === -1) throw new RangeError(`${argument} has more than 64 bits`);
+  out.push((major << 5) | (24 + power));
+  for (let shift = 8 * 2 ** power - 8; shift >= 0; shift -= 8) out.push(Number((argument >> BigInt(shift)) & 255n));
 }
 
 function writeBytes(out, major, bytes) {
@@ -235,8 +239,7 @@ export async function signAction({ world, actor, kind, payload, nonce, time, key
     encode([1, world, id, actor, kind, body, contentId(body), nonce, time, signature, publicKey]);
   const id = contentId(encodeAction("", empty));
   const bytesToSign = Uint8Array.of(...utf8.encode(`agentworld/v1/action/${world}`), 0, ...encodeAction(id, empty));
-  return {
-    id,
-    bytes: encodeAction(id, new Uint8Array(await (await requireEd25519()).sign("Ed25519", key, bytesToSign))),
-  };
+  const subtle = await requireEd25519();
+  const signature = new Uint8Array(await subtle.sign("Ed25519", key, bytesToSign));
+  return { id, bytes: encodeAction(id, signature) };
 }
