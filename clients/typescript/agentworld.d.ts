@@ -1,5 +1,5 @@
 /**
- * Returns what an error of the gateway says, as the command line does.
+ * Format the error object of a gateway response as one line of text, as the command line does.
  * @param {{ field?: string, message: string, remedy?: string }} error
  */
 export function inWords({ field, message, remedy }: {
@@ -8,14 +8,16 @@ export function inWords({ field, message, remedy }: {
     remedy?: string;
 }): string;
 /**
- * Returns an answer; numbers beyond 2^53 are BigInt.
+ * Send a GET request to a gateway, and return the parsed JSON. Integers beyond 2^53 become BigInt.
+ *
+ * Retries if the gateway asks for that. Throws GatewayError if the request fails.
  * @param {string} address
  * @param {AbortSignal} [signal]
  * @returns {Promise<any>}
  */
 export function get(address: string, signal?: AbortSignal): Promise<any>;
 /**
- * Returns what can be done in a world: the `actions` of every world, and its `modules` with theirs, as JSON Schema.
+ * Fetch the JSON Schemas of a world's actions: the built-in `actions`, and the `modules` with their own actions.
  * @param {{ gateway?: string, signal?: AbortSignal }} [where]
  * @returns {Promise<any>}
  */
@@ -24,9 +26,10 @@ export function description({ gateway, signal }?: {
     signal?: AbortSignal;
 }): Promise<any>;
 /**
- * Yields the rows of a module's table as [key, row], in the order of keys: those whose keys begin so, behind `after`.
+ * Yield the rows of a module's table as [key, row], in key order.
  *
- * All are those after one block: the newest, or that of `height`.
+ * `begins` selects the keys with that prefix, and `after` skips the keys up to and including that one. All rows come
+ * from the state after a single block: the one at `height`, or the latest.
  * @param {{
  *   gateway?: string, module: string, table: string, begins?: string, after?: string, height?: number,
  *   signal?: AbortSignal,
@@ -43,7 +46,7 @@ export function rows({ gateway, module, table, begins, after, height, signal }: 
     signal?: AbortSignal;
 }): AsyncGenerator<[string, any], void, void>;
 /**
- * A block as followers get it. `events` are described in docs/events.md; numbers beyond 2^53 are BigInt.
+ * A block as `follow` yields it. docs/events.md describes the `events`. Integers beyond 2^53 are BigInt.
  * @typedef {{
  *   height: number, timestamp_ms: number, block_hash: string,
  *   events: { event_id: number, tick: number, kind: string, payload: any, caused_by: string }[],
@@ -51,10 +54,10 @@ export function rows({ gateway, module, table, begins, after, height, signal }: 
  * }} BlockEvents
  */
 /**
- * Yields each block once from a height on, or from the next one on, and goes on after a failure where it was.
+ * Yield each block exactly once, starting at the height `from` or, by default, at the next block.
  *
- * `kind` ("lake.*,agent.moved") and `agent` leave out other events. Throws when a gateway refuses, or answers nobody for
- * `patience` milliseconds.
+ * After a connection failure, the stream resumes where it stopped. `kind` (such as "lake.*,agent.moved") and `agent`
+ * filter the events. Throws if the gateway refuses the request, or is unreachable for `patience` milliseconds.
  * @param {{
  *   gateway?: string, from?: number, kind?: string, agent?: string, signal?: AbortSignal, patience?: number,
  * }} [what]
@@ -68,40 +71,50 @@ export function follow({ gateway, from, kind, agent, signal, patience }?: {
     signal?: AbortSignal;
     patience?: number;
 }): AsyncGenerator<BlockEvents, void, void>;
-/** An answer of a gateway that is an error, or none; `code` is one of docs/wire-messages.md, or empty. */
+/**
+ * The gateway returned an error, or could not be reached.
+ *
+ * `code` is an error code from docs/protocol/wire-messages.md, or "" if the response had none.
+ */
 export class GatewayError extends Error {
-    /** @param {string} says @param {{ code?: string, retryable?: boolean }} [error] */
-    constructor(says: string, { code, retryable }?: {
+    /** @param {string} message @param {{ code?: string, retryable?: boolean }} [error] */
+    constructor(message: string, { code, retryable }?: {
         code?: string;
         retryable?: boolean;
     });
     code: string;
     retryable: boolean;
 }
-/** An action was refused, and has changed nothing; `code` says why for programs. */
+/** An action was refused and had no effect. `code` is the machine-readable reason. */
 export class ActionNotTaken extends Error {
-    /** @param {string} says @param {string} code */
-    constructor(says: string, code: string);
+    /** @param {string} message @param {string} code */
+    constructor(message: string, code: string);
     code: string;
 }
-/** Nobody has said what became of an action: submit the same `action` again, which counts once. */
+/**
+ * The gateway did not report the outcome of an action, which may or may not have been executed.
+ *
+ * It is safe to submit the error's `action` again, because a world executes each action at most once.
+ */
 export class OutcomeUnknown extends Error {
-    /** @param {string} says @param {SignedAction} action */
-    constructor(says: string, action: SignedAction);
+    /** @param {string} message @param {SignedAction} action */
+    constructor(message: string, action: SignedAction);
     action: SignedAction;
 }
 /** @typedef {{ id: string, bytes: Uint8Array }} SignedAction */
 /**
- * What became of an action; `results` is what its module answers.
+ * The outcome of a committed action. `results` holds the values that modules returned for it.
  * @typedef {{ action_id: string, height: number, position: number, ok: boolean, results?: any }} Receipt
  */
 /**
- * An agent of a world. With the `Actions` of `agentworld types typescript`, kinds and payloads have types.
+ * An agent that signs actions and submits them to a world.
+ *
+ * To type-check action kinds and payloads, pass the `Actions` type that `agentworld types typescript` generates.
  * @template [Actions=Record<string, Record<string, any>>]
  */
 export class Agent<Actions = Record<string, Record<string, any>>> {
     /**
-     * `key` is a private key of WebCrypto, `publicKey` its 32 bytes: makeKey and readKey return both.
+     * Create an agent. `makeKey` and `readKey` return its `key` (a WebCrypto private key) and 32-byte `publicKey`.
      * @param {Key & { world: string, id: string, gateway?: string }} who
      */
     constructor({ world, id, key, publicKey, gateway }: Key & {
@@ -118,7 +131,7 @@ export class Agent<Actions = Record<string, Record<string, any>>> {
     gateway: string;
     nonce: number;
     /**
-     * Returns a signed action, which can be submitted at any time within ten minutes.
+     * Sign an action without submitting it. It can be submitted at any time within ten minutes.
      * @template {keyof Actions & string} Kind
      * @param {Kind} kind
      * @param {Actions[Kind]} payload
@@ -126,15 +139,18 @@ export class Agent<Actions = Record<string, Record<string, any>>> {
      */
     sign<Kind extends keyof Actions & string>(kind: Kind, payload: Actions[Kind]): Promise<SignedAction>;
     /**
-     * Submits a signed action, and returns its receipt when it is in a block. However often this is done, it counts once.
-     * Throws ActionNotTaken or OutcomeUnknown.
+     * Submit a signed action, and return its receipt once it is committed.
+     *
+     * The action is executed at most once, however often it is submitted. Throws ActionNotTaken or OutcomeUnknown.
      * @param {SignedAction} action
      * @returns {Promise<Receipt>}
      */
     submit(action: SignedAction): Promise<Receipt>;
     /**
-     * Signs and submits an action. What an agent does counts in this order, also when nobody waits for the answers.
-     * What does not fit the schema of a module is refused before it is signed.
+     * Sign and submit an action, and return its receipt once it is committed.
+     *
+     * An agent's actions are executed in the order of the calls, even if the caller does not await them. A payload that
+     * violates a module's schema is refused before it is signed. Throws ActionNotTaken or OutcomeUnknown.
      * @template {keyof Actions & string} Kind
      * @param {Kind} kind
      * @param {Actions[Kind]} payload
@@ -142,15 +158,19 @@ export class Agent<Actions = Record<string, Record<string, any>>> {
      */
     act<Kind extends keyof Actions & string>(kind: Kind, payload: Actions[Kind]): Promise<Receipt>;
     /**
-     * Leaves the world, and throws as `act` does. With `agent.register` the agent comes back.
+     * Leave the world. Throws the same errors as `act`. The agent can rejoin with `agent.register`.
      * @returns {Promise<Receipt>}
      */
     leave(): Promise<Receipt>;
 }
-/** Proves what a gateway says. Only the hash of the genesis is trusted. */
+/**
+ * A light client that verifies blocks, state and actions from a gateway. It trusts only the genesis hash.
+ *
+ * Each method throws if the verification fails.
+ */
 export class Prover {
     /**
-     * `gateway` is an address, or nothing for that of the page.
+     * Create a prover. `gateway` is the gateway's URL, and defaults to the URL of the page.
      * @param {string} genesisHash
      * @param {string} [gateway]
      */
@@ -158,19 +178,20 @@ export class Prover {
     genesisHash: string;
     gateway: string;
     /**
-     * Returns the newest block that the gateway names, or null before the first.
+     * Fetch and verify the latest block that the gateway reports. Returns null if there is no block yet.
      * @returns {Promise<Bundle | null>}
      */
     head(): Promise<Bundle | null>;
     /**
-     * Returns a block that a quorum has signed.
+     * Fetch the block at a height, and verify that a quorum has signed it.
      * @param {number} height
      * @returns {Promise<Bundle>}
      */
     block(height: number): Promise<Bundle>;
     /**
-     * Returns the value of a state key after a block or after the newest one, with the block that proves it. The value is
-     * null if there was none.
+     * Fetch and verify the value of a state key after the block at `height`, or after the latest block.
+     *
+     * Returns the block with the `value`, which is null if the key did not exist.
      * @param {string} key
      * @param {number} [height]
      * @returns {Promise<Bundle & { value: any }>}
@@ -179,7 +200,7 @@ export class Prover {
         value: any;
     }>;
     /**
-     * Returns an action of a block with its receipt, and the block that proves them.
+     * Verify that the block at `height` contains an action, and return the block with the action and its receipt.
      * @param {string} id
      * @param {number} height
      * @returns {Promise<Bundle & { action: any, receipt: any }>}
@@ -191,7 +212,7 @@ export class Prover {
     #private;
 }
 /**
- * A block as followers get it. `events` are described in docs/events.md; numbers beyond 2^53 are BigInt.
+ * A block as `follow` yields it. docs/events.md describes the `events`. Integers beyond 2^53 are BigInt.
  */
 export type BlockEvents = {
     height: number;
@@ -214,14 +235,14 @@ export type BlockEvents = {
 };
 export type PrivateKey = Awaited<ReturnType<typeof crypto.subtle.importKey>>;
 /**
- * The key of an agent; its private part cannot be read out of `key`.
+ * An agent's key pair. The private `key` is not extractable.
  */
 export type Key = {
     key: PrivateKey;
     publicKey: Uint8Array;
 };
 /**
- * A block, its actions, and the votes for it; docs/wire-messages.md describes all fields.
+ * A block with its batch of actions and its certificate of votes. See docs/protocol/wire-messages.md for all fields.
  */
 export type Bundle = {
     block: {
@@ -253,7 +274,7 @@ export type SignedAction = {
     bytes: Uint8Array;
 };
 /**
- * What became of an action; `results` is what its module answers.
+ * The outcome of a committed action. `results` holds the values that modules returned for it.
  */
 export type Receipt = {
     action_id: string;
@@ -263,38 +284,45 @@ export type Receipt = {
     results?: any;
 };
 /**
- * Returns a new key, with the text of its file as `pem`.
+ * Generate an Ed25519 key pair. `pem` in the result is the private key as the text of a key file.
  * @returns {Promise<Key & { pem: string }>}
  */
 export function makeKey(): Promise<Key & {
     pem: string;
 }>;
 /**
- * Returns the key of a file, such as `agentworld keys generate` makes.
+ * Import a key pair from the text of a key file, such as one from `agentworld keys generate`.
+ *
+ * Throws if the text does not contain a private Ed25519 key.
  * @param {string} pem its text
  * @returns {Promise<Key>}
  */
 export function readKey(pem: string): Promise<Key>;
 /**
- * Returns the content id of bytes: their BLAKE3 in hexadecimal.
+ * Return the content id of `bytes`, which is their BLAKE3 hash in hexadecimal.
  * @param {Uint8Array} bytes
  * @returns {string}
  */
 export function contentId(bytes: Uint8Array): string;
 /**
- * Returns the value that bytes encode; numbers beyond 2^53 become BigInt. Throws for what is no CBOR of ours.
+ * Decode one CBOR value. Integers beyond 2^53 become BigInt.
+ *
+ * Throws if the input is truncated, has trailing bytes, or uses floats, tags or indefinite lengths.
  * @param {Uint8Array} bytes
  * @returns {any}
  */
 export function decode(bytes: Uint8Array): any;
 /**
- * Returns the one encoding of a value: null, a boolean, whole number, text, bytes, list, or map with text as keys.
+ * Return the canonical CBOR encoding of a value.
+ *
+ * The value may be null, a boolean, an integer, a string, a Uint8Array, an array, or an object with string keys. Throws
+ * for any other value, and for an integer that does not fit into 64 bits.
  * @param {any} value
  * @returns {Uint8Array}
  */
 export function encode(value: any): Uint8Array;
 /**
- * Returns the value of a text in JSON; numbers beyond 2^53 become BigInt, as by `decode`.
+ * Parse JSON without losing precision. Integers beyond 2^53 become BigInt, as in `decode`.
  * @param {string} text
  * @returns {any}
  */
@@ -302,7 +330,7 @@ export function fromJson(text: string): any;
 /** @type {(bytes: Uint8Array) => string} */
 export const hex: (bytes: Uint8Array) => string;
 /**
- * Returns a value as text in JSON, with BigInt as numbers, which `JSON.stringify` refuses.
+ * Serialize a value as JSON. Unlike `JSON.stringify`, this accepts BigInt and writes it as a number.
  * @param {any} value
  * @returns {string}
  */
