@@ -3,12 +3,12 @@
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 
-use crate::cbor::{self, Done, Reader, Stop};
+use crate::cbor::{self, FastResult, Reader, Abort};
 use crate::signatures::{begin_check, finish_checks, PendingCheck};
 
 /// Fields of an action before its id, and their number in all; the schema number is one more.
-const FIELDS: u64 = 10;
-const NUMBER: u64 = 1;
+const FIELD_COUNT: u64 = 10;
+const SCHEMA_NUMBER: u64 = 1;
 const EMPTY_TEXT: u8 = 0x60;
 const EMPTY_BYTES: u8 = 0x40;
 
@@ -19,31 +19,31 @@ const EMPTY_BYTES: u8 = 0x40;
 pub fn accept_actions(py: Python<'_>, encodings: Vec<PyBackedBytes>, world_id: &str, most_nonce: u64) -> Vec<bool> {
     py.detach(|| {
         let mut buffer = Vec::with_capacity(1024);
-        let checks = encodings.iter().map(|one| check_action(one, world_id, most_nonce, &mut buffer).unwrap_or(None));
+        let checks = encodings.iter().map(|bytes| check_action(bytes, world_id, most_nonce, &mut buffer).unwrap_or(None));
         finish_checks(&checks.collect::<Vec<_>>())
     })
 }
 
 /// Check everything except the last step of the signature. Return None if a check has failed.
-fn check_action(encoding: &[u8], world_id: &str, most_nonce: u64, buffer: &mut Vec<u8>) -> Done<Option<PendingCheck>> {
+fn check_action(encoding: &[u8], world_id: &str, max_nonce: u64, buffer: &mut Vec<u8>) -> FastResult<Option<PendingCheck>> {
     let mut reader = Reader::new(encoding);
-    if reader.argument(cbor::LIST)? != FIELDS + 1 || reader.argument(cbor::UNSIGNED)? != NUMBER {
-        return Err(Stop::Refused);
+    if reader.argument(cbor::LIST)? != FIELD_COUNT + 1 || reader.argument(cbor::UNSIGNED)? != SCHEMA_NUMBER {
+        return Err(Abort::Fallback);
     }
     let world = reader.text()?;
-    let before_id = reader.at;
+    let before_id = reader.offset;
     let action_id = reader.text()?;
-    let after_id = reader.at;
+    let after_id = reader.offset;
     let (_actor, _kind) = (reader.text()?, reader.text()?);
     let payload = reader.bytes()?;
     let payload_hash = reader.text()?;
     let nonce = reader.argument(cbor::UNSIGNED)?;
     let _timestamp = reader.head()?;
-    let before_signature = reader.at;
+    let before_signature = reader.offset;
     let signature = reader.bytes()?;
-    let after_signature = reader.at;
+    let after_signature = reader.offset;
     let key = reader.bytes()?;
-    if !reader.is_at_end() || world != world_id || nonce > most_nonce || !is_id_of(payload_hash, payload) {
+    if !reader.is_at_end() || world != world_id || nonce > max_nonce || !is_content_id_of(payload_hash, payload) {
         return Ok(None);
     }
     // The id is that of the action without its id and signature.
@@ -53,7 +53,7 @@ fn check_action(encoding: &[u8], world_id: &str, most_nonce: u64, buffer: &mut V
     buffer.extend_from_slice(&encoding[after_id..before_signature]);
     buffer.push(EMPTY_BYTES);
     buffer.extend_from_slice(&encoding[after_signature..]);
-    if !is_id_of(action_id, buffer) {
+    if !is_content_id_of(action_id, buffer) {
         return Ok(None);
     }
     // What is signed is the action without its signature, after the names of the message and the world.
@@ -67,6 +67,6 @@ fn check_action(encoding: &[u8], world_id: &str, most_nonce: u64, buffer: &mut V
     Ok(begin_check(key, signature, buffer))
 }
 
-fn is_id_of(text: &str, data: &[u8]) -> bool {
+fn is_content_id_of(text: &str, data: &[u8]) -> bool {
     blake3::hash(data).to_hex().as_str() == text
 }

@@ -13,19 +13,19 @@ use pyo3::prelude::*;
 use pyo3::pybacked::{PyBackedBytes, PyBackedStr};
 use pyo3::types::PyBytes;
 
-use crate::cbor::{Done, Stop};
-use crate::row::Speculation;
+use crate::cbor::{FastResult, Abort};
+use crate::speculation::Speculation;
 
 /// The version of wasmtime whose headers say what is declared here, and the sizes of what its functions fill.
-const FORM: (&str, [usize; 3]) = ("51.0.0", [size_of::<Instance>(), size_of::<Export>(), size_of::<Value>()]);
-const INTERRUPTED: u8 = 10;
+const SUPPORTED_ABI: (&str, [usize; 3]) = ("51.0.0", [size_of::<Instance>(), size_of::<Export>(), size_of::<Value>()]);
+const TRAP_INTERRUPT: u8 = 10;
 
 // As `agentworld_core.world.modules.sandbox` has them.
 const READ_FUEL: u64 = 5_000;
 const PAGE_BYTES: u32 = 64 * 1024;
 const MAX_TABLE_ELEMENTS: i64 = 20_000;
 /// As `agentworld_sandbox.host` has it.
-const TAKEN_OF_KEY: usize = 113;
+const MAX_COPIED_KEY_BYTES: usize = 113;
 
 pub type Pointer = *mut c_void;
 type Instance = [u64; 2];
@@ -48,9 +48,9 @@ union Value {
 }
 
 macro_rules! functions {
-    ($($name:ident($($kind:ty),*) $(-> $answer:ty)?;)*) => {
+    ($($name:ident($($kind:ty),*) $(-> $result:ty)?;)*) => {
         pub struct Wasmtime {
-            $($name: unsafe extern "C" fn($($kind),*) $(-> $answer)?,)*
+            $($name: unsafe extern "C" fn($($kind),*) $(-> $result)?,)*
         }
 
         impl Wasmtime {
@@ -59,7 +59,7 @@ macro_rules! functions {
                 // SAFETY: these are the functions of these names, of the version whose headers have these types.
                 Ok(unsafe {
                     Wasmtime {
-                        $($name: transmute::<*const (), unsafe extern "C" fn($($kind),*) $(-> $answer)?>(
+                        $($name: transmute::<*const (), unsafe extern "C" fn($($kind),*) $(-> $result)?>(
                             load(stringify!($name))?,
                         ),)*
                     }
@@ -98,11 +98,11 @@ pub static WASMTIME: OnceLock<Wasmtime> = OnceLock::new();
 /// For calls that are made in Python it calls the function whose address is its data.
 #[pyfunction]
 pub fn use_wasmtime(version: &str, sizes: [usize; 3], address_of: &Bound<'_, PyAny>) -> PyResult<Option<usize>> {
-    if (version, sizes) != FORM {
+    if (version, sizes) != SUPPORTED_ABI {
         return Ok(None);
     }
     let _ = WASMTIME.set(Wasmtime::load(address_of)?); // which has them already where Python loads its code again
-    Ok(Some(answer as *const () as usize))
+    Ok(Some(host_callback as *const () as usize))
 }
 
 /// The fields of Python's `ModuleCall` and `CallLimits` that count here.
@@ -134,33 +134,33 @@ pub fn call_module(
     mut ticks: u64,
 ) -> PyResult<(Option<Bound<'_, PyBytes>>, u64)> {
     let Some(wasmtime) = WASMTIME.get() else { return Ok((None, ticks)) };
-    match py.detach(|| wasmtime.make(engine as Pointer, linked as Pointer, &call, &call.input, None, &mut ticks)) {
+    match py.detach(|| wasmtime.invoke(engine as Pointer, linked as Pointer, &call, &call.input, None, &mut ticks)) {
         Ok((output, fuel_used)) => Ok((Some(PyBytes::new(py, &output)), fuel_used)),
-        Err(Stop::Refused) => Ok((None, ticks)),
-        Err(Stop::Raised(error)) => Err(error),
+        Err(Abort::Fallback) => Ok((None, ticks)),
+        Err(Abort::Raised(error)) => Err(error),
     }
 }
 
 impl Wasmtime {
     /// Makes a call with this input instead of its own, alone or in a row.
-    pub fn make(
+    pub fn invoke(
         &self,
         engine: Pointer,
         linked: Pointer,
         call: &ModuleCall,
         input: &[u8],
-        row: Option<&Speculation>,
+        speculation: Option<&Speculation>,
         ticks: &mut u64,
-    ) -> Done<(Vec<u8>, u64)> {
-        let access = Access { call, row, charged: Cell::new(0), memory: Cell::new(None), raised: Cell::new(None) };
+    ) -> FastResult<(Vec<u8>, u64)> {
+        let access = WorldAccess { call, speculation, charged: Cell::new(0), memory: Cell::new(None), raised: Cell::new(None) };
         // SAFETY: engine and module are alive, and the store ends before what it refers to.
-        let made = unsafe {
+        let result = unsafe {
             let store = (self.wasmtime_store_new)(engine, &raw const access as Pointer, null_mut());
-            let made = self.run(store, linked, &access, input, ticks);
+            let result = self.run(store, linked, &access, input, ticks);
             (self.wasmtime_store_delete)(store);
-            made
+            result
         };
-        access.raised.take().map_or(made, |error| Err(Stop::Raised(error)))
+        access.raised.take().map_or(result, |error| Err(Abort::Raised(error)))
     }
 
     /// The store must be a new one, and the module one of its engine whose exports were checked.
@@ -168,12 +168,12 @@ impl Wasmtime {
         &self,
         store: Pointer,
         linked: Pointer,
-        access: &Access,
+        access: &WorldAccess,
         input: &[u8],
         ticks: &mut u64,
-    ) -> Done<(Vec<u8>, u64)> {
+    ) -> FastResult<(Vec<u8>, u64)> {
         let ModuleCall { entry, limits, .. } = access.call;
-        let (mut instance, mut trap, mut left) = (Instance::default(), null_mut(), 0);
+        let (mut instance, mut trap, mut fuel_left) = (Instance::default(), null_mut(), 0);
         let mut values = [Value { all: [0; 2] }; 2];
         // SAFETY: all pointers are to what lives in this store or on this stack. The values fit the types of alloc and
         // of the entry, and all bits of them are set.
@@ -185,10 +185,10 @@ impl Wasmtime {
             let error = (self.wasmtime_instance_pre_instantiate)(linked, context, &mut instance, &mut trap);
             self.check(error, trap, ticks)?;
             let export = |name: &str| {
-                let mut found = Export::default();
-                let is_there =
-                    (self.wasmtime_instance_export_get)(context, &instance, name.as_ptr(), name.len(), &mut found);
-                if is_there { Ok(found.item) } else { Err(Stop::Refused) }
+                let mut export = Export::default();
+                let exists =
+                    (self.wasmtime_instance_export_get)(context, &instance, name.as_ptr(), name.len(), &mut export);
+                if exists { Ok(export.item) } else { Err(Abort::Fallback) }
             };
             let mut enter = |name: &str, values: &mut [Value; 2]| {
                 let function = export(name)?;
@@ -200,24 +200,24 @@ impl Wasmtime {
 
             values[0].i32 = input.len() as u32;
             enter("alloc", &mut values)?;
-            let place = values[0].i32;
-            part(self.memory(context, &memory), place, input.len())?.copy_from_slice(input);
-            values[0].i32 = place;
+            let address = values[0].i32;
+            slice_of(self.memory(context, &memory), address, input.len())?.copy_from_slice(input);
+            values[0].i32 = address;
             values[1].i32 = input.len() as u32;
             enter(entry, &mut values)?;
 
-            self.check((self.wasmtime_context_get_fuel)(context, &mut left), null_mut(), ticks)?;
-            let fuel_used = limits.fuel + 1 - left + access.charged.get();
-            let (place, length) = ((values[0].i64 >> 32) as u32, values[0].i64 as u32 as usize);
+            self.check((self.wasmtime_context_get_fuel)(context, &mut fuel_left), null_mut(), ticks)?;
+            let fuel_used = limits.fuel + 1 - fuel_left + access.charged.get();
+            let (address, length) = ((values[0].i64 >> 32) as u32, values[0].i64 as u32 as usize);
             if fuel_used > limits.fuel || length > limits.output_bytes {
-                return Err(Stop::Refused);
+                return Err(Abort::Fallback);
             }
-            Ok((part(self.memory(context, &memory), place, length)?.to_vec(), fuel_used))
+            Ok((slice_of(self.memory(context, &memory), address, length)?.to_vec(), fuel_used))
         }
     }
 
     /// Refuses where there is an error or a trap, and deletes it; leaves no ticks where that was the end of the time.
-    unsafe fn check(&self, error: Pointer, trap: Pointer, ticks: &mut u64) -> Done<()> {
+    unsafe fn check(&self, error: Pointer, trap: Pointer, ticks: &mut u64) -> FastResult<()> {
         if error.is_null() && trap.is_null() {
             return Ok(());
         }
@@ -228,13 +228,13 @@ impl Wasmtime {
             }
             if !trap.is_null() {
                 let mut code = 0;
-                if (self.wasmtime_trap_code)(trap, &mut code) && code == INTERRUPTED {
+                if (self.wasmtime_trap_code)(trap, &mut code) && code == TRAP_INTERRUPT {
                     *ticks = 0;
                 }
                 (self.wasm_trap_delete)(trap);
             }
         }
-        Err(Stop::Refused)
+        Err(Abort::Fallback)
     }
 
     /// The memory of a module, which must not run as long as this is used.
@@ -249,14 +249,14 @@ impl Wasmtime {
     }
 }
 
-fn part(memory: &mut [u8], place: u32, length: usize) -> Done<&mut [u8]> {
-    memory.get_mut(place as usize..).and_then(|rest| rest.get_mut(..length)).ok_or(Stop::Refused)
+fn slice_of(memory: &mut [u8], address: u32, length: usize) -> FastResult<&mut [u8]> {
+    memory.get_mut(address as usize..).and_then(|rest| rest.get_mut(..length)).ok_or(Abort::Fallback)
 }
 
 /// What the module of a call asks of the world, what that has cost, and the error that Python has raised there.
-struct Access<'a> {
+struct WorldAccess<'a> {
     call: &'a ModuleCall,
-    row: Option<&'a Speculation>,
+    speculation: Option<&'a Speculation>,
     charged: Cell<u64>,
     /// None before the instance is made.
     memory: Cell<Option<Item>>,
@@ -264,90 +264,90 @@ struct Access<'a> {
 }
 
 /// What modules call: `count` says which of the two functions it is.
-unsafe extern "C" fn answer(python: Pointer, caller: Pointer, values: *mut Value, count: usize) -> Pointer {
+unsafe extern "C" fn host_callback(python: Pointer, caller: Pointer, values: *mut Value, count: usize) -> Pointer {
     // It is there, for nobody has this function before.
     let Some(wasmtime) = WASMTIME.get() else { return null_mut() };
     // SAFETY: the data of a store is what `make` has given it, or nothing where Python made it, whose own function the
     // linker has given as `python`. The module waits for the answer, and has given `count` values, i32 all of them.
     unsafe {
         let context = (wasmtime.wasmtime_caller_context)(caller);
-        let Some(access) = ((wasmtime.wasmtime_context_get_data)(context) as *const Access).as_ref() else {
+        let Some(access) = ((wasmtime.wasmtime_context_get_data)(context) as *const WorldAccess).as_ref() else {
             type Callback = unsafe extern "C" fn(Pointer, Pointer, *mut Value, usize) -> Pointer;
             return transmute::<Pointer, Callback>(python)(null_mut(), caller, values, count);
         };
         let values = std::slice::from_raw_parts_mut(values, count);
-        let mut asked = [0; 6];
-        asked.iter_mut().zip(&*values).for_each(|(number, value)| *number = value.i32);
-        let found = access.memory.get().ok_or(Stop::Refused).and_then(|memory| {
+        let mut arguments = [0; 6];
+        arguments.iter_mut().zip(&*values).for_each(|(number, value)| *number = value.i32);
+        let result = access.memory.get().ok_or(Abort::Fallback).and_then(|memory| {
             let memory = wasmtime.memory(context, &memory);
-            access.ask(memory, &asked[..count])
+            access.serve(memory, &arguments[..count])
         });
-        match found {
+        match result {
             Ok(number) => {
                 values[0].i32 = number;
                 return null_mut();
             }
-            Err(Stop::Raised(error)) => access.raised.set(Some(error)),
-            Err(Stop::Refused) => (),
+            Err(Abort::Raised(error)) => access.raised.set(Some(error)),
+            Err(Abort::Fallback) => (),
         }
         (wasmtime.wasmtime_trap_new)(b"stopped".as_ptr(), 7)
     }
 }
 
-impl Access<'_> {
-    fn ask(&self, memory: &mut [u8], asked: &[u32]) -> Done<u32> {
+impl WorldAccess<'_> {
+    fn serve(&self, memory: &mut [u8], arguments: &[u32]) -> FastResult<u32> {
         self.charge(READ_FUEL)?;
         let mut key =
-            |place, size| part(memory, place, size as usize).map(|key| key[..key.len().min(TAKEN_OF_KEY)].to_vec());
-        let (found, into, room) = match (asked, self.row) {
-            (&[place, size, into, room], row) => {
-                let key = key(place, size)?;
-                let found = if let Some(row) = row { row.read(key)? } else { self.read(&key)? };
-                let Some(found) = found else { return Ok(u32::MAX) };
-                (found, into, room)
+            |address, size| slice_of(memory, address, size as usize).map(|key| key[..key.len().min(MAX_COPIED_KEY_BYTES)].to_vec());
+        let (data, buffer, capacity) = match (arguments, self.speculation) {
+            (&[address, size, buffer, capacity], speculation) => {
+                let key = key(address, size)?;
+                let data = if let Some(speculation) = speculation { speculation.read(key)? } else { self.read(&key)? };
+                let Some(data) = data else { return Ok(u32::MAX) };
+                (data, buffer, capacity)
             }
-            (&[place, size, end, end_size, into, room], row) => {
-                let (start, end, page_room) = (key(place, size)?, key(end, end_size)?, room.min(PAGE_BYTES));
-                let (page, count) = match row {
-                    Some(row) => row.scan(start, end, page_room)?,
-                    None => self.scan(&start, &end, page_room)?,
+            (&[address, size, end, end_size, buffer, capacity], speculation) => {
+                let (start, end, page_capacity) = (key(address, size)?, key(end, end_size)?, capacity.min(PAGE_BYTES));
+                let (page, count) = match speculation {
+                    Some(speculation) => speculation.scan(start, end, page_capacity)?,
+                    None => self.scan(&start, &end, page_capacity)?,
                 };
                 self.charge(READ_FUEL / 5 * count)?;
-                (page, into, room)
+                (page, buffer, capacity)
             }
-            _ => return Err(Stop::Refused),
+            _ => return Err(Abort::Fallback),
         };
-        if found.len() <= room as usize {
-            part(memory, into, found.len())?.copy_from_slice(&found);
+        if data.len() <= capacity as usize {
+            slice_of(memory, buffer, data.len())?.copy_from_slice(&data);
         }
-        Ok(found.len() as u32)
+        Ok(data.len() as u32)
     }
 
-    fn read(&self, key: &[u8]) -> Done<Option<Vec<u8>>> {
-        self.in_python(|world| {
-            let found = world.call_method1(intern!(world.py(), "read"), (key,))?;
-            if found.is_none() { Ok(None) } else { Ok(Some(bytes_of(&found)?)) }
+    fn read(&self, key: &[u8]) -> FastResult<Option<Vec<u8>>> {
+        self.with_world(|world| {
+            let value = world.call_method1(intern!(world.py(), "read"), (key,))?;
+            if value.is_none() { Ok(None) } else { Ok(Some(bytes_of(&value)?)) }
         })
     }
 
-    fn scan(&self, start: &[u8], end: &[u8], room: u32) -> Done<(Vec<u8>, u64)> {
-        self.in_python(|world| {
-            let (page, count) = world.call_method1(intern!(world.py(), "scan"), (start, end, room))?.extract()?;
+    fn scan(&self, start: &[u8], end: &[u8], capacity: u32) -> FastResult<(Vec<u8>, u64)> {
+        self.with_world(|world| {
+            let (page, count) = world.call_method1(intern!(world.py(), "scan"), (start, end, capacity))?.extract()?;
             Ok((bytes_of(&page)?, count))
         })
     }
 
-    fn in_python<T>(&self, ask: impl FnOnce(&Bound<'_, PyAny>) -> Done<T>) -> Done<T> {
-        let world = self.call.world.as_ref().ok_or(Stop::Refused)?;
-        Python::try_attach(|py| ask(world.bind(py))).unwrap_or(Err(Stop::Refused))
+    fn with_world<T>(&self, request: impl FnOnce(&Bound<'_, PyAny>) -> FastResult<T>) -> FastResult<T> {
+        let world = self.call.world.as_ref().ok_or(Abort::Fallback)?;
+        Python::try_attach(|py| request(world.bind(py))).unwrap_or(Err(Abort::Fallback))
     }
 
-    fn charge(&self, fuel: u64) -> Done<()> {
+    fn charge(&self, fuel: u64) -> FastResult<()> {
         self.charged.set(self.charged.get() + fuel);
-        if self.charged.get() > self.call.limits.fuel { Err(Stop::Refused) } else { Ok(()) }
+        if self.charged.get() > self.call.limits.fuel { Err(Abort::Fallback) } else { Ok(()) }
     }
 }
 
-fn bytes_of(item: &Bound<'_, PyAny>) -> Done<Vec<u8>> {
-    Ok(item.cast::<PyBytes>().map_err(|_| Stop::Refused)?.as_bytes().to_vec())
+fn bytes_of(item: &Bound<'_, PyAny>) -> FastResult<Vec<u8>> {
+    Ok(item.cast::<PyBytes>().map_err(|_| Abort::Fallback)?.as_bytes().to_vec())
 }

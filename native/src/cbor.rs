@@ -1,18 +1,18 @@
 //! Deterministic CBOR after RFC 8949 section 4.2.1, read and written item by item.
 
 /// Why work stopped: this is not for us, and Python does it and says what is wrong; or Python raised an error.
-pub enum Stop {
-    Refused,
+pub enum Abort {
+    Fallback,
     Raised(pyo3::PyErr),
 }
 
-impl From<pyo3::PyErr> for Stop {
+impl From<pyo3::PyErr> for Abort {
     fn from(error: pyo3::PyErr) -> Self {
-        Stop::Raised(error)
+        Abort::Raised(error)
     }
 }
 
-pub type Done<T> = Result<T, Stop>;
+pub type FastResult<T> = Result<T, Abort>;
 
 pub const UNSIGNED: u8 = 0;
 pub const NEGATIVE: u8 = 1;
@@ -28,7 +28,7 @@ pub const NULL: u64 = 22;
 pub const NULL_BYTE: u8 = 0xf6;
 
 /// Lists and maps inside each other; Python takes a few more.
-const DEEPEST: usize = 20;
+const MAX_NESTING: usize = 20;
 
 /// Writes the major type and argument of an item in their shortest form.
 #[inline]
@@ -54,88 +54,88 @@ pub fn write_head(out: &mut Vec<u8>, major: u8, argument: u64) {
 
 pub struct Reader<'a> {
     data: &'a [u8],
-    pub at: usize,
-    open: usize,
-    left: usize,
+    pub offset: usize,
+    depth: usize,
+    containers_left: usize,
 }
 
 impl<'a> Reader<'a> {
     pub fn new(data: &'a [u8]) -> Self {
         // As many lists and maps as `codec.check_density` lets pass: each is one byte here and eighty in memory.
-        Reader { data, at: 0, open: 0, left: data.len() / 8 + 1023 }
+        Reader { data, offset: 0, depth: 0, containers_left: data.len() / 8 + 1023 }
     }
 
     pub fn is_at_end(&self) -> bool {
-        self.at == self.data.len()
+        self.offset == self.data.len()
     }
 
     pub fn peek(&self) -> Option<u8> {
-        self.data.get(self.at).copied()
+        self.data.get(self.offset).copied()
     }
 
     pub fn since(&self, start: usize) -> &'a [u8] {
-        &self.data[start..self.at]
+        &self.data[start..self.offset]
     }
 
     /// Major type and argument of the next item, in its shortest form only.
     #[inline]
-    pub fn head(&mut self) -> Done<(u8, u64)> {
-        let first = self.peek().ok_or(Stop::Refused)?;
-        self.at += 1;
-        let (major, small) = (first >> 5, first & 31);
-        if small < 24 {
-            return Ok((major, small.into()));
+    pub fn head(&mut self) -> FastResult<(u8, u64)> {
+        let first = self.peek().ok_or(Abort::Fallback)?;
+        self.offset += 1;
+        let (major, info) = (first >> 5, first & 31);
+        if info < 24 {
+            return Ok((major, info.into()));
         }
-        if small > 27 || major == SIMPLE {
-            return Err(Stop::Refused); // indefinite lengths; floats and simple values without a use
+        if info > 27 || major == SIMPLE {
+            return Err(Abort::Fallback); // indefinite lengths; floats and simple values without a use
         }
-        let width = 1 << (small - 24);
+        let width = 1 << (info - 24);
         let value = self.take(width)?.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
-        let least = if width == 1 { 24 } else { 1 << (width * 4) };
-        if value < least { Err(Stop::Refused) } else { Ok((major, value)) }
+        let minimum = if width == 1 { 24 } else { 1 << (width * 4) };
+        if value < minimum { Err(Abort::Fallback) } else { Ok((major, value)) }
     }
 
-    fn take(&mut self, length: usize) -> Done<&'a [u8]> {
-        let end = self.at.checked_add(length).ok_or(Stop::Refused)?;
-        let found = self.data.get(self.at..end).ok_or(Stop::Refused)?;
-        self.at = end;
-        Ok(found)
+    fn take(&mut self, length: usize) -> FastResult<&'a [u8]> {
+        let end = self.offset.checked_add(length).ok_or(Abort::Fallback)?;
+        let bytes = self.data.get(self.offset..end).ok_or(Abort::Fallback)?;
+        self.offset = end;
+        Ok(bytes)
     }
 
     /// The argument of the next item, which must have this major type.
     #[inline]
-    pub fn argument(&mut self, wanted: u8) -> Done<u64> {
+    pub fn argument(&mut self, expected: u8) -> FastResult<u64> {
         match self.head()? {
-            (major, argument) if major == wanted => Ok(argument),
-            _ => Err(Stop::Refused),
+            (major, argument) if major == expected => Ok(argument),
+            _ => Err(Abort::Fallback),
         }
     }
 
     /// What follows a head of bytes or text that said how long it is.
     #[inline]
-    pub fn content(&mut self, length: u64) -> Done<&'a [u8]> {
-        self.take(usize::try_from(length).map_err(|_| Stop::Refused)?)
+    pub fn content(&mut self, length: u64) -> FastResult<&'a [u8]> {
+        self.take(usize::try_from(length).map_err(|_| Abort::Fallback)?)
     }
 
     #[inline]
-    pub fn text_content(&mut self, length: u64) -> Done<&'a str> {
-        std::str::from_utf8(self.content(length)?).map_err(|_| Stop::Refused)
+    pub fn text_content(&mut self, length: u64) -> FastResult<&'a str> {
+        std::str::from_utf8(self.content(length)?).map_err(|_| Abort::Fallback)
     }
 
     #[inline]
-    pub fn bytes(&mut self) -> Done<&'a [u8]> {
+    pub fn bytes(&mut self) -> FastResult<&'a [u8]> {
         let length = self.argument(BYTES)?;
         self.content(length)
     }
 
     #[inline]
-    pub fn text(&mut self) -> Done<&'a str> {
+    pub fn text(&mut self) -> FastResult<&'a str> {
         let length = self.argument(TEXT)?;
         self.text_content(length)
     }
 
     /// Goes on behind the next item and all that is in it.
-    pub fn skip(&mut self) -> Done<()> {
+    pub fn skip(&mut self) -> FastResult<()> {
         let count = match self.head()? {
             (BYTES | TEXT, length) => return self.content(length).map(drop),
             (LIST, count) => self.open(count)?,
@@ -151,17 +151,17 @@ impl<'a> Reader<'a> {
 
     /// Begins a list or map whose head said so; `close` ends it.
     #[inline]
-    pub fn open(&mut self, count: u64) -> Done<usize> {
-        if self.open == DEEPEST || self.left == 0 || count > (self.data.len() - self.at) as u64 {
-            return Err(Stop::Refused);
+    pub fn open(&mut self, count: u64) -> FastResult<usize> {
+        if self.depth == MAX_NESTING || self.containers_left == 0 || count > (self.data.len() - self.offset) as u64 {
+            return Err(Abort::Fallback);
         }
-        self.open += 1;
-        self.left -= 1;
+        self.depth += 1;
+        self.containers_left -= 1;
         Ok(count as usize)
     }
 
     #[inline]
     pub fn close(&mut self) {
-        self.open -= 1;
+        self.depth -= 1;
     }
 }

@@ -38,8 +38,8 @@ pub fn edit(tree: Option<&Arc<Node>>, changes: &[Change]) -> Tree {
     }
 }
 
-pub fn is_same(one: Option<&Arc<Node>>, other: Option<&Arc<Node>>) -> bool {
-    one.map(Arc::as_ptr) == other.map(Arc::as_ptr)
+pub fn is_same(a: Option<&Arc<Node>>, b: Option<&Arc<Node>>) -> bool {
+    a.map(Arc::as_ptr) == b.map(Arc::as_ptr)
 }
 
 fn insertions<'a>(changes: &[Change<'a>]) -> Vec<Entry<'a>> {
@@ -48,7 +48,7 @@ fn insertions<'a>(changes: &[Change<'a>]) -> Vec<Entry<'a>> {
 
 fn by_slot<'a, 'k, T>(items: &'a [(&'k [u8], T)], depth: usize) -> impl Iterator<Item = (usize, &'a [(&'k [u8], T)])> {
     items
-        .chunk_by(move |one, other| slot_of(one.0, depth) == slot_of(other.0, depth))
+        .chunk_by(move |a, b| slot_of(a.0, depth) == slot_of(b.0, depth))
         .map(move |group| (slot_of(group[0].0, depth), group))
 }
 
@@ -96,8 +96,8 @@ fn join(tree: Tree, entries: &[Entry]) -> Tree {
     }
     let depth = common_depth(node.first(), first.0).min(common_depth(node.first(), last.0));
     let mut children: Box<[Tree; SLOTS]> = Box::default();
-    let home = slot_of(node.first(), depth);
-    children[home] = Some(node);
+    let node_slot = slot_of(node.first(), depth);
+    children[node_slot] = Some(node);
     for (slot, group) in by_slot(entries, depth) {
         children[slot] = join(children[slot].take(), group);
     }

@@ -11,7 +11,7 @@ mod edit;
 mod messages;
 mod nodes;
 mod reading;
-mod row;
+mod speculation;
 mod rules;
 mod signatures;
 mod tree;
@@ -29,7 +29,7 @@ fn agentworld_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(actions::accept_actions, module)?)?;
     module.add_function(wrap_pyfunction!(calls::use_wasmtime, module)?)?;
     module.add_function(wrap_pyfunction!(calls::call_module, module)?)?;
-    module.add_function(wrap_pyfunction!(row::call_in_a_row, module)?)?;
+    module.add_function(wrap_pyfunction!(speculation::call_in_a_row, module)?)?;
     module.add_function(wrap_pyfunction!(nodes::build_tree, module)?)?;
     module.add_function(wrap_pyfunction!(nodes::edit_tree, module)?)?;
     module.add_function(wrap_pyfunction!(signatures::key_cache_usage, module)?)?;

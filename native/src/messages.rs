@@ -8,9 +8,9 @@ use pyo3::ffi;
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyBytes, PyDict, PyList, PyString, PyTuple, PyType};
 
-use crate::cbor::{self, Done, Reader, Stop};
+use crate::cbor::{self, FastResult, Reader, Abort};
 use crate::rules::Rules;
-use crate::writing::written;
+use crate::writing::encode_with;
 
 /// Data without a schema is nested no deeper, as `codec_plans.MAX_DEPTH` says.
 pub const MAX_DEPTH: usize = 16;
@@ -24,7 +24,7 @@ pub enum Form {
     Optional(Box<Form>),
     List(Box<Form>, Rules),
     /// One of several messages, told apart by their schema numbers.
-    Message(Vec<Arc<Shape>>),
+    Message(Vec<Arc<Schema>>),
 }
 
 /// A field, with the descriptor that sets it in an instance.
@@ -33,7 +33,7 @@ pub struct Field {
     pub form: Form,
 }
 
-pub struct Shape {
+pub struct Schema {
     pub class: Py<PyType>,
     pub number: u64,
     pub fields: Vec<Field>,
@@ -49,7 +49,7 @@ pub struct Shape {
 
 /// Reads and writes messages of one class.
 #[pyclass(frozen)]
-pub struct MessageCodec(Arc<Shape>);
+pub struct MessageCodec(Arc<Schema>);
 
 #[pymethods]
 impl MessageCodec {
@@ -68,12 +68,12 @@ impl MessageCodec {
         let (set, get) = accessors(slots)?;
         // SAFETY: the class is alive, and an ordinary class has this slot, which holds a function of this type.
         let allocate = unsafe { ffi::PyType_GetSlot(class.as_type_ptr(), ffi::Py_tp_alloc) };
-        let is_odd = |default: &Py<PyAny>| default.bind(class.py()).is_instance_of::<PyTuple>();
-        if allocate.is_null() || appended.len() > fields.len() || appended.iter().any(is_odd) {
+        let is_tuple = |default: &Py<PyAny>| default.bind(class.py()).is_instance_of::<PyTuple>();
+        if allocate.is_null() || appended.len() > fields.len() || appended.iter().any(is_tuple) {
             return Err(PyValueError::new_err("not a message"));
         }
-        let fields = fields.into_iter().map(|(slot, form)| Ok(Field { slot: slot.unbind(), form: form_of(&form)? }));
-        Ok(MessageCodec(Arc::new(Shape {
+        let fields = fields.into_iter().map(|(slot, form)| Ok(Field { slot: slot.unbind(), form: parse_form(&form)? }));
+        Ok(MessageCodec(Arc::new(Schema {
             class: class.unbind(),
             number,
             fields: fields.collect::<PyResult<_>>()?,
@@ -89,7 +89,7 @@ impl MessageCodec {
 
     /// Returns the message whose one encoding this is, None for what Python must judge.
     fn read<'py>(&self, data: &Bound<'py, PyBytes>) -> PyResult<Option<Bound<'py, PyAny>>> {
-        whole(data.as_bytes(), |reader| self.0.read(data.py(), reader, Some(data)))
+        decode_with(data.as_bytes(), |reader| self.0.read(data.py(), reader, Some(data)))
     }
 
     /// Returns the one encoding of a message, None for what Python must judge. Each of `instead` is the place of a field
@@ -99,22 +99,22 @@ impl MessageCodec {
         message: &Bound<'py, PyAny>,
         instead: Vec<(usize, Bound<'py, PyAny>)>,
     ) -> PyResult<Option<Bound<'py, PyBytes>>> {
-        written(message.py(), |out| self.0.write(message, &instead, out))
+        encode_with(message.py(), |out| self.0.write(message, &instead, out))
     }
 }
 
 /// Returns data without a schema in a tuple of one, None for what Python must judge.
 #[pyfunction]
 pub fn read_value<'py>(data: &Bound<'py, PyBytes>) -> PyResult<Option<(Bound<'py, PyAny>,)>> {
-    whole(data.as_bytes(), |reader| Ok((value(data.py(), reader, 0)?,)))
+    decode_with(data.as_bytes(), |reader| Ok((decode_value(data.py(), reader, 0)?,)))
 }
 
-fn whole<'a, T>(data: &'a [u8], read: impl FnOnce(&mut Reader<'a>) -> Done<T>) -> PyResult<Option<T>> {
+fn decode_with<'a, T>(data: &'a [u8], read: impl FnOnce(&mut Reader<'a>) -> FastResult<T>) -> PyResult<Option<T>> {
     let mut reader = Reader::new(data);
     match read(&mut reader) {
-        Ok(found) => Ok(reader.is_at_end().then_some(found)),
-        Err(Stop::Refused) => Ok(None),
-        Err(Stop::Raised(error)) => Err(error),
+        Ok(decoded) => Ok(reader.is_at_end().then_some(decoded)),
+        Err(Abort::Fallback) => Ok(None),
+        Err(Abort::Raised(error)) => Err(error),
     }
 }
 
@@ -122,7 +122,7 @@ fn whole<'a, T>(data: &'a [u8], read: impl FnOnce(&mut Reader<'a>) -> Done<T>) -
 fn accessors<'a, 'py: 'a>(
     slots: impl Iterator<Item = &'a Bound<'py, PyAny>>,
 ) -> PyResult<(ffi::descrsetfunc, ffi::descrgetfunc)> {
-    let mut found = (None, None);
+    let mut functions = (None, None);
     for slot in slots {
         let kind = slot.get_type();
         if kind.name()? != "member_descriptor" {
@@ -133,21 +133,21 @@ fn accessors<'a, 'py: 'a>(
             unsafe { ffi::PyType_GetSlot(kind.as_type_ptr(), number) }
         };
         // SAFETY: what each of these holds is a function of this type, or null.
-        found = unsafe {
+        functions = unsafe {
             (
                 std::mem::transmute::<*mut c_void, Option<ffi::descrsetfunc>>(slot(ffi::Py_tp_descr_set)),
                 std::mem::transmute::<*mut c_void, Option<ffi::descrgetfunc>>(slot(ffi::Py_tp_descr_get)),
             )
         };
     }
-    found.0.zip(found.1).ok_or_else(|| PyValueError::new_err("no slots"))
+    functions.0.zip(functions.1).ok_or_else(|| PyValueError::new_err("no slots"))
 }
 
-fn form_of(form: &Bound<'_, PyTuple>) -> PyResult<Form> {
+fn parse_form(form: &Bound<'_, PyTuple>) -> PyResult<Form> {
     let unknown = || PyValueError::new_err(format!("no form known here: {form}"));
     let name: String = form.get_item(0)?.extract()?;
-    let rules = |place| Rules::named(&form.get_item(place)?.extract::<Vec<String>>()?).ok_or_else(unknown);
-    let inner = || PyResult::Ok(Box::new(form_of(form.get_item(1)?.cast()?)?));
+    let rules = |index| Rules::from_names(&form.get_item(index)?.extract::<Vec<String>>()?).ok_or_else(unknown);
+    let inner = || PyResult::Ok(Box::new(parse_form(form.get_item(1)?.cast()?)?));
     Ok(match name.as_str() {
         "int" => Form::Int(rules(1)?),
         "str" => Form::Text(rules(1)?),
@@ -157,38 +157,38 @@ fn form_of(form: &Bound<'_, PyTuple>) -> PyResult<Form> {
         "optional" => Form::Optional(inner()?),
         "list" => Form::List(inner()?, rules(2)?),
         "message" => {
-            let readers: Vec<PyRef<'_, MessageCodec>> = form.get_item(1)?.extract()?;
-            Form::Message(readers.iter().map(|reader| reader.0.clone()).collect())
+            let codecs: Vec<PyRef<'_, MessageCodec>> = form.get_item(1)?.extract()?;
+            Form::Message(codecs.iter().map(|codec| codec.0.clone()).collect())
         }
         _ => return Err(unknown()),
     })
 }
 
 impl Form {
-    fn read<'py>(&self, py: Python<'py>, reader: &mut Reader<'_>) -> Done<Bound<'py, PyAny>> {
+    fn read<'py>(&self, py: Python<'py>, reader: &mut Reader<'_>) -> FastResult<Bound<'py, PyAny>> {
         match self {
             Form::Text(rules) => {
                 let text = reader.text()?;
-                if rules.allow_text(text) { Ok(PyString::new(py, text).into_any()) } else { Err(Stop::Refused) }
+                if rules.allow_text(text) { Ok(PyString::new(py, text).into_any()) } else { Err(Abort::Fallback) }
             }
             Form::Bytes(rules) => {
                 let bytes = reader.bytes()?;
-                if rules.allow_bytes(bytes) { Ok(PyBytes::new(py, bytes).into_any()) } else { Err(Stop::Refused) }
+                if rules.allow_bytes(bytes) { Ok(PyBytes::new(py, bytes).into_any()) } else { Err(Abort::Fallback) }
             }
             Form::Int(rules) => match reader.head()? {
                 (cbor::UNSIGNED, number) if rules.allow_unsigned(number) => Ok(int(py, number)),
                 (cbor::NEGATIVE, number) if rules.allow_negative() => negative(py, number),
-                _ => Err(Stop::Refused),
+                _ => Err(Abort::Fallback),
             },
             Form::Bool => match reader.argument(cbor::SIMPLE)? {
                 cbor::FALSE => Ok(bool(py, false)),
                 cbor::TRUE => Ok(bool(py, true)),
-                _ => Err(Stop::Refused),
+                _ => Err(Abort::Fallback),
             },
-            Form::Value => value(py, reader, 0),
+            Form::Value => decode_value(py, reader, 0),
             Form::Optional(inner) => {
                 if reader.peek() == Some(cbor::NULL_BYTE) {
-                    reader.at += 1;
+                    reader.offset += 1;
                     return Ok(py.None().into_bound(py));
                 }
                 inner.read(py, reader)
@@ -197,66 +197,66 @@ impl Form {
                 let count = reader.argument(cbor::LIST)?;
                 let count = reader.open(count)?;
                 if !rules.allow_items(count) {
-                    return Err(Stop::Refused);
+                    return Err(Abort::Fallback);
                 }
-                let items = (0..count).map(|_| inner.read(py, reader)).collect::<Done<Vec<_>>>()?;
+                let items = (0..count).map(|_| inner.read(py, reader)).collect::<FastResult<Vec<_>>>()?;
                 reader.close();
                 Ok(PyTuple::new(py, items)?.into_any())
             }
-            Form::Message(shapes) => match shapes.as_slice() {
-                [shape] => shape.read(py, reader, None),
+            Form::Message(schemas) => match schemas.as_slice() {
+                [schema] => schema.read(py, reader, None),
                 _ => {
-                    let start = reader.at;
+                    let start = reader.offset;
                     reader.argument(cbor::LIST)?;
                     let number = reader.argument(cbor::UNSIGNED)?;
-                    reader.at = start;
-                    let shape = shapes.iter().find(|shape| shape.number == number).ok_or(Stop::Refused)?;
-                    shape.read(py, reader, None)
+                    reader.offset = start;
+                    let schema = schemas.iter().find(|schema| schema.number == number).ok_or(Abort::Fallback)?;
+                    schema.read(py, reader, None)
                 }
             },
         }
     }
 }
 
-impl Shape {
+impl Schema {
     /// `whole` is the encoding as an object, where there is one already.
     fn read<'py>(
         &self,
         py: Python<'py>,
         reader: &mut Reader<'_>,
-        whole: Option<&Bound<'py, PyBytes>>,
-    ) -> Done<Bound<'py, PyAny>> {
-        let start = reader.at;
+        source: Option<&Bound<'py, PyBytes>>,
+    ) -> FastResult<Bound<'py, PyAny>> {
+        let start = reader.offset;
         let count = reader.argument(cbor::LIST)?;
         let count = reader.open(count)?;
-        let least = self.fields.len() - self.appended.len();
-        if count < 1 + least || count > 1 + self.fields.len() || reader.argument(cbor::UNSIGNED)? != self.number {
-            return Err(Stop::Refused);
+        let required = self.fields.len() - self.appended.len();
+        if count < 1 + required || count > 1 + self.fields.len() || reader.argument(cbor::UNSIGNED)? != self.number {
+            return Err(Abort::Fallback);
         }
-        let written = count - 1;
-        let made = self.allocate(py)?;
-        for (place, field) in self.fields.iter().enumerate() {
-            if place >= written {
-                self.set(&field.slot, &made, self.appended[place - least].bind(py))?;
+        let present = count - 1;
+        let message = self.allocate(py)?;
+        for (index, field) in self.fields.iter().enumerate() {
+            if index >= present {
+                self.set(&field.slot, &message, self.appended[index - required].bind(py))?;
                 continue;
             }
-            let found = field.form.read(py, reader)?;
+            let item = field.form.read(py, reader)?;
             // A message ends with no default that could be left out, because it has one encoding.
-            if place + 1 == written && place >= least && found.eq(&self.appended[place - least])? {
-                return Err(Stop::Refused);
+            if index + 1 == present && index >= required && item.eq(&self.appended[index - required])? {
+                return Err(Abort::Fallback);
             }
-            self.set(&field.slot, &made, &found)?;
+            self.set(&field.slot, &message, &item)?;
         }
         reader.close();
         if let Some(slot) = &self.encoding {
             let encoding = reader.since(start);
-            let kept = whole.cloned().unwrap_or_else(|| PyBytes::new(py, encoding));
-            self.set(slot, &made, &kept)?;
+            let bytes = source.cloned().unwrap_or_else(|| PyBytes::new(py, encoding));
+            self.set(slot, &message, &bytes)?;
             if let Some(slot) = &self.content_id {
-                self.set(slot, &made, &PyString::new(py, &blake3::hash(encoding).to_hex()))?;
+                self.set(slot, &message, &PyString::new(py, &blake3::hash(encoding).to_hex()))?;
             }
         }
-        Ok(made)
+        Ok(message)
     }
 
     /// An instance without `__init__`, which would set the same slots.
@@ -271,27 +271,27 @@ impl Shape {
         // SAFETY: all three are alive, and the function is that of the descriptor's type. It returns a new reference,
         // or null and sets an error, which is that the slot is empty, and is cleared here.
         unsafe {
-            let found = (self.get)(slot.as_ptr(), message.as_ptr(), kind.as_ptr());
-            if found.is_null() {
+            let item = (self.get)(slot.as_ptr(), message.as_ptr(), kind.as_ptr());
+            if item.is_null() {
                 ffi::PyErr_Clear();
                 return None;
             }
-            Some(Bound::from_owned_ptr(message.py(), found))
+            Some(Bound::from_owned_ptr(message.py(), item))
         }
     }
 
-    pub fn set(&self, slot: &Py<PyAny>, made: &Bound<'_, PyAny>, value: &Bound<'_, PyAny>) -> PyResult<()> {
+    pub fn set(&self, slot: &Py<PyAny>, message: &Bound<'_, PyAny>, value: &Bound<'_, PyAny>) -> PyResult<()> {
         // SAFETY: all three are alive, and the function is that of the descriptor's type, which checks the instance.
-        match unsafe { (self.set)(slot.as_ptr(), made.as_ptr(), value.as_ptr()) } {
+        match unsafe { (self.set)(slot.as_ptr(), message.as_ptr(), value.as_ptr()) } {
             0 => Ok(()),
-            _ => Err(PyErr::fetch(made.py())),
+            _ => Err(PyErr::fetch(message.py())),
         }
     }
 }
 
-fn value<'py>(py: Python<'py>, reader: &mut Reader<'_>, depth: usize) -> Done<Bound<'py, PyAny>> {
+fn decode_value<'py>(py: Python<'py>, reader: &mut Reader<'_>, depth: usize) -> FastResult<Bound<'py, PyAny>> {
     if depth > MAX_DEPTH {
-        return Err(Stop::Refused);
+        return Err(Abort::Fallback);
     }
     let (major, argument) = reader.head()?;
     match major {
@@ -301,21 +301,21 @@ fn value<'py>(py: Python<'py>, reader: &mut Reader<'_>, depth: usize) -> Done<Bo
         cbor::TEXT => Ok(PyString::new(py, reader.text_content(argument)?).into_any()),
         cbor::LIST => {
             let count = reader.open(argument)?;
-            let items = (0..count).map(|_| value(py, reader, depth + 1)).collect::<Done<Vec<_>>>()?;
+            let items = (0..count).map(|_| decode_value(py, reader, depth + 1)).collect::<FastResult<Vec<_>>>()?;
             reader.close();
             Ok(PyList::new(py, items)?.into_any())
         }
         cbor::MAP => {
             let count = reader.open(argument)?;
             let map = PyDict::new(py);
-            let mut before = "";
-            for place in 0..count {
+            let mut previous = "";
+            for index in 0..count {
                 let key = reader.text()?;
-                if place > 0 && (key.len(), key) <= (before.len(), before) {
-                    return Err(Stop::Refused); // not in the order of the encoded keys, or there twice
+                if index > 0 && (key.len(), key) <= (previous.len(), previous) {
+                    return Err(Abort::Fallback); // not in the order of the encoded keys, or there twice
                 }
-                map.set_item(PyString::new(py, key), value(py, reader, depth + 1)?)?;
-                before = key;
+                map.set_item(PyString::new(py, key), decode_value(py, reader, depth + 1)?)?;
+                previous = key;
             }
             reader.close();
             Ok(map.into_any())
@@ -324,24 +324,24 @@ fn value<'py>(py: Python<'py>, reader: &mut Reader<'_>, depth: usize) -> Done<Bo
             cbor::FALSE => Ok(bool(py, false)),
             cbor::TRUE => Ok(bool(py, true)),
             cbor::NULL => Ok(py.None().into_bound(py)),
-            _ => Err(Stop::Refused),
+            _ => Err(Abort::Fallback),
         },
-        _ => Err(Stop::Refused),
+        _ => Err(Abort::Fallback),
     }
 }
 
 fn int(py: Python<'_>, number: u64) -> Bound<'_, PyAny> {
     match number.into_pyobject(py) {
-        Ok(made) => made.into_any(),
+        Ok(object) => object.into_any(),
         Err(never) => match never {},
     }
 }
 
 /// The number that CBOR writes as ``-1 - argument``, if it fits 64 bits.
-fn negative(py: Python<'_>, argument: u64) -> Done<Bound<'_, PyAny>> {
-    let number = i64::try_from(argument).map_err(|_| Stop::Refused)?;
+fn negative(py: Python<'_>, argument: u64) -> FastResult<Bound<'_, PyAny>> {
+    let number = i64::try_from(argument).map_err(|_| Abort::Fallback)?;
     match (-1 - number).into_pyobject(py) {
-        Ok(made) => Ok(made.into_any()),
+        Ok(object) => Ok(object.into_any()),
         Err(never) => match never {},
     }
 }

@@ -125,7 +125,7 @@ impl TreeNode {
 pub fn build_tree(py: Python<'_>, entries: Vec<(PyBackedBytes, PyBackedBytes)>) -> PyResult<Option<TreeNode>> {
     let entries: Vec<Entry> = entries.iter().map(|(key, value)| (&**key, &**value)).collect();
     let is_within_limits = |(key, value): &Entry| key.len() <= MAX_KEY_BYTES && value.len() <= MAX_VALUE_BYTES;
-    if !entries.iter().all(is_within_limits) || !entries.is_sorted_by(|one, other| one.0 < other.0) {
+    if !entries.iter().all(is_within_limits) || !entries.is_sorted_by(|a, b| a.0 < b.0) {
         return Err(PyValueError::new_err("the entries must be in ascending order and within the limits of the tree"));
     }
     Ok(py.detach(|| build(&entries).inspect(|root| _ = root.digest())).map(TreeNode))

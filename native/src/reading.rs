@@ -16,35 +16,35 @@ const ENTRY_BYTES: usize = 9;
 /// Returns the first word of a key and the number of names that follow it, if modules may read keys with that word.
 fn readable_kind(key: &[u8]) -> Option<(&[u8], usize)> {
     match key.split(|byte| *byte == b'/').next()? {
-        word @ (b"agent" | b"object") => Some((word, 1)),
-        word @ (b"row" | b"rows" | b"resource" | b"near") => Some((word, 2)),
+        kind @ (b"agent" | b"object") => Some((kind, 1)),
+        kind @ (b"row" | b"rows" | b"resource" | b"near") => Some((kind, 2)),
         _ => None,
     }
 }
 
 /// Returns the value of a key, or None if there is none that modules may read.
 pub fn read<'a>(root: &'a Node, key: &[u8]) -> Option<&'a [u8]> {
-    let (_, names) = readable_kind(key)?;
+    let (_, name_count) = readable_kind(key)?;
     let parts = std::str::from_utf8(key).ok()?.splitn(3, '/').count();
-    if parts == 1 + names { root.get(key) } else { None }
+    if parts == 1 + name_count { root.get(key) } else { None }
 }
 
 /// Returns the page of a scan and its number of entries; None if a key is not text. It descends if `start > end`.
-pub fn scan(root: &Node, start: &[u8], end: &[u8], room: u32) -> Option<(Vec<u8>, u64)> {
+pub fn scan(root: &Node, start: &[u8], end: &[u8], capacity: u32) -> Option<(Vec<u8>, u64)> {
     let (reverse, start, end) = (start > end, start.min(end), start.max(end));
-    let Some((word, _)) = readable_kind(start) else { return Some((vec![cbor::LIST << 5], 0)) };
-    let end_of_kind = [word, b"0"].concat(); // 0 follows /
-    page_of(root, &KeyRange { start, end: end.min(&end_of_kind), reverse }, room as usize)
+    let Some((kind, _)) = readable_kind(start) else { return Some((vec![cbor::LIST << 5], 0)) };
+    let end_of_kind = [kind, b"0"].concat(); // 0 follows /
+    page_of(root, &KeyRange { start, end: end.min(&end_of_kind), reverse }, capacity as usize)
 }
 
 /// Returns a CBOR list of the first keys of a range, each followed by its value, and their number.
 ///
 /// The first entry is included whatever its size. The list ends with `true` if the range has further entries.
-pub fn page_of(root: &Node, range: &KeyRange, room: usize) -> Option<(Vec<u8>, u64)> {
+pub fn page_of(root: &Node, range: &KeyRange, capacity: usize) -> Option<(Vec<u8>, u64)> {
     let (mut items, mut size, mut count, mut is_text) = (Vec::with_capacity(1024), LIST_BYTES, 0, true);
     let end = root.walk(range, &mut |(key, value)| {
         size += key.len() + value.len() + ENTRY_BYTES;
-        if size > room && count > 0 {
+        if size > capacity && count > 0 {
             return ControlFlow::Break(());
         }
         count += 1;

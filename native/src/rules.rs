@@ -2,12 +2,12 @@
 
 #[derive(Default)]
 pub struct Rules {
-    most: Option<usize>,
-    test: Option<Test>,
+    max_len: Option<usize>,
+    check: Option<Check>,
 }
 
 #[derive(Clone, Copy)]
-enum Test {
+enum Check {
     Unsigned,
     Signed,
     Id,
@@ -21,27 +21,27 @@ enum Test {
 
 impl Rules {
     /// None when one of them is not known here.
-    pub fn named(names: &[String]) -> Option<Rules> {
+    pub fn from_names(names: &[String]) -> Option<Rules> {
         let mut rules = Rules::default();
         for name in names {
             if let Some(limit) = name.strip_prefix("up to ") {
                 let limit = limit.parse().ok()?;
-                rules.most = Some(rules.most.map_or(limit, |before| before.min(limit)));
+                rules.max_len = Some(rules.max_len.map_or(limit, |previous| previous.min(limit)));
                 continue;
             }
-            let test = match name.as_str() {
-                "u64" => Test::Unsigned,
-                "i64" => Test::Signed,
-                "id" => Test::Id,
-                "hash" => Test::Hash,
-                "hash or empty" => Test::HashOrEmpty,
-                "key id" => Test::KeyId,
-                "kind" => Test::Kind,
-                "public key" => Test::PublicKey,
-                "signature" => Test::Signature,
+            let check = match name.as_str() {
+                "u64" => Check::Unsigned,
+                "i64" => Check::Signed,
+                "id" => Check::Id,
+                "hash" => Check::Hash,
+                "hash or empty" => Check::HashOrEmpty,
+                "key id" => Check::KeyId,
+                "kind" => Check::Kind,
+                "public key" => Check::PublicKey,
+                "signature" => Check::Signature,
                 _ => return None,
             };
-            if rules.test.replace(test).is_some() {
+            if rules.check.replace(check).is_some() {
                 return None;
             }
         }
@@ -49,41 +49,41 @@ impl Rules {
     }
 
     pub fn allow_items(&self, count: usize) -> bool {
-        self.test.is_none() && self.most.is_none_or(|most| count <= most)
+        self.check.is_none() && self.max_len.is_none_or(|max_len| count <= max_len)
     }
 
     pub fn allow_unsigned(&self, value: u64) -> bool {
-        match self.test {
-            None | Some(Test::Unsigned) => self.most.is_none(),
-            Some(Test::Signed) => self.most.is_none() && value <= i64::MAX as u64,
+        match self.check {
+            None | Some(Check::Unsigned) => self.max_len.is_none(),
+            Some(Check::Signed) => self.max_len.is_none() && value <= i64::MAX as u64,
             _ => false,
         }
     }
 
     pub fn allow_negative(&self) -> bool {
-        self.most.is_none() && matches!(self.test, None | Some(Test::Signed))
+        self.max_len.is_none() && matches!(self.check, None | Some(Check::Signed))
     }
 
     pub fn allow_bytes(&self, bytes: &[u8]) -> bool {
-        self.most.is_none_or(|most| bytes.len() <= most)
-            && match self.test {
+        self.max_len.is_none_or(|max_len| bytes.len() <= max_len)
+            && match self.check {
                 None => true,
-                Some(Test::PublicKey) => bytes.len() == 32,
-                Some(Test::Signature) => bytes.len() == 64 || bytes.is_empty(),
+                Some(Check::PublicKey) => bytes.len() == 32,
+                Some(Check::Signature) => bytes.len() == 64 || bytes.is_empty(),
                 _ => false,
             }
     }
 
     pub fn allow_text(&self, text: &str) -> bool {
         // The limit is one of characters, of which there are no more than bytes.
-        self.most.is_none_or(|most| text.len() <= most || text.chars().count() <= most)
-            && match self.test {
+        self.max_len.is_none_or(|max_len| text.len() <= max_len || text.chars().count() <= max_len)
+            && match self.check {
                 None => true,
-                Some(Test::Id) => is_id(text.as_bytes()),
-                Some(Test::Hash) => is_hex(text, 64),
-                Some(Test::HashOrEmpty) => text.is_empty() || is_hex(text, 64),
-                Some(Test::KeyId) => is_hex(text, 32),
-                Some(Test::Kind) => is_kind(text),
+                Some(Check::Id) => is_id(text.as_bytes()),
+                Some(Check::Hash) => is_hex(text, 64),
+                Some(Check::HashOrEmpty) => text.is_empty() || is_hex(text, 64),
+                Some(Check::KeyId) => is_hex(text, 32),
+                Some(Check::Kind) => is_kind(text),
                 _ => false,
             }
     }
@@ -95,19 +95,19 @@ fn is_hex(text: &str, length: usize) -> bool {
 
 /// `ids.ID_PATTERN`
 fn is_id(text: &[u8]) -> bool {
-    let is_inner = |byte: &u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9');
+    let is_alphanumeric = |byte: &u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9');
     text.len() <= 63
-        && text.first().is_some_and(is_inner)
-        && text.last().is_some_and(is_inner)
-        && text.iter().all(|byte| is_inner(byte) || *byte == b'-')
+        && text.first().is_some_and(is_alphanumeric)
+        && text.last().is_some_and(is_alphanumeric)
+        && text.iter().all(|byte| is_alphanumeric(byte) || *byte == b'-')
 }
 
 /// `ids.is_kind`: up to four dotted words, of which the first has no underscore.
 fn is_kind(text: &str) -> bool {
     text.len() <= 64
         && text.split('.').count() <= 4
-        && text.split('.').enumerate().all(|(place, word)| {
+        && text.split('.').enumerate().all(|(index, word)| {
             word.starts_with(|first: char| first.is_ascii_lowercase())
-                && word.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9') || (place > 0 && byte == b'_'))
+                && word.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9') || (index > 0 && byte == b'_'))
         })
 }

@@ -94,7 +94,7 @@ pub fn begin_check(public_key: &[u8], signature: &[u8], data: &[u8]) -> Option<P
 pub fn finish_checks(checks: &[Option<PendingCheck>]) -> Vec<bool> {
     let points: Vec<_> = checks.iter().map(|check| check.map(|check| check.computed).unwrap_or_default()).collect();
     let encodings = EdwardsPoint::compress_batch_alloc(&points);
-    checks.iter().zip(encodings).map(|(check, found)| check.is_some_and(|check| found.0 == check.expected)).collect()
+    checks.iter().zip(encodings).map(|(check, point)| check.is_some_and(|check| point.0 == check.expected)).collect()
 }
 
 fn key_points(key: &[u8; 32]) -> Option<KeyPoints> {

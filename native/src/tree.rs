@@ -67,10 +67,10 @@ pub fn slot_of(key: &[u8], depth: usize) -> usize {
 }
 
 /// Returns the number of leading half-bytes that two keys share.
-pub fn common_depth(one: &[u8], other: &[u8]) -> usize {
-    match one.iter().zip(other).position(|(left, right)| left != right) {
-        Some(index) => 2 * index + usize::from(one[index] ^ other[index] < 16),
-        None => 2 * one.len().min(other.len()),
+pub fn common_depth(a: &[u8], b: &[u8]) -> usize {
+    match a.iter().zip(b).position(|(left, right)| left != right) {
+        Some(index) => 2 * index + usize::from(a[index] ^ b[index] < 16),
+        None => 2 * a.len().min(b.len()),
     }
 }
 
@@ -80,7 +80,7 @@ impl Leaf {
     }
 
     pub fn entry(&self, index: usize) -> Entry<'_> {
-        let part = |at: usize| &self.data[self.offsets[at] as usize..self.offsets[at + 1] as usize];
+        let part = |index: usize| &self.data[self.offsets[index] as usize..self.offsets[index + 1] as usize];
         (part(2 * index), part(2 * index + 1))
     }
 
@@ -160,8 +160,8 @@ impl Node {
                 Body::Inner(inner) => node = inner.children[slot_of(key, inner.depth)].as_deref()?,
                 Body::Leaf(leaf) => {
                     let index = leaf.position(key);
-                    let (found, value) = (index < leaf.len()).then(|| leaf.entry(index))?;
-                    return (found == key).then_some(value);
+                    let (leaf_key, value) = (index < leaf.len()).then(|| leaf.entry(index))?;
+                    return (leaf_key == key).then_some(value);
                 }
             }
         }

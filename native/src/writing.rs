@@ -3,83 +3,83 @@
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyBytes, PyDict, PyInt, PyList, PyString, PyTuple};
 
-use crate::cbor::{self, write_head, Done, Stop};
-use crate::messages::{Form, Shape, MAX_DEPTH};
+use crate::cbor::{self, write_head, FastResult, Abort};
+use crate::messages::{Form, Schema, MAX_DEPTH};
 
 /// Returns the one encoding of data without a schema, None for what Python must judge.
 ///
 /// `depth` is where it begins, as in `codec.encode_nested`.
 #[pyfunction]
 pub fn write_value<'py>(data: &Bound<'py, PyAny>, depth: isize) -> PyResult<Option<Bound<'py, PyBytes>>> {
-    written(data.py(), |out| value(data, out, depth))
+    encode_with(data.py(), |out| encode_value(data, out, depth))
 }
 
-pub fn written<'py>(
+pub fn encode_with<'py>(
     py: Python<'py>,
-    write: impl FnOnce(&mut Vec<u8>) -> Done<()>,
+    write: impl FnOnce(&mut Vec<u8>) -> FastResult<()>,
 ) -> PyResult<Option<Bound<'py, PyBytes>>> {
     let mut out = Vec::with_capacity(512);
     match write(&mut out) {
         Ok(()) => Ok(Some(PyBytes::new(py, &out))),
-        Err(Stop::Refused) => Ok(None),
-        Err(Stop::Raised(error)) => Err(error),
+        Err(Abort::Fallback) => Ok(None),
+        Err(Abort::Raised(error)) => Err(error),
     }
 }
 
-fn allowed(is_right: bool) -> Done<()> {
-    if is_right { Ok(()) } else { Err(Stop::Refused) }
+fn require(condition: bool) -> FastResult<()> {
+    if condition { Ok(()) } else { Err(Abort::Fallback) }
 }
 
 /// An object of exactly this type, and of no class derived from it.
-fn exactly<'a, 'py, T: pyo3::PyTypeInfo>(item: &'a Bound<'py, PyAny>) -> Done<&'a Bound<'py, T>> {
-    item.cast_exact::<T>().map_err(|_| Stop::Refused)
+fn exact_type<'a, 'py, T: pyo3::PyTypeInfo>(item: &'a Bound<'py, PyAny>) -> FastResult<&'a Bound<'py, T>> {
+    item.cast_exact::<T>().map_err(|_| Abort::Fallback)
 }
 
 impl Form {
-    fn write(&self, item: &Bound<'_, PyAny>, out: &mut Vec<u8>) -> Done<()> {
+    fn write(&self, item: &Bound<'_, PyAny>, out: &mut Vec<u8>) -> FastResult<()> {
         match self {
             Form::Text(rules) => {
-                let text = text_of(exactly(item)?)?;
-                allowed(rules.allow_text(text))?;
+                let text = text_of(exact_type(item)?)?;
+                require(rules.allow_text(text))?;
                 write_text(out, text);
             }
             Form::Bytes(rules) => {
-                let bytes = exactly::<PyBytes>(item)?.as_bytes();
-                allowed(rules.allow_bytes(bytes))?;
+                let bytes = exact_type::<PyBytes>(item)?.as_bytes();
+                require(rules.allow_bytes(bytes))?;
                 write_bytes(out, bytes);
             }
             Form::Int(rules) => {
-                let (major, argument) = int_of(exactly(item)?)?;
-                allowed(if major == cbor::UNSIGNED { rules.allow_unsigned(argument) } else { rules.allow_negative() })?;
+                let (major, argument) = int_of(exact_type(item)?)?;
+                require(if major == cbor::UNSIGNED { rules.allow_unsigned(argument) } else { rules.allow_negative() })?;
                 write_head(out, major, argument);
             }
-            Form::Bool => write_bool(out, exactly(item)?),
-            Form::Value => value(item, out, 0)?,
+            Form::Bool => write_bool(out, exact_type(item)?),
+            Form::Value => encode_value(item, out, 0)?,
             Form::Optional(_) if item.is_none() => out.push(cbor::NULL_BYTE),
             Form::Optional(inner) => inner.write(item, out)?,
             Form::List(inner, rules) => {
-                let items = exactly::<PyTuple>(item)?;
-                allowed(rules.allow_items(items.len()))?;
+                let items = exact_type::<PyTuple>(item)?;
+                require(rules.allow_items(items.len()))?;
                 write_head(out, cbor::LIST, items.len() as u64);
                 for item in items {
                     inner.write(&item, out)?;
                 }
             }
-            Form::Message(shapes) => {
-                let shape = shapes.iter().find(|shape| item.get_type().is(&shape.class)).ok_or(Stop::Refused)?;
-                shape.write_inside(item, out)?;
+            Form::Message(schemas) => {
+                let schema = schemas.iter().find(|schema| item.get_type().is(&schema.class)).ok_or(Abort::Fallback)?;
+                schema.write_nested(item, out)?;
             }
         }
         Ok(())
     }
 }
 
-impl Shape {
+impl Schema {
     /// Writes a message inside another; one that keeps its encoding is written only once, as `codec.encode` does.
-    fn write_inside(&self, message: &Bound<'_, PyAny>, out: &mut Vec<u8>) -> Done<()> {
+    fn write_nested(&self, message: &Bound<'_, PyAny>, out: &mut Vec<u8>) -> FastResult<()> {
         let Some(slot) = &self.encoding else { return self.write(message, &[], out) };
-        if let Some(kept) = self.get(slot, message) {
-            out.extend_from_slice(exactly::<PyBytes>(&kept)?.as_bytes());
+        if let Some(cached) = self.get(slot, message) {
+            out.extend_from_slice(exact_type::<PyBytes>(&cached)?.as_bytes());
             return Ok(());
         }
         let start = out.len();
@@ -90,27 +90,27 @@ impl Shape {
     pub fn write<'py>(
         &self,
         message: &Bound<'py, PyAny>,
-        instead: &[(usize, Bound<'py, PyAny>)],
+        overrides: &[(usize, Bound<'py, PyAny>)],
         out: &mut Vec<u8>,
-    ) -> Done<()> {
-        allowed(message.get_type().is(&self.class))?;
+    ) -> FastResult<()> {
+        require(message.get_type().is(&self.class))?;
         let start = out.len();
         write_head(out, cbor::LIST, self.fields.len() as u64 + 1);
         write_head(out, cbor::UNSIGNED, self.number);
-        let least = self.fields.len() - self.appended.len();
-        let mut needed = (least, out.len()); // fields up to the last one that must be there, and where they end
-        for (place, field) in self.fields.iter().enumerate() {
-            let item = match instead.iter().find(|(other, _)| *other == place) {
+        let required = self.fields.len() - self.appended.len();
+        let mut needed = (required, out.len()); // fields up to the last one that must be there, and where they end
+        for (index, field) in self.fields.iter().enumerate() {
+            let item = match overrides.iter().find(|(other, _)| *other == index) {
                 Some((_, item)) => item.clone(),
-                None => self.get(&field.slot, message).ok_or(Stop::Refused)?,
+                None => self.get(&field.slot, message).ok_or(Abort::Fallback)?,
             };
             field.form.write(&item, out)?;
-            if place < least || item.ne(&self.appended[place - least])? {
-                needed = (place + 1, out.len());
+            if index < required || item.ne(&self.appended[index - required])? {
+                needed = (index + 1, out.len());
             }
         }
         if needed.0 < self.fields.len() {
-            allowed(self.fields.len() < 23)?; // the head is one byte
+            require(self.fields.len() < 23)?; // the head is one byte
             out.truncate(needed.1);
             out[start] = cbor::LIST << 5 | (needed.0 as u8 + 1);
         }
@@ -118,8 +118,8 @@ impl Shape {
     }
 }
 
-fn value(item: &Bound<'_, PyAny>, out: &mut Vec<u8>, depth: isize) -> Done<()> {
-    allowed(depth <= MAX_DEPTH as isize)?;
+fn encode_value(item: &Bound<'_, PyAny>, out: &mut Vec<u8>, depth: isize) -> FastResult<()> {
+    require(depth <= MAX_DEPTH as isize)?;
     if let Ok(text) = item.cast_exact::<PyString>() {
         write_text(out, text_of(text)?);
     } else if let Ok(number) = item.cast_exact::<PyInt>() {
@@ -130,7 +130,7 @@ fn value(item: &Bound<'_, PyAny>, out: &mut Vec<u8>, depth: isize) -> Done<()> {
     } else if let Ok(items) = item.cast_exact::<PyList>() {
         write_head(out, cbor::LIST, items.len() as u64);
         for item in items {
-            value(&item, out, depth + 1)?;
+            encode_value(&item, out, depth + 1)?;
         }
     } else if item.is_none() {
         out.push(cbor::NULL_BYTE);
@@ -139,20 +139,20 @@ fn value(item: &Bound<'_, PyAny>, out: &mut Vec<u8>, depth: isize) -> Done<()> {
     } else if let Ok(items) = item.cast_exact::<PyTuple>() {
         write_head(out, cbor::LIST, items.len() as u64);
         for item in items {
-            value(&item, out, depth + 1)?;
+            encode_value(&item, out, depth + 1)?;
         }
     } else {
-        write_bool(out, exactly(item)?);
+        write_bool(out, exact_type(item)?);
     }
     Ok(())
 }
 
 /// Writes the entries in the order of their encoded keys: the shorter first, then by their bytes.
-fn write_map(map: &Bound<'_, PyDict>, out: &mut Vec<u8>, depth: isize) -> Done<()> {
+fn write_map(map: &Bound<'_, PyDict>, out: &mut Vec<u8>, depth: isize) -> FastResult<()> {
     let entries: Vec<_> = map.iter().collect();
     let mut ordered = Vec::with_capacity(entries.len());
     for (key, item) in &entries {
-        let key = text_of(exactly(key)?)?;
+        let key = text_of(exact_type(key)?)?;
         ordered.push(((key.len(), key), item));
     }
     if !ordered.is_sorted_by_key(|entry| entry.0) {
@@ -161,21 +161,21 @@ fn write_map(map: &Bound<'_, PyDict>, out: &mut Vec<u8>, depth: isize) -> Done<(
     write_head(out, cbor::MAP, ordered.len() as u64);
     for ((_, key), item) in ordered {
         write_text(out, key);
-        value(item, out, depth + 1)?;
+        encode_value(item, out, depth + 1)?;
     }
     Ok(())
 }
 
 /// Fails for text with half a surrogate pair, which has no encoding.
-fn text_of<'a>(text: &'a Bound<'_, PyString>) -> Done<&'a str> {
-    text.to_str().map_err(|_| Stop::Refused)
+fn text_of<'a>(text: &'a Bound<'_, PyString>) -> FastResult<&'a str> {
+    text.to_str().map_err(|_| Abort::Fallback)
 }
 
-fn int_of(number: &Bound<'_, PyInt>) -> Done<(u8, u64)> {
+fn int_of(number: &Bound<'_, PyInt>) -> FastResult<(u8, u64)> {
     match number.extract::<i64>() {
         Ok(small @ 0..) => Ok((cbor::UNSIGNED, small as u64)),
         Ok(negative) => Ok((cbor::NEGATIVE, !negative as u64)),
-        Err(_) => Ok((cbor::UNSIGNED, number.extract().map_err(|_| Stop::Refused)?)),
+        Err(_) => Ok((cbor::UNSIGNED, number.extract().map_err(|_| Abort::Fallback)?)),
     }
 }
 
@@ -189,6 +189,6 @@ pub fn write_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-fn write_bool(out: &mut Vec<u8>, truth: &Bound<'_, PyBool>) {
-    write_head(out, cbor::SIMPLE, if truth.is_true() { cbor::TRUE } else { cbor::FALSE });
+fn write_bool(out: &mut Vec<u8>, flag: &Bound<'_, PyBool>) {
+    write_head(out, cbor::SIMPLE, if flag.is_true() { cbor::TRUE } else { cbor::FALSE });
 }

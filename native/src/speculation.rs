@@ -11,7 +11,7 @@ use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 
 use crate::calls::{ModuleCall, Pointer, WASMTIME};
-use crate::cbor::{self, Done, Reader, Stop, NULL_BYTE};
+use crate::cbor::{self, FastResult, Reader, Abort, NULL_BYTE};
 use crate::edit::{edit, Change};
 use crate::nodes::TreeNode;
 use crate::reading::{self, ReadSet, Scan};
@@ -39,31 +39,31 @@ pub struct Speculation {
 }
 
 impl Speculation {
-    pub fn read(&self, key: Vec<u8>) -> Done<Option<Vec<u8>>> {
+    pub fn read(&self, key: Vec<u8>) -> FastResult<Option<Vec<u8>>> {
         let value = reading::read(self.root()?, &key);
         self.count_read(key.len() + value.map_or(0, <[u8]>::len))?;
         self.read_set.borrow_mut().reads.push((key, value.map(Vec::from)));
         Ok(value.map(Vec::from))
     }
 
-    pub fn scan(&self, start: Vec<u8>, end: Vec<u8>, room: u32) -> Done<(Vec<u8>, u64)> {
-        let (page, count) = reading::scan(self.root()?, &start, &end, room).ok_or(Stop::Refused)?;
+    pub fn scan(&self, start: Vec<u8>, end: Vec<u8>, room: u32) -> FastResult<(Vec<u8>, u64)> {
+        let (page, count) = reading::scan(self.root()?, &start, &end, room).ok_or(Abort::Fallback)?;
         self.count_read(start.len() + end.len() + page.len())?;
         self.read_set.borrow_mut().scans.push(Scan { start, end, room, page: page.clone() });
         Ok((page, count))
     }
 
-    fn root(&self) -> Done<&Node> {
-        self.tree.as_deref().ok_or(Stop::Refused)
+    fn root(&self) -> FastResult<&Node> {
+        self.tree.as_deref().ok_or(Abort::Fallback)
     }
 
-    fn count_read(&self, bytes: usize) -> Done<()> {
+    fn count_read(&self, bytes: usize) -> FastResult<()> {
         self.read_bytes.set(self.read_bytes.get() + bytes);
-        if self.read_bytes.get() > MAX_READ_BYTES { Err(Stop::Refused) } else { Ok(()) }
+        if self.read_bytes.get() > MAX_READ_BYTES { Err(Abort::Fallback) } else { Ok(()) }
     }
 
     /// Applies the changes of an output: the module's state, and its rows, whose keys begin with `prefix`.
-    fn follow(&mut self, output: &[u8], prefix: &[u8]) -> Done<()> {
+    fn apply_output(&mut self, output: &[u8], prefix: &[u8]) -> FastResult<()> {
         let mut reader = Reader::new(output);
         let (mut rows, mut new_state) = (BTreeMap::new(), None);
         let fields = reader.argument(cbor::MAP)?;
@@ -90,18 +90,18 @@ impl Speculation {
         reader: &mut Reader<'a>,
         prefix: &[u8],
         rows: &mut BTreeMap<Vec<u8>, Option<&'a [u8]>>,
-    ) -> Done<()> {
+    ) -> FastResult<()> {
         let count = reader.argument(cbor::MAP)?;
         if count > MAX_ROWS_PER_CALL - rows.len() as u64 {
-            return Err(Stop::Refused);
+            return Err(Abort::Fallback);
         }
         for _ in 0..reader.open(count)? {
             let key = [prefix, reader.text()?.as_bytes()].concat();
-            let start = reader.at;
+            let start = reader.offset;
             reader.skip()?;
             let row = reader.since(start);
             if key.len() > MAX_KEY_BYTES || row.len() > MAX_VALUE_BYTES {
-                return Err(Stop::Refused);
+                return Err(Abort::Fallback);
             }
             rows.insert(key, (row != [NULL_BYTE]).then_some(row));
         }
@@ -111,7 +111,7 @@ impl Speculation {
 }
 
 /// The state that a call was given, its output, the fuel that it used, and its reads and scans if it made any.
-type Answer = (Vec<u8>, Vec<u8>, u64, Option<ReadSet>);
+type CallResult = (Vec<u8>, Vec<u8>, u64, Option<ReadSet>);
 
 /// Returns the answers to the first of these inputs. It stops at a call that fails, or at one of the limits above.
 ///
@@ -127,33 +127,33 @@ pub fn call_in_a_row(
     prefix: &[u8],
     state: &[u8],
     inputs: Vec<(PyBackedBytes, PyBackedBytes)>,
-) -> PyResult<Vec<Answer>> {
+) -> PyResult<Vec<CallResult>> {
     let Some(wasmtime) = WASMTIME.get() else { return Ok(Vec::new()) };
     py.detach(|| {
         let tree = root.map(|root| root.0.clone());
         let mut world = Speculation { tree, module_state: state.to_vec(), ..Speculation::default() };
-        let (mut answers, started) = (Vec::new(), Instant::now());
-        for (before, behind) in &inputs {
+        let (mut results, started) = (Vec::new(), Instant::now());
+        for (before, after) in &inputs {
             if started.elapsed() > MAX_DURATION {
                 break;
             }
             let mut input = before.to_vec();
             write_bytes(&mut input, &world.module_state);
-            input.extend_from_slice(behind);
-            match wasmtime.make(engine as Pointer, linked as Pointer, &call, &input, Some(&world), &mut ticks.clone()) {
+            input.extend_from_slice(after);
+            match wasmtime.invoke(engine as Pointer, linked as Pointer, &call, &input, Some(&world), &mut ticks.clone()) {
                 Ok((output, fuel)) => {
                     let state = world.module_state.clone();
                     let read_set = Some(world.read_set.take()).filter(|set| set.reads.len() + set.scans.len() > 0);
-                    let followed = world.follow(&output, prefix);
-                    answers.push((state, output, fuel, read_set));
-                    if followed.is_err() {
+                    let applied = world.apply_output(&output, prefix);
+                    results.push((state, output, fuel, read_set));
+                    if applied.is_err() {
                         break;
                     }
                 }
-                Err(Stop::Refused) => break,
-                Err(Stop::Raised(error)) => return Err(error),
+                Err(Abort::Fallback) => break,
+                Err(Abort::Raised(error)) => return Err(error),
             }
         }
-        Ok(answers)
+        Ok(results)
     })
 }
