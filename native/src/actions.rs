@@ -1,4 +1,4 @@
-//! Signed actions: what `check_envelope` asks of each, for many at once and without the interpreter's lock.
+//! Validation of many signed actions at once, without the GIL. It makes the same checks as `check_envelope` in Python.
 
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
@@ -6,15 +6,15 @@ use pyo3::pybacked::PyBackedBytes;
 use crate::cbor::{self, FastResult, Reader, Abort};
 use crate::signatures::{begin_check, finish_checks, PendingCheck};
 
-/// Fields of an action before its id, and their number in all; the schema number is one more.
+/// The number of fields of an action. Its encoding is a list of the schema number followed by the fields.
 const FIELD_COUNT: u64 = 10;
 const SCHEMA_NUMBER: u64 = 1;
 const EMPTY_TEXT: u8 = 0x60;
 const EMPTY_BYTES: u8 = 0x40;
 
-/// Says of each encoded action whether it is right; False says nothing, and Python must judge it.
+/// Returns true for each encoded action that is valid. False is not a verdict: Python must then check the action.
 ///
-/// The encodings must be those of messages that the codec has accepted, which keep the rules of the fields.
+/// The codec must already have accepted the encodings, because the rules of the individual fields are not checked here.
 #[pyfunction]
 pub fn accept_actions(py: Python<'_>, encodings: Vec<PyBackedBytes>, world_id: &str, most_nonce: u64) -> Vec<bool> {
     py.detach(|| {
@@ -24,7 +24,7 @@ pub fn accept_actions(py: Python<'_>, encodings: Vec<PyBackedBytes>, world_id: &
     })
 }
 
-/// Check everything except the last step of the signature. Return None if a check has failed.
+/// Checks everything except the last step of the signature verification. Returns None if a check fails.
 fn check_action(encoding: &[u8], world_id: &str, max_nonce: u64, buffer: &mut Vec<u8>) -> FastResult<Option<PendingCheck>> {
     let mut reader = Reader::new(encoding);
     if reader.argument(cbor::LIST)? != FIELD_COUNT + 1 || reader.argument(cbor::UNSIGNED)? != SCHEMA_NUMBER {
@@ -46,7 +46,7 @@ fn check_action(encoding: &[u8], world_id: &str, max_nonce: u64, buffer: &mut Ve
     if !reader.is_at_end() || world != world_id || nonce > max_nonce || !is_content_id_of(payload_hash, payload) {
         return Ok(None);
     }
-    // The id is that of the action without its id and signature.
+    // The action id is the hash of the action with an empty id and an empty signature.
     buffer.clear();
     buffer.extend_from_slice(&encoding[..before_id]);
     buffer.push(EMPTY_TEXT);
@@ -56,7 +56,7 @@ fn check_action(encoding: &[u8], world_id: &str, max_nonce: u64, buffer: &mut Ve
     if !is_content_id_of(action_id, buffer) {
         return Ok(None);
     }
-    // What is signed is the action without its signature, after the names of the message and the world.
+    // The signature covers a domain prefix with the world id, followed by the action with an empty signature.
     buffer.clear();
     buffer.extend_from_slice(b"agentworld/v1/action/");
     buffer.extend_from_slice(world.as_bytes());

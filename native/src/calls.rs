@@ -1,6 +1,7 @@
-//! One whole call of a module, by the functions of the wasmtime that Python has loaded.
+//! Runs a complete call of a WebAssembly module through the C API of the wasmtime library that Python has loaded.
 //!
-//! What the steps are for is said in `agentworld_sandbox`, by `invocation.py` and `host.py`, which do the same.
+//! `invocation.py` and `host.py` in `agentworld_sandbox` implement the same steps in Python and explain them. If a call
+//! fails here, Python repeats it to produce the error.
 
 use std::cell::Cell;
 use std::ffi::c_void;
@@ -16,20 +17,21 @@ use pyo3::types::PyBytes;
 use crate::cbor::{FastResult, Abort};
 use crate::speculation::Speculation;
 
-/// The version of wasmtime whose headers say what is declared here, and the sizes of what its functions fill.
+/// The wasmtime version whose C headers the declarations below follow, and the sizes of the structures that it fills.
 const SUPPORTED_ABI: (&str, [usize; 3]) = ("51.0.0", [size_of::<Instance>(), size_of::<Export>(), size_of::<Value>()]);
+/// The trap code of a call that ran past its epoch deadline.
 const TRAP_INTERRUPT: u8 = 10;
 
-// As `agentworld_core.world.modules.sandbox` has them.
+// These must equal the constants in `agentworld_core.world.modules.sandbox`.
 const READ_FUEL: u64 = 5_000;
 const PAGE_BYTES: u32 = 64 * 1024;
 const MAX_TABLE_ELEMENTS: i64 = 20_000;
-/// As `agentworld_sandbox.host` has it.
+/// Only this many bytes of a key are copied, one more than the longest valid key. It must match `host.py`.
 const MAX_COPIED_KEY_BYTES: usize = 113;
 
 pub type Pointer = *mut c_void;
 type Instance = [u64; 2];
-/// A function or a memory.
+/// Wasmtime's handle of an exported function or memory.
 type Item = [u64; 3];
 
 #[repr(C)]
@@ -47,6 +49,7 @@ union Value {
     all: [u64; 2],
 }
 
+/// Declares `Wasmtime`, a table of C function pointers, and a constructor that resolves them by name.
 macro_rules! functions {
     ($($name:ident($($kind:ty),*) $(-> $result:ty)?;)*) => {
         pub struct Wasmtime {
@@ -56,7 +59,7 @@ macro_rules! functions {
         impl Wasmtime {
             fn load(address_of: &Bound<'_, PyAny>) -> PyResult<Self> {
                 let load = |name| Ok::<_, PyErr>(address_of.call1((name,))?.extract::<usize>()? as *const ());
-                // SAFETY: these are the functions of these names, of the version whose headers have these types.
+                // SAFETY: each address is that of the named function, in the version that has these signatures.
                 Ok(unsafe {
                     Wasmtime {
                         $($name: transmute::<*const (), unsafe extern "C" fn($($kind),*) $(-> $result)?>(
@@ -92,20 +95,21 @@ functions! {
 
 pub static WASMTIME: OnceLock<Wasmtime> = OnceLock::new();
 
-/// Returns the address of the function that modules are to be given as `agentworld.read` and `agentworld.scan`, None
-/// where this is another version of wasmtime than calls are made with here.
+/// Binds the extension to the loaded wasmtime library, and returns the address of the host callback.
 ///
-/// For calls that are made in Python it calls the function whose address is its data.
+/// Returns None if the version or the structure sizes differ from `SUPPORTED_ABI`. The linker must define the callback
+/// as `agentworld.read` and `agentworld.scan`, with the address of Python's own callback as its data.
 #[pyfunction]
 pub fn use_wasmtime(version: &str, sizes: [usize; 3], address_of: &Bound<'_, PyAny>) -> PyResult<Option<usize>> {
     if (version, sizes) != SUPPORTED_ABI {
         return Ok(None);
     }
-    let _ = WASMTIME.set(Wasmtime::load(address_of)?); // which has them already where Python loads its code again
+    // Setting the table fails harmlessly if it is already set, which happens when Python reloads its code.
+    let _ = WASMTIME.set(Wasmtime::load(address_of)?);
     Ok(Some(host_callback as *const () as usize))
 }
 
-/// The fields of Python's `ModuleCall` and `CallLimits` that count here.
+/// The fields of Python's `ModuleCall` that are needed here.
 #[derive(FromPyObject)]
 pub struct ModuleCall {
     entry: PyBackedStr,
@@ -121,10 +125,11 @@ struct CallLimits {
     output_bytes: usize,
 }
 
-/// Returns the output of a call and the fuel that it used. For what Python must judge, None and the ticks that its own
-/// call may take: none where the time is over.
+/// Calls a module without the GIL, and returns its output and the fuel that it used.
 ///
-/// `engine` and `linked` are addresses of what Python holds as long as this takes.
+/// If Python must repeat the call, returns None and the number of epoch ticks that the repetition may take, which is 0
+/// if the time is up. `engine` and `linked` are the addresses of the wasmtime engine and the linked module, which
+/// Python must keep alive during the call.
 #[pyfunction]
 pub fn call_module(
     py: Python<'_>,
@@ -142,7 +147,9 @@ pub fn call_module(
 }
 
 impl Wasmtime {
-    /// Makes a call with this input instead of its own, alone or in a row.
+    /// Runs a call in a new store with `input` instead of `call.input`, and returns its output and the fuel used.
+    ///
+    /// The module's reads are served by `speculation` if there is one, and otherwise by Python.
     pub fn invoke(
         &self,
         engine: Pointer,
@@ -153,7 +160,7 @@ impl Wasmtime {
         ticks: &mut u64,
     ) -> FastResult<(Vec<u8>, u64)> {
         let access = WorldAccess { call, speculation, charged: Cell::new(0), memory: Cell::new(None), raised: Cell::new(None) };
-        // SAFETY: engine and module are alive, and the store ends before what it refers to.
+        // SAFETY: the engine and the module are alive, and the store is deleted before `access`, which it points to.
         let result = unsafe {
             let store = (self.wasmtime_store_new)(engine, &raw const access as Pointer, null_mut());
             let result = self.run(store, linked, &access, input, ticks);
@@ -163,7 +170,9 @@ impl Wasmtime {
         access.raised.take().map_or(result, |error| Err(Abort::Raised(error)))
     }
 
-    /// The store must be a new one, and the module one of its engine whose exports were checked.
+    /// Instantiates the module in `store`, copies the input into its memory, and runs its entry point.
+    ///
+    /// The store must be new. The module must belong to the store's engine, and its exports must have been validated.
     unsafe fn run(
         &self,
         store: Pointer,
@@ -175,11 +184,12 @@ impl Wasmtime {
         let ModuleCall { entry, limits, .. } = access.call;
         let (mut instance, mut trap, mut fuel_left) = (Instance::default(), null_mut(), 0);
         let mut values = [Value { all: [0; 2] }; 2];
-        // SAFETY: all pointers are to what lives in this store or on this stack. The values fit the types of alloc and
-        // of the entry, and all bits of them are set.
+        // SAFETY: all pointers refer to data in this store or on this stack. `values` matches the signatures of `alloc`
+        // and of the entry point, and is fully initialized.
         unsafe {
             let context = (self.wasmtime_store_context)(store);
             (self.wasmtime_store_limiter)(store, limits.memory_bytes, MAX_TABLE_ELEMENTS, 1, 1, 1);
+            // Wasmtime checks the fuel only now and then. With one extra unit, an overrun is still visible at the end.
             self.check((self.wasmtime_context_set_fuel)(context, limits.fuel + 1), trap, ticks)?;
             (self.wasmtime_context_set_epoch_deadline)(context, *ticks);
             let error = (self.wasmtime_instance_pre_instantiate)(linked, context, &mut instance, &mut trap);
@@ -216,12 +226,12 @@ impl Wasmtime {
         }
     }
 
-    /// Refuses where there is an error or a trap, and deletes it; leaves no ticks where that was the end of the time.
+    /// Deletes an error or a trap, if there is one, and then falls back. Sets `ticks` to 0 if the call timed out.
     unsafe fn check(&self, error: Pointer, trap: Pointer, ticks: &mut u64) -> FastResult<()> {
         if error.is_null() && trap.is_null() {
             return Ok(());
         }
-        // SAFETY: what wasmtime returns there is ours.
+        // SAFETY: the caller of a wasmtime function owns the error or trap that it returns.
         unsafe {
             if !error.is_null() {
                 (self.wasmtime_error_delete)(error);
@@ -237,9 +247,9 @@ impl Wasmtime {
         Err(Abort::Fallback)
     }
 
-    /// The memory of a module, which must not run as long as this is used.
+    /// Returns the linear memory of an instance. The module must not run while the slice is in use.
     unsafe fn memory<'a>(&self, context: Pointer, memory: &Item) -> &'a mut [u8] {
-        // SAFETY: that is where it is and how large, until the module runs again.
+        // SAFETY: the address and the size stay valid until the module runs again.
         unsafe {
             match (self.wasmtime_memory_data_size)(context, memory) {
                 0 => &mut [],
@@ -253,22 +263,27 @@ fn slice_of(memory: &mut [u8], address: u32, length: usize) -> FastResult<&mut [
     memory.get_mut(address as usize..).and_then(|rest| rest.get_mut(..length)).ok_or(Abort::Fallback)
 }
 
-/// What the module of a call asks of the world, what that has cost, and the error that Python has raised there.
+/// The host state of one call, which serves the module's reads.
 struct WorldAccess<'a> {
     call: &'a ModuleCall,
     speculation: Option<&'a Speculation>,
+    /// The fuel that reads have used so far.
     charged: Cell<u64>,
-    /// None before the instance is made.
+    /// None until the module has been instantiated.
     memory: Cell<Option<Item>>,
+    /// The exception that Python raised during a read, if any.
     raised: Cell<Option<PyErr>>,
 }
 
-/// What modules call: `count` says which of the two functions it is.
+/// The host function behind both `read` and `scan`, which are told apart by their number of arguments.
+///
+/// For a call that Python started, this forwards to Python's callback at the address `python`.
 unsafe extern "C" fn host_callback(python: Pointer, caller: Pointer, values: *mut Value, count: usize) -> Pointer {
-    // It is there, for nobody has this function before.
+    // The table is always set here, because `use_wasmtime` sets it before it returns this function's address.
     let Some(wasmtime) = WASMTIME.get() else { return null_mut() };
-    // SAFETY: the data of a store is what `make` has given it, or nothing where Python made it, whose own function the
-    // linker has given as `python`. The module waits for the answer, and has given `count` values, i32 all of them.
+    // SAFETY: the store's data is the `WorldAccess` from `invoke`, or null if Python created the store. The linker
+    // passes Python's callback as `python`. The module is suspended in this call, and passed `count` values of type
+    // i32.
     unsafe {
         let context = (wasmtime.wasmtime_caller_context)(caller);
         let Some(access) = ((wasmtime.wasmtime_context_get_data)(context) as *const WorldAccess).as_ref() else {
@@ -295,6 +310,9 @@ unsafe extern "C" fn host_callback(python: Pointer, caller: Pointer, values: *mu
 }
 
 impl WorldAccess<'_> {
+    /// Serves a read (four arguments) or a scan (six), and returns the size of the result.
+    ///
+    /// The result is copied to the module's buffer only if it fits. A read of a missing key returns -1.
     fn serve(&self, memory: &mut [u8], arguments: &[u32]) -> FastResult<u32> {
         self.charge(READ_FUEL)?;
         let mut key =
@@ -337,6 +355,7 @@ impl WorldAccess<'_> {
         })
     }
 
+    /// Acquires the GIL and runs `request` on the call's Python world object. Falls back if the call has none.
     fn with_world<T>(&self, request: impl FnOnce(&Bound<'_, PyAny>) -> FastResult<T>) -> FastResult<T> {
         let world = self.call.world.as_ref().ok_or(Abort::Fallback)?;
         Python::try_attach(|py| request(world.bind(py))).unwrap_or(Err(Abort::Fallback))

@@ -1,8 +1,10 @@
-//! Deterministic CBOR after RFC 8949 section 4.2.1, read and written item by item.
+//! A streaming reader and writer for deterministic CBOR, as defined in RFC 8949 section 4.2.1.
 
-/// Why work stopped: this is not for us, and Python does it and says what is wrong; or Python raised an error.
+/// The reason why a fast path ended without a result.
 pub enum Abort {
+    /// The input is invalid or unsupported. The caller must repeat the work in Python, which reports any error.
     Fallback,
+    /// A call into Python raised this exception.
     Raised(pyo3::PyErr),
 }
 
@@ -27,7 +29,7 @@ pub const TRUE: u64 = 21;
 pub const NULL: u64 = 22;
 pub const NULL_BYTE: u8 = 0xf6;
 
-/// Lists and maps inside each other; Python takes a few more.
+/// The maximum nesting depth of lists and maps. Python's limit is slightly higher.
 const MAX_NESTING: usize = 20;
 
 /// Writes the major type and argument of an item in their shortest form.
@@ -52,6 +54,7 @@ pub fn write_head(out: &mut Vec<u8>, major: u8, argument: u64) {
     }
 }
 
+/// A cursor over encoded data. It accepts only the shortest encoding of each head, and limits the use of containers.
 pub struct Reader<'a> {
     data: &'a [u8],
     pub offset: usize,
@@ -61,7 +64,8 @@ pub struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     pub fn new(data: &'a [u8]) -> Self {
-        // As many lists and maps as `codec.check_density` lets pass: each is one byte here and eighty in memory.
+        // Allow as many lists and maps as `codec.check_density` does. Each can take one byte encoded and eighty in
+        // memory, so a small message could otherwise use a lot of memory.
         Reader { data, offset: 0, depth: 0, containers_left: data.len() / 8 + 1023 }
     }
 
@@ -73,11 +77,12 @@ impl<'a> Reader<'a> {
         self.data.get(self.offset).copied()
     }
 
+    /// Returns the bytes between `start` and the current offset.
     pub fn since(&self, start: usize) -> &'a [u8] {
         &self.data[start..self.offset]
     }
 
-    /// Major type and argument of the next item, in its shortest form only.
+    /// Reads the major type and the argument of the next item. Falls back unless they are in their shortest form.
     #[inline]
     pub fn head(&mut self) -> FastResult<(u8, u64)> {
         let first = self.peek().ok_or(Abort::Fallback)?;
@@ -87,7 +92,7 @@ impl<'a> Reader<'a> {
             return Ok((major, info.into()));
         }
         if info > 27 || major == SIMPLE {
-            return Err(Abort::Fallback); // indefinite lengths; floats and simple values without a use
+            return Err(Abort::Fallback); // indefinite lengths, floats and unused simple values
         }
         let width = 1 << (info - 24);
         let value = self.take(width)?.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
@@ -102,7 +107,7 @@ impl<'a> Reader<'a> {
         Ok(bytes)
     }
 
-    /// The argument of the next item, which must have this major type.
+    /// Reads the head of the next item, which must have the `expected` major type, and returns its argument.
     #[inline]
     pub fn argument(&mut self, expected: u8) -> FastResult<u64> {
         match self.head()? {
@@ -111,7 +116,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// What follows a head of bytes or text that said how long it is.
+    /// Reads the content of a byte string or text whose head announced this length.
     #[inline]
     pub fn content(&mut self, length: u64) -> FastResult<&'a [u8]> {
         self.take(usize::try_from(length).map_err(|_| Abort::Fallback)?)
@@ -134,7 +139,7 @@ impl<'a> Reader<'a> {
         self.text_content(length)
     }
 
-    /// Goes on behind the next item and all that is in it.
+    /// Skips the next item, including all items nested in it.
     pub fn skip(&mut self) -> FastResult<()> {
         let count = match self.head()? {
             (BYTES | TEXT, length) => return self.content(length).map(drop),
@@ -149,7 +154,9 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Begins a list or map whose head said so; `close` ends it.
+    /// Enters a list or map whose head announced `count` items, and returns the count. `close` leaves it.
+    ///
+    /// Falls back if the nesting is too deep, there are too many containers, or the data is too short for the count.
     #[inline]
     pub fn open(&mut self, count: u64) -> FastResult<usize> {
         if self.depth == MAX_NESTING || self.containers_left == 0 || count > (self.data.len() - self.offset) as u64 {

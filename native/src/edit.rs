@@ -1,6 +1,6 @@
-//! Edits of the state tree. Each function returns the one canonical node of its content, as in the Python code.
+//! Edits of the state tree. As in the Python code, the shape of a tree depends only on its entries, not on its history.
 //!
-//! Entries and changes are sorted by key and distinct. The length of the keys bounds the depth of the recursion.
+//! Entries and changes must be sorted by key and distinct. The length of the keys bounds the depth of the recursion.
 
 use std::sync::Arc;
 
@@ -9,6 +9,7 @@ use crate::tree::{common_depth, slot_of, weight_of, Body, Entry, Inner, Leaf, No
 /// A key and its new value, which is None for a deletion.
 pub type Change<'a> = (&'a [u8], Option<&'a [u8]>);
 
+/// Builds the tree that holds exactly these entries.
 pub fn build(entries: &[Entry]) -> Tree {
     let (first, last, weight) = (entries.first()?, entries.last()?, weight_of(entries));
     if weight <= LEAF_LIMIT || entries.len() == 1 {
@@ -28,7 +29,7 @@ pub fn edit(tree: Option<&Arc<Node>>, changes: &[Change]) -> Tree {
     match &node.body {
         Body::Leaf(leaf) => edit_leaf(node, leaf, changes),
         Body::Inner(inner) => {
-            // Keys with a common prefix are adjacent, so the others lie at the two ends.
+            // The keys that have the node's prefix are adjacent, so all other keys lie at the two ends.
             let start = changes.iter().position(|(key, _)| inner.covers(key)).unwrap_or(0);
             let end = changes.iter().rposition(|(key, _)| inner.covers(key)).map_or(0, |last| last + 1);
             let mut outside = insertions(&changes[..start]);
@@ -38,6 +39,7 @@ pub fn edit(tree: Option<&Arc<Node>>, changes: &[Change]) -> Tree {
     }
 }
 
+/// Returns whether two trees are the same node in memory, or both empty.
 pub fn is_same(a: Option<&Arc<Node>>, b: Option<&Arc<Node>>) -> bool {
     a.map(Arc::as_ptr) == b.map(Arc::as_ptr)
 }
@@ -46,6 +48,7 @@ fn insertions<'a>(changes: &[Change<'a>]) -> Vec<Entry<'a>> {
     changes.iter().filter_map(|&(key, value)| Some((key, value?))).collect()
 }
 
+/// Groups sorted items by the child slot of their keys at a depth.
 fn by_slot<'a, 'k, T>(items: &'a [(&'k [u8], T)], depth: usize) -> impl Iterator<Item = (usize, &'a [(&'k [u8], T)])> {
     items
         .chunk_by(move |a, b| slot_of(a.0, depth) == slot_of(b.0, depth))
@@ -67,7 +70,7 @@ fn edit_leaf(node: &Arc<Node>, leaf: &Leaf, changes: &[Change]) -> Tree {
     if is_changed { build(&entries) } else { Some(node.clone()) }
 }
 
-/// All keys of the changes must have the common prefix of the node.
+/// Applies changes to an inner node. All keys of the changes must have the common prefix of the node.
 fn edit_inner(node: &Arc<Node>, inner: &Inner, changes: &[Change]) -> Tree {
     let mut changed_children = None;
     for (slot, group) in by_slot(changes, inner.depth) {

@@ -1,6 +1,7 @@
-//! The quick way of agent-world's codec, of its check of actions and of the calls of its modules.
+//! The optional Rust extension of agent-world: fast paths for the codec, signatures, the state tree and module calls.
 //!
-//! It only ever accepts. Whatever it does not take goes through the Python code, whose verdicts and errors are law.
+//! The extension never rejects an input. If it cannot accept one, the caller falls back to the Python implementation,
+//! whose verdicts and errors are authoritative.
 
 use pyo3::prelude::*;
 
@@ -17,7 +18,8 @@ mod signatures;
 mod tree;
 mod writing;
 
-/// Grows with every change of what `agentworld_core.native` calls; that uses only the form it was written for.
+/// The version of the interface to Python. Increment it with every change to a function that `agentworld_core.native`
+/// calls, because that module uses the extension only if its own number is the same.
 const INTERFACE: u32 = 7;
 
 #[pymodule]

@@ -1,4 +1,6 @@
-//! Messages: from their one encoding to instances of their dataclasses, by the fields that Python has declared.
+//! Decodes canonical CBOR into instances of Python's message dataclasses, using the schemas that Python declares.
+//!
+//! Instances are allocated and their slots are set through the C API, so no Python code runs for a message.
 
 use std::ffi::c_void;
 use std::sync::Arc;
@@ -12,14 +14,16 @@ use crate::cbor::{self, FastResult, Reader, Abort};
 use crate::rules::Rules;
 use crate::writing::encode_with;
 
-/// Data without a schema is nested no deeper, as `codec_plans.MAX_DEPTH` says.
+/// The maximum nesting depth of schemaless data. It must equal `codec_plans.MAX_DEPTH`.
 pub const MAX_DEPTH: usize = 16;
 
+/// The type of a message field, with its validation rules.
 pub enum Form {
     Int(Rules),
     Text(Rules),
     Bytes(Rules),
     Bool,
+    /// Schemaless data.
     Value,
     Optional(Box<Form>),
     List(Box<Form>, Rules),
@@ -27,19 +31,20 @@ pub enum Form {
     Message(Vec<Arc<Schema>>),
 }
 
-/// A field, with the descriptor that sets it in an instance.
+/// A field of a message, with the slot descriptor that gets and sets it in an instance.
 pub struct Field {
     pub slot: Py<PyAny>,
     pub form: Form,
 }
 
+/// The schema of one message class, with the C functions that allocate its instances and access their slots.
 pub struct Schema {
     pub class: Py<PyType>,
     pub number: u64,
     pub fields: Vec<Field>,
-    /// Defaults of the last fields, which are absent where they have them.
+    /// The defaults of the trailing optional fields. Trailing fields that have their default are not encoded.
     pub appended: Vec<Py<PyAny>>,
-    /// Where a message keeps its encoding, and the content id of this.
+    /// The slots in which an instance caches its encoding and the content id of that encoding, if the class has them.
     pub encoding: Option<Py<PyAny>>,
     content_id: Option<Py<PyAny>>,
     allocate: ffi::allocfunc,
@@ -53,8 +58,8 @@ pub struct MessageCodec(Arc<Schema>);
 
 #[pymethods]
 impl MessageCodec {
-    /// `fields` are pairs of a slot's descriptor and a form, as `agentworld_core.native` describes it. Raises
-    /// ValueError for a form or a rule that is not known here.
+    /// Creates the codec of a class. `fields` are pairs of a slot descriptor and a form, as `agentworld_core.native`
+    /// builds them. Raises ValueError for an unknown form or rule.
     #[new]
     fn new(
         class: Bound<'_, PyType>,
@@ -66,7 +71,7 @@ impl MessageCodec {
     ) -> PyResult<Self> {
         let slots = fields.iter().map(|(slot, _)| slot).chain(&encoding).chain(&content_id);
         let (set, get) = accessors(slots)?;
-        // SAFETY: the class is alive, and an ordinary class has this slot, which holds a function of this type.
+        // SAFETY: the class is alive. In an ordinary class, this type slot holds an `allocfunc`.
         let allocate = unsafe { ffi::PyType_GetSlot(class.as_type_ptr(), ffi::Py_tp_alloc) };
         let is_tuple = |default: &Py<PyAny>| default.bind(class.py()).is_instance_of::<PyTuple>();
         if allocate.is_null() || appended.len() > fields.len() || appended.iter().any(is_tuple) {
@@ -87,13 +92,14 @@ impl MessageCodec {
         })))
     }
 
-    /// Returns the message whose one encoding this is, None for what Python must judge.
+    /// Decodes a message from its canonical encoding. Returns None if the caller must fall back to Python.
     fn read<'py>(&self, data: &Bound<'py, PyBytes>) -> PyResult<Option<Bound<'py, PyAny>>> {
         decode_with(data.as_bytes(), |reader| self.0.read(data.py(), reader, Some(data)))
     }
 
-    /// Returns the one encoding of a message, None for what Python must judge. Each of `instead` is the place of a field
-    /// and what is written for it.
+    /// Encodes a message canonically. Returns None if the caller must fall back to Python.
+    ///
+    /// `instead` lists (field index, value) pairs that override the message's own fields.
     fn write<'py>(
         &self,
         message: &Bound<'py, PyAny>,
@@ -103,12 +109,13 @@ impl MessageCodec {
     }
 }
 
-/// Returns data without a schema in a tuple of one, None for what Python must judge.
+/// Decodes schemaless data, and returns it in a 1-tuple. Returns None if the caller must fall back to Python.
 #[pyfunction]
 pub fn read_value<'py>(data: &Bound<'py, PyBytes>) -> PyResult<Option<(Bound<'py, PyAny>,)>> {
     decode_with(data.as_bytes(), |reader| Ok((decode_value(data.py(), reader, 0)?,)))
 }
 
+/// Runs a decoder on `data`. Returns None if it falls back or leaves trailing bytes.
 fn decode_with<'a, T>(data: &'a [u8], read: impl FnOnce(&mut Reader<'a>) -> FastResult<T>) -> PyResult<Option<T>> {
     let mut reader = Reader::new(data);
     match read(&mut reader) {
@@ -118,7 +125,7 @@ fn decode_with<'a, T>(data: &'a [u8], read: impl FnOnce(&mut Reader<'a>) -> Fast
     }
 }
 
-/// What sets and gets a slot of an instance: the same functions for all descriptors of `__slots__`.
+/// Returns the C functions that set and get a slot. They are the same for all `__slots__` descriptors.
 fn accessors<'a, 'py: 'a>(
     slots: impl Iterator<Item = &'a Bound<'py, PyAny>>,
 ) -> PyResult<(ffi::descrsetfunc, ffi::descrgetfunc)> {
@@ -132,7 +139,7 @@ fn accessors<'a, 'py: 'a>(
             // SAFETY: the type is alive.
             unsafe { ffi::PyType_GetSlot(kind.as_type_ptr(), number) }
         };
-        // SAFETY: what each of these holds is a function of this type, or null.
+        // SAFETY: each of these type slots holds a function of the given type, or null.
         functions = unsafe {
             (
                 std::mem::transmute::<*mut c_void, Option<ffi::descrsetfunc>>(slot(ffi::Py_tp_descr_set)),
@@ -219,7 +226,7 @@ impl Form {
 }
 
 impl Schema {
-    /// `whole` is the encoding as an object, where there is one already.
+    /// Decodes one message. `source` is its encoding as a Python object, if there is one, which saves a copy.
     fn read<'py>(
         &self,
         py: Python<'py>,
@@ -241,7 +248,7 @@ impl Schema {
                 continue;
             }
             let item = field.form.read(py, reader)?;
-            // A message ends with no default that could be left out, because it has one encoding.
+            // The canonical encoding omits a trailing field that has its default value.
             if index + 1 == present && index >= required && item.eq(&self.appended[index - required])? {
                 return Err(Abort::Fallback);
             }
@@ -259,17 +266,17 @@ impl Schema {
         Ok(message)
     }
 
-    /// An instance without `__init__`, which would set the same slots.
+    /// Allocates an instance without calling `__init__`, which would only set the same slots.
     fn allocate<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
-        // SAFETY: the class is alive, and this is its own function; it returns a new reference or sets an error.
+        // SAFETY: the class is alive, and this is its own allocator, which returns a new reference or sets an error.
         unsafe { Bound::from_owned_ptr_or_err(py, (self.allocate)(self.class.bind(py).as_type_ptr(), 0)) }
     }
 
-    /// What a slot of an instance of the class holds, None for nothing.
+    /// Returns the value in a slot of a message, or None if the slot is empty.
     pub fn get<'py>(&self, slot: &Py<PyAny>, message: &Bound<'py, PyAny>) -> Option<Bound<'py, PyAny>> {
         let kind = message.get_type();
-        // SAFETY: all three are alive, and the function is that of the descriptor's type. It returns a new reference,
-        // or null and sets an error, which is that the slot is empty, and is cleared here.
+        // SAFETY: all three objects are alive, and the function belongs to the descriptor's type. It returns a new
+        // reference, or null with an error that means that the slot is empty. That error is cleared here.
         unsafe {
             let item = (self.get)(slot.as_ptr(), message.as_ptr(), kind.as_ptr());
             if item.is_null() {
@@ -281,7 +288,7 @@ impl Schema {
     }
 
     pub fn set(&self, slot: &Py<PyAny>, message: &Bound<'_, PyAny>, value: &Bound<'_, PyAny>) -> PyResult<()> {
-        // SAFETY: all three are alive, and the function is that of the descriptor's type, which checks the instance.
+        // SAFETY: all three objects are alive. The function belongs to the descriptor's type and checks the instance.
         match unsafe { (self.set)(slot.as_ptr(), message.as_ptr(), value.as_ptr()) } {
             0 => Ok(()),
             _ => Err(PyErr::fetch(message.py())),
@@ -312,7 +319,7 @@ fn decode_value<'py>(py: Python<'py>, reader: &mut Reader<'_>, depth: usize) -> 
             for index in 0..count {
                 let key = reader.text()?;
                 if index > 0 && (key.len(), key) <= (previous.len(), previous) {
-                    return Err(Abort::Fallback); // not in the order of the encoded keys, or there twice
+                    return Err(Abort::Fallback); // the keys are not in canonical order, or one is duplicated
                 }
                 map.set_item(PyString::new(py, key), decode_value(py, reader, depth + 1)?)?;
                 previous = key;
@@ -337,7 +344,7 @@ fn int(py: Python<'_>, number: u64) -> Bound<'_, PyAny> {
     }
 }
 
-/// The number that CBOR writes as ``-1 - argument``, if it fits 64 bits.
+/// Returns the negative integer `-1 - argument`. Falls back if it does not fit into 64 bits.
 fn negative(py: Python<'_>, argument: u64) -> FastResult<Bound<'_, PyAny>> {
     let number = i64::try_from(argument).map_err(|_| Abort::Fallback)?;
     match (-1 - number).into_pyobject(py) {

@@ -1,4 +1,4 @@
-//! The nodes of the state tree as Python sees them.
+//! Python bindings for the state tree.
 
 use std::sync::{Arc, PoisonError};
 
@@ -11,7 +11,7 @@ use crate::edit::{build, edit, is_same, Change};
 use crate::reading::page_of;
 use crate::tree::{Body, Entry, Inner, KeyRange, Leaf, Node, MAX_KEY_BYTES, MAX_VALUE_BYTES};
 
-/// A node with the attributes of the class `Leaf` or `Inner` in `agentworld_core.world.tree`, as `is_leaf` says.
+/// A tree node with the attributes of `Leaf` or `Inner` in `agentworld_core.world.tree`, depending on `is_leaf`.
 #[pyclass(frozen)]
 pub struct TreeNode(pub Arc<Node>);
 
@@ -112,13 +112,13 @@ impl TreeNode {
         self.0.get(key)
     }
 
-    /// Returns the page with which a module's scan is answered, and its number of entries; None if a key is not text.
+    /// Returns the encoded result page of a module's scan and its number of entries, or None if a key is not UTF-8.
     fn page(&self, start: &[u8], end: &[u8], reverse: bool, room: usize) -> Option<(Vec<u8>, u64)> {
         page_of(&self.0, &KeyRange { start, end, reverse }, room)
     }
 }
 
-/// Returns the root of sorted, distinct entries, with all digests computed; None if there are no entries.
+/// Builds a tree from sorted, distinct entries and computes its digests. Returns None if there are no entries.
 ///
 /// A whole state takes long enough to stall other threads, so this releases the GIL.
 #[pyfunction]
@@ -131,7 +131,9 @@ pub fn build_tree(py: Python<'_>, entries: Vec<(PyBackedBytes, PyBackedBytes)>) 
     Ok(py.detach(|| build(&entries).inspect(|root| _ = root.digest())).map(TreeNode))
 }
 
-/// Returns whether the changes modify the tree, and the root after them; None if Python must refuse a key or a value.
+/// Applies changes to a tree, and returns whether they modified it and the new root.
+///
+/// Returns None if a key or a value is invalid, so that Python raises the error.
 #[pyfunction]
 pub fn edit_tree(root: Option<&TreeNode>, changes: &Bound<'_, PyDict>) -> Option<(bool, Option<TreeNode>)> {
     let items: Vec<_> = changes.iter().collect();

@@ -1,4 +1,4 @@
-//! The reads and scans of modules, answered from a tree as `StateReader` does in Python.
+//! Serves modules' state reads and scans from a tree, with the same results as `StateReader` in Python.
 
 use std::ops::ControlFlow;
 
@@ -9,11 +9,11 @@ use crate::nodes::TreeNode;
 use crate::tree::{KeyRange, Node};
 use crate::writing::write_bytes;
 
-/// The bytes that a page counts for its head and end, and for the two heads of an entry.
+/// The overhead in bytes that a page counts for its list head and end marker, and for the two heads of each entry.
 const LIST_BYTES: usize = 4;
 const ENTRY_BYTES: usize = 9;
 
-/// Returns the first word of a key and the number of names that follow it, if modules may read keys with that word.
+/// Returns the first segment of a key and the number of names after it, or None if modules may not read this kind.
 fn readable_kind(key: &[u8]) -> Option<(&[u8], usize)> {
     match key.split(|byte| *byte == b'/').next()? {
         kind @ (b"agent" | b"object") => Some((kind, 1)),
@@ -22,24 +22,27 @@ fn readable_kind(key: &[u8]) -> Option<(&[u8], usize)> {
     }
 }
 
-/// Returns the value of a key, or None if there is none that modules may read.
+/// Returns the value of a key, or None if it does not exist or modules may not read it.
 pub fn read<'a>(root: &'a Node, key: &[u8]) -> Option<&'a [u8]> {
     let (_, name_count) = readable_kind(key)?;
     let parts = std::str::from_utf8(key).ok()?.splitn(3, '/').count();
     if parts == 1 + name_count { root.get(key) } else { None }
 }
 
-/// Returns the page of a scan and its number of entries; None if a key is not text. It descends if `start > end`.
+/// Returns the result page of a scan and its number of entries, or None if a key is not UTF-8.
+///
+/// The scan runs in descending order if `start > end`. It never leaves the kind of key of its lower bound.
 pub fn scan(root: &Node, start: &[u8], end: &[u8], capacity: u32) -> Option<(Vec<u8>, u64)> {
     let (reverse, start, end) = (start > end, start.min(end), start.max(end));
     let Some((kind, _)) = readable_kind(start) else { return Some((vec![cbor::LIST << 5], 0)) };
-    let end_of_kind = [kind, b"0"].concat(); // 0 follows /
+    let end_of_kind = [kind, b"0"].concat(); // "0" is the character after "/"
     page_of(root, &KeyRange { start, end: end.min(&end_of_kind), reverse }, capacity as usize)
 }
 
-/// Returns a CBOR list of the first keys of a range, each followed by its value, and their number.
+/// Encodes as many entries of a range as fit into `capacity` bytes, and returns the page and its number of entries.
 ///
-/// The first entry is included whatever its size. The list ends with `true` if the range has further entries.
+/// A page is a CBOR list of alternating keys and values, which ends with `true` if the range has further entries. The
+/// first entry is included whatever its size. Returns None if a key is not UTF-8.
 pub fn page_of(root: &Node, range: &KeyRange, capacity: usize) -> Option<(Vec<u8>, u64)> {
     let (mut items, mut size, mut count, mut is_text) = (Vec::with_capacity(1024), LIST_BYTES, 0, true);
     let end = root.walk(range, &mut |(key, value)| {
@@ -63,6 +66,7 @@ pub fn page_of(root: &Node, range: &KeyRange, capacity: usize) -> Option<(Vec<u8
     is_text.then_some((page, count))
 }
 
+/// The arguments and the result page of a recorded scan.
 pub struct Scan {
     pub start: Vec<u8>,
     pub end: Vec<u8>,
@@ -70,7 +74,7 @@ pub struct Scan {
     pub page: Vec<u8>,
 }
 
-/// The reads and scans of one speculative call, with the answers that it got.
+/// The reads and scans of one speculative call, with their results.
 #[pyclass(frozen)]
 #[derive(Default)]
 pub struct ReadSet {
@@ -80,12 +84,12 @@ pub struct ReadSet {
 
 #[pymethods]
 impl ReadSet {
-    /// Returns whether each read gets the same answer from this tree.
+    /// Returns whether every recorded read has the same result in this tree.
     fn reads_match(&self, root: &TreeNode) -> bool {
         self.reads.iter().all(|(key, value)| read(&root.0, key) == value.as_deref())
     }
 
-    /// Returns whether each scan gets the same answer from this tree.
+    /// Returns whether every recorded scan has the same result in this tree.
     fn scans_match(&self, root: &TreeNode) -> bool {
         self.scans.iter().all(|old| scan(&root.0, &old.start, &old.end, old.room).is_some_and(|new| new.0 == old.page))
     }

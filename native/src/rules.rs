@@ -1,5 +1,6 @@
-//! The rules of fields, by the names that `codec.Rule.native` gives them. They mean what its conditions say.
+//! Validation rules for message fields. Each mirrors the Python `Rule` of the codec that has the same `native` name.
 
+/// The constraints on one field: an optional length limit, and at most one other check.
 #[derive(Default)]
 pub struct Rules {
     max_len: Option<usize>,
@@ -20,7 +21,7 @@ enum Check {
 }
 
 impl Rules {
-    /// None when one of them is not known here.
+    /// Parses the names of a field's rules. Returns None for an unknown rule, or for more than one check.
     pub fn from_names(names: &[String]) -> Option<Rules> {
         let mut rules = Rules::default();
         for name in names {
@@ -75,7 +76,7 @@ impl Rules {
     }
 
     pub fn allow_text(&self, text: &str) -> bool {
-        // The limit is one of characters, of which there are no more than bytes.
+        // The limit counts characters. Text has no more characters than bytes, so short text need not be counted.
         self.max_len.is_none_or(|max_len| text.len() <= max_len || text.chars().count() <= max_len)
             && match self.check {
                 None => true,
@@ -93,7 +94,7 @@ fn is_hex(text: &str, length: usize) -> bool {
     text.len() == length && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-/// `ids.ID_PATTERN`
+/// Returns whether the text matches `ids.ID_PATTERN`.
 fn is_id(text: &[u8]) -> bool {
     let is_alphanumeric = |byte: &u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9');
     text.len() <= 63
@@ -102,7 +103,8 @@ fn is_id(text: &[u8]) -> bool {
         && text.iter().all(|byte| is_alphanumeric(byte) || *byte == b'-')
 }
 
-/// `ids.is_kind`: up to four dotted words, of which the first has no underscore.
+/// Returns whether the text is an action kind as in `ids.is_kind`: up to four words separated by dots, of which the
+/// first has no underscore.
 fn is_kind(text: &str) -> bool {
     text.len() <= 64
         && text.split('.').count() <= 4

@@ -61,7 +61,7 @@ pub struct PendingCheck {
     expected: [u8; 32],
 }
 
-/// Return true only for signatures that OpenSSL accepts too. Its verdict is authoritative (`agentworld_core.signing`).
+/// Returns true only for signatures that OpenSSL accepts too. OpenSSL is authoritative (`agentworld_core.signing`).
 ///
 /// The verdicts are equal, except that this function refuses all keys of small order.
 #[pyfunction]
@@ -69,13 +69,13 @@ pub fn verifies(public_key: &[u8], signature: &[u8], data: &[u8]) -> bool {
     begin_check(public_key, signature, data).is_some_and(|check| check.computed.compress().0 == check.expected)
 }
 
-/// Return the number of keys in the cache, and its limit.
+/// Returns the number of keys in the cache, and its limit.
 #[pyfunction]
 pub fn key_cache_usage() -> (usize, usize) {
     (KeyCache::lock().points.len(), MAX_CACHED_KEYS)
 }
 
-/// Compute `sB - kA`. Return None for a malformed key or signature, and for a key of small order.
+/// Computes `sB - kA`. Returns None for a malformed key or signature, and for a key of small order.
 pub fn begin_check(public_key: &[u8], signature: &[u8], data: &[u8]) -> Option<PendingCheck> {
     let (r, s) = signature.split_first_chunk::<32>()?;
     let s = Option::<Scalar>::from(Scalar::from_canonical_bytes(s.try_into().ok()?))?;
@@ -90,13 +90,14 @@ pub fn begin_check(public_key: &[u8], signature: &[u8], data: &[u8]) -> Option<P
     Some(PendingCheck { computed, expected: *r })
 }
 
-/// Return the verdict of each check, and false for each None. All checks share one field inversion.
+/// Returns the verdict of each check, and false for each None. All checks share one field inversion.
 pub fn finish_checks(checks: &[Option<PendingCheck>]) -> Vec<bool> {
     let points: Vec<_> = checks.iter().map(|check| check.map(|check| check.computed).unwrap_or_default()).collect();
     let encodings = EdwardsPoint::compress_batch_alloc(&points);
     checks.iter().zip(encodings).map(|(check, point)| check.is_some_and(|check| point.0 == check.expected)).collect()
 }
 
+/// Returns the cached points of a public key, computing them if needed. Returns None for an invalid or small-order key.
 fn key_points(key: &[u8; 32]) -> Option<KeyPoints> {
     if let Some(points) = KeyCache::lock().points.get(key) {
         return Some(**points);

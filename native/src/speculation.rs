@@ -1,7 +1,7 @@
-//! Speculative calls of a module for consecutive actions, each on the state and the rows that the earlier ones leave.
+//! Speculative execution of module calls for consecutive actions, each on the state and rows left by the previous one.
 //!
-//! The calls read a private version of the state tree, so they never enter Python. The kernel uses a result only if, at
-//! the action's turn, the call would get the same state and the same answers to its reads and scans.
+//! The calls read a private version of the state tree, so they never enter Python. The kernel uses a result only if,
+//! when it reaches the action, the call would get the same module state and the same results for its reads and scans.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -18,10 +18,10 @@ use crate::reading::{self, ReadSet, Scan};
 use crate::tree::{Node, Tree, MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use crate::writing::write_bytes;
 
-/// The most that the calls may read in total, because it is kept until their turn.
+/// The limit on the total size of all read sets, which stay in memory until the kernel reaches their actions.
 const MAX_READ_BYTES: usize = 8 * 1024 * 1024;
 
-/// No further call follows one that changes more rows, because no fuel pays for the rows of a discarded result.
+/// The batch ends after a call that changes more rows, because no fuel pays for the rows of a discarded result.
 const MAX_ROWS_PER_CALL: u64 = 32;
 
 /// No further call starts after this time. A proposer cannot check its deadline until the calls return.
@@ -62,14 +62,14 @@ impl Speculation {
         if self.read_bytes.get() > MAX_READ_BYTES { Err(Abort::Fallback) } else { Ok(()) }
     }
 
-    /// Applies the changes of an output: the module's state, and its rows, whose keys begin with `prefix`.
+    /// Applies the module state and the rows in a call's output. `prefix` is the key prefix of the module's rows.
     fn apply_output(&mut self, output: &[u8], prefix: &[u8]) -> FastResult<()> {
         let mut reader = Reader::new(output);
         let (mut rows, mut new_state) = (BTreeMap::new(), None);
         let fields = reader.argument(cbor::MAP)?;
         for _ in 0..reader.open(fields)? {
             match reader.text()? {
-                "refuse" => return Ok(()), // it changes nothing
+                "refuse" => return Ok(()), // a refused action changes nothing
                 "new_state" => new_state = Some(reader.bytes()?),
                 "rows" => Self::parse_rows(&mut reader, prefix, &mut rows)?,
                 _ => reader.skip()?,
@@ -85,7 +85,9 @@ impl Speculation {
         Ok(())
     }
 
-    /// Refuses rows that the tree cannot hold. The kernel has not checked the output yet.
+    /// Adds the rows of an output to `rows`. Falls back if there are too many, or if the tree cannot hold one of them.
+    ///
+    /// These checks are needed because the kernel has not validated the output yet.
     fn parse_rows<'a>(
         reader: &mut Reader<'a>,
         prefix: &[u8],
@@ -110,12 +112,12 @@ impl Speculation {
     }
 }
 
-/// The state that a call was given, its output, the fuel that it used, and its reads and scans if it made any.
+/// A call's input state, its output, the fuel that it used, and its read set unless that is empty.
 type CallResult = (Vec<u8>, Vec<u8>, u64, Option<ReadSet>);
 
-/// Returns the answers to the first of these inputs. It stops at a call that fails, or at one of the limits above.
+/// Runs a speculative batch, and returns the results up to the first call that fails or exceeds a limit above.
 ///
-/// An input is the part before the module's state and the part after it. `prefix` starts the keys of the module's rows.
+/// Each input is a pair of the bytes before and after the module's state. `prefix` is the key prefix of its rows.
 #[pyfunction]
 pub fn call_in_a_row(
     py: Python<'_>,

@@ -43,7 +43,7 @@ pub struct Leaf {
     offsets: Box<[u32]>,
 }
 
-/// At least two children, by the half-byte that follows the first `depth` half-bytes, which all keys share.
+/// A node with at least two children. All its keys share the first `depth` half-bytes, and the next selects the child.
 pub struct Inner {
     pub depth: usize,
     first: Box<[u8]>,
@@ -57,6 +57,7 @@ pub struct KeyRange<'a> {
     pub reverse: bool,
 }
 
+/// Returns the weight of entries: their approximate size in bytes, which decides whether they fit into one leaf.
 pub fn weight_of(entries: &[Entry]) -> usize {
     entries.iter().map(|(key, value)| key.len() + value.len() + ENTRY_OVERHEAD).sum()
 }
@@ -124,7 +125,7 @@ impl Node {
         Arc::new(Node { weight, count, body, chunk: Mutex::new(None), digest: OnceLock::new() })
     }
 
-    /// Creates a leaf. The caller ensures that the entries form one.
+    /// Creates a leaf. The entries must be sorted, and `weight` must be their weight.
     pub fn leaf(entries: &[Entry], weight: usize) -> Arc<Node> {
         let mut data = Vec::with_capacity(weight - ENTRY_OVERHEAD * entries.len());
         let mut offsets = Vec::with_capacity(2 * entries.len() + 1);
@@ -136,7 +137,7 @@ impl Node {
         Node::new(weight, entries.len(), Body::Leaf(Leaf { data: data.into(), offsets: offsets.into() }))
     }
 
-    /// Creates an inner node. The caller ensures that the children form one.
+    /// Creates an inner node. There must be at least two children, each in the slot of its keys at `depth`.
     pub fn inner(depth: usize, children: Box<[Tree; SLOTS]>) -> Arc<Node> {
         let nodes = || children.iter().flatten();
         let (weight, count) = (nodes().map(|node| node.weight).sum(), nodes().map(|node| node.count).sum());

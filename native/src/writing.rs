@@ -1,4 +1,4 @@
-//! The other way: from messages and data without a schema to their one encoding.
+//! Encodes messages and schemaless data as canonical CBOR.
 
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyBytes, PyDict, PyInt, PyList, PyString, PyTuple};
@@ -6,14 +6,15 @@ use pyo3::types::{PyBool, PyBytes, PyDict, PyInt, PyList, PyString, PyTuple};
 use crate::cbor::{self, write_head, FastResult, Abort};
 use crate::messages::{Form, Schema, MAX_DEPTH};
 
-/// Returns the one encoding of data without a schema, None for what Python must judge.
+/// Encodes schemaless data canonically. Returns None if the caller must fall back to Python.
 ///
-/// `depth` is where it begins, as in `codec.encode_nested`.
+/// `depth` is the nesting level to start at. `codec.encode_nested` passes a negative one to allow deeper data.
 #[pyfunction]
 pub fn write_value<'py>(data: &Bound<'py, PyAny>, depth: isize) -> PyResult<Option<Bound<'py, PyBytes>>> {
     encode_with(data.py(), |out| encode_value(data, out, depth))
 }
 
+/// Runs an encoder, and returns its output as Python bytes. Returns None if it falls back.
 pub fn encode_with<'py>(
     py: Python<'py>,
     write: impl FnOnce(&mut Vec<u8>) -> FastResult<()>,
@@ -30,7 +31,7 @@ fn require(condition: bool) -> FastResult<()> {
     if condition { Ok(()) } else { Err(Abort::Fallback) }
 }
 
-/// An object of exactly this type, and of no class derived from it.
+/// Casts an object to exactly the type `T`. Falls back for any other type, including subclasses.
 fn exact_type<'a, 'py, T: pyo3::PyTypeInfo>(item: &'a Bound<'py, PyAny>) -> FastResult<&'a Bound<'py, T>> {
     item.cast_exact::<T>().map_err(|_| Abort::Fallback)
 }
@@ -75,7 +76,7 @@ impl Form {
 }
 
 impl Schema {
-    /// Writes a message inside another; one that keeps its encoding is written only once, as `codec.encode` does.
+    /// Writes a nested message. If its class caches encodings, the cache is used and filled, as in `codec.encode`.
     fn write_nested(&self, message: &Bound<'_, PyAny>, out: &mut Vec<u8>) -> FastResult<()> {
         let Some(slot) = &self.encoding else { return self.write(message, &[], out) };
         if let Some(cached) = self.get(slot, message) {
@@ -98,7 +99,9 @@ impl Schema {
         write_head(out, cbor::LIST, self.fields.len() as u64 + 1);
         write_head(out, cbor::UNSIGNED, self.number);
         let required = self.fields.len() - self.appended.len();
-        let mut needed = (required, out.len()); // fields up to the last one that must be there, and where they end
+        // The number of fields that must be encoded, and the offset at which they end. Later fields have their
+        // defaults, and are cut off below.
+        let mut needed = (required, out.len());
         for (index, field) in self.fields.iter().enumerate() {
             let item = match overrides.iter().find(|(other, _)| *other == index) {
                 Some((_, item)) => item.clone(),
@@ -110,7 +113,7 @@ impl Schema {
             }
         }
         if needed.0 < self.fields.len() {
-            require(self.fields.len() < 23)?; // the head is one byte
+            require(self.fields.len() < 23)?; // the list head must be a single byte to be patched in place
             out.truncate(needed.1);
             out[start] = cbor::LIST << 5 | (needed.0 as u8 + 1);
         }
@@ -166,11 +169,12 @@ fn write_map(map: &Bound<'_, PyDict>, out: &mut Vec<u8>, depth: isize) -> FastRe
     Ok(())
 }
 
-/// Fails for text with half a surrogate pair, which has no encoding.
+/// Returns the UTF-8 of a string. Falls back if it contains a lone surrogate, which cannot be encoded.
 fn text_of<'a>(text: &'a Bound<'_, PyString>) -> FastResult<&'a str> {
     text.to_str().map_err(|_| Abort::Fallback)
 }
 
+/// Returns the CBOR major type and argument of an integer. Falls back if it does not fit into 64 bits.
 fn int_of(number: &Bound<'_, PyInt>) -> FastResult<(u8, u64)> {
     match number.extract::<i64>() {
         Ok(small @ 0..) => Ok((cbor::UNSIGNED, small as u64)),
