@@ -3,7 +3,7 @@
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 
-use crate::cbor::{self, FastResult, Reader, Abort};
+use crate::cbor::{self, Abort, FastResult, Reader};
 use crate::signatures::{begin_check, finish_checks, PendingCheck};
 
 /// The number of fields of an action. Its encoding is a list of the schema number followed by the fields.
@@ -19,13 +19,18 @@ const EMPTY_BYTES: u8 = 0x40;
 pub fn accept_actions(py: Python<'_>, encodings: Vec<PyBackedBytes>, world_id: &str, most_nonce: u64) -> Vec<bool> {
     py.detach(|| {
         let mut buffer = Vec::with_capacity(1024);
-        let checks = encodings.iter().map(|bytes| check_action(bytes, world_id, most_nonce, &mut buffer).unwrap_or(None));
+        let checks = encodings.iter().map(|data| check_action(data, world_id, most_nonce, &mut buffer).unwrap_or(None));
         finish_checks(&checks.collect::<Vec<_>>())
     })
 }
 
 /// Checks everything except the last step of the signature verification. Returns None if a check fails.
-fn check_action(encoding: &[u8], world_id: &str, max_nonce: u64, buffer: &mut Vec<u8>) -> FastResult<Option<PendingCheck>> {
+fn check_action(
+    encoding: &[u8],
+    world_id: &str,
+    max_nonce: u64,
+    buffer: &mut Vec<u8>,
+) -> FastResult<Option<PendingCheck>> {
     let mut reader = Reader::new(encoding);
     if reader.argument(cbor::LIST)? != FIELD_COUNT + 1 || reader.argument(cbor::UNSIGNED)? != SCHEMA_NUMBER {
         return Err(Abort::Fallback);

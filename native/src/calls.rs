@@ -14,7 +14,7 @@ use pyo3::prelude::*;
 use pyo3::pybacked::{PyBackedBytes, PyBackedStr};
 use pyo3::types::PyBytes;
 
-use crate::cbor::{FastResult, Abort};
+use crate::cbor::{Abort, FastResult};
 use crate::speculation::Speculation;
 
 /// The wasmtime version whose C headers the declarations below follow, and the sizes of the structures that it fills.
@@ -159,7 +159,8 @@ impl Wasmtime {
         speculation: Option<&Speculation>,
         ticks: &mut u64,
     ) -> FastResult<(Vec<u8>, u64)> {
-        let access = WorldAccess { call, speculation, charged: Cell::new(0), memory: Cell::new(None), raised: Cell::new(None) };
+        let access =
+            WorldAccess { call, speculation, charged: Cell::new(0), memory: Cell::new(None), raised: Cell::new(None) };
         // SAFETY: the engine and the module are alive, and the store is deleted before `access`, which it points to.
         let result = unsafe {
             let store = (self.wasmtime_store_new)(engine, &raw const access as Pointer, null_mut());
@@ -315,8 +316,9 @@ impl WorldAccess<'_> {
     /// The result is copied to the module's buffer only if it fits. A read of a missing key returns -1.
     fn serve(&self, memory: &mut [u8], arguments: &[u32]) -> FastResult<u32> {
         self.charge(READ_FUEL)?;
-        let mut key =
-            |address, size| slice_of(memory, address, size as usize).map(|key| key[..key.len().min(MAX_COPIED_KEY_BYTES)].to_vec());
+        let mut key = |address, size| {
+            slice_of(memory, address, size as usize).map(|key| key[..key.len().min(MAX_COPIED_KEY_BYTES)].to_vec())
+        };
         let (data, buffer, capacity) = match (arguments, self.speculation) {
             (&[address, size, buffer, capacity], speculation) => {
                 let key = key(address, size)?;

@@ -12,9 +12,9 @@ mod edit;
 mod messages;
 mod nodes;
 mod reading;
-mod speculation;
 mod rules;
 mod signatures;
+mod speculation;
 mod tree;
 mod writing;
 

@@ -10,7 +10,7 @@ use pyo3::ffi;
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyBytes, PyDict, PyList, PyString, PyTuple, PyType};
 
-use crate::cbor::{self, FastResult, Reader, Abort};
+use crate::cbor::{self, Abort, FastResult, Reader};
 use crate::rules::Rules;
 use crate::writing::encode_with;
 

@@ -11,7 +11,7 @@ use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 
 use crate::calls::{ModuleCall, Pointer, WASMTIME};
-use crate::cbor::{self, FastResult, Reader, Abort, NULL_BYTE};
+use crate::cbor::{self, Abort, FastResult, Reader, NULL_BYTE};
 use crate::edit::{edit, Change};
 use crate::nodes::TreeNode;
 use crate::reading::{self, ReadSet, Scan};
@@ -142,7 +142,9 @@ pub fn call_in_a_row(
             let mut input = before.to_vec();
             write_bytes(&mut input, &world.module_state);
             input.extend_from_slice(after);
-            match wasmtime.invoke(engine as Pointer, linked as Pointer, &call, &input, Some(&world), &mut ticks.clone()) {
+            let outcome =
+                wasmtime.invoke(engine as Pointer, linked as Pointer, &call, &input, Some(&world), &mut ticks.clone());
+            match outcome {
                 Ok((output, fuel)) => {
                     let state = world.module_state.clone();
                     let read_set = Some(world.read_set.take()).filter(|set| set.reads.len() + set.scans.len() > 0);

@@ -3,7 +3,7 @@
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyBytes, PyDict, PyInt, PyList, PyString, PyTuple};
 
-use crate::cbor::{self, write_head, FastResult, Abort};
+use crate::cbor::{self, write_head, Abort, FastResult};
 use crate::messages::{Form, Schema, MAX_DEPTH};
 
 /// Encodes schemaless data canonically. Returns None if the caller must fall back to Python.
@@ -101,7 +101,7 @@ impl Schema {
         let required = self.fields.len() - self.appended.len();
         // The number of fields that must be encoded, and the offset at which they end. Later fields have their
         // defaults, and are cut off below.
-        let mut needed = (required, out.len());
+        let (mut needed_count, mut needed_end) = (required, out.len());
         for (index, field) in self.fields.iter().enumerate() {
             let item = match overrides.iter().find(|(other, _)| *other == index) {
                 Some((_, item)) => item.clone(),
@@ -109,13 +109,14 @@ impl Schema {
             };
             field.form.write(&item, out)?;
             if index < required || item.ne(&self.appended[index - required])? {
-                needed = (index + 1, out.len());
+                needed_count = index + 1;
+                needed_end = out.len();
             }
         }
-        if needed.0 < self.fields.len() {
+        if needed_count < self.fields.len() {
             require(self.fields.len() < 23)?; // the list head must be a single byte to be patched in place
-            out.truncate(needed.1);
-            out[start] = cbor::LIST << 5 | (needed.0 as u8 + 1);
+            out.truncate(needed_end);
+            out[start] = cbor::LIST << 5 | (needed_count as u8 + 1);
         }
         Ok(())
     }
