@@ -1,6 +1,6 @@
-"""A headless browser for a test, which reaches nothing but this machine: Chromium or Firefox.
+"""Drive a headless Chromium or Firefox that can reach only this machine.
 
-Chromium is driven by its debugging protocol, Firefox by WebDriver BiDi; no other program is needed for either.
+Chromium is controlled through the DevTools protocol and Firefox through WebDriver BiDi, so no driver program is needed.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ import pytest
 from tests.integration.worlds import until
 from tests.system_packages import provide
 
+# JavaScript that wraps ``fetch`` to delay responses. ``Page.hold`` fills in PART and MOST.
 HOLD = """{
   const [ask, released] = [fetch, new Promise((done) => (window.release = done))];
   window.held = 0;
@@ -32,10 +33,10 @@ HOLD = """{
 
 
 class Page(ABC):
-    """A page of a browser; ``problems`` are its uncaught errors and what it was not allowed to load or do."""
+    """A browser tab. ``problems`` collects its uncaught exceptions and console errors, such as blocked requests."""
 
     package: ClassVar[str]
-    """Of Debian, and the program in it."""
+    """The name of the browser's Debian package, which is also the name of its executable."""
 
     def __init__(self, socket: aiohttp.ClientWebSocketResponse):
         self._socket = socket
@@ -46,35 +47,35 @@ class Page(ABC):
     @staticmethod
     @abstractmethod
     def options(profile: Path) -> list[str]:
-        """Returns the words behind the program, and writes into its new profile what it needs there."""
+        """Return the browser's command-line options, and write any settings that it needs to its new profile."""
 
     @staticmethod
     @abstractmethod
     async def socket(profile: Path, session: aiohttp.ClientSession) -> str | None:
-        """Returns the address that takes commands, None before there is one."""
+        """Return the URL of the WebSocket that accepts commands, or None if the browser has not opened it yet."""
 
     @abstractmethod
     async def begin(self) -> None:
-        """Makes the page ready."""
+        """Set up the protocol session and subscribe to error events."""
 
     @abstractmethod
     async def open(self, address: str) -> None:
-        """Goes to an address; the page need not be there yet."""
+        """Navigate to a URL without waiting for the page to load."""
 
     @abstractmethod
     async def run(self, script: str) -> Any:
-        """Returns the value of an expression, None when it throws because something is not there yet."""
+        """Evaluate a JavaScript expression. Return None if it throws, as when an element does not exist yet."""
 
     @abstractmethod
     async def press(self, key: str) -> None:
-        """Presses an arrow key where the focus is."""
+        """Press an arrow key in the focused element."""
 
     @abstractmethod
     def problem(self, method: str, params: dict[str, Any]) -> str | None:
-        """Returns what an event says is wrong, if anything."""
+        """Return the error text of a protocol event, or None if the event is not an error."""
 
     async def read(self) -> None:
-        """Takes in what the browser says, until it ends."""
+        """Dispatch the browser's responses and events until the connection closes."""
         async for message in self._socket:
             said = json.loads(message.data)
             if said.get("id") in self._waiting:
@@ -85,7 +86,7 @@ class Page(ABC):
             future.set_exception(ConnectionError("the browser has ended"))
 
     async def call(self, method: str, **params: Any) -> dict[str, Any]:
-        """Returns the result of a command of the protocol."""
+        """Send a protocol command and return its result. An error response fails the test."""
         number = next(self._numbers)
         self._waiting[number] = asyncio.get_running_loop().create_future()
         await self._socket.send_json({"id": number, "method": method, "params": params})
@@ -94,7 +95,7 @@ class Page(ABC):
         return said["result"]
 
     async def shows(self, selector: str, text: str) -> None:
-        """Returns when an element that the selector names has the text, and is seen."""
+        """Wait until a visible element matches the selector and contains the text."""
         seen = f"[...document.querySelectorAll({json.dumps(selector)})].filter((one) => one.checkVisibility())"
         script = f"{seen}.some((one) => one.innerText.replace(/\\s+/g, ' ').includes({json.dumps(text)}))"
         try:
@@ -104,20 +105,23 @@ class Page(ABC):
             raise
 
     async def click(self, selector: str, text: str = "") -> None:
-        """Clicks on the first element that the selector names and that has the text, as soon as it is seen."""
+        """Click the first element that matches the selector and contains the text, once such an element is visible."""
         await self.shows(selector, text)
         found = f"[...document.querySelectorAll({json.dumps(selector)})]"
         script = f"{found}.find((one) => one.innerText.includes({json.dumps(text)})).click(), true"
         await until(lambda: self.run(script), f"{selector} with the text {text!r} is clicked")
 
     async def put(self, selector: str, value: object) -> None:
-        """Gives an input a value, as a person does, as soon as it is there."""
+        """Wait for an input element, set its value and fire an ``input`` event, as typing would."""
         script = f"const one = document.querySelector({json.dumps(selector)}); one.value = {json.dumps(value)};"
         script = f"{{ {script} one.dispatchEvent(new Event('input', {{ bubbles: true }})); true; }}"
         await until(lambda: self.run(script), f"{selector} is filled in")
 
     async def hold(self, part: str = "", most: int = 10**9) -> None:
-        """Holds back so many answers whose address has this part, until ``release()``; ``held`` counts all such."""
+        """Delay the first ``most`` fetch responses whose URL contains ``part``, until ``release()`` runs in the page.
+
+        The JavaScript variable ``held`` counts all matching responses, including the ones that were not delayed.
+        """
         await self.run(HOLD.replace("PART", json.dumps(part)).replace("MOST", str(most)))
 
 
@@ -128,7 +132,7 @@ class Chromium(Page):
     def options(profile: Path) -> list[str]:
         return [
             "--headless=new",
-            "--no-sandbox",  # which root needs, and a container
+            "--no-sandbox",  # required as root and in containers
             "--window-size=1280,860",
             "--disable-gpu",
             "--disable-dev-shm-usage",
@@ -155,7 +159,7 @@ class Chromium(Page):
             await self.call(f"{domain}.enable")
 
     async def open(self, address: str) -> None:
-        await self.call("Page.navigate", url="about:blank")  # so that an address with another fragment loads anew
+        await self.call("Page.navigate", url="about:blank")  # forces a reload if only the fragment differs
         await self.call("Page.navigate", url=address)
 
     async def run(self, script: str) -> Any:
@@ -167,7 +171,7 @@ class Chromium(Page):
             await self.call("Input.dispatchKeyEvent", type=kind, key=key, code=key)
 
     async def give(self, selector: str, file: Path) -> None:
-        """Chooses a file for an input."""
+        """Select a file in a file input."""
         root = (await self.call("DOM.getDocument"))["root"]["nodeId"]
         node = (await self.call("DOM.querySelector", nodeId=root, selector=selector))["nodeId"]
         await self.call("DOM.setFileInputFiles", files=[str(file)], nodeId=node)
@@ -191,7 +195,7 @@ class Firefox(Page):
     @staticmethod
     async def socket(profile: Path, session: aiohttp.ClientSession) -> str | None:
         note = profile / "WebDriverBiDiServer.json"
-        said = note.read_text() if note.exists() else ""  # it is there before it is written
+        said = note.read_text() if note.exists() else ""  # the file may exist before it is complete
         return f"ws://127.0.0.1:{json.loads(said)['ws_port']}/session" if said.rstrip().endswith("}") else None
 
     async def begin(self) -> None:
@@ -200,7 +204,7 @@ class Firefox(Page):
         self._context = (await self.call("browsingContext.getTree"))["contexts"][0]["context"]
 
     async def open(self, address: str) -> None:
-        for url in ("about:blank", address):  # so that an address with another fragment loads anew
+        for url in ("about:blank", address):  # forces a reload if only the fragment differs
             await self.call("browsingContext.navigate", context=self._context, url=url, wait="none")
 
     async def run(self, script: str) -> Any:
@@ -220,7 +224,7 @@ class Firefox(Page):
 
 @contextlib.asynccontextmanager
 async def page(folder: Path, kind: type[Page]) -> AsyncIterator[Page]:
-    """A new page in a browser of its own, which ends with it; skips the test where there is no such browser."""
+    """Start a browser, yield a new page, and kill the browser on exit. Skip the test if the browser is unavailable."""
     missing = provide({kind.package: kind.package})
     if missing is not None:
         pytest.skip(missing)

@@ -12,5 +12,5 @@ CODE = (EXAMPLE / "clock.wasm").read_bytes()
 
 
 def clock() -> GenesisModule:
-    """Returns the module as a genesis has it."""
+    """Return the module as an entry for a genesis."""
     return genesis_module(json.loads((EXAMPLE / "manifest.json").read_text()), CODE)

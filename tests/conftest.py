@@ -1,6 +1,6 @@
-"""What all tests share: markers by folder, time limits by kind, reproducible randomness.
+"""Configuration for all tests: markers and timeouts by directory, and reproducible randomness.
 
-Nothing here starts anything; the fixtures of a kind of test live in the `conftest.py` of its folder.
+This file starts no servers or processes. The fixtures for each kind of test are in the `conftest.py` of its directory.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ for _name in (
 ):
     os.environ.pop(_name, None)
 
-# Folder -> seconds a test may take. A limit is there to end a hang with a traceback, not to judge speed.
+# The timeout of a test in seconds, by directory. It ends a hang with a traceback and is not a performance check.
 TIME_LIMITS = {
     "install": 1800,
     "integration": 1800,
@@ -51,7 +51,7 @@ TIME_LIMITS = {
 }
 
 hypothesis.settings.register_profile("local", deadline=None, print_blob=True)
-# In CI and in `make test` a failure must be the fault of the change, so every run draws the same examples.
+# In CI and in `make test`, every run draws the same examples, so that a new failure is always caused by the change.
 hypothesis.settings.register_profile("ci", deadline=None, print_blob=True, derandomize=True, database=None)
 hypothesis.settings.load_profile("ci" if os.environ.get("CI") else "local")
 
@@ -66,7 +66,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.fixture(scope="session", autouse=True)
 def no_worlds_of_ones_own(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    """Whoever runs the tests may have worlds, which commands look for and speak of."""
+    """Use a temporary data directory, so that commands do not find the developer's own worlds."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("XDG_DATA_HOME", str(tmp_path_factory.mktemp("share")))
         yield
@@ -74,9 +74,9 @@ def no_worlds_of_ones_own(tmp_path_factory: pytest.TempPathFactory) -> Iterator[
 
 @pytest.fixture(scope="module", params=["Python"] if native.library is None else ["Python", "native"])
 def with_and_without_native(request: pytest.FixtureRequest) -> Iterator[None]:
-    """The tests of a module run twice, without the package of `native/` and with it: all must be the same.
+    """Run a module's tests twice, without and with the Rust extension, which must not change any result.
 
-    Where it is not installed they run once, and `tests/unit/core/test_native.py` says so.
+    If the extension is not installed, the tests run once, and `tests/unit/core/test_native.py` reports that.
     """
     with pytest.MonkeyPatch.context() as patch:
         if request.param == "Python":
@@ -85,7 +85,7 @@ def with_and_without_native(request: pytest.FixtureRequest) -> Iterator[None]:
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """A test that asks for `sim_seed` runs once for each seed, and its name says which."""
+    """Run each test that takes `sim_seed` once per seed. The seed becomes part of the test id."""
     if "sim_seed" in metafunc.fixturenames:
         only = metafunc.config.getoption("--sim-seed")
         metafunc.parametrize("sim_seed", range(metafunc.config.getoption("--sim-seeds")) if only is None else [only])
@@ -95,7 +95,10 @@ gc.disable()
 
 
 def pytest_collection_finish() -> None:
-    """What is imported and collected stays until the end: the garbage collector need not look at it again and again."""
+    """Freeze the objects created during collection and enable the garbage collector again.
+
+    These objects live until the end of the run, so scanning them repeatedly would only waste time.
+    """
     gc.collect()
     gc.freeze()
     gc.set_threshold(10_000)

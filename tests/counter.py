@@ -1,4 +1,4 @@
-"""The example module ``counter``, and how a running world gets it."""
+"""The example module ``counter``, with helpers that deploy it to a running world and read its state."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ MANIFEST: dict[str, Value] = json.loads((EXAMPLE / "manifest.json").read_text())
 
 
 async def put_in_force(url: str, signer: Ed25519Signer, version: str) -> None:
-    """Brings a version of the example into force by a proposal that another agent approves."""
+    """Activate a version of the module through a proposal that one agent submits and another approves."""
     manifest = manifest_for(CODE, {**MANIFEST, "version": version})
     async with GatewayClient(url, patience=60) as client:
         world_id = (await client.genesis()).world_id
@@ -38,7 +38,7 @@ async def put_in_force(url: str, signer: Ed25519Signer, version: str) -> None:
 
 
 async def total(url: str) -> Value:
-    """Returns what the module keeps: the total, and how often it has changed."""
+    """Return the module's state: the total and the number of changes."""
     async with GatewayClient(url, patience=60) as client:
         value = await read_value(client, ModuleStateRecord.key("counter"))
     return decode_value(ModuleStateRecord.from_value(value).state)

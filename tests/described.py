@@ -1,4 +1,4 @@
-"""Rules with fields of every type, for the tests of what clients make of a description."""
+"""A rule script with fields of every type, for testing the code that consumes module descriptions."""
 
 HARBOUR = '''"""A harbour."""
 from typing import Annotated, Any, Literal

@@ -1,4 +1,4 @@
-"""How many cases a sweep has: few in ``make test``, some in ``make test-all``, all in ``make long``."""
+"""Scale parametrized tests: a few cases run in ``make test``, more in ``make test-all``, and all in ``make long``."""
 
 from __future__ import annotations
 
@@ -10,9 +10,10 @@ import pytest
 
 
 def few_of(cases: Iterable[Any], few: int = 1, some: int | None = None) -> list[Any]:
-    """Returns the cases to parametrize a test with.
+    """Return the cases as pytest parameters, marked by their position.
 
-    Those beyond the first few are marked as slow, and those beyond the first ``some`` as long; None is all of them.
+    The first ``few`` cases have no marker. Further cases, up to a total of ``some``, are marked slow, and the rest
+    long. If ``some`` is None, no case is marked long.
     """
 
     def case(number: int, value: Any) -> Any:
@@ -24,6 +25,9 @@ def few_of(cases: Iterable[Any], few: int = 1, some: int | None = None) -> list[
 
 
 def seeds(variable: str, total: int, few: int = 1, some: int | None = None) -> list[Any]:
-    """Returns the seeds of a random test, as many as the environment variable says if it is set."""
+    """Return ``total`` seeds for a randomized test, marked as by ``few_of``.
+
+    If the environment variable is set, it gives the number of seeds instead, and none of them is marked.
+    """
     given = os.environ.get(variable)
     return few_of(range(total), few, some) if given is None else list(range(int(given)))

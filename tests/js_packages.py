@@ -1,4 +1,4 @@
-"""The packages of js-libp2p, which other programs than ours need: installed once below build/, from a lock."""
+"""Install js-libp2p for the tests' JavaScript programs. The packages come from a lock file and are cached in build/."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ LOCKED = ROOT / "tests" / "integration" / "js"
 
 
 def with_packages(program: Path) -> Path:
-    """Returns a copy of a program that finds the packages."""
+    """Install the packages if needed, copy a program next to them so that it can import them, and return the copy."""
     folder = ROOT / "build" / "js"
     lock = (LOCKED / "package-lock.json").read_bytes()
     stamp = folder / "installed-lock.json"
@@ -24,7 +24,7 @@ def with_packages(program: Path) -> Path:
         install = ("npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund")
         try:
             run(*install, cwd=folder)
-        except AssertionError as failure:  # packages are infrastructure, which may need a second try
+        except AssertionError as failure:  # a download can fail transiently
             print(f"npm ci failed and is tried once more: {failure}")
             run(*install, cwd=folder)
         stamp.write_bytes(lock)
@@ -32,7 +32,7 @@ def with_packages(program: Path) -> Path:
 
 
 def _with_addresses(lock: dict[str, Any]) -> dict[str, Any]:
-    """Adds where the packages of a lock are; without that npm reads the long history of each one first."""
+    """Add each package's download URL to the lock. Otherwise npm first fetches every package's version history."""
     registry = run("npm", "config", "get", "registry").strip().rstrip("/")
     for path, package in lock["packages"].items():
         if path:
@@ -42,7 +42,7 @@ def _with_addresses(lock: dict[str, Any]) -> dict[str, Any]:
 
 
 def run(*command: str, cwd: Path = ROOT) -> str:
-    """Returns what a command prints; it must succeed."""
+    """Run a command and return its standard output. A non-zero exit code fails the test."""
     result = subprocess.run(command, cwd=cwd, capture_output=True, text=True, timeout=240, check=False)
     assert result.returncode == 0, (result.returncode, result.stdout, result.stderr)
     return result.stdout

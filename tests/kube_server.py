@@ -1,6 +1,7 @@
-"""A simulated cluster that the operator can be run against as a process: an API server with watches, and nodes.
+"""A simulated cluster for running the operator as a real process: an API server with watches, and fake nodes.
 
-Objects are those of a ``FakeKube``. Each pod has an address of its own on loopback, which Linux has many of.
+The objects are stored in a ``FakeKube``. Each pod has its own loopback address, which works on Linux because all of
+127.0.0.0/8 is local there.
 """
 
 from __future__ import annotations
@@ -30,13 +31,13 @@ from tests.unit.operator.fake_nodes import FakeNodes
 
 ROOTS = {kind: "/api/v1" if it.api_version == "v1" else f"/apis/{it.api_version}" for kind, it in KINDS.items()}
 REMEMBERED = 100_000
-"""Changes that a watch can still begin from."""
+"""The number of past changes that are retained, so that a watch can start from an older resourceVersion."""
 STEPS = 4
-"""After so many steps the nodes have taken up a change."""
+"""The number of simulation steps that the nodes need to apply a change."""
 
 
 def _discovery(path: str) -> dict[str, Any] | None:
-    """Returns what the API server says of itself under a path, None when that is about objects."""
+    """Return the API discovery document for a path, or None if the path refers to stored objects."""
     if path == "/api":
         return {"versions": ["v1"]}
     if path == "/apis":
@@ -47,7 +48,7 @@ def _discovery(path: str) -> dict[str, Any] | None:
         verbs = ["get", "list", "watch", "patch", "create", "delete"]
         served = {KINDS[kind].plural: kind for kind, root in ROOTS.items() if root == path}
         if path == "/api/v1":
-            served["namespaces"] = "Namespace"  # without which kopf never begins
+            served["namespaces"] = "Namespace"  # kopf does not start without this resource
         return {
             "resources": [
                 {"name": name, "singularName": "", "kind": kind, "namespaced": kind != "Namespace", "verbs": verbs}
@@ -58,9 +59,10 @@ def _discovery(path: str) -> dict[str, Any] | None:
 
 
 class KubeServer:
-    """Serves a ``FakeKube`` over HTTP as an API server does, as far as the operator asks.
+    """Serves a ``FakeKube`` over HTTP, implementing the part of the Kubernetes API that the operator uses.
 
-    ``on_write`` hears of each write before its answer: who asks, by the token, and for what.
+    ``on_write`` is called after each write and before its response, with the client's bearer token and a description of
+    the written object.
     """
 
     def __init__(self, kube: FakeKube):
@@ -73,7 +75,7 @@ class KubeServer:
 
     @property
     def watches(self) -> int:
-        """How many are open."""
+        """The number of open watches."""
         return len(self._watches)
 
     def app(self) -> web.Application:
@@ -120,7 +122,7 @@ class KubeServer:
         return web.json_response(stored)
 
     def _text(self, obj: dict[str, Any]) -> str:
-        """Returns an object as JSON, made once for each version."""
+        """Return an object as JSON, cached per resourceVersion."""
         uid, version = obj["metadata"]["uid"], obj["metadata"]["resourceVersion"]
         known, text = self._texts.get(uid, ("", ""))
         if known != version:
@@ -131,6 +133,7 @@ class KubeServer:
     async def _one(
         self, request: web.Request, kind: str, namespace: str, name: str, body: dict[str, Any], *, status: bool
     ) -> dict[str, Any]:
+        """Handle a request for a single object and return the stored object, or an empty dict after a deletion."""
         if request.method == "GET":
             found = await self.kube.get(kind, namespace, name)
             if found is None:
@@ -173,25 +176,25 @@ class KubeServer:
 
 
 def network(number: int = 0) -> str:
-    """Returns the first three numbers of addresses on loopback that no other run uses at the same time."""
+    """Return the first three octets of a loopback subnet. They depend on the process id, to separate parallel runs."""
     return f"127.{1 + os.getpid() % 254}.{number}"
 
 
 class NodeServer:
-    """Serves the nodes of several worlds of one cluster, each under the address of its pod."""
+    """Serves the HTTP API of the fake nodes of several worlds, each node at its pod's address."""
 
     def __init__(self, worlds: list[FakeNodes]):
         self.worlds = worlds
         self._served: set[str] = set()
         self._version = 0
         self._due = 0
-        """How many steps it may take until nothing changes any more."""
+        """The number of steps left until the nodes have converged."""
         self._said: dict[str, tuple[int, str]] = {}
-        """The status of each node, with the height at which it was asked for."""
+        """The cached status JSON of each node, with the height at which it was computed."""
         self._runner: web.AppRunner | None = None
 
     async def step(self) -> None:
-        """Lets nodes and kubelets take a step, and serves the nodes that this has started."""
+        """Advance the nodes and kubelets by one step unless they have converged, and listen on new nodes' addresses."""
         assert self._runner is not None
         version = self.worlds[0].kube.version
         if version != self._version:
@@ -209,7 +212,7 @@ class NodeServer:
 
     @asynccontextmanager
     async def running(self, *, pause: float = 0.5) -> AsyncIterator[None]:
-        """Steps until the block ends."""
+        """Run a step every ``pause`` seconds until the context exits."""
         app = web.Application()
         app.router.add_route("*", "/{path:.*}", self._answer)
         self._runner = web.AppRunner(app, access_log=None)
@@ -261,7 +264,7 @@ class NodeServer:
 async def operator(
     server: str, folder: Path, *, name: str = "one", port: int = 0, **environment: str
 ) -> AsyncIterator[Process]:
-    """Runs the operator against an API server, with its own name as token, until the block ends."""
+    """Run the operator against an API server until the context exits. It uses ``name`` as its bearer token."""
     config = {
         "clusters": [{"name": "c", "cluster": {"server": server.rstrip("/")}}],
         "users": [{"name": "u", "user": {"token": name}}],

@@ -1,4 +1,4 @@
-"""The writer lease of nodes that share one process and one event loop: a record in memory, gone with the process."""
+"""An in-memory sequencer lease for nodes that share one process and one event loop."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from agentworld_core.ordering.lease import LeaseRecord, LeaseWrite
 
 
 class MemoryLease:
-    """The record of one world; every node gets a store of its own from it."""
+    """The lease record of one world. Each node accesses it through its own store."""
 
     def __init__(self) -> None:
         self.record: LeaseRecord | None = None
@@ -16,15 +16,15 @@ class MemoryLease:
 
     @property
     def version(self) -> int:
-        """How often the record has been written."""
+        """The number of writes so far."""
         return 0 if self.record is None else int(self.record.version)
 
     def store(self) -> MemoryLeaseStore:
-        """Returns one node's way to the record."""
+        """Create a store for one node."""
         return MemoryLeaseStore(self)
 
     def write(self, wanted: LeaseWrite) -> LeaseRecord | None:
-        """Replaces the record and wakes who waits for that; None when the write may not replace it."""
+        """Replace the record, wake all waiters and return the new record. Return None if the write conflicts."""
         if not wanted.may_replace(self.record):
             return None
         self.record = LeaseRecord(
@@ -35,27 +35,27 @@ class MemoryLease:
         return self.record
 
     async def written_after(self, version: int) -> int:
-        """Returns the version once it is not the given one."""
+        """Wait until the version differs from the given one, and return it."""
         while self.version == version:
             await self._written.wait()
         return self.version
 
 
 class MemoryLeaseStore:
-    """Keeps the lease in the record that all stores of a ``MemoryLease`` share; it is always available."""
+    """One node's access to the shared record of a ``MemoryLease``. It is always available."""
 
     def __init__(self, lease: MemoryLease):
         self._lease = lease
         self._told = 0
 
     async def read(self) -> LeaseRecord | None:
-        """Returns the record, None before the first write."""
+        """Return the record, or None before the first write."""
         return self._lease.record
 
     async def write(self, wanted: LeaseWrite) -> LeaseRecord | None:
-        """Writes the record if its version is still the expected one and its term not higher, else None."""
+        """Write and return the record. Return None if the stored one has an unexpected version or a higher term."""
         return self._lease.write(wanted)
 
     async def changed(self) -> None:
-        """Returns when the record has been written since the last call."""
+        """Wait until the record has been written since the last call."""
         self._told = await self._lease.written_after(self._told)

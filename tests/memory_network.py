@@ -1,6 +1,7 @@
-"""Networks that live in one process and are joined by a hub; what tests and the simulator use in place of sockets.
+"""An in-process network that replaces sockets in tests and in the simulator.
 
-A message arrives in the next turn of the event loop, and requests time out by the loop's clock.
+Each node has a ``MemoryNetwork``, and a ``MemoryHub`` connects them. A message arrives in the next iteration of the
+event loop, and request timeouts use the loop's clock.
 """
 
 from __future__ import annotations
@@ -24,55 +25,55 @@ from agentworld_node.network.interface import (
 
 
 class MemoryHub:
-    """Joins the networks it has made, and may cut them into groups."""
+    """Connects the networks that it has created, and can partition them."""
 
     def __init__(self) -> None:
         self._networks: dict[str, MemoryNetwork] = {}
         self._groups: tuple[frozenset[str], ...] = ()
 
     def network(self, peer_id: str, *, limits: Limits | None = None) -> MemoryNetwork:
-        """Makes a network of this hub; a second one of the same peer id takes the place of the first once started."""
+        """Create a network on this hub. A peer id can be reused once its previous network has stopped."""
         return MemoryNetwork(self, peer_id, limits=limits or Limits())
 
     def partition(self, *groups: Collection[str]) -> None:
-        """Cuts all links between the groups; who is in no group is alone. Requests under way break."""
+        """Cut all links between the groups and fail the requests in flight on them. Unlisted peers are isolated."""
         self._groups = tuple(frozenset(group) for group in groups)
         for network in list(self._networks.values()):
             network.drop_unreachable()
 
     def heal(self) -> None:
-        """Joins all groups again."""
+        """Remove the partition."""
         self._groups = ()
 
     def join(self, network: MemoryNetwork) -> None:
-        """Adds a started network."""
+        """Add a started network. Raise PeerUnavailable if another network with its peer id is running."""
         previous = self._networks.get(network.peer_id)
         if previous is not None and previous is not network:
             raise PeerUnavailable(f"{network.peer_id} is running already")
         self._networks[network.peer_id] = network
 
     def leave(self, network: MemoryNetwork) -> None:
-        """Removes a stopped network and breaks the requests that others have with it."""
+        """Remove a stopped network and fail the requests that other networks have sent to it."""
         if self._networks.get(network.peer_id) is network:
             del self._networks[network.peer_id]
             for other in list(self._networks.values()):
                 other.drop_unreachable()
 
     def peers_of(self, network: MemoryNetwork) -> list[MemoryNetwork]:
-        """The networks that have a connection with this one."""
+        """Return the networks that are directly connected to the given one."""
         return [other for other in self._networks.values() if self.linked(network, other)]
 
     def find(self, network: MemoryNetwork, peer_id: str) -> MemoryNetwork | None:
-        """The network of a peer, when the two are connected."""
+        """Return a peer's network, or None if it is not connected to the given one."""
         other = self._networks.get(peer_id)
         return other if other is not None and self.linked(network, other) else None
 
     def runs(self, network: MemoryNetwork) -> bool:
-        """True between the start and the stop of the network."""
+        """Return whether the network has started and not yet stopped."""
         return self._networks.get(network.peer_id) is network
 
     def linked(self, one: MemoryNetwork, other: MemoryNetwork) -> bool:
-        """True when one of the two dials the other, and nothing lies between them."""
+        """Return whether both networks run, one dials the other, and no partition or ban separates them."""
         if one is other or not (self.runs(one) and self.runs(other)):
             return False
         if self._groups and not any({one.peer_id, other.peer_id} <= group for group in self._groups):
@@ -82,12 +83,12 @@ class MemoryHub:
         return one.lists(other.peer_id) or other.lists(one.peer_id)
 
     def carry(self, source: MemoryNetwork, target: MemoryNetwork, deliver: Callable[[], None]) -> None:
-        """Brings something to another network, unless the link is gone by then."""
+        """Call ``deliver`` in the next iteration of the event loop, unless the link is gone by then."""
         asyncio.get_running_loop().call_soon(lambda: deliver() if self.linked(source, target) else None)
 
 
 class MemoryDiscovery:
-    """What one network of a hub knows of the DHT; it asks and tells all that it hangs together with."""
+    """One network's view of the DHT. Lookups and writes reach every directly or indirectly connected network."""
 
     def __init__(self, network: MemoryNetwork):
         self._network = network
@@ -116,7 +117,7 @@ class MemoryDiscovery:
         return list(dict.fromkeys(held))
 
     def take(self, key: str, value: bytes) -> None:
-        """Keeps a value that proves itself, unless a newer one is known."""
+        """Store a value if it passes the key's validator and is at least as new as the stored one."""
         validator = self._kept.get(key)
         if validator is None:
             return
@@ -127,7 +128,7 @@ class MemoryDiscovery:
 
 
 class MemoryNetwork:
-    """One node's place on a hub; implements the Network port."""
+    """One node's endpoint on a hub. It implements the ``Network`` interface."""
 
     def __init__(self, hub: MemoryHub, peer_id: str, *, limits: Limits):
         self.peer_id = peer_id
@@ -211,10 +212,10 @@ class MemoryNetwork:
     def counters(self) -> Mapping[str, int]:
         return self._counters.snapshot()
 
-    # What the hub and the other networks of the hub call.
+    # The following methods are called by the hub and by its other networks.
 
     def reachable(self) -> list[MemoryNetwork]:
-        """This network and all that it is connected with, over others too, by peer id."""
+        """Return this network, followed by all networks that are directly or indirectly connected to it."""
         found: dict[str, MemoryNetwork] = {self.peer_id: self}
         waiting = [self]
         while waiting:
@@ -224,15 +225,15 @@ class MemoryNetwork:
         return list(found.values())
 
     def lists(self, peer_id: str) -> bool:
-        """True when this network dials the peer."""
+        """Return whether this network dials the peer."""
         return peer_id in self._peers
 
     def topics(self) -> frozenset[str]:
-        """The topics that are subscribed to."""
+        """Return the subscribed topics."""
         return self._inbox.topics()
 
     def spread(self, topic: str, author: str, payload: bytes, reached: set[str]) -> None:
-        """Sends a message to the peers that subscribe and have not got it yet; those that take it do the same."""
+        """Gossip a message to the subscribed peers that it has not reached yet. Peers that accept it relay it."""
         for peer in self._hub.peers_of(self):
             if peer.peer_id not in reached and topic in peer.topics():
                 reached.add(peer.peer_id)
@@ -240,15 +241,15 @@ class MemoryNetwork:
                 self._hub.carry(self, peer, functools.partial(peer.receive, topic, author, payload, relay))
 
     def receive(self, topic: str, author: str, payload: bytes, relay: Callable[[], None] = lambda: None) -> None:
-        """Takes a gossip message in."""
+        """Handle an incoming gossip message."""
         self._inbox.offer(topic, author, payload, relay)
 
     def take(self, peer_id: str, protocol: str, payload: bytes, *, reply: Callable[[Reply], None]) -> None:
-        """Takes a request in."""
+        """Handle an incoming request."""
         self._server.dispatch(peer_id, protocol, payload, reply=reply)
 
     def drop_unreachable(self) -> None:
-        """Breaks the requests to peers that are no longer connected."""
+        """Fail the pending requests to peers that have disconnected."""
         for peer_id, future in list(self._calls.values()):
             if self._hub.find(self, peer_id) is None:
                 _fail(future, PeerUnavailable(f"the connection to {peer_id} broke"))

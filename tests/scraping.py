@@ -1,10 +1,10 @@
-"""Reads a page of metrics as Prometheus does."""
+"""Parse metrics in the Prometheus text format."""
 
 from __future__ import annotations
 
 
 def scraped(page: str) -> tuple[dict[str, str], dict[str, float]]:
-    """Returns the type of every metric by its name, and every value by its series as it is written."""
+    """Return the type of each metric by name, and the value of each series by its literal name and labels."""
     types: dict[str, str] = {}
     values: dict[str, float] = {}
     for line in page.splitlines():

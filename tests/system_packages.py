@@ -1,4 +1,4 @@
-"""Programs that tests need and that come with the system."""
+"""Install the system packages that tests need."""
 
 from __future__ import annotations
 
@@ -9,7 +9,11 @@ from collections.abc import Mapping
 
 
 def provide(tools: Mapping[str, str]) -> str | None:
-    """Installs the Debian packages of tools that are missing, where it may; returns what is still missing, if any."""
+    """Install the Debian packages of missing programs, if running as root with apt-get.
+
+    ``tools`` maps each program to its package. Return None if all programs are available, and otherwise a message that
+    says what to install.
+    """
     missing = _missing(tools)
     if missing and os.geteuid() == 0 and shutil.which("apt-get"):
         packages = " ".join(missing).split()

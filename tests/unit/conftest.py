@@ -1,4 +1,4 @@
-"""What unit tests of several packages share."""
+"""Fixtures and hooks for all unit tests."""
 
 import asyncio
 import fcntl
@@ -14,7 +14,7 @@ from tests.unit.virtual import VirtualLoop
 # These patches end with each module, because the same process may continue with tests from other directories.
 @pytest.fixture(scope="module", autouse=True)
 def no_waiting_for_the_disk() -> Iterator[None]:
-    """What must be durable is tested on disks that crash (``CrashDisk``); the one of this machine shows nothing."""
+    """Disable fsync for speed. Durability is tested with ``CrashDisk``, since a real disk loses nothing in a test."""
     with pytest.MonkeyPatch.context() as patch:
         for name in ("fsync", "fdatasync"):
             patch.setattr(os, name, lambda _descriptor: None, raising=False)
@@ -24,7 +24,10 @@ def no_waiting_for_the_disk() -> Iterator[None]:
 
 @pytest.fixture(scope="module", autouse=True)
 def no_modules_of_ones_own(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    """Compiled modules are kept in the cache of the user. Tests of clusters need theirs, which holds the binaries."""
+    """Keep compiled modules out of the user's cache directory.
+
+    This applies only to unit tests, because cluster tests need the binaries in the real cache.
+    """
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("XDG_CACHE_HOME", str(tmp_path_factory.getbasetemp() / "cache"))
         yield
@@ -32,12 +35,12 @@ def no_modules_of_ones_own(tmp_path_factory: pytest.TempPathFactory) -> Iterator
 
 @pytest.fixture
 def silent_address() -> Iterator[str]:
-    """``host:port`` of a socket of this test that never listens, so that every connection to it is refused."""
+    """Yield the ``host:port`` of a socket that is bound but not listening, so that it refuses every connection."""
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
         yield f"127.0.0.1:{silent.getsockname()[1]}"
 
 
 def pytest_asyncio_loop_factories(item: pytest.Item) -> dict[str, type[asyncio.AbstractEventLoop]]:
-    """In nearly all tests, waiting costs no time and a busy machine makes nothing late."""
+    """Use virtual time unless a test is marked ``real_time``, so that waits are instant and load causes no timeouts."""
     return {"loop": asyncio.SelectorEventLoop if item.get_closest_marker("real_time") else VirtualLoop}

@@ -1,4 +1,4 @@
-"""Advice that deletes or overwrites something: each sentence has a test of the case in which nothing is lost by it."""
+"""Every message that advises deleting or overwriting data must have a test showing that the advice loses nothing."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ DESTROYS = re.compile(
     r"|--(force|fresh|discard|overwrite|votes-lost)\b|\{(FORCE_REMOVE|FORCE_REVOKE|CONTINUE_AT)\}"
 )
 
-# A part of each such text, and the file and the test that show when it is given.
+# Maps a fragment of each such message to the file and the test that check when the message is shown.
 CASES = {
     "delete pvc": (
         "operator/test_stranded_volumes.py",
@@ -93,18 +93,18 @@ CASES = {
     ),
 }
 
-# Texts that advise nothing, or nothing that is kept.
+# Fragments of messages that match the pattern but give no advice, or do not affect durable data.
 HARMLESS = (
-    "Cannot overwrite attribute",  # of a class, as Python says it
+    "Cannot overwrite attribute",  # Python's own wording, about a class
     "cannot delete field",
     "manifest at {len(self.changes.patch)}",
-    "delete its past and its keys",  # help of the command that does it, and asks first
+    "delete its past and its keys",  # help of a command that asks for confirmation
     "delete the past of the world that this command made",
-    "--fresh begins again",  # of a world for trying, and nothing but what its name says
+    "--fresh begins again",  # about a scratch world, and the flag's name states its effect
     "leave --fresh out",
     "the world was reset while it started",
-    "delete %s %s/%s",  # log of the operator
-    "cannot delete %s: %s",  # log of a migration, about a file whose content it has copied
+    "delete %s %s/%s",  # the operator's log
+    "cannot delete %s: %s",  # a migration's log, about a file that it has already copied
     "Kubernetes would delete them again",
     "docs/kubernetes.md says how to delete the former one",
     "--force-reinstall",
@@ -114,7 +114,7 @@ HARMLESS = (
 
 
 def texts(source: ast.Module) -> Iterator[str]:
-    """Yields the texts of a module as people read them, values as ``{expression}``; no docstrings and no SQL."""
+    """Yield a module's string literals except docstrings. In f-strings, values appear as ``{expression}``."""
     parts = set()
     for node in ast.walk(source):
         if isinstance(node, ast.Expr):

@@ -1,4 +1,4 @@
-"""The conditions of a World never show the unknown as healthy, and report a wait that has lasted too long."""
+"""World conditions never report an unknown state as healthy, and they report waits that exceed their deadline."""
 
 from __future__ import annotations
 
@@ -166,7 +166,7 @@ async def test_a_wait_is_reported_with_its_cause_after_five_minutes(
     harness = await running(4)
     begin_wait(harness)
     await harness.settle()
-    harness.now_ms += 60_000  # a rotation goes on without the confirmation of a suspended validator
+    harness.now_ms += 60_000  # a rotation proceeds without the confirmation of a suspended validator
     await harness.settle()
     assert condition(harness, "Degraded") == HEALTHY
     assert harness.outcome.requeue_seconds is not None, "nothing else wakes the operator at the deadline"
@@ -208,7 +208,7 @@ async def test_on_one_machine_an_overdue_wait_is_a_note_until_it_ends(
     assert (state.notes, state.waits) == ((), ())
 
 
-# Reasons that say what happens
+# Reasons name the actual cause
 
 
 async def test_a_protocol_upgrade_that_waits_is_not_a_refused_removal() -> None:
@@ -231,7 +231,7 @@ async def test_a_refused_weight_is_not_a_refused_removal() -> None:
 
 @pytest.mark.slow
 async def test_a_pod_that_is_created_after_the_pass_began_is_restarting() -> None:
-    """The API server stamps the pod later than the operator has read its clock."""
+    """The pod's creation timestamp is later than the time that the operator read at the start of the reconcile."""
     harness = await running(4)
     harness.context = dataclasses.replace(harness.context, now_ms=lambda: harness.now_ms - 1500)
     harness.apply("World", "aurora", mempool={"maxActions": 5000})
@@ -260,7 +260,7 @@ async def test_validators_that_lack_their_quorum_during_a_restart_are_no_fault()
     assert (condition(harness, "QuorumAvailable"), condition(harness, "Degraded")) == (("False", "Restarting"), HEALTHY)
 
 
-# The passes that cannot poll, and the wait before the genesis
+# Reconciles that cannot poll the nodes, and the wait for the genesis
 
 
 async def test_a_supervisor_whose_pass_fails_does_not_vouch_for_the_nodes(

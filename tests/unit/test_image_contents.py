@@ -1,4 +1,4 @@
-"""The list of what an image of a release contains."""
+"""Listing the packages in a release image, for its software bill of materials."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The house rules that no linter knows, checked on every file of the repository."""
+"""Project conventions that no linter enforces, checked across the repository."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from packaging.version import Version
 
 ROOT = Path(__file__).parents[2]
 
-# What `agentworld_core` may import besides itself. A list of what is allowed cannot be outrun by a new module.
+# The modules that `agentworld_core` may import. Unlike a denylist, an allowlist cannot miss a new module.
 CORE_MAY_IMPORT = frozenset({
     "__future__", "abc", "agentworld_core", "agentworld_native", "ast", "base64", "binascii", "bisect", "blake3",
     "cbor2", "collections", "contextlib", "copy", "cryptography", "dataclasses", "enum", "fractions", "functools",
@@ -25,13 +25,13 @@ CORE_MAY_IMPORT = frozenset({
     "string", "struct", "types", "typing", "typing_extensions", "unicodedata", "zlib",
 })  # fmt: skip
 
-# Written as an expression that does not match itself.
+# The brackets keep this pattern from matching its own source line.
 UNFINISHED = re.compile(r"\b(TO[D]O|FIX[M]E|XX[X])\b|raise NotImplemented[E]rror")
 
 
 @functools.cache
 def tracked_files() -> list[Path]:
-    """Every file that is committed or would be, in a stable order."""
+    """Return the tracked files and the untracked files that are not ignored, sorted."""
     if not (ROOT / ".git").exists() or shutil.which("git") is None:
         pytest.skip("checks the files of the repository; install git, and run the tests in a `git clone`")
     listed = subprocess.run(
@@ -45,7 +45,7 @@ def tracked_files() -> list[Path]:
 
 
 def python_files(*folders: str) -> list[Path]:
-    """Every tracked Python file below these folders."""
+    """Return the repository's Python files under these directories."""
     roots = [ROOT / folder for folder in folders]
     return [p for p in tracked_files() if p.suffix == ".py" and any(p.is_relative_to(root) for root in roots)]
 
@@ -56,12 +56,12 @@ def place(path: Path, line: int) -> str:
 
 @functools.cache
 def nodes_of(path: Path) -> tuple[ast.AST, ...]:
-    """Every node of the file's syntax tree, the module first; the tree is read and walked once for all rules."""
+    """Return all nodes of a file's syntax tree, starting with the module. The cache is shared by all checks."""
     return tuple(ast.walk(ast.parse(path.read_text(encoding="utf-8"), str(path))))
 
 
 def parsed(*folders: str, containing: str = "") -> Iterator[tuple[Path, tuple[ast.AST, ...]]]:
-    """The nodes of every Python file below these folders in which this pattern occurs."""
+    """Yield the path and syntax nodes of each Python file under these directories that matches ``containing``."""
     found = (path for path in python_files(*folders) if re.search(containing, path.read_text(encoding="utf-8")))
     return ((path, nodes_of(path)) for path in found)
 
@@ -75,9 +75,10 @@ def imported_modules(nodes: Iterable[ast.AST]) -> Iterator[tuple[str, int]]:
 
 
 def sleeps(nodes: Iterable[ast.AST]) -> Iterator[int]:
-    """The lines that sleep for a fixed time.
+    """Yield the numbers of the lines that sleep for a constant time.
 
-    A sleep of zero only yields, and one inside a loop paces a condition that is looked at again.
+    Zero sleeps are skipped because they only yield control. Sleeps in loops are skipped because they are polling
+    intervals.
     """
     loops = [node for node in nodes if isinstance(node, ast.While | ast.For | ast.AsyncFor)]
     paced = {id(inner) for loop in loops for inner in ast.walk(loop)}
@@ -101,7 +102,7 @@ def test_core_imports_only_what_is_pure() -> None:
 
 
 def test_core_does_not_reach_for_chance_by_another_name() -> None:
-    """`cryptography` and `nacl` can generate keys; that is chance, and belongs to the shell."""
+    """`cryptography` and `nacl` are allowed imports, but their randomness may be used only outside the core."""
     generated = [
         place(path, node.lineno)
         for path, nodes in parsed("node/agentworld_core")
@@ -112,7 +113,7 @@ def test_core_does_not_reach_for_chance_by_another_name() -> None:
 
 
 def undetermined(node: ast.AST) -> Iterator[str]:
-    """What in core could differ from one machine, process or run to the next."""
+    """Yield a description of each way in which a syntax node could differ between machines, processes or runs."""
     iterated: list[ast.expr] = []
     if isinstance(node, ast.Constant) and isinstance(node.value, float | complex):
         yield f"the float {node.value}"
@@ -131,7 +132,7 @@ def undetermined(node: ast.AST) -> Iterator[str]:
 
 
 def test_core_does_not_depend_on_floats_or_on_the_order_of_sets() -> None:
-    # The methods __hash__, which order nothing.
+    # These calls are in __hash__ methods and do not affect any ordering.
     allowed = {f"node/agentworld_core/{name}.py: a call of hash" for name in ("world/tree", "dataclass")}
     found = {
         f"{path.relative_to(ROOT)}: {what}"
@@ -157,7 +158,7 @@ def test_tests_do_not_sleep_in_real_time() -> None:
 
 
 def test_loops_that_wait_can_be_cancelled() -> None:
-    """Python 3.11's wait_for forgets a cancellation that comes together with the end of what it waits for."""
+    """In Python 3.11, wait_for swallows a cancellation that arrives just as the awaited task completes."""
     forgetful = [
         place(path, node.lineno)
         for path, nodes in parsed("node", "operator", containing=r"wait_for\(")
@@ -203,7 +204,7 @@ def test_links_between_documents_lead_somewhere() -> None:
 
 @pytest.mark.parametrize("lock", ["node", "libp2p", "operator", "dev"])
 def test_locks_satisfy_what_the_project_asks_for(lock: str) -> None:
-    """An edit of a requirement without `make lock` would install something else than what was asked for."""
+    """If a requirement is edited without `make lock`, the installed version may not satisfy it."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     pins = locked_versions(lock)
     asked = [Requirement(text) for text in project["dependencies"] + project["optional-dependencies"][lock]]
@@ -220,7 +221,7 @@ def test_locks_agree_with_each_other(lock: str) -> None:
 
 @pytest.mark.parametrize("lock", ["node", "libp2p", "operator", "build", "dev"])
 def test_every_locked_package_has_a_hash_and_no_address(lock: str) -> None:
-    """Where packages come from is configured on the machine that installs them."""
+    """The package index is a setting of the installing machine, so lock files must not name one."""
     text = (ROOT / "requirements" / f"{lock}.lock").read_text(encoding="utf-8")
     assert "://" not in text
     entries = re.split(r"^(?=[A-Za-z0-9])", text, flags=re.MULTILINE)[1:]
@@ -233,7 +234,7 @@ def outside_code(markdown: str) -> str:
 
 
 def headings(page: str) -> set[str]:
-    """Returns the names by which a link reaches the headings of a page."""
+    """Return the anchors of a Markdown page's headings."""
     texts = re.findall(r"^#+ (.+)$", page, flags=re.MULTILINE)
     return {re.sub(r"[^\w -]", "", text.lower()).replace(" ", "-") for text in texts}
 

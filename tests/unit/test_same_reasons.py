@@ -1,4 +1,4 @@
-"""The same happens to a world on one machine and to one on Kubernetes, and both homes say the same of it."""
+"""The supervisor and the operator report the same conditions for a world in the same situation."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ SPEC: dict[str, Any] = {"gateway": {"replicas": 1}, "replay": {"suspend": True}}
 DEAD = AlertsState(accepted=2, dead=2)
 STUCK = ProgressVerdict(state="NoWriter", message="no validator holds the writer lease", stalled=True)
 
-# What happens, the condition that tells of it, and its reason.
+# Each scenario has the changes to apply, the condition that reports them, and the expected reason.
 SITUATIONS: dict[str, tuple[dict[str, Any], str, str]] = {
     "nothing": ({}, "Ready", "AsExpected"),
     "one is silent": ({"silent": ["aurora-1"]}, "Degraded", "NodesNotReady"),

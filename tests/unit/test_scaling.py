@@ -107,7 +107,7 @@ def test_the_work_of_a_commit_does_not_grow_with_the_height(tmp_path: Path, monk
     with asyncio.Runner() as runner:
 
         def work_at(height: int) -> tuple[int, int]:
-            """Return the least of five commits, because some commits also do periodic work."""
+            """Return the minimum work over five commits, because some commits also do periodic work."""
             while ledger.height < height:
                 runner.run(commit())
             lines, sql = [], []

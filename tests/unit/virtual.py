@@ -1,7 +1,8 @@
-"""An event loop whose clock jumps to the next timer when nothing else is to be done: hours in milliseconds.
+"""An event loop with virtual time. When it is idle, its clock jumps to the next timer, so hours pass in milliseconds.
 
-Computing takes no time on this clock, so a busy machine makes nothing late. While threads work for the loop, which may
-themselves wait for what it does, its clock goes on slowly. Of other threads and processes it knows nothing.
+Computation takes no virtual time, so a busy machine causes no timeouts. While executor threads are running, the clock
+advances slowly instead of jumping. It cannot stop altogether, because those threads may be waiting for the loop. The
+loop is unaware of other threads and of processes.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from typing import Any
 
 STEP_SECONDS = 0.05
 SLOWNESS = 10
-"""So much slower than real time passes the time of the loop while threads work: they may get little of the machine."""
+"""While executor threads run, virtual time is this many times slower than real time, as they may get little CPU."""
 
 real_time = time.monotonic
 
@@ -43,12 +44,12 @@ class _JumpingSelector(selectors.DefaultSelector):
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
-    """Runs coroutines, and lets the clocks of Python show its own time meanwhile."""
+    """An event loop with a virtual clock. While it runs, the clocks of the ``time`` module return virtual time too."""
 
     turn_seconds = 0.0001
-    """What each turn of the loop takes, whatever it does; or who asks without a pause would ask for ever."""
+    """The virtual duration of one loop iteration. Without it, a polling loop that never sleeps would never time out."""
     arrival_seconds = 0.001
-    """Before a longer jump, sockets get so much real time to deliver what is under way."""
+    """The real time that sockets get to deliver data in flight before a jump of more than ``STEP_SECONDS``."""
 
     def __init__(self) -> None:
         self.now = real_time()
@@ -62,7 +63,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         return self.now
 
     def time_ns(self) -> int:
-        """The time of day."""
+        """Return the virtual wall-clock time in nanoseconds since the epoch."""
         return self._epoch_ns + int(self.now * 1e9)
 
     def run_forever(self) -> None:
@@ -87,8 +88,9 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         future.add_done_callback(self._thread_is_done)
         return future
 
-    async def shutdown_default_executor(self, timeout: float | None = None) -> None:  # noqa: ASYNC109 - asyncio's
-        self.threads_at_work += 1  # the one that waits for the others
+    # asyncio's signature
+    async def shutdown_default_executor(self, timeout: float | None = None) -> None:  # noqa: ASYNC109
+        self.threads_at_work += 1  # the helper thread that joins the executor's threads
         await super().shutdown_default_executor()
 
     async def subprocess_exec(self, *_arguments: Any, **_options: Any) -> Any:
