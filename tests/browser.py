@@ -77,27 +77,27 @@ class Page(ABC):
     async def read(self) -> None:
         """Dispatch the browser's responses and events until the connection closes."""
         async for message in self._socket:
-            said = json.loads(message.data)
-            if said.get("id") in self._waiting:
-                self._waiting.pop(said["id"]).set_result(said)
-            elif "method" in said and (problem := self.problem(said["method"], said["params"])):
+            incoming = json.loads(message.data)
+            if incoming.get("id") in self._waiting:
+                self._waiting.pop(incoming["id"]).set_result(incoming)
+            elif "method" in incoming and (problem := self.problem(incoming["method"], incoming["params"])):
                 self.problems.append(problem)
         for future in self._waiting.values():
             future.set_exception(ConnectionError("the browser has ended"))
 
     async def call(self, method: str, **params: Any) -> dict[str, Any]:
         """Send a protocol command and return its result. An error response fails the test."""
-        number = next(self._numbers)
-        self._waiting[number] = asyncio.get_running_loop().create_future()
-        await self._socket.send_json({"id": number, "method": method, "params": params})
-        said = await self._waiting[number]
-        assert "error" not in said, said
-        return said["result"]
+        command_id = next(self._numbers)
+        self._waiting[command_id] = asyncio.get_running_loop().create_future()
+        await self._socket.send_json({"id": command_id, "method": method, "params": params})
+        response = await self._waiting[command_id]
+        assert "error" not in response, response
+        return response["result"]
 
     async def shows(self, selector: str, text: str) -> None:
         """Wait until a visible element matches the selector and contains the text."""
-        seen = f"[...document.querySelectorAll({json.dumps(selector)})].filter((one) => one.checkVisibility())"
-        script = f"{seen}.some((one) => one.innerText.replace(/\\s+/g, ' ').includes({json.dumps(text)}))"
+        visible = f"[...document.querySelectorAll({json.dumps(selector)})].filter((one) => one.checkVisibility())"
+        script = f"{visible}.some((one) => one.innerText.replace(/\\s+/g, ' ').includes({json.dumps(text)}))"
         try:
             await until(lambda: self.run(script), f"{selector} has the text {text!r}")
         except AssertionError:
@@ -107,8 +107,8 @@ class Page(ABC):
     async def click(self, selector: str, text: str = "") -> None:
         """Click the first element that matches the selector and contains the text, once such an element is visible."""
         await self.shows(selector, text)
-        found = f"[...document.querySelectorAll({json.dumps(selector)})]"
-        script = f"{found}.find((one) => one.innerText.includes({json.dumps(text)})).click(), true"
+        elements = f"[...document.querySelectorAll({json.dumps(selector)})]"
+        script = f"{elements}.find((one) => one.innerText.includes({json.dumps(text)})).click(), true"
         await until(lambda: self.run(script), f"{selector} with the text {text!r} is clicked")
 
     async def put(self, selector: str, value: object) -> None:
@@ -147,8 +147,8 @@ class Chromium(Page):
 
     @staticmethod
     async def socket(profile: Path, session: aiohttp.ClientSession) -> str | None:
-        note = profile / "DevToolsActivePort"
-        lines = note.read_text().splitlines() if note.exists() else []
+        port_file = profile / "DevToolsActivePort"
+        lines = port_file.read_text().splitlines() if port_file.exists() else []
         if len(lines) < 2:
             return None
         async with session.put(f"http://127.0.0.1:{lines[0]}/json/new?about:blank") as response:
@@ -163,8 +163,8 @@ class Chromium(Page):
         await self.call("Page.navigate", url=address)
 
     async def run(self, script: str) -> Any:
-        found = await self.call("Runtime.evaluate", expression=script, returnByValue=True, userGesture=True)
-        return None if "exceptionDetails" in found else found["result"].get("value")
+        evaluation = await self.call("Runtime.evaluate", expression=script, returnByValue=True, userGesture=True)
+        return None if "exceptionDetails" in evaluation else evaluation["result"].get("value")
 
     async def press(self, key: str) -> None:
         for kind in ("keyDown", "keyUp"):
@@ -194,9 +194,9 @@ class Firefox(Page):
 
     @staticmethod
     async def socket(profile: Path, session: aiohttp.ClientSession) -> str | None:
-        note = profile / "WebDriverBiDiServer.json"
-        said = note.read_text() if note.exists() else ""  # the file may exist before it is complete
-        return f"ws://127.0.0.1:{json.loads(said)['ws_port']}/session" if said.rstrip().endswith("}") else None
+        port_file = profile / "WebDriverBiDiServer.json"
+        content = port_file.read_text() if port_file.exists() else ""  # the file may exist before it is complete
+        return f"ws://127.0.0.1:{json.loads(content)['ws_port']}/session" if content.rstrip().endswith("}") else None
 
     async def begin(self) -> None:
         await self.call("session.new", capabilities={})
@@ -208,9 +208,9 @@ class Firefox(Page):
             await self.call("browsingContext.navigate", context=self._context, url=url, wait="none")
 
     async def run(self, script: str) -> Any:
-        where = {"target": {"context": self._context}, "awaitPromise": False, "userActivation": True}
-        found = await self.call("script.evaluate", expression=script, **where)
-        return found["result"].get("value") if found["type"] == "success" else None
+        options = {"target": {"context": self._context}, "awaitPromise": False, "userActivation": True}
+        evaluation = await self.call("script.evaluate", expression=script, **options)
+        return evaluation["result"].get("value") if evaluation["type"] == "success" else None
 
     async def press(self, key: str) -> None:
         value = {"ArrowLeft": "\ue012", "ArrowUp": "\ue013", "ArrowRight": "\ue014", "ArrowDown": "\ue015"}[key]
@@ -239,10 +239,10 @@ async def page(folder: Path, kind: type[Page]) -> AsyncIterator[Page]:
                 return await kind.socket(profile, session)
 
             async with session.ws_connect(await until(address, "the browser has started"), max_msg_size=0) as socket:
-                made = kind(socket)
-                reading = asyncio.create_task(made.read())
-                await made.begin()
-                yield made
+                new_page = kind(socket)
+                reading = asyncio.create_task(new_page.read())
+                await new_page.begin()
+                yield new_page
                 reading.cancel()
     finally:
         if process.returncode is None:

@@ -17,7 +17,7 @@ CODE = (EXAMPLE / "counter.wasm").read_bytes()
 MANIFEST: dict[str, Value] = json.loads((EXAMPLE / "manifest.json").read_text())
 
 
-async def put_in_force(url: str, signer: Ed25519Signer, version: str) -> None:
+async def activate_counter(url: str, signer: Ed25519Signer, version: str) -> None:
     """Activate a version of the module through a proposal that one agent submits and another approves."""
     manifest = manifest_for(CODE, {**MANIFEST, "version": version})
     async with GatewayClient(url, patience=60) as client:

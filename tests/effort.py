@@ -29,5 +29,5 @@ def seeds(variable: str, total: int, few: int = 1, some: int | None = None) -> l
 
     If the environment variable is set, it gives the number of seeds instead, and none of them is marked.
     """
-    given = os.environ.get(variable)
-    return few_of(range(total), few, some) if given is None else list(range(int(given)))
+    override = os.environ.get(variable)
+    return few_of(range(total), few, some) if override is None else list(range(int(override)))

@@ -30,9 +30,9 @@ from tests.unit.operator.fake_kube import FakeKube, has_labels
 from tests.unit.operator.fake_nodes import FakeNodes
 
 ROOTS = {kind: "/api/v1" if it.api_version == "v1" else f"/apis/{it.api_version}" for kind, it in KINDS.items()}
-REMEMBERED = 100_000
+WATCH_HISTORY_SIZE = 100_000
 """The number of past changes that are retained, so that a watch can start from an older resourceVersion."""
-STEPS = 4
+STEPS_TO_CONVERGE = 4
 """The number of simulation steps that the nodes need to apply a change."""
 
 
@@ -69,7 +69,7 @@ class KubeServer:
         self.kube = kube
         self.on_write: Callable[[str, str], None] = lambda _who, _what: None
         self._texts: dict[str, tuple[str, str]] = {}
-        self._changes: deque[tuple[int, str, dict[str, Any]]] = deque(maxlen=REMEMBERED)
+        self._changes: deque[tuple[int, str, dict[str, Any]]] = deque(maxlen=WATCH_HISTORY_SIZE)
         self._watches: list[tuple[str, asyncio.Queue[tuple[str, dict[str, Any]]]]] = []
         kube.on_change = self._changed
 
@@ -90,9 +90,9 @@ class KubeServer:
                 queue.put_nowait((event, obj))
 
     async def _answer(self, request: web.Request) -> web.StreamResponse:
-        found = _discovery(request.path)
-        if found is not None:
-            return web.json_response(found)
+        discovery = _discovery(request.path)
+        if discovery is not None:
+            return web.json_response(discovery)
         kind = next(
             kind
             for kind, root in ROOTS.items()
@@ -117,15 +117,15 @@ class KubeServer:
             stored = await self._one(request, kind, str(namespace), name, body, status="status" in sub)
         except KubernetesError as error:
             reason = type(error).__name__
-            says = {"kind": "Status", "reason": reason, "message": error.message, "code": error.status}
-            return web.json_response(says, status=error.status)
+            failure = {"kind": "Status", "reason": reason, "message": error.message, "code": error.status}
+            return web.json_response(failure, status=error.status)
         return web.json_response(stored)
 
     def _text(self, obj: dict[str, Any]) -> str:
         """Return an object as JSON, cached per resourceVersion."""
         uid, version = obj["metadata"]["uid"], obj["metadata"]["resourceVersion"]
-        known, text = self._texts.get(uid, ("", ""))
-        if known != version:
+        cached_version, text = self._texts.get(uid, ("", ""))
+        if cached_version != version:
             text = json.dumps(obj)
             self._texts[uid] = (version, text)
         return text
@@ -135,10 +135,10 @@ class KubeServer:
     ) -> dict[str, Any]:
         """Handle a request for a single object and return the stored object, or an empty dict after a deletion."""
         if request.method == "GET":
-            found = await self.kube.get(kind, namespace, name)
-            if found is None:
+            existing = await self.kube.get(kind, namespace, name)
+            if existing is None:
                 raise KubernetesError(f"{kind} {name} not found", status=404)
-            return found
+            return existing
         stored: dict[str, Any] = {}
         if request.method == "POST":
             stored = await self.kube.create(body)
@@ -150,8 +150,8 @@ class KubeServer:
             stored = await self.kube.patch_status(kind, namespace, name, body["status"])
         else:
             stored = await self.kube.patch(kind, namespace, name, body)
-        who = request.headers.get("Authorization", "").removeprefix("Bearer ")
-        self.on_write(who, f"{'status ' if status else ''}{kind} {name or body['metadata']['name']}")
+        token = request.headers.get("Authorization", "").removeprefix("Bearer ")
+        self.on_write(token, f"{'status ' if status else ''}{kind} {name or body['metadata']['name']}")
         return stored
 
     async def _watch(self, request: web.Request, kind: str, labels: dict[str, str]) -> web.StreamResponse:
@@ -187,9 +187,9 @@ class NodeServer:
         self.worlds = worlds
         self._served: set[str] = set()
         self._version = 0
-        self._due = 0
+        self._steps_left = 0
         """The number of steps left until the nodes have converged."""
-        self._said: dict[str, tuple[int, str]] = {}
+        self._status_cache: dict[str, tuple[int, str]] = {}
         """The cached status JSON of each node, with the height at which it was computed."""
         self._runner: web.AppRunner | None = None
 
@@ -198,11 +198,11 @@ class NodeServer:
         assert self._runner is not None
         version = self.worlds[0].kube.version
         if version != self._version:
-            self._version, self._due = version, STEPS
-        if not self._due:
+            self._version, self._steps_left = version, STEPS_TO_CONVERGE
+        if not self._steps_left:
             return
-        self._due -= 1
-        self._said.clear()
+        self._steps_left -= 1
+        self._status_cache.clear()
         for nodes in self.worlds:
             nodes.step()
             for node in nodes.nodes.values():
@@ -236,13 +236,13 @@ class NodeServer:
         nodes = next(it for it in self.worlds if host.startswith(f"{it.network}."))
         data = await request.read()
         if request.method != "GET":
-            self._due = STEPS
+            self._steps_left = STEPS_TO_CONVERGE
         try:
             if path == "/v1/status":
-                height, text = self._said.get(host, (-1, ""))
+                height, text = self._status_cache.get(host, (-1, ""))
                 if height != nodes.height:
                     text = json.dumps(await nodes.status(host))
-                    self._said[host] = (nodes.height, text)
+                    self._status_cache[host] = (nodes.height, text)
                 return web.json_response(text=text)
             if path == "/control/v1/directories":
                 await nodes.publish_directory(host, decode(Directory, data))
@@ -251,13 +251,15 @@ class NodeServer:
                 await nodes.publish_revocation(host, decode(Revocation, data), force=bool(request.query.get("force")))
                 return web.json_response({})
             if path.startswith("/v1/directories/"):
-                said: Any = await nodes.directory(host, int(path.rpartition("/")[2]))
+                document: Any = await nodes.directory(host, int(path.rpartition("/")[2]))
             else:
-                said = await getattr(nodes, path.removeprefix("/v1/"))(host)
+                document = await getattr(nodes, path.removeprefix("/v1/"))(host)
         except AgentWorldError as error:
-            says = {"code": error.code, "message": str(error), "retryable": error.retryable}
-            return web.json_response({"error": says}, status=error.status if isinstance(error, GatewayError) else 503)
-        return web.Response(body=encode(said), content_type="application/cbor")
+            failure = {"code": error.code, "message": str(error), "retryable": error.retryable}
+            return web.json_response(
+                {"error": failure}, status=error.status if isinstance(error, GatewayError) else 503
+            )
+        return web.Response(body=encode(document), content_type="application/cbor")
 
 
 @asynccontextmanager

@@ -46,7 +46,7 @@ class MemoryLeaseStore:
 
     def __init__(self, lease: MemoryLease):
         self._lease = lease
-        self._told = 0
+        self._seen_version = 0
 
     async def read(self) -> LeaseRecord | None:
         """Return the record, or None before the first write."""
@@ -58,4 +58,4 @@ class MemoryLeaseStore:
 
     async def changed(self) -> None:
         """Wait until the record has been written since the last call."""
-        self._told = await self._lease.written_after(self._told)
+        self._seen_version = await self._lease.written_after(self._seen_version)

@@ -92,13 +92,13 @@ class MemoryDiscovery:
 
     def __init__(self, network: MemoryNetwork):
         self._network = network
-        self._kept: dict[str, ValueValidator] = {}
+        self._validators: dict[str, ValueValidator] = {}
         self.values: dict[str, bytes] = {}
         self.provided: set[str] = set()
         self.heard_by: int | None = None
 
     def register_key(self, key: str, validator: ValueValidator) -> None:
-        self._kept[key] = validator
+        self._validators[key] = validator
 
     async def provide(self, key: str) -> None:
         self.provided.add(key)
@@ -118,7 +118,7 @@ class MemoryDiscovery:
 
     def take(self, key: str, value: bytes) -> None:
         """Store a value if it passes the key's validator and is at least as new as the stored one."""
-        validator = self._kept.get(key)
+        validator = self._validators.get(key)
         if validator is None:
             return
         with suppress(AgentWorldError):
@@ -179,8 +179,8 @@ class MemoryNetwork:
         number = next(self._sequence)
         future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         self._calls[number] = (peer_id, future)
-        late = TimedOut(f"{peer_id} gave no answer in {timeout:g} s")
-        deadline = asyncio.get_running_loop().call_later(timeout, _fail, future, late)
+        timeout_error = TimedOut(f"{peer_id} gave no answer in {timeout:g} s")
+        deadline = asyncio.get_running_loop().call_later(timeout, _fail, future, timeout_error)
 
         def answer(reply: Reply) -> None:
             self._hub.carry(target, self, lambda: _settle(future, reply))
@@ -216,13 +216,13 @@ class MemoryNetwork:
 
     def reachable(self) -> list[MemoryNetwork]:
         """Return this network, followed by all networks that are directly or indirectly connected to it."""
-        found: dict[str, MemoryNetwork] = {self.peer_id: self}
-        waiting = [self]
-        while waiting:
-            new = [peer for peer in self._hub.peers_of(waiting.pop()) if peer.peer_id not in found]
-            found |= {peer.peer_id: peer for peer in new}
-            waiting += new
-        return list(found.values())
+        visited: dict[str, MemoryNetwork] = {self.peer_id: self}
+        frontier = [self]
+        while frontier:
+            new = [peer for peer in self._hub.peers_of(frontier.pop()) if peer.peer_id not in visited]
+            visited |= {peer.peer_id: peer for peer in new}
+            frontier += new
+        return list(visited.values())
 
     def lists(self, peer_id: str) -> bool:
         """Return whether this network dials the peer."""

@@ -12,7 +12,7 @@ from agentworld_client import keys
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent
 from agentworld_core.signing import Ed25519Signer
-from tests.counter import put_in_force, total
+from tests.counter import activate_counter, total
 from tests.e2e.counter import COUNTER, make_counter
 from tests.e2e.kube import PATIENCE_SECONDS, Namespace, RunningWorld, world
 from tests.e2e.test_keys import active
@@ -51,7 +51,7 @@ def test_the_module_of_the_genesis_runs_and_is_upgraded_while_actions_flow(
     url = aurora.gateway_url()
     with Traffic(url) as traffic:
         promised = asyncio.run(add(url))
-        asyncio.run(put_in_force(url, signer, "1.1.0"))
+        asyncio.run(activate_counter(url, signer, "1.1.0"))
         promised += asyncio.run(add(url))
     assert asyncio.run(total(url)) == [2 * ADDS, 2 * ADDS]
     assert_each_once(url, [*traffic.committed, *promised])

@@ -130,7 +130,7 @@ def texts(source: ast.Module) -> Iterator[str]:
             yield node.value
 
 
-def test_whatever_people_are_told_to_delete_or_overwrite_has_a_case_in_which_nothing_is_lost() -> None:
+def test_every_destructive_advice_is_listed_with_a_test_or_as_harmless() -> None:
     found = [
         (path.relative_to(ROOT), text)
         for part in ("node", "operator")

@@ -49,7 +49,7 @@ def edit_statuses(harness: Harness, edit: Callable[[NodeStatus], dict[str, Any]]
 # Unknown is not healthy
 
 
-async def test_a_world_of_which_no_node_answers_is_degraded_and_otherwise_unknown() -> None:
+async def test_unreachable_world_is_degraded_and_its_other_conditions_are_unknown() -> None:
     harness = await running(4)
     harness.nodes.unreachable = list(harness.nodes.nodes)
     await harness.once()
@@ -57,7 +57,7 @@ async def test_a_world_of_which_no_node_answers_is_degraded_and_otherwise_unknow
     assert {condition(harness, kind) for kind in OBSERVED} == {("Unknown", "NodesUnreachable")}
 
 
-async def test_the_nodes_of_an_invalid_world_are_not_polled_and_so_are_unknown() -> None:
+async def test_conditions_are_unknown_while_an_invalid_spec_prevents_polling() -> None:
     harness = await running(4)
     harness.kube.merge("Validator", "aurora-1", {"spec": {"weight": 0}})
     harness.nodes.unreachable = NAMES[:2]
@@ -70,14 +70,14 @@ async def test_the_nodes_of_an_invalid_world_are_not_polled_and_so_are_unknown()
 
 
 @pytest.mark.parametrize(("replicas", "expected"), [(4, "False"), pytest.param(7, "True", marks=pytest.mark.slow)])
-async def test_fault_tolerance_counts_the_validators_that_are_away(replicas: int, expected: str) -> None:
+async def test_fault_tolerance_accounts_for_unreachable_validators(replicas: int, expected: str) -> None:
     harness = await running(replicas)
     harness.nodes.unreachable = ["aurora-1"]
     await harness.once()
     assert condition(harness, "FaultTolerant")[0] == expected
 
 
-async def test_a_revocation_that_a_paused_world_does_not_sign_has_not_converged() -> None:
+async def test_revocation_is_pending_while_the_world_is_paused() -> None:
     harness = await running(4)
     key_id = harness.status("MembershipKey", "aurora-1")["activeKeyId"]
     harness.apply("World", "aurora", paused=True)
@@ -107,7 +107,7 @@ async def test_a_mistyped_key_id_does_not_become_a_pending_revocation(cause: str
     assert mistyped["keyId"] not in message(harness, "RevocationsConverged")
 
 
-async def test_a_wrong_clock_is_reported_once() -> None:
+async def test_clock_skew_is_reported_once_for_the_skewed_node() -> None:
     harness = await running(4)
     ahead_ms = {"aurora-2": 600_000}
 
@@ -191,7 +191,7 @@ async def test_a_long_rollout_that_makes_progress_is_not_overdue() -> None:
     assert harness.now_ms - began_ms > FIVE_MINUTES_MS
 
 
-async def test_on_one_machine_an_overdue_wait_is_a_note_until_it_ends(
+async def test_supervisor_reports_an_overdue_wait_as_a_note_until_it_ends(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(FakeProcess, "started_recently", False)
@@ -211,14 +211,14 @@ async def test_on_one_machine_an_overdue_wait_is_a_note_until_it_ends(
 # Reasons name the actual cause
 
 
-async def test_a_protocol_upgrade_that_waits_is_not_a_refused_removal() -> None:
+async def test_pending_protocol_upgrade_is_reported_as_upgrade_pending() -> None:
     harness = await running(4)
     upgrade_with_an_old_validator(harness)
     await harness.once()
     assert (condition(harness, "Progressing"), condition(harness, "Degraded")) == (("True", "UpgradePending"), HEALTHY)
 
 
-async def test_a_refused_weight_is_not_a_refused_removal() -> None:
+async def test_refused_weight_change_is_reported_as_change_refused() -> None:
     harness = await running(4)
     harness.nodes.unreachable = ["aurora-1"]
     harness.apply("Validator", "aurora-1", weight=5)
@@ -230,7 +230,7 @@ async def test_a_refused_weight_is_not_a_refused_removal() -> None:
 
 
 @pytest.mark.slow
-async def test_a_pod_that_is_created_after_the_pass_began_is_restarting() -> None:
+async def test_pod_created_during_the_reconcile_counts_as_restarting() -> None:
     """The pod's creation timestamp is later than the time that the operator read at the start of the reconcile."""
     harness = await running(4)
     harness.context = dataclasses.replace(harness.context, now_ms=lambda: harness.now_ms - 1500)
@@ -241,7 +241,7 @@ async def test_a_pod_that_is_created_after_the_pass_began_is_restarting() -> Non
     assert condition(harness, "Progressing") == HEALTHY
 
 
-async def test_a_node_that_stops_before_the_list_of_pods_shows_it_is_restarting() -> None:
+async def test_stopping_node_counts_as_restarting_before_its_pod_shows_it() -> None:
     harness = await running(4)
     stopping = {"sync_state": "lagging", "sync_reason": "stopping"}
     edit_statuses(harness, lambda status: stopping if status.node_id == "aurora-0" else {})
@@ -250,7 +250,7 @@ async def test_a_node_that_stops_before_the_list_of_pods_shows_it_is_restarting(
 
 
 @pytest.mark.slow
-async def test_validators_that_lack_their_quorum_during_a_restart_are_no_fault() -> None:
+async def test_quorum_loss_during_a_restart_does_not_degrade_the_world() -> None:
     harness = await running(3)
     waiting = {"sync_state": "lagging", "sync_reason": NOT_COMPARED}
     edit_statuses(harness, lambda _status: waiting if set(NAMES[:3]) - set(harness.nodes.nodes) else {})
@@ -263,7 +263,7 @@ async def test_validators_that_lack_their_quorum_during_a_restart_are_no_fault()
 # Reconciles that cannot poll the nodes, and the wait for the genesis
 
 
-async def test_a_supervisor_whose_pass_fails_does_not_vouch_for_the_nodes(
+async def test_supervisor_reports_unknown_conditions_after_a_failed_reconcile(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     machine, supervisor = OneMachine(tmp_path, declared(world(4))), Supervisor(tmp_path)
@@ -278,7 +278,7 @@ async def test_a_supervisor_whose_pass_fails_does_not_vouch_for_the_nodes(
     assert {statuses[kind] for kind in (*OBSERVED, "Ready", "QuorumAvailable")} == {"Unknown"}
 
 
-async def test_a_genesis_that_the_peers_do_not_deliver_is_overdue() -> None:
+async def test_genesis_fetch_from_peers_has_a_deadline_but_the_card_exchange_has_none() -> None:
     harness = await with_card()
     harness.now_ms += FIVE_MINUTES_MS
     await harness.once()
@@ -314,7 +314,7 @@ async def test_retrying_a_failed_canary_does_not_restart_the_deadline(monkeypatc
 
 
 @pytest.mark.parametrize(("field", "pod"), [("gateway", "aurora-gateway-1"), ("observers", "aurora-observer-1")])
-async def test_a_gateway_or_observer_that_never_gets_ready_is_reported(field: str, pod: str) -> None:
+async def test_gateway_or_observer_that_never_becomes_ready_is_reported(field: str, pod: str) -> None:
     harness = await running(1)
     harness.nodes.slow_sync = [pod]
     harness.apply("World", "aurora", **{field: {"replicas": 2}})
@@ -330,7 +330,7 @@ async def test_a_gateway_or_observer_that_never_gets_ready_is_reported(field: st
 
 
 @pytest.mark.parametrize("service", ["aurora-gateway", "aurora-0-p2p"])
-async def test_a_load_balancer_that_gives_no_address_is_reported(service: str) -> None:
+async def test_load_balancer_without_an_address_is_reported(service: str) -> None:
     if service == "aurora-gateway":
         harness = await running(1, gateway={"service": {"type": "LoadBalancer"}})
     else:

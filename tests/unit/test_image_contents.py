@@ -21,7 +21,7 @@ def tar(files: dict[str, str | bytes]) -> bytes:
     return data.getvalue()
 
 
-def test_it_names_packages_of_debian_and_python_and_what_is_compiled_into_them(tmp_path: Path) -> None:
+def test_components_include_debian_python_and_bundled_packages_but_not_deleted_ones(tmp_path: Path) -> None:
     site = "opt/agent-world/lib/python3.11/site-packages"
     openssl = {"components": [{"name": "openssl", "version": "4.0", "purl": "pkg:generic/openssl@4.0?download_url=x"}]}
     base = tar(

@@ -39,7 +39,7 @@ def run_pytest(directory, run, *arguments):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("processes", ["0", "2"])
-def test_a_second_run_takes_all_tests_that_have_not_passed(tmp_path, processes):
+def test_second_run_selects_only_the_tests_that_have_not_passed(tmp_path, processes):
     (tmp_path / "test_sample.py").write_text(SAMPLE)
     assert run_pytest(tmp_path, "first", "-n", processes, "--record-passed=passed").returncode == 1
 

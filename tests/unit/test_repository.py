@@ -91,7 +91,7 @@ def sleeps(nodes: Iterable[ast.AST]) -> Iterator[int]:
             yield node.lineno
 
 
-def test_core_imports_only_what_is_pure() -> None:
+def test_core_imports_only_allowlisted_pure_modules() -> None:
     impure = [
         f"{place(path, line)} imports {module}"
         for path, nodes in parsed("node/agentworld_core")
@@ -101,7 +101,7 @@ def test_core_imports_only_what_is_pure() -> None:
     assert not impure, "agentworld_core must not know clock, chance or input and output\n" + "\n".join(impure)
 
 
-def test_core_does_not_reach_for_chance_by_another_name() -> None:
+def test_core_does_not_generate_keys_or_random_bytes() -> None:
     """`cryptography` and `nacl` are allowed imports, but their randomness may be used only outside the core."""
     generated = [
         place(path, node.lineno)
@@ -112,7 +112,7 @@ def test_core_does_not_reach_for_chance_by_another_name() -> None:
     assert not generated, "keys are made in the shell, core is given them\n" + "\n".join(generated)
 
 
-def undetermined(node: ast.AST) -> Iterator[str]:
+def nondeterminism(node: ast.AST) -> Iterator[str]:
     """Yield a description of each way in which a syntax node could differ between machines, processes or runs."""
     iterated: list[ast.expr] = []
     if isinstance(node, ast.Constant) and isinstance(node.value, float | complex):
@@ -138,12 +138,12 @@ def test_core_does_not_depend_on_floats_or_on_the_order_of_sets() -> None:
         f"{path.relative_to(ROOT)}: {what}"
         for path, nodes in parsed("node/agentworld_core")
         for node in nodes
-        for what in undetermined(node)
+        for what in nondeterminism(node)
     }
     assert found == allowed, "every node must come to the same state\n" + "\n".join(sorted(found - allowed))
 
 
-def test_operator_folder_is_not_a_package() -> None:
+def test_operator_directory_is_not_a_package() -> None:
     assert not (ROOT / "operator" / "__init__.py").exists(), "it would hide the standard library's operator"
 
 
@@ -157,7 +157,7 @@ def test_tests_do_not_sleep_in_real_time() -> None:
     assert not sleeping, "wait on a condition with a deadline (tests/unit has virtual time)\n" + "\n".join(sleeping)
 
 
-def test_loops_that_wait_can_be_cancelled() -> None:
+def test_while_loops_do_not_use_wait_for() -> None:
     """In Python 3.11, wait_for swallows a cancellation that arrives just as the awaited task completes."""
     forgetful = [
         place(path, node.lineno)
@@ -180,7 +180,7 @@ def test_errors_are_not_swallowed() -> None:
     assert not silent, "handle it, log it, or name it with contextlib.suppress\n" + "\n".join(silent)
 
 
-def test_no_work_is_left_unfinished() -> None:
+def test_no_file_has_a_marker_for_unfinished_work() -> None:
     found = []
     for path in tracked_files():
         if path.name == "go.sum" or b"\0" in (content := path.read_bytes())[:8192]:
@@ -191,7 +191,7 @@ def test_no_work_is_left_unfinished() -> None:
     assert not found, "\n".join(found)
 
 
-def test_links_between_documents_lead_somewhere() -> None:
+def test_relative_markdown_links_resolve() -> None:
     pages = {path: outside_code(path.read_text(encoding="utf-8")) for path in tracked_files() if path.suffix == ".md"}
     dead = []
     for path, text in pages.items():
@@ -203,7 +203,7 @@ def test_links_between_documents_lead_somewhere() -> None:
 
 
 @pytest.mark.parametrize("lock", ["node", "libp2p", "operator", "dev"])
-def test_locks_satisfy_what_the_project_asks_for(lock: str) -> None:
+def test_lock_files_satisfy_the_requirements_in_pyproject(lock: str) -> None:
     """If a requirement is edited without `make lock`, the installed version may not satisfy it."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     pins = locked_versions(lock)
@@ -213,14 +213,14 @@ def test_locks_satisfy_what_the_project_asks_for(lock: str) -> None:
 
 
 @pytest.mark.parametrize("lock", ["node", "libp2p", "operator", "build"])
-def test_locks_agree_with_each_other(lock: str) -> None:
+def test_lock_files_agree_with_the_dev_lock(lock: str) -> None:
     everything = locked_versions("dev")
     differing = {name: version for name, version in locked_versions(lock).items() if everything.get(name) != version}
     assert not differing, f"run make lock: requirements/{lock}.lock differs from dev.lock in {differing}"
 
 
 @pytest.mark.parametrize("lock", ["node", "libp2p", "operator", "build", "dev"])
-def test_every_locked_package_has_a_hash_and_no_address(lock: str) -> None:
+def test_every_locked_package_has_a_hash_and_no_url(lock: str) -> None:
     """The package index is a setting of the installing machine, so lock files must not name one."""
     text = (ROOT / "requirements" / f"{lock}.lock").read_text(encoding="utf-8")
     assert "://" not in text

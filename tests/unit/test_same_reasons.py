@@ -31,7 +31,9 @@ SITUATIONS: dict[str, tuple[dict[str, Any], str, str]] = {
 
 
 @pytest.mark.parametrize("name", few_of(SITUATIONS, 2))
-async def test_both_homes_give_the_same_reasons(tmp_path: Path, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_supervisor_and_operator_report_the_same_conditions(
+    tmp_path: Path, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(FakeProcess, "started_recently", False)
     happens, kind, reason = SITUATIONS[name]
     machine = OneMachine(tmp_path, declared(resource("World", "aurora", validators={"replicas": 4}, **SPEC)))

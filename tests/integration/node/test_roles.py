@@ -25,7 +25,7 @@ from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from agentworld_node.sync.blobs import GET_CONTENT
 from agentworld_node.sync.state_sync import GET_SNAPSHOT, SnapshotOffer
 from agentworld_sandbox import WasmSandbox
-from tests.counter import put_in_force, total
+from tests.counter import activate_counter, total
 from tests.integration.node.cluster_of_nodes import Cluster, NodeProcess, cluster, until
 from tests.integration.node.test_processes import all_blocks, check_history
 from tests.unit.node.conftest import ALONE
@@ -131,7 +131,7 @@ async def test_no_action_is_lost_with_dishonest_peers_killed_nodes_and_a_wiped_d
         for name in LISTED:
             configure(material, world[name])
         await world.start(*LISTED)
-        await put_in_force(world["g0"].url, signer("gov"), "1.0.0")
+        await activate_counter(world["g0"].url, signer("gov"), "1.0.0")
         await world.same_head(*LISTED)
         await start_with_dishonest_peers(world, world["o0"])
 
