@@ -1,9 +1,9 @@
-# Cases for `promtool test rules`: what Prometheus reads of nodes and operators, and which alerts follow.
+# Cases for `promtool test rules`: time series of nodes and operators, and the alerts that they must raise.
 rule_files: [../../charts/agent-world/files/alerts.yaml]
 evaluation_interval: 1m
 
 tests:
-  - name: all is well
+  - name: a healthy world raises no alert
     interval: 1m
     input_series:
       - {series: 'agentworld_stalled{namespace="a",agentworld_dev_world="w",pod="w-0"}', values: 0x100}
@@ -28,7 +28,7 @@ tests:
       - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 50m, exp_samples: []}
       - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 100m, exp_samples: []}
 
-  - name: each trouble is told once, with who has it
+  - name: each problem raises one alert that names the affected world or pod
     interval: 1m
     input_series:
       - {series: 'agentworld_stalled{namespace="a",agentworld_dev_world="w",pod="w-0"}', values: 1x30 0x70}
@@ -82,7 +82,7 @@ tests:
                 Run `kubectl describe aw w -n a`. The condition Moving says what the validators wait for and what to do.
                 No committed action is lost.
 
-  - name: proofs of two votes count for a day, also when the pods are replaced meanwhile
+  - name: equivocation evidence raises an alert for a day, even if the pods are replaced
     interval: 10m
     input_series:
       - {series: 'agentworld_evidence{namespace="a",agentworld_dev_world="w",pod="w-0",instance="1"}', values: 0x10 1x50}
@@ -93,7 +93,7 @@ tests:
       - {expr: 'count(ALERTS{alertname="ConflictingVotes"})', eval_time: 12h, exp_samples: [{value: 1}]}
       - {expr: 'count(ALERTS{alertname="ConflictingVotes"})', eval_time: 27h, exp_samples: []}
 
-  - name: the newest copy of a world counts, and only where there is a bucket
+  - name: the backup alert uses the newest backup and ignores worlds without a bucket
     interval: 1m
     input_series:
       - {series: 'agentworld_bucket_age_seconds{namespace="a",agentworld_dev_world="late",pod="x-0"}', values: 0+60x300}
@@ -119,7 +119,7 @@ tests:
         eval_time: 20m
         exp_samples: [{labels: '{alertname="PruningSuspended", agentworld_dev_world="x"}', value: 1}]
 
-  - name: an operator that is gone is missed, one that was never there is not
+  - name: an operator that disappears raises an alert
     interval: 1m
     input_series:
       - {series: 'agentworld_operator_worlds{namespace="o",pod="op"}', values: 2x30}

@@ -1,4 +1,4 @@
-"""A real API server with nothing behind it: etcd and kube-apiserver on loopback, no nodes, no controllers."""
+"""Run a real etcd and kube-apiserver on loopback, without nodes or controllers."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from localcluster.kubernetes_tools import Toolset
 
 PATIENCE_SECONDS = 300
-PAUSE = 0.05  # between two looks
+PAUSE = 0.05
 JSON = "application/json"
 GROUP = "/apis/agentworld.dev/v1alpha1"
 DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
@@ -33,7 +33,7 @@ DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
 
 @dataclass(frozen=True)
 class Answer:
-    """An HTTP answer of the API server."""
+    """An HTTP response from the API server."""
 
     code: int
     body: dict[str, Any]
@@ -45,13 +45,13 @@ class Answer:
 
 @dataclass(frozen=True)
 class ApiServer:
-    """Speaks JSON with an API server as its administrator."""
+    """A JSON client for an API server, authenticated as its administrator."""
 
     url: str
     token: str
 
     def kubeconfig(self, certificate: Path, *, token: str = "", namespace: str = "default") -> dict[str, Any]:
-        """What somebody with this token, or the administrator, reads to reach it."""
+        """Return a kubeconfig for this server that uses the given token, or by default the administrator's."""
         return {
             "clusters": [{"name": "c", "cluster": {"server": self.url, "certificate-authority": str(certificate)}}],
             "users": [{"name": "u", "user": {"token": token or self.token}}],
@@ -62,13 +62,16 @@ class ApiServer:
     def call(
         self, method: str, path: str, body: Any = None, *, content: str = JSON, accept: str = JSON, user: str = ""
     ) -> Answer:
-        """Sends one request, as another user if need be; refusals are answers; OSError when nobody answers."""
+        """Send a request, impersonating ``user`` if given, and return the response even if it is an HTTP error.
+
+        Raises OSError if the server is unreachable.
+        """
         headers = {"Authorization": f"Bearer {self.token}", "Content-Type": content, "Accept": accept}
         if user:
             headers["Impersonate-User"] = user
         data = None if body is None else json.dumps(body).encode()
         request = urllib.request.Request(self.url + path, method=method, data=data, headers=headers)
-        # The certificate was made by the server for itself a moment ago, and the connection stays on loopback.
+        # We skip verification: the server has just generated a self-signed certificate, and we connect over loopback.
         trusting = urllib.request.HTTPSHandler(context=ssl._create_unverified_context())
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), trusting)
         try:
@@ -79,7 +82,7 @@ class ApiServer:
                 return Answer(error.code, _object(error.read()))
 
     def apply(self, path: str, manifest: dict[str, Any]) -> Answer:
-        """Server-side apply under a field manager of its own."""
+        """Apply a manifest with server-side apply, as the field manager ``tests``."""
         query = "?fieldManager=tests&force=true&fieldValidation=Strict"
         return self.call("PATCH", path + query, manifest, content="application/apply-patch+yaml")
 
@@ -96,7 +99,7 @@ def _object(text: bytes) -> dict[str, Any]:
 def running(
     command: list[str], log: Path, environment: dict[str, str] | None = None
 ) -> Iterator[subprocess.Popen[bytes]]:
-    """Run a process until the block ends, with its output in a log file."""
+    """Run a process until the context exits, with its output in a log file."""
     with (
         log.open("wb") as output,
         subprocess.Popen(command, env=environment, stdout=output, stderr=output, cwd=log.parent) as process,
@@ -104,15 +107,16 @@ def running(
         try:
             yield process
         finally:
-            # Nothing is kept, and a graceful shutdown of kube-apiserver would wait for open watches.
+            # The data is disposable, and a graceful shutdown of kube-apiserver would wait for open watches.
             process.kill()
 
 
 @contextlib.contextmanager
 def api_server(toolset: Toolset, home: Path, *options: str) -> Iterator[ApiServer]:
-    """Runs an API server as long as the block; raises with the end of its log when it does not come up.
+    """Run etcd and kube-apiserver until the context exits, with their files in ``directory``.
 
-    Of an option that is given twice the last one counts.
+    ``options`` are appended to the server's command line, so they override the defaults. If the server does not become
+    ready, an AssertionError with the end of its log is raised.
     """
     etcd_url, peer_url = f"http://127.0.0.1:{free_port()}", f"http://127.0.0.1:{free_port()}"
     storage = [
@@ -127,7 +131,7 @@ def api_server(toolset: Toolset, home: Path, *options: str) -> Iterator[ApiServe
 
 @contextlib.contextmanager
 def api_server_over(etcd_urls: Sequence[str], toolset: Toolset, home: Path, *options: str) -> Iterator[ApiServer]:
-    """Runs an API server that keeps its objects in an etcd that is there; raises as ``api_server`` does."""
+    """Like ``api_server``, but use an etcd cluster that is already running."""
     port, token = free_port(), secrets.token_hex(16)
     (home / "tokens.csv").write_text(f"{token},admin,1,system:masters\n")
     key = home / "service-accounts.key"
@@ -166,7 +170,7 @@ def _wait_until_ready(api: ApiServer, process: subprocess.Popen[bytes], log: Pat
 
 
 def wait_until(condition: Callable[[], bool], otherwise: str) -> None:
-    """Returns as soon as the condition holds, and fails when it does not in time."""
+    """Poll until the condition holds. On timeout, fail with ``otherwise`` as the message."""
     deadline = time.monotonic() + PATIENCE_SECONDS
     while not condition():
         assert time.monotonic() < deadline, f"{otherwise} after {PATIENCE_SECONDS} s"
@@ -178,7 +182,7 @@ def plural(kind: str) -> str:
 
 
 def install_definitions(api: ApiServer) -> None:
-    """Applies our three definitions and returns when they are served."""
+    """Apply our three CRDs and wait until the API server serves them."""
     for kind in FILES:
         definition = crd(kind)
         answer = api.apply(f"{DEFINITIONS}/{definition['metadata']['name']}", definition)

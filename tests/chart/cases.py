@@ -1,4 +1,4 @@
-"""Manifests, good and bad, and what a real API server and ``check_change`` say about the bad ones."""
+"""Valid and invalid manifests, with the errors that a real API server and ``check_change`` must report."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ HASH = "ab" * 32
 
 @dataclass(frozen=True)
 class Case:
-    """A manifest that is created, or written over another; `says` is part of the refusal, empty when it is taken."""
+    """A manifest to create, or to apply as an update of ``before``.
+
+    ``says`` is a fragment of the expected error. It is empty if the manifest must be accepted.
+    """
 
     name: str
     manifest: dict[str, Any]
@@ -67,6 +70,7 @@ def condition(name: str, status: str) -> dict[str, Any]:
 
 
 def begun(spec: dict[str, Any], **status: Any) -> dict[str, Any]:
+    """Return a World with the given spec and status fields."""
     return resource("World", "aurora", spec, status)
 
 
@@ -312,7 +316,7 @@ FORMATS = [
 
 CASES = [*WORLDS_TAKEN, *WORLDS_REFUSED, *VALIDATORS, *KEYS, *FORMATS]
 
-# The largest things the schema allows, against the CEL cost budget at run time and the size of stored objects.
+# The largest objects that the schema allows. They must fit the runtime CEL cost budget and the object size limit.
 LARGEST = [
     Case("most revocations at once", key(revoked=[{"keyId": f"{n:032x}", "reason": "r" * 256} for n in range(256)]),
          before=key(revoked=[{"keyId": f"{n:032x}", "reason": "r" * 256} for n in range(255)])),

@@ -1,6 +1,6 @@
-"""Our resource definitions as data, and what their schemas say of a manifest.
+"""Load our CRDs and validate statuses against their schemas.
 
-Their rules (CEL) and defaults are judged by a real API server alone, in ``test_api_server.py``.
+CEL rules and defaults need a real API server and are tested in ``test_api_server.py``.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ def schema(kind: str) -> dict[str, Any]:
 
 
 def rules(node: dict[str, Any]) -> Iterator[str]:
-    """The messages of all CEL rules in a schema."""
+    """Yield the messages of all CEL rules in a schema."""
     yield from (rule["message"] for rule in node.get("x-kubernetes-validations", []))
     below = [*node.get("properties", {}).values(), node.get("items"), node.get("additionalProperties")]
     for child in filter(None, below):
@@ -38,7 +38,7 @@ def rules(node: dict[str, Any]) -> Iterator[str]:
 
 
 def status_errors(kind: str, status: dict[str, Any]) -> list[str]:
-    """Why an API server would refuse a status, or drop a part of it."""
+    """Return the reasons why an API server would reject a status or prune fields from it."""
     return [f"{error.json_path}: {error.message}" for error in _checker(kind).iter_errors(status)]
 
 
@@ -48,7 +48,7 @@ def _checker(kind: str) -> Any:
 
 
 def _closed(node: dict[str, Any]) -> dict[str, Any]:
-    """The same schema, which refuses what an API server drops."""
+    """Return a copy of the schema that rejects unknown fields, which an API server would silently prune."""
     closed = dict(node)
     if "properties" in node:
         closed["properties"] = {name: _closed(child) for name, child in node["properties"].items()}

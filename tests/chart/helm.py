@@ -1,4 +1,4 @@
-"""Runs helm on our chart and reads what it renders."""
+"""Run helm on our chart and inspect the rendered objects."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ from tests.chart.crd import ROOT
 CHART = ROOT / "charts" / "agent-world"
 RELEASE, NAMESPACE = "r", "agents"
 NAME = f"{RELEASE}-agent-world"
-# Name of a values file in ci/ without its suffix; empty for the chart's own values.
+# The values files in ci/, without their suffix. The empty string stands for the chart's defaults.
 VALUES = ["", *sorted(path.name.removesuffix("-values.yaml") for path in (CHART / "ci").glob("*-values.yaml"))]
-FOREIGN = "monitoring.coreos.com/v1"  # the API of the Prometheus operator, whose definitions are not here
+FOREIGN = "monitoring.coreos.com/v1"  # the Prometheus operator's API, whose CRDs the tests do not have
 TIMEOUT_SECONDS = 300
 
 Manifest = dict[str, Any]
@@ -65,7 +65,7 @@ def arguments(values: str, *settings: str) -> list[str]:
 
 
 def only(objects: list[Manifest], kind: str, name: str = "") -> Manifest:
-    """Returns the one object of a kind, or of a kind and name."""
+    """Return the single object of a kind, optionally filtered by name. Fail unless there is exactly one."""
     found = [o for o in objects if o["kind"] == kind and (not name or o["metadata"]["name"] == name)]
     assert len(found) == 1, f"{len(found)} objects of kind {kind} {name}"
     return found[0]
@@ -76,7 +76,7 @@ def of_kind(objects: list[Manifest], *kinds: str) -> list[Manifest]:
 
 
 def pods(objects: list[Manifest]) -> dict[str, Manifest]:
-    """Returns every pod spec by the name of what it belongs to."""
+    """Return the pod spec of each Pod and Deployment, keyed by the object's name."""
     specs = {o["metadata"]["name"]: o["spec"] for o in of_kind(objects, "Pod")}
     specs |= {o["metadata"]["name"]: o["spec"]["template"]["spec"] for o in of_kind(objects, "Deployment")}
     return specs
@@ -86,5 +86,5 @@ def read(path: Path) -> Any:
     return yaml.load(path.read_text(encoding="utf-8"), Loader=_Loader)
 
 
-# libyaml where it is there: the definitions are long.
+# Use libyaml if it is available, because the CRDs are large.
 _Loader: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)

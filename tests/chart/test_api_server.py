@@ -1,4 +1,4 @@
-"""A real API server takes the definitions (structure, CEL cost) and judges manifests by them."""
+"""A real API server accepts our CRDs (structural schema, CEL cost) and validates manifests against them."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def create(server: ApiServer, manifest: dict[str, Any], status: dict[str, Any] |
 
 
 def judge(server: ApiServer, case: Case) -> Answer:
-    """Creates the manifest, or creates what is before it and replaces that; leaves nothing behind."""
+    """Create the case's manifest, or create ``before`` and update it. Delete the object and return the response."""
     path = f"{collection(case.manifest)}/{case.manifest['metadata']['name']}"
     try:
         if case.before is None:
@@ -60,7 +60,7 @@ def test_a_manifest_is_taken_or_refused_with_a_sentence(api: ApiServer, case: Ca
 
 def test_every_rule_is_broken_by_a_case() -> None:
     said = [case.says for case in CASES if case.says]
-    # Bounds of durations are one rule at many fields.
+    # Duration bounds are exempt, because one rule is repeated on many fields.
     unbroken = [
         message
         for kind in FILES
@@ -129,7 +129,7 @@ def test_kubectl_get_shows_the_columns(api: ApiServer) -> None:
 
 
 def as_table(server: ApiServer, path: str) -> dict[str, Any]:
-    """The row that kubectl would print, by the names of its columns."""
+    """Return the row that kubectl would print, keyed by column name."""
     answer = server.call("GET", path, accept="application/json;as=Table;v=v1;g=meta.k8s.io")
     names = [column["name"] for column in answer.body["columnDefinitions"]]
     return dict(zip(names, answer.body["rows"][0]["cells"], strict=True))
@@ -160,7 +160,7 @@ def test_scale_changes_the_validators(api: ApiServer) -> None:
 def test_a_status_field_that_the_definitions_do_not_know_is_dropped_and_a_patch_of_nothing_else_changes_nothing(
     api: ApiServer,
 ) -> None:
-    """What the operator goes by when its definitions are of an older release."""
+    """The operator relies on this pruning when the installed CRDs are from an older release."""
     manifest = {
         "apiVersion": "agentworld.dev/v1alpha1",
         "kind": "World",
@@ -181,7 +181,7 @@ def test_a_status_field_that_the_definitions_do_not_know_is_dropped_and_a_patch_
 
 
 def test_pods_that_are_kept_as_they_are_make_no_other_generation_of_their_deployment(api: ApiServer) -> None:
-    """While a roll is held, the operator applies the template of a Deployment as it reads it, with all defaults."""
+    """While a rollout is on hold, the operator applies the stored pod template, including its server defaults."""
     path = "/apis/apps/v1/namespaces/default/deployments/kept-gateway"
     plan = plan_world(world("kept"), [], [])
     desired = follower_deployment(plan, "gateway", Image(reference="node:1"))

@@ -1,4 +1,4 @@
-"""The chart renders, says no to typos, and its parts agree with each other and with its README."""
+"""The chart renders, rejects mistyped values, and is consistent with itself and with its README."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a real API server makes of the chart: its objects, its rights, and its pods under Pod Security."""
+"""The chart on a real API server: its objects, its RBAC permissions, and Pod Security admission of its pods."""
 
 from __future__ import annotations
 
@@ -31,13 +31,14 @@ LEASES = {"apiGroups": ["coordination.k8s.io"], "resources": ["leases"], "verbs"
 
 
 def place(manifest: dict[str, Any]) -> str:
+    """Return the API path of an object."""
     path = PATHS[manifest["kind"]].format(namespace=manifest["metadata"].get("namespace", NAMESPACE))
     return f"{path}/{manifest['metadata']['name']}"
 
 
 @pytest.fixture(scope="module")
 def cluster(api: ApiServer) -> ApiServer:
-    """An API server with the namespaces of our values files; that of the release admits only restricted pods."""
+    """An API server with our values files' namespaces. The release namespace admits only restricted pods."""
     for name, labels in ((NAMESPACE, {"pod-security.kubernetes.io/enforce": "restricted"}), ("staging", {})):
         manifest = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": labels}}
         assert api.apply(f"/api/v1/namespaces/{name}", manifest).code in (200, 201)
@@ -46,7 +47,7 @@ def cluster(api: ApiServer) -> ApiServer:
 
 @pytest.fixture
 def rights(render: Render, cluster: ApiServer, request: pytest.FixtureRequest) -> Iterator[ApiServer]:
-    """The roles and bindings of a values file are in force, by which the server goes a moment after it took them."""
+    """Apply the roles and bindings of a values file, and wait for them to take effect, which is asynchronous."""
     objects = of_kind(render(request.param), "ClusterRole", "ClusterRoleBinding", "Role", "RoleBinding")
     bindings = of_kind(objects, "ClusterRoleBinding", "RoleBinding")
     bound = [binding["metadata"].get("namespace", "elsewhere") for binding in bindings]
@@ -83,7 +84,7 @@ def test_every_object_is_taken(render: Render, cluster: ApiServer, values: str) 
 @pytest.mark.parametrize("values", VALUES)
 def test_pods_are_admitted_where_only_restricted_ones_are(render: Render, cluster: ApiServer, values: str) -> None:
     for name, spec in pods(render(values)).items():
-        # The class is the cluster's own business and does not exist here.
+        # The priority class is provided by the user's cluster and does not exist here.
         bare = {key: value for key, value in copy.deepcopy(spec).items() if key != "priorityClassName"}
         pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": f"{name}-0"}, "spec": bare}
         answer = cluster.call("POST", f"/api/v1/namespaces/{NAMESPACE}/pods?dryRun=All", pod)
@@ -91,7 +92,7 @@ def test_pods_are_admitted_where_only_restricted_ones_are(render: Render, cluste
 
 
 def test_other_pods_are_not_admitted_there(render: Render, cluster: ApiServer) -> None:
-    """Shows that the test above can fail."""
+    """This is the negative control for the previous test: it shows that admission is enforced."""
     spec = copy.deepcopy(pods(render())[NAME])
     spec["containers"][0]["securityContext"]["allowPrivilegeEscalation"] = True
     pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "bad"}, "spec": spec}
@@ -101,6 +102,7 @@ def test_other_pods_are_not_admitted_there(render: Render, cluster: ApiServer) -
 
 
 def may(cluster: ApiServer, verb: str, resource: str, namespace: str, group: str = "") -> bool:
+    """Return whether the operator's service account may perform the verb on the resource."""
     name, _, sub = resource.partition("/")
     attributes = {"verb": verb, "group": group, "resource": name, "subresource": sub, "namespace": namespace}
     review = {
@@ -118,7 +120,7 @@ def role(name: str, *rules: dict[str, Any]) -> dict[str, Any]:
 
 
 def as_operator(cluster: ApiServer, manifest: dict[str, Any]) -> tuple[int, str]:
-    """Applies a manifest with the operator's rights, without effect."""
+    """Apply a manifest as a dry run with the operator's permissions. Return the status code and the message."""
     answer = cluster.call(
         "PATCH",
         f"{place(manifest)}?dryRun=All&fieldManager=operator&force=true",

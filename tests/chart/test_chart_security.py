@@ -1,4 +1,4 @@
-"""Pods of the chart are restricted as Pod Security wants it; its roles hold what is needed and nothing else."""
+"""The chart's pods meet the restricted Pod Security Standard, and its roles grant only the required permissions."""
 
 from __future__ import annotations
 

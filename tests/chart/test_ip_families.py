@@ -1,4 +1,4 @@
-"""Clusters with IPv6 alone, or with both families: a real API server takes all that the operator makes of a World."""
+"""A real API server accepts the objects that the operator creates for a World on IPv6-only and dual-stack clusters."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""What the chart gives Prometheus and Grafana is made on request, finds its targets, and asks for what exists."""
+"""The chart's Prometheus and Grafana objects are opt-in, select their targets, and query only existing metrics."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ KNOWN = {*metrics.METRICS, *monitoring.METRICS, re.sub(r"\W", "_", WORLD_LABEL)}
 
 
 def expressions() -> Iterator[tuple[str, str]]:
-    """Yields what the alerts and the dashboard ask Prometheus for, by where it stands."""
+    """Yield each PromQL expression of the alerts and the dashboard, with the name of its alert, panel or variable."""
     for rule in read(ALERTS)["groups"][0]["rules"]:
         yield rule["alert"], rule["expr"]
     dashboard = json.loads(DASHBOARD.read_text(encoding="utf-8"))
@@ -100,7 +100,7 @@ def test_every_alert_says_what_to_do_and_stands_in_the_manual() -> None:
 
 @pytest.fixture
 def promtool() -> Callable[..., None]:
-    """Runs Prometheus' own judge of rules, which must find nothing wrong."""
+    """Return a function that runs promtool and asserts that it succeeds."""
     found = shutil.which("promtool")
     if found is None:
         pytest.skip("promtool is not on the PATH; on Debian or Ubuntu, run `sudo apt-get install prometheus`")
@@ -125,7 +125,7 @@ def test_prometheus_understands_the_dashboard(promtool: Callable[..., None], tmp
 
 
 def lost(given: Any, kept: Any, place: str = "") -> Iterator[str]:
-    """Yields the places at which something that was given is not kept as it was."""
+    """Yield the paths at which ``kept`` lacks or changes a value of ``given``."""
     if isinstance(given, dict) and isinstance(kept, dict):
         for key, value in given.items():
             yield from lost(value, kept.get(key), f"{place}.{key}")
@@ -137,7 +137,7 @@ def lost(given: Any, kept: Any, place: str = "") -> Iterator[str]:
 
 
 def test_grafana_knows_every_field_of_the_dashboard() -> None:
-    """Its own models of dashboard, panels and queries leave out what they do not know."""
+    """Grafana's SDK models drop unknown fields, so a round trip through them reveals typos."""
     register_default_plugins()
     dashboard = json.loads(DASHBOARD.read_text(encoding="utf-8"))
     stat = next(panel for panel in dashboard["panels"] if panel["type"] == "stat")

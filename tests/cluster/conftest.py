@@ -1,4 +1,4 @@
-"""The tool's modules and command, and what must not remain of a cluster."""
+"""Helpers for testing the development cluster tool in hack/cluster."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ TOOL = REPOSITORY / "hack" / "cluster" / "cluster"
 
 @dataclass(frozen=True)
 class Tool:
-    """The command, with the provider and the name that a test gives it."""
+    """The ``cluster`` command, bound to a cluster name and to extra environment variables."""
 
     name: str
     environment: dict[str, str]
@@ -34,7 +34,7 @@ class Tool:
         return subprocess.CompletedProcess(process.args, process.returncode, output, errors)
 
     def run(self, *words: str) -> str:
-        """Returns standard output; fails the test with everything it printed when the command fails."""
+        """Run the command and return its standard output. If it fails, fail the test with all of its output."""
         done = self.try_run(*words)
         assert done.returncode == 0, f"{words}: {done.returncode}\n{done.stdout}\n{done.stderr}"
         return done.stdout

@@ -1,4 +1,4 @@
-"""Finds what is left of a cluster on this machine, by looking at the machine and not at the tool's records."""
+"""Find the leftovers of a cluster by inspecting the machine, without relying on the tool's process records."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from localcluster.settings import Addresses, folders
 
 
 def read(path: Path) -> str:
-    """A file of /proc, or nothing when its process is gone."""
+    """Return the content of a file in /proc, or an empty string if its process has exited."""
     try:
         return path.read_text(errors="replace")
     except OSError:
@@ -20,7 +20,7 @@ def read(path: Path) -> str:
 
 
 class Remains:
-    """Remembers a running cluster, so that after `down` its traces can be looked for."""
+    """Records a running cluster's addresses and processes, so that its leftovers can be found after `down`."""
 
     def __init__(self, name: str) -> None:
         self.folders = folders(name)
@@ -30,7 +30,11 @@ class Remains:
         self.processes = {pid: stat.start for pid, stat in live_processes() if self._belongs(pid)}
 
     def _belongs(self, pid: int) -> bool:
-        """Components name the state folder, pods have the cluster's control group, the rest has a node's namespaces."""
+        """Return whether a process belongs to the cluster.
+
+        Components have the state directory on their command line, and pods are in the cluster's cgroup. Other processes
+        are in a node's mount namespace, or are socat forwarders for the cluster's host address.
+        """
         process = Path("/proc", str(pid))
         words = read(process / "cmdline").split("\0")
         return (
@@ -46,7 +50,7 @@ class Remains:
         return [f"{pid} {read(Path('/proc', str(pid), 'cmdline'))[:80]}" for pid in {*still, *new}]
 
     def of_mounts(self) -> list[str]:
-        """In any mount namespace of the machine."""
+        """Return the cluster's mounts in all mount namespaces of the machine."""
         tables = {read(Path("/proc", str(pid), "mountinfo")) for pid, _ in live_processes()}
         return [line for table in tables for line in table.splitlines() if str(self.folders.state) in line]
 
@@ -67,7 +71,7 @@ class Remains:
         return [str(path) for path in Path("/sys/fs/cgroup").rglob(f"aw-{self.folders.name}")]
 
     def all(self) -> dict[str, list[str]]:
-        """Everything that is left, by kind; kinds of which nothing is left are not in it."""
+        """Return all leftovers by kind, omitting the kinds that have none."""
         found = {
             "processes": self.of_processes(),
             "mounts": self.of_mounts(),

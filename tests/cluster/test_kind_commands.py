@@ -1,4 +1,4 @@
-"""Where a Docker daemon answers the same commands drive kind: which programs are called, with stand-ins for them."""
+"""If a Docker daemon is available, the cluster tool uses kind. Stub programs record the commands that it runs."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ esac
 
 
 class Machine(StubMachine):
-    """A machine with a Docker daemon, as far as the tool can tell."""
+    """A stub machine on which a Docker daemon appears to be running."""
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)

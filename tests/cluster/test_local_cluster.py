@@ -1,4 +1,4 @@
-"""The local cluster for real: pods run, volumes bind, clusters leave each other alone, and nothing is left behind."""
+"""Real local clusters: pods run, volumes bind, clusters are isolated from each other, and `down` cleans up."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ spec:
 
 @pytest.fixture
 def tool() -> Iterator[Tool]:
-    """A cluster's name that nobody uses; whatever the test leaves under it is taken down."""
+    """The tool with a unique cluster name. The cluster is purged after the test."""
     one = Tool(f"test-a-{os.getpid()}", LOCAL)
     one.run("build")
     yield one
@@ -107,7 +107,7 @@ def test_a_cluster_that_was_down_has_its_objects_and_volumes_again_and_can_grow(
     assert len(tool.run("kubectl", "get", "nodes", "--output=name").split()) == 2
 
     def started_again() -> bool:
-        # What the API server says of the pod may be of the time before, and its container may need more than one start.
+        # The pod's status may be stale from before the restart, and its container may need several starts.
         return tool.try_run("kubectl", "exec", "box", "--", "cat", "/data/log").stdout.startswith("started\n" * 2)
 
     wait_until(started_again, what="the pod, with its volume")
@@ -155,5 +155,5 @@ def test_down_finds_what_a_killed_up_had_started(tool: Tool, step: str) -> None:
     remains = Remains(tool.name)
     assert remains.processes
     tool.run("down")
-    # A command that the killed one ran, such as kubectl, ends by itself.
+    # A child command of the killed `up`, such as kubectl, exits on its own.
     wait_until(lambda: remains.all() == {}, what="the end of all that was started")

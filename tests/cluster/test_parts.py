@@ -1,4 +1,4 @@
-"""The decisions of the tool that need no cluster."""
+"""Unit tests of the cluster tool's modules. They do not start a cluster."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_slots_share_no_port_device_or_address() -> None:
     names = [addresses.bridge for addresses in every]
     names += [addresses.veth(node) for addresses in every for node in range(1, MAX_NODES + 1)]
     assert len(set(names)) == len(names)
-    assert max(len(name) for name in names) <= 15  # what the kernel takes
+    assert max(len(name) for name in names) <= 15  # the kernel's limit for interface names
 
 
 def test_addresses_of_a_slot_lie_in_its_networks() -> None:
@@ -193,7 +193,7 @@ def test_children_end_with_a_leader_that_is_already_gone(processes: Processes) -
 
 def test_what_ends_at_once_is_reported_with_its_last_words(processes: Processes) -> None:
     def start_and_ask() -> None:
-        # On a busy machine this may see the end itself.
+        # On a busy machine, spawn itself may notice the exit and raise.
         processes.spawn("brief", ["bash", "-c", "echo no such luck; exec sleep 0"])
         wait_until(lambda: not processes.alive("brief"), what="its end")
         processes.pid("brief")
@@ -212,7 +212,7 @@ def test_a_lock_file_that_was_removed_meanwhile_is_taken_anew(tmp_path: Path) ->
 
 @pytest.fixture
 def interruptible() -> Iterator[None]:
-    """Ctrl-C is heard of, as at a terminal: who is started in the background ignores it."""
+    """Make SIGINT raise KeyboardInterrupt, as in a terminal. A process started in the background ignores SIGINT."""
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
     yield
     signal.signal(signal.SIGINT, before)
@@ -246,7 +246,7 @@ def test_work_on_a_node_has_ended_when_an_interruption_during_its_start_is_heard
         signal.raise_signal(signal.SIGINT)
 
     def work(_node: Node) -> None:
-        given_up.wait(timeout=0.1)  # long enough that whoever does not wait for the work is seen not to
+        given_up.wait(timeout=0.1)  # long enough to expose a caller that does not wait
         if not given_up.is_set():
             ended.set()
 

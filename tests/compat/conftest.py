@@ -22,7 +22,10 @@ RELEASE_2 = Path(__file__).parent / "release-2"
 
 @dataclass(frozen=True)
 class Relic:
-    """The world of the release, which runs; ``stopped`` is a copy of its data folder as the release has left it."""
+    """A released version's world, running on the current code.
+
+    ``folder`` is its data directory. ``stopped`` is an untouched copy of one node's data directory.
+    """
 
     folder: Path
     stopped: Path
@@ -37,7 +40,7 @@ def release(request: pytest.FixtureRequest) -> Path:
 
 @pytest.fixture(scope="session")
 def stopped(release: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The folder of `agentworld up` as the release has left it; nobody changes it."""
+    """The data directory of `agentworld up` as the release left it. Tests must not modify it."""
     place = tmp_path_factory.mktemp("stopped")
     extract(release / "world.tar.xz", place)
     return place / "world"
@@ -45,7 +48,7 @@ def stopped(release: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="session")
 def relic(stopped: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Relic]:
-    """The same world, going on with the code of today."""
+    """Start a copy of the release's world with the current code."""
     folder = Path(shutil.copytree(stopped, tmp_path_factory.mktemp("relic") / "world", symlinks=True))
     command = [sys.executable, "-m", "agentworld_node"]
     subprocess.run([*command, "up", "--data", folder, "--port", "0", "--detach"], check=True, timeout=300)

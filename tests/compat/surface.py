@@ -1,4 +1,5 @@
-"""The public surface: all names that programs, scripts and dashboards may use, each with how it is called.
+"""The public surface: all names that programs, scripts and dashboards may use, each with its form (usually a
+signature).
 
 ``python surface.py COMMIT...`` adds the names of these releases to surface.json, and writes the schemas of the last one
 to resources.tar.xz. Each release is read from its own checkout, oldest first. If a release changes a recorded form in
@@ -70,13 +71,13 @@ def recorded_python_names() -> Iterator[tuple[str, str]]:
 
 
 def recorded() -> dict[str, str]:
-    """Returns the surface of all releases."""
+    """Return the combined surface of all releases, as recorded in surface.json."""
     groups = json.loads(RECORDED.read_text())
     return {group + name: form for group, names in groups.items() for name, form in names.items()}
 
 
 def is_kept(before: str, after: str | None) -> bool:
-    """True when whoever relies on a form can go on with another one; None is a name that is gone."""
+    """Return whether the form ``after`` is backward compatible with ``before``. None means that the name is gone."""
     if after is None or before in (after, IMPORTED):
         return after is not None
     if not before.endswith(")"):
@@ -92,7 +93,10 @@ def _parse(form: str) -> ast.arguments:
 
 
 def _takes(after: ast.arguments, before: ast.arguments) -> bool:
-    """True when every call with the parameters of before means the same: new ones stand behind and may be left out."""
+    """Return whether every call that fits the old parameters means the same with the new ones.
+
+    Added parameters must be optional and come after the existing ones.
+    """
     old, new = _positional(before), _positional(after)
     for (name, default), (new_name, new_default) in zip_longest(old, new, fillvalue=(None, None)):
         if name is None:
@@ -114,7 +118,7 @@ def _takes(after: ast.arguments, before: ast.arguments) -> bool:
 
 
 def _positional(given: ast.arguments) -> list[tuple[str | None, str | None]]:
-    """Returns names and defaults; a parameter that nobody can name has no name."""
+    """Return the name and default of each positional parameter. Positional-only parameters get an empty name."""
     names = [""] * len(given.posonlyargs) + [each.arg for each in given.args]
     defaults = [None] * (len(names) - len(given.defaults)) + [ast.unparse(each) for each in given.defaults]
     return list(zip(names, defaults, strict=True))
@@ -151,7 +155,7 @@ def _describe(module_path: str, name: str) -> Forms:
 
 
 def _members(name: str, value: type) -> Forms:
-    """Yields what a class and its instances have, but for what Python's own classes give them."""
+    """Yield the public members of a class and its instances, except those inherited from outside this project."""
     if issubclass(value, BaseException):
         yield f"{name}.__mro__", " ".join([name.rpartition(".")[2], *(base.__name__ for base in value.__mro__[1:-2])])
     ours = [each for each in value.__mro__ if each.__module__.startswith("agentworld")]
@@ -168,7 +172,7 @@ def _members(name: str, value: type) -> Forms:
 
 
 def _form(value: Any) -> str:
-    if type(value) in (str, bool):  # limits and times are numbers, and may change
+    if type(value) in (str, bool):  # numbers are limits and timeouts, which may change
         return repr(value)
     if isinstance(value, types.GenericAlias):  # a type alias has a signature only in newer versions of Python
         return "value"
@@ -182,7 +186,7 @@ def _form(value: Any) -> str:
 
 
 class _Other:
-    """A default that has no literal."""
+    """A placeholder for a default value that is not a literal."""
 
     def __repr__(self) -> str:
         return "..."
@@ -197,7 +201,7 @@ def _default(value: Any) -> Any:
 
 
 def _commands() -> Forms:
-    """Yields each command with how many words it needs, and each flag with the values that it takes."""
+    """Yield each CLI command with its allowed argument counts, and each flag with its allowed values."""
     import typer
 
     from agentworld_node import cli
@@ -212,7 +216,7 @@ def _commands() -> Forms:
 
 
 def _flags(name: str, command: Any) -> Forms:
-    """Yields how many words a command takes, its flags, and the same of those below it."""
+    """Yield the allowed argument counts and the flags of a command and of its subcommands."""
     words = [each for each in command.params if each.param_type_name == "argument"]
     fewest = sum(each.required for each in words)
     most = 9 if any(each.nargs == -1 for each in words) else len(words)
@@ -229,7 +233,7 @@ def _flags(name: str, command: Any) -> Forms:
 
 
 def _routes() -> Forms:
-    """Yields each route of a node with the names of its query."""
+    """Yield each HTTP route of a node with the names of its query parameters."""
     from agentworld_node.api import server
 
     document = server.openapi_document(server.OPERATIONS)
@@ -240,7 +244,7 @@ def _routes() -> Forms:
 
 
 def _metrics() -> Forms:
-    """Yields each metric of nodes and of the operator with its type."""
+    """Yield each node metric and operator metric with its type."""
     from agentworld_node import metrics
 
     try:
@@ -255,7 +259,7 @@ def _metrics() -> Forms:
 
 
 def _released(commit: str) -> dict[str, str]:
-    """Returns the surface that a commit had."""
+    """Check out a commit in a temporary worktree and return its surface."""
     with tempfile.TemporaryDirectory() as folder:
         subprocess.run(["git", "worktree", "add", "--detach", folder, commit], check=True, stdout=subprocess.DEVNULL)
         try:
@@ -266,7 +270,7 @@ def _released(commit: str) -> dict[str, str]:
 
 
 def main() -> None:
-    """Records releases, oldest first, or prints the surface of one checkout."""
+    """Record the given releases, oldest first. With ``--in``, print the surface of one checkout instead."""
     if sys.argv[1:2] == ["--in"]:
         checkout = Path(sys.argv[2])
         others = [place for place in sys.path if not any(Path(place).glob("agentworld_[co]*"))]

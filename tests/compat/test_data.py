@@ -1,4 +1,4 @@
-"""Data that a release has written is opened whole, leads to the same state, and goes on."""
+"""Data written by released versions is intact when opened, replays to the same state, and can be continued."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ STATE_ROOTS = {
 }
 """The state root that each release computed at height 10."""
 DENIED_ROOT = "fa4e728def4197a2e790ac8000bf91f9fd5bc664abb923a3ee62b4314f6e04e6"
-"""What it had after a module had denied an action that another module had noted before."""
+"""The state root of release 1 after one module denied an action that another module had already recorded."""
 
 
 def test_a_data_folder_is_whole_and_stays_as_it_is(stopped: Path) -> None:
@@ -86,7 +86,7 @@ async def test_modules_of_protocol_version_3_replay_to_the_same_root(
 
 
 def test_nodes_of_the_release_read_the_configuration_that_is_written_today(stopped: Path) -> None:
-    """A World may name an older image, which refuses fields that it does not know: new ones go into NodeSettings."""
+    """A World may use an older image, which rejects unknown fields. New fields therefore belong in NodeSettings."""
     released = json.loads((stopped / "nodes" / "relic-0" / "config.json").read_text())
     written = NodeConfig(world_id="relic", node_id="relic-0").to_dict()
     assert written.keys() <= released.keys()
@@ -100,14 +100,14 @@ async def test_an_archive_is_imported(release: Path, tmp_path: Path) -> None:
 
 
 def test_a_world_goes_on(release: Path, relic: Relic) -> None:
-    """Whether it takes actions, the client program shows; here that its former blocks are in front of the new ones."""
+    """The client program in test_programs.py checks that the world also accepts new actions."""
     source = DataDirSource(relic.folder / "nodes" / "relic-0" / "data")
     assert asyncio.run(source.block(10)).block.state_root == STATE_ROOTS[release]
     source.close()
 
 
 def test_a_queue_of_alerts_keeps_the_newest_letter_about_each_subject(tmp_path: Path) -> None:
-    """It had ``world_stalled`` waiting for the second webhook, and its end as a dead letter."""
+    """In the stored queue, ``world_stalled`` is pending for the second webhook and its resolution is a dead letter."""
     path = tmp_path / "alerts.sqlite"
     with contextlib.closing(sqlite3.connect(path)) as written:
         written.executescript((RELEASE.parent / "alerts.sql").read_text())

@@ -1,4 +1,4 @@
-"""The installed wasmtime gives the results and uses the fuel that existing worlds were made with."""
+"""The installed wasmtime produces the same results and fuel usage as the version that existing worlds ran on."""
 
 from __future__ import annotations
 

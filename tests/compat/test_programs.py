@@ -1,4 +1,4 @@
-"""Programs that were written for a release, and the commands that scripts call, work with the code of today."""
+"""Programs written for a release, and the commands that scripts call, still work with the current code."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def test_a_change_of_parameters_is_noticed(after: str | None, kept: bool) -> Non
 
 
 def run(words: list[str]) -> Ended:
-    """Runs a command in this process, where it is loaded only once."""
+    """Run a command in this process, so that the CLI is imported only once."""
     output, errors, code = io.StringIO(), io.StringIO(), 0
     with pytest.MonkeyPatch.context() as patch, contextlib.redirect_stdout(output), contextlib.redirect_stderr(errors):
         patch.setattr(sys, "argv", ["agentworld", *words])
@@ -64,7 +64,7 @@ def test_commands_and_routes_keep_flags_codes_and_fields(
     release: Path, relic: Relic, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("AGENTWORLD_GATEWAY", relic.gateway)
-    # Once an earlier test has used a bucket, a command ends its process at once: that would be this run, as a success.
+    # After an earlier test has used a bucket, commands exit through os._exit, which would end pytest with status 0.
     monkeypatch.setattr("os._exit", sys.exit)
     before = {item["command"]: item for item in json.loads((release / "commands.json").read_text())}
     broken = []

@@ -1,4 +1,4 @@
-"""Manifests that were written for a release are accepted, and mean the same."""
+"""Manifests and chart values written for a release are still accepted and mean the same."""
 
 from __future__ import annotations
 
@@ -24,10 +24,13 @@ CHANGED_DEFAULTS = (
     "world.spec.storage.objectStore.pathStyle",
     "world.spec.storage.snapshotInterval",
 )
-"""Those that only new Worlds get: what exists keeps what its genesis says. ``pathStyle`` had no effect."""
+"""Defaults that changed after the first release.
+
+They affect only new Worlds, because existing ones keep the values in their genesis. ``pathStyle`` had no effect.
+"""
 
 SECOND_RELEASE = ("world.spec.observers.service", "world.spec.replay.adaptive")
-"""Fields with a default that the first release did not know."""
+"""Fields with a default that were added in the second release."""
 
 SINCE_THE_FIRST = tuple(
     [f"{place}: default " for place in CHANGED_DEFAULTS] + [f"{place}: an API server" for place in SECOND_RELEASE]
@@ -38,7 +41,7 @@ LARGER = ("maximum", "maxLength", "maxItems", "maxProperties")
 
 
 def unpacked(packed: Path, folder: Path) -> Path:
-    """Returns the folder with the resource definitions of a release."""
+    """Extract a release's resource definitions to a directory and return the directory."""
     extract(packed, folder)
     return folder
 
@@ -51,7 +54,7 @@ def released(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def newest(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The resource definitions and the chart's values of the newest release, which has all that the others had."""
+    """The resource definitions and chart values of the newest release, which include the fields of all earlier ones."""
     return unpacked(RELEASE.parent / "resources.tar.xz", tmp_path_factory.mktemp("newest"))
 
 
@@ -83,7 +86,7 @@ def test_values_of_the_chart_stay_with_type_range_and_default(newest: Path) -> N
 
 
 def resolved(schema: Any, root: Any) -> Any:
-    """Returns a schema with what it refers to in place."""
+    """Return the schema with every ``$ref`` inlined."""
     if isinstance(schema, list):
         return [resolved(item, root) for item in schema]
     if not isinstance(schema, dict):
@@ -94,7 +97,7 @@ def resolved(schema: Any, root: Any) -> Any:
 
 
 def merged(values: Any, changes: Any) -> Any:
-    """Returns the values of a chart with those of somebody who installs it."""
+    """Return a chart's values with a user's overrides merged in."""
     if not isinstance(values, dict) or not isinstance(changes, dict):
         return changes
     return values | {name: merged(values.get(name), item) for name, item in changes.items()}
@@ -109,11 +112,11 @@ def has_rule_for(pattern: str, field: dict[str, Any]) -> bool:
 
 
 def breaks(old: dict[str, Any], new: dict[str, Any], place: str) -> Iterator[str]:
-    """Yields what a manifest for the old schema, or an operator that knows no other, could notice in the new one."""
+    """Yield each schema change that could break a manifest or an operator written for the old schema."""
     for name in sorted(new.get("properties", {}).keys() - old.get("properties", {}).keys()):
         if "default" in new["properties"][name]:
             yield f"{place}.{name}: an API server fills it in, and the released operator rejects it (NoServerDefault)"
-    if isinstance(new.get("default"), dict):  # fields that are new in it mean nothing to an old manifest
+    if isinstance(new.get("default"), dict):  # new fields inside a default do not affect an old manifest
         known = {name: value for name, value in new["default"].items() if name in old.get("properties", {})}
         new = {**new, "default": known}
     if "pattern" in old and "pattern" not in new and has_rule_for(old["pattern"], new):

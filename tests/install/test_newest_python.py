@@ -1,4 +1,4 @@
-"""A world on the newest Python that pyproject.toml names. The other tests run on the oldest one that is there."""
+"""Run a world on the newest Python that pyproject.toml lists. The other tests use the oldest available one."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
-BUILD = Path("build", "newest-python")  # what is there already is used again
+BUILD = Path("build", "newest-python")  # reused across runs
 SECONDS = 600
 
 Run = Callable[..., str]
@@ -46,7 +46,7 @@ def newest_version() -> str:
 
 @pytest.fixture(scope="module")
 def newest_python() -> Path:
-    """The interpreter, from this machine or from conda-forge."""
+    """The newest supported interpreter, from the PATH or installed from conda-forge."""
     version = newest_version()
     here = shutil.which(f"python{version}")
     if here and subprocess.run([here, "-V"], capture_output=True, check=False).returncode == 0:
@@ -66,13 +66,13 @@ def newest_python() -> Path:
 
 @pytest.fixture
 def agentworld(newest_python: Path) -> Run:
-    """The command, installed as for a demo."""
+    """The ``agentworld`` command, installed as for the demo."""
     run("hack/setup", "node", BUILD / "environment", PYTHON=str(newest_python))
     return functools.partial(run, BUILD / "environment" / "bin" / "agentworld")
 
 
 def live(agentworld: Run, folder: Path, *manifests: object) -> str:
-    """Starts a world, acts in it and stops it; returns what `up` has said."""
+    """Start a world, submit an action, verify the world and stop it. Return the output of `up`."""
     data = ("--data", folder / "world")
     try:
         started = agentworld("up", "--detach", "--port", 0, *data, *manifests)
@@ -100,7 +100,7 @@ def test_a_wheel_needs_no_compiler_and_nothing_of_linux_and_names_what_brings_li
     tools = tmp_path / "environment" / "bin"
     run(sys.executable, "-m", "hatchling", "build", "--target", "wheel", "--directory", tmp_path)
     run(newest_python, "-m", "venv", tools.parent)
-    # The versions that were tested, so that what others publish changes nothing here.
+    # Pin the tested versions, so that new upstream releases cannot break this test.
     pins = re.findall(r"^[\w.-]+==\S+", (ROOT / "requirements" / "dev.lock").read_text(), flags=re.MULTILINE)
     (tmp_path / "pins").write_text("\n".join(pins))
     alone = functools.partial(run, PATH=str(tools), PIP_CONSTRAINT=str(tmp_path / "pins"), PYTHONPATH="")

@@ -1,4 +1,4 @@
-"""The Python packages of a release: one command installs them, on machines that its native code is not for, too."""
+"""One pip command installs a release's Python packages, even on platforms that its Rust extension does not support."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("release")
     environment = os.environ | {"VENV": sys.prefix}
     subprocess.run([ROOT / "hack" / "packages", folder], env=environment, check=True)
-    # What is installed here already need not be installed again.
+    # The dependencies are already installed, so we skip them.
     (folder / "node.lock").write_text("--no-index\n")
     return folder
 

@@ -1,4 +1,4 @@
-"""Takes from each Python process that has this folder on its path what Linux has and macOS has not."""
+"""Imitate macOS by hiding Linux-only features from every Python process that has this directory on its path."""
 
 import os
 import socket
@@ -10,7 +10,7 @@ for module, names in (
 ):
     for name in names.split():
         vars(module).pop(name, None)
-os.process_cpu_count = os.cpu_count  # as Python itself has it without sched_getaffinity
+os.process_cpu_count = os.cpu_count  # Python's own fallback without sched_getaffinity
 
 
 def hide_proc(event, arguments):
