@@ -24,8 +24,8 @@ from tests.chart.crd import FILES, crd
 if TYPE_CHECKING:
     from localcluster.kubernetes_tools import Toolset
 
-PATIENCE_SECONDS = 300
-PAUSE = 0.05
+WAIT_TIMEOUT_SECONDS = 300
+POLL_INTERVAL_SECONDS = 0.05
 JSON = "application/json"
 GROUP = "/apis/agentworld.dev/v1alpha1"
 DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
@@ -112,7 +112,7 @@ def running(
 
 
 @contextlib.contextmanager
-def api_server(toolset: Toolset, home: Path, *options: str) -> Iterator[ApiServer]:
+def api_server(toolset: Toolset, directory: Path, *options: str) -> Iterator[ApiServer]:
     """Run etcd and kube-apiserver until the context exits, with their files in ``directory``.
 
     ``options`` are appended to the server's command line, so they override the defaults. If the server does not become
@@ -120,21 +120,21 @@ def api_server(toolset: Toolset, home: Path, *options: str) -> Iterator[ApiServe
     """
     etcd_url, peer_url = f"http://127.0.0.1:{free_port()}", f"http://127.0.0.1:{free_port()}"
     storage = [
-        toolset.path("etcd"), "--name=e", f"--data-dir={home / 'etcd'}", "--unsafe-no-fsync", "--log-level=error",
+        toolset.path("etcd"), "--name=e", f"--data-dir={directory / 'etcd'}", "--unsafe-no-fsync", "--log-level=error",
         f"--listen-client-urls={etcd_url}", f"--advertise-client-urls={etcd_url}",
         f"--listen-peer-urls={peer_url}", f"--initial-advertise-peer-urls={peer_url}",
         f"--initial-cluster=e={peer_url}",
     ]  # fmt: skip
-    with running(storage, home / "etcd.log"), api_server_over([etcd_url], toolset, home, *options) as api:
+    with running(storage, directory / "etcd.log"), api_server_over([etcd_url], toolset, directory, *options) as api:
         yield api
 
 
 @contextlib.contextmanager
-def api_server_over(etcd_urls: Sequence[str], toolset: Toolset, home: Path, *options: str) -> Iterator[ApiServer]:
+def api_server_over(etcd_urls: Sequence[str], toolset: Toolset, directory: Path, *options: str) -> Iterator[ApiServer]:
     """Like ``api_server``, but use an etcd cluster that is already running."""
     port, token = free_port(), secrets.token_hex(16)
-    (home / "tokens.csv").write_text(f"{token},admin,1,system:masters\n")
-    key = home / "service-accounts.key"
+    (directory / "tokens.csv").write_text(f"{token},admin,1,system:masters\n")
+    key = directory / "service-accounts.key"
     key.write_bytes(
         rsa.generate_private_key(public_exponent=65537, key_size=2048).private_bytes(
             Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()
@@ -143,12 +143,12 @@ def api_server_over(etcd_urls: Sequence[str], toolset: Toolset, home: Path, *opt
     server = [
         toolset.path("kube-apiserver"), f"--etcd-servers={','.join(etcd_urls)}", "--bind-address=127.0.0.1",
         f"--secure-port={port}", "--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none",
-        f"--cert-dir={home / 'certificates'}", f"--token-auth-file={home / 'tokens.csv'}", "--authorization-mode=RBAC",
+        f"--cert-dir={directory / 'certificates'}", f"--token-auth-file={directory / 'tokens.csv'}", "--authorization-mode=RBAC",
         "--service-account-issuer=https://tests", f"--service-account-key-file={key}",
         f"--service-account-signing-key-file={key}", "--service-cluster-ip-range=10.97.0.0/16",
         "--disable-admission-plugins=ServiceAccount", *options,
     ]  # fmt: skip
-    log = home / "kube-apiserver.log"
+    log = directory / "kube-apiserver.log"
     with running(server, log) as process:
         api = ApiServer(f"https://127.0.0.1:{port}", token)
         _wait_until_ready(api, process, log)
@@ -171,10 +171,10 @@ def _wait_until_ready(api: ApiServer, process: subprocess.Popen[bytes], log: Pat
 
 def wait_until(condition: Callable[[], bool], otherwise: str) -> None:
     """Poll until the condition holds. On timeout, fail with ``otherwise`` as the message."""
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    deadline = time.monotonic() + WAIT_TIMEOUT_SECONDS
     while not condition():
-        assert time.monotonic() < deadline, f"{otherwise} after {PATIENCE_SECONDS} s"
-        time.sleep(PAUSE)
+        assert time.monotonic() < deadline, f"{otherwise} after {WAIT_TIMEOUT_SECONDS} s"
+        time.sleep(POLL_INTERVAL_SECONDS)
 
 
 def plural(kind: str) -> str:

@@ -32,7 +32,7 @@ def create(server: ApiServer, manifest: dict[str, Any], status: dict[str, Any] |
     return reported
 
 
-def judge(server: ApiServer, case: Case) -> Answer:
+def submit_case(server: ApiServer, case: Case) -> Answer:
     """Create the case's manifest, or create ``before`` and update it. Delete the object and return the response."""
     path = f"{collection(case.manifest)}/{case.manifest['metadata']['name']}"
     try:
@@ -46,8 +46,8 @@ def judge(server: ApiServer, case: Case) -> Answer:
 
 
 @pytest.mark.parametrize("case", [*CASES, *LARGEST], ids=lambda case: case.name)
-def test_a_manifest_is_taken_or_refused_with_a_sentence(api: ApiServer, case: Case) -> None:
-    answer = judge(api, case)
+def test_manifest_is_accepted_or_rejected_with_a_readable_message(api: ApiServer, case: Case) -> None:
+    answer = submit_case(api, case)
     if case.says:
         assert answer.code == 422, answer.message
         assert case.says in answer.message
@@ -58,7 +58,7 @@ def test_a_manifest_is_taken_or_refused_with_a_sentence(api: ApiServer, case: Ca
         assert parse_manifest(answer.body).spec == parse_manifest(case.manifest).spec, "its defaults are ours"
 
 
-def test_every_rule_is_broken_by_a_case() -> None:
+def test_every_cel_rule_has_a_case_that_violates_it() -> None:
     said = [case.says for case in CASES if case.says]
     # Duration bounds are exempt, because one rule is repeated on many fields.
     unbroken = [
@@ -71,11 +71,11 @@ def test_every_rule_is_broken_by_a_case() -> None:
 
 
 @pytest.mark.parametrize("kind", FILES)
-def test_no_field_of_a_spec_is_rejected_with_a_regular_expression(kind: str) -> None:
+def test_spec_schemas_do_not_use_the_pattern_keyword(kind: str) -> None:
     assert '"pattern":' not in json.dumps(schema(kind)["properties"]["spec"])
 
 
-def test_the_examples_are_taken_strictly(api: ApiServer) -> None:
+def test_examples_pass_strict_field_validation(api: ApiServer) -> None:
     for path in [
         *sorted((ROOT / "examples" / "kubernetes").glob("*.yaml")),
         ROOT / "examples" / "modules" / "world.yaml",
@@ -135,7 +135,7 @@ def as_table(server: ApiServer, path: str) -> dict[str, Any]:
     return dict(zip(names, answer.body["rows"][0]["cells"], strict=True))
 
 
-def test_scale_changes_the_validators(api: ApiServer) -> None:
+def test_scale_subresource_changes_the_validator_count(api: ApiServer) -> None:
     manifest = {
         "apiVersion": "agentworld.dev/v1alpha1",
         "kind": "World",
@@ -157,7 +157,7 @@ def test_scale_changes_the_validators(api: ApiServer) -> None:
         api.call("DELETE", path)
 
 
-def test_a_status_field_that_the_definitions_do_not_know_is_dropped_and_a_patch_of_nothing_else_changes_nothing(
+def test_status_patch_with_only_an_unknown_field_is_a_no_op(
     api: ApiServer,
 ) -> None:
     """The operator relies on this pruning when the installed CRDs are from an older release."""
@@ -180,7 +180,7 @@ def test_a_status_field_that_the_definitions_do_not_know_is_dropped_and_a_patch_
         api.call("DELETE", path)
 
 
-def test_pods_that_are_kept_as_they_are_make_no_other_generation_of_their_deployment(api: ApiServer) -> None:
+def test_reapplying_the_stored_pod_template_keeps_the_deployment_generation(api: ApiServer) -> None:
     """While a rollout is on hold, the operator applies the stored pod template, including its server defaults."""
     path = "/apis/apps/v1/namespaces/default/deployments/kept-gateway"
     plan = plan_world(world("kept"), [], [])

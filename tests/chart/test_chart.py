@@ -18,14 +18,14 @@ OLDEST = "1.29.0"  # kubeVersion of Chart.yaml
 
 
 @pytest.mark.parametrize("values", VALUES)
-def test_lint_is_strict_and_clean(helm: Helm, values: str) -> None:
+def test_chart_passes_strict_lint(helm: Helm, values: str) -> None:
     result = helm.run("lint", "--strict", str(CHART), *arguments(values))
     assert result.returncode == 0, result.stdout + result.stderr
 
 
 @pytest.mark.parametrize("values", VALUES)
 @pytest.mark.parametrize("version", [OLDEST, "1.37.0"])
-def test_every_object_is_what_kubernetes_expects(render: Render, values: str, version: str) -> None:
+def test_every_object_matches_its_kubernetes_schema(render: Render, values: str, version: str) -> None:
     for manifest in render(values):
         if manifest["apiVersion"] != FOREIGN:
             kubernetes_validate.validate(manifest, version, strict=True)
@@ -44,7 +44,7 @@ def test_no_two_objects_share_a_name(render: Render, values: str) -> None:
     assert len(names) == len(set(names))
 
 
-def test_the_kubernetes_version_is_the_tested_one() -> None:
+def test_minimum_kubernetes_version_is_the_oldest_tested_one() -> None:
     assert read(CHART / "Chart.yaml")["kubeVersion"] == f">={OLDEST}-0"
 
 
@@ -53,7 +53,7 @@ def test_crds_are_the_same_as_in_the_repository(render: Render) -> None:
     assert rendered == {crd(kind)["metadata"]["name"]: crd(kind)["spec"] for kind in FILES}
 
 
-def test_crds_are_kept_unless_told_otherwise(render: Render) -> None:
+def test_crds_are_kept_on_uninstall_by_default(render: Render) -> None:
     policy = "helm.sh/resource-policy"
     for manifest in of_kind(render(), "CustomResourceDefinition"):
         assert manifest["metadata"]["annotations"] == {policy: "keep"}
@@ -67,7 +67,7 @@ def environment(manifest: dict[str, Any]) -> dict[str, Any]:
     return {entry["name"]: entry.get("value", entry.get("valueFrom")) for entry in container["env"]}
 
 
-def test_the_operator_is_told_where_it_is_and_what_to_run(render: Render) -> None:
+def test_operator_environment_sets_the_namespaces_and_the_node_image(render: Render) -> None:
     told = environment(only(render(), "Deployment"))
     assert told["POD_NAMESPACE"] == {"fieldRef": {"fieldPath": "metadata.namespace"}}
     assert told["NODE_IMAGE"] == "agent-world/node:" + read(CHART / "Chart.yaml")["appVersion"]
@@ -76,14 +76,14 @@ def test_the_operator_is_told_where_it_is_and_what_to_run(render: Render) -> Non
     assert environment(only(render("namespaced"), "Deployment"))["WATCH_NAMESPACES"] == "agents,staging"
 
 
-def test_what_the_user_sets_in_the_environment_replaces_what_the_chart_does(render: Render) -> None:
+def test_user_environment_variables_override_those_of_the_chart(render: Render) -> None:
     container = only(render("full"), "Deployment")["spec"]["template"]["spec"]["containers"][0]
     names = [entry["name"] for entry in container["env"]]
     assert len(names) == len(set(names)), "server-side apply refuses a name that is there twice"
     assert {"name": "LOG_LEVEL", "value": "warning"} in container["env"]
 
 
-def test_the_operator_knows_the_ports_and_readers_for_the_policies_of_nodes(render: Render) -> None:
+def test_operator_receives_the_network_policy_settings_for_nodes(render: Render) -> None:
     told = environment(only(render("full"), "Deployment"))
     options = settings_from({name: value for name, value in told.items() if isinstance(value, str)})
     assert options.api_server_ports == (6443,)
@@ -94,20 +94,20 @@ def test_the_operator_knows_the_ports_and_readers_for_the_policies_of_nodes(rend
     )
 
 
-def test_images_by_registry_tag_and_digest(render: Render) -> None:
+def test_image_references_use_the_configured_registry_tag_and_digest(render: Render) -> None:
     deployment = only(render("full"), "Deployment")
     image = deployment["spec"]["template"]["spec"]["containers"][0]["image"]
     assert image == "registry.example/agent-world/operator:1.2.3"
     assert environment(deployment)["NODE_IMAGE"] == f"mirror.example/agent-world/node@sha256:{'0' * 64}"
 
 
-def test_the_next_operator_is_ready_before_the_old_one_ends(render: Render) -> None:
+def test_new_operator_pod_is_ready_before_the_old_one_stops(render: Render) -> None:
     spec = only(render(), "Deployment")["spec"]
     assert (spec["replicas"], spec["strategy"]["type"]) == (1, "RollingUpdate")
     assert spec["strategy"]["rollingUpdate"] == {"maxSurge": 1, "maxUnavailable": 0}
 
 
-def test_several_operators_are_spread_and_drained_one_at_a_time_and_a_single_one_holds_up_no_drain(
+def test_replicated_operator_is_spread_and_has_a_disruption_budget_unlike_a_single_one(
     render: Render,
 ) -> None:
     assert of_kind(render(), "PodDisruptionBudget") == []
@@ -120,7 +120,7 @@ def test_several_operators_are_spread_and_drained_one_at_a_time_and_a_single_one
     assert not budget["selector"]["matchLabels"].items() <= only(objects, "Pod")["metadata"]["labels"].items()
 
 
-def test_the_operator_leaves_a_dead_machine_soon_unless_the_user_says_otherwise(render: Render) -> None:
+def test_operator_is_evicted_quickly_from_a_failed_node_by_default(render: Render) -> None:
     def stays(*settings: str) -> dict[str, int | None]:
         found = only(render("", *settings), "Deployment")["spec"]["template"]["spec"]["tolerations"]
         return {item.get("key", ""): item.get("tolerationSeconds") for item in found}
@@ -132,7 +132,7 @@ def test_the_operator_leaves_a_dead_machine_soon_unless_the_user_says_otherwise(
     assert stays(f"{own}.operator=Exists") == {"": None}
 
 
-def test_pods_stay_out_of_a_service_mesh_unless_the_user_says_otherwise(render: Render) -> None:
+def test_pods_opt_out_of_service_meshes_by_default(render: Render) -> None:
     def made(*settings: str) -> list[dict[str, Any]]:
         objects = render("", *settings)
         return [only(objects, "Deployment")["spec"]["template"]["metadata"], only(objects, "Pod")["metadata"]]
@@ -149,7 +149,7 @@ def test_pods_stay_out_of_a_service_mesh_unless_the_user_says_otherwise(render: 
             assert meta["annotations"]["linkerd.io/inject"] == "enabled"
 
 
-def test_selectors_hold_only_what_never_changes(render: Render) -> None:
+def test_deployment_selector_has_only_stable_labels(render: Render) -> None:
     spec = only(render("full"), "Deployment")["spec"]
     selector = {"app.kubernetes.io/name": "worlds", "app.kubernetes.io/instance": "r"}
     assert spec["selector"]["matchLabels"] == selector
@@ -162,7 +162,7 @@ def test_a_new_chart_version_alone_does_not_restart_the_operator(render: Render)
     assert "app.kubernetes.io/version" not in template
 
 
-def test_probes_and_metrics_meet_at_one_port(render: Render) -> None:
+def test_probes_and_metrics_share_one_port(render: Render) -> None:
     container = only(render(), "Deployment")["spec"]["template"]["spec"]["containers"][0]
     assert [(port["name"], port["containerPort"]) for port in container["ports"]] == [("probes", 8080)]
     paths = {name: container[name]["httpGet"] for name in ("startupProbe", "livenessProbe", "readinessProbe")}
@@ -174,7 +174,7 @@ def test_probes_and_metrics_meet_at_one_port(render: Render) -> None:
     assert only(render(), "Service")["spec"]["ports"][0]["targetPort"] == "probes"
 
 
-def test_the_service_selects_the_operator_and_not_its_check(render: Render) -> None:
+def test_service_selects_the_operator_and_not_the_test_pod(render: Render) -> None:
     selector = only(render(), "Service")["spec"]["selector"].items()
     assert selector <= only(render(), "Deployment")["spec"]["template"]["metadata"]["labels"].items()
     assert not selector <= only(render(), "Pod")["metadata"]["labels"].items()
@@ -189,7 +189,7 @@ def test_the_helm_test_runs_the_operators_check(render: Render) -> None:
     assert pod["spec"]["serviceAccountName"] == deployment["spec"]["template"]["spec"]["serviceAccountName"]
 
 
-def test_notes_name_the_next_two_commands(helm: Helm) -> None:
+def test_install_notes_show_how_to_create_and_watch_a_world(helm: Helm) -> None:
     notes = helm.run("install", "r", str(CHART), "--dry-run=client", "--namespace", NAMESPACE).stdout.partition(
         "NOTES:"
     )[2]
@@ -215,15 +215,15 @@ def test_notes_name_the_next_two_commands(helm: Helm) -> None:
         ("networkPolicy.apiServerPorts={0}", "apiServerPorts"),
     ],
 )
-def test_the_schema_refuses_what_it_does_not_know(helm: Helm, setting: str, says: str) -> None:
+def test_values_schema_rejects_unknown_keys_and_invalid_values(helm: Helm, setting: str, says: str) -> None:
     assert says in helm.refusal(setting)
 
 
-def test_the_schema_of_values_is_a_schema() -> None:
+def test_values_schema_is_a_valid_json_schema() -> None:
     jsonschema.Draft7Validator.check_schema(json.loads((CHART / "values.schema.json").read_text(encoding="utf-8")))
 
 
-def test_no_object_of_the_schema_is_open() -> None:
+def test_values_schema_allows_unknown_keys_only_in_string_maps() -> None:
     def walk(node: Any, path: str) -> None:
         if not isinstance(node, dict):
             return

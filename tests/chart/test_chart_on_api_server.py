@@ -68,7 +68,7 @@ def rights(render: Render, cluster: ApiServer, request: pytest.FixtureRequest) -
 
 
 @pytest.mark.parametrize("values", VALUES)
-def test_every_object_is_taken(render: Render, cluster: ApiServer, values: str) -> None:
+def test_api_server_accepts_every_object(render: Render, cluster: ApiServer, values: str) -> None:
     for manifest in render(values):
         if manifest["apiVersion"] == FOREIGN:
             continue
@@ -82,7 +82,7 @@ def test_every_object_is_taken(render: Render, cluster: ApiServer, values: str) 
 
 
 @pytest.mark.parametrize("values", VALUES)
-def test_pods_are_admitted_where_only_restricted_ones_are(render: Render, cluster: ApiServer, values: str) -> None:
+def test_pods_pass_restricted_pod_security_admission(render: Render, cluster: ApiServer, values: str) -> None:
     for name, spec in pods(render(values)).items():
         # The priority class is provided by the user's cluster and does not exist here.
         bare = {key: value for key, value in copy.deepcopy(spec).items() if key != "priorityClassName"}
@@ -91,7 +91,7 @@ def test_pods_are_admitted_where_only_restricted_ones_are(render: Render, cluste
         assert answer.code == 201, answer.message
 
 
-def test_other_pods_are_not_admitted_there(render: Render, cluster: ApiServer) -> None:
+def test_pod_with_privilege_escalation_is_rejected(render: Render, cluster: ApiServer) -> None:
     """This is the negative control for the previous test: it shows that admission is enforced."""
     spec = copy.deepcopy(pods(render())[NAME])
     spec["containers"][0]["securityContext"]["allowPrivilegeEscalation"] = True
@@ -132,7 +132,7 @@ def as_operator(cluster: ApiServer, manifest: dict[str, Any]) -> tuple[int, str]
 
 
 @pytest.mark.parametrize("rights", [""], indirect=True, ids=["all namespaces"])
-def test_the_operator_may_work_everywhere(rights: ApiServer) -> None:
+def test_cluster_wide_operator_has_its_permissions_in_every_namespace(rights: ApiServer) -> None:
     for namespace in (NAMESPACE, "staging", "elsewhere"):
         assert may(rights, "patch", "worlds/status", namespace, "agentworld.dev")
         assert may(rights, "create", "pods", namespace)
@@ -142,7 +142,7 @@ def test_the_operator_may_work_everywhere(rights: ApiServer) -> None:
 
 
 @pytest.mark.parametrize("rights", ["namespaced"], indirect=True, ids=["two namespaces"])
-def test_the_operator_may_work_in_its_namespaces_only(rights: ApiServer) -> None:
+def test_namespaced_operator_has_permissions_only_in_its_namespaces(rights: ApiServer) -> None:
     for namespace in (NAMESPACE, "staging"):
         assert may(rights, "list", "secrets", namespace)
         assert may(rights, "patch", "worlds/status", namespace, "agentworld.dev")
@@ -152,7 +152,7 @@ def test_the_operator_may_work_in_its_namespaces_only(rights: ApiServer) -> None
 
 
 @pytest.mark.parametrize("rights", ["", "namespaced"], indirect=True, ids=["all namespaces", "two namespaces"])
-def test_the_operator_can_hand_out_leases_and_nothing_it_lacks(rights: ApiServer) -> None:
+def test_operator_can_grant_lease_access_but_cannot_escalate(rights: ApiServer) -> None:
     own = {**LEASES, "resourceNames": ["aurora-0", "aurora-sequencer"]}
     code, message = as_operator(rights, role("aurora-0", own))
     assert code == 201, message

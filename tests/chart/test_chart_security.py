@@ -53,7 +53,7 @@ def test_containers_are_restricted(render: Render) -> None:
         assert all("hostPort" not in port for port in container.get("ports", [])), where
 
 
-def test_openshift_chooses_the_users(render: Render) -> None:
+def test_user_ids_are_left_unset_on_openshift(render: Render) -> None:
     objects = render(serves="security.openshift.io/v1")
     for where, spec in pods(objects).items():
         assert not {"runAsUser", "runAsGroup", "fsGroup"} & set(spec["securityContext"]), where
@@ -68,7 +68,7 @@ def test_containers_have_requests_and_limits(render: Render) -> None:
             assert set(container["resources"][side]) >= {"cpu", "memory"}, where
 
 
-def test_what_is_writable_has_a_size(render: Render) -> None:
+def test_writable_volumes_have_a_size_limit(render: Render) -> None:
     for where, spec in each_pod(render):
         volumes = {volume["name"]: volume for volume in spec["volumes"]}
         assert all("sizeLimit" in volume["emptyDir"] for volume in volumes.values() if "emptyDir" in volume), where
@@ -76,13 +76,13 @@ def test_what_is_writable_has_a_size(render: Render) -> None:
             assert mount.get("readOnly") or "emptyDir" in volumes[mount["name"]], where
 
 
-def test_the_operator_is_probed(render: Render) -> None:
+def test_operator_has_startup_liveness_and_readiness_probes(render: Render) -> None:
     for values in VALUES:
         container = next(iter(of_kind(render(values), "Deployment")))["spec"]["template"]["spec"]["containers"][0]
         assert {"startupProbe", "livenessProbe", "readinessProbe"} <= set(container)
 
 
-def test_a_token_is_mounted_only_by_name(render: Render) -> None:
+def test_service_account_token_is_projected_and_not_automounted(render: Render) -> None:
     assert only(render(), "ServiceAccount")["automountServiceAccountToken"] is False
     for where, spec in each_pod(render):
         assert spec["automountServiceAccountToken"] is False, where
@@ -95,13 +95,13 @@ def test_a_token_is_mounted_only_by_name(render: Render) -> None:
         assert [token["expirationSeconds"] for token in tokens] == [3600], where
 
 
-def test_nothing_secret_is_in_the_environment(render: Render) -> None:
+def test_no_secret_is_passed_as_an_environment_variable(render: Render) -> None:
     for where, _, container in each_container(render):
         for entry in container["env"]:
             assert "secretKeyRef" not in entry.get("valueFrom", {}), where
 
 
-def test_the_operator_has_a_network_policy_both_ways(render: Render) -> None:
+def test_operator_network_policy_restricts_ingress_and_egress(render: Render) -> None:
     policy = only(render(), "NetworkPolicy")["spec"]
     assert set(policy["policyTypes"]) == {"Ingress", "Egress"}
     labels = only(render(), "Deployment")["spec"]["template"]["metadata"]["labels"]
@@ -123,7 +123,7 @@ def every_rule(render: Render, values: str) -> list[tuple[str, dict[str, Any]]]:
 
 
 @pytest.mark.parametrize("values", VALUES)
-def test_roles_have_no_wildcards_and_no_ways_up(render: Render, values: str) -> None:
+def test_roles_have_no_wildcards_or_escalation_paths(render: Render, values: str) -> None:
     for name, rule in every_rule(render, values):
         assert "*" not in [*rule["apiGroups"], *rule["resources"], *rule["verbs"]], name
         assert not {"escalate", "bind", "impersonate"} & set(rule["verbs"]), name
@@ -157,11 +157,13 @@ def verbs(rules: list[dict[str, Any]], group: str, resource: str) -> set[str]:
         ("coordination.k8s.io", "leases", "get list watch create update patch delete"),
     ],
 )
-def test_the_operator_holds_exactly(render: Render, group: str, resource: str, wanted: str) -> None:
+def test_operator_role_grants_exactly_the_expected_verbs(
+    render: Render, group: str, resource: str, wanted: str
+) -> None:
     assert verbs(only(render(), "ClusterRole", NAME)["rules"], group, resource) == set(wanted.split())
 
 
-def test_with_namespaces_the_operator_has_no_right_outside(render: Render) -> None:
+def test_namespaced_operator_gets_roles_instead_of_cluster_roles(render: Render) -> None:
     objects = render("namespaced")
     assert of_kind(objects, "ClusterRole", "ClusterRoleBinding") == []
     assert [role["metadata"]["namespace"] for role in of_kind(objects, "Role")] == ["agents", "staging"]
@@ -183,7 +185,7 @@ def test_bindings_bind_the_operators_account_to_a_role_that_exists(render: Rende
         )
 
 
-def test_users_get_our_kinds_through_the_clusters_own_roles(render: Render) -> None:
+def test_user_permissions_are_aggregated_into_the_view_edit_and_admin_roles(render: Render) -> None:
     plurals = {crd(kind)["spec"]["names"]["plural"] for kind in FILES}
     granted = {}
     for word in ("view", "edit", "admin"):
@@ -200,5 +202,5 @@ def test_users_get_our_kinds_through_the_clusters_own_roles(render: Render) -> N
     assert written == {"get", "list", "watch"}
 
 
-def test_roles_can_be_left_out(render: Render) -> None:
+def test_rbac_objects_can_be_disabled(render: Render) -> None:
     assert of_kind(render("", "rbac.create=false"), *ROLES, "RoleBinding", "ClusterRoleBinding") == []

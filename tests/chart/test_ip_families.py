@@ -19,7 +19,9 @@ IPV6 = "fd97::/112"
 @pytest.mark.parametrize(
     ("ranges", "own"), [(IPV6, "::1"), (f"10.97.0.0/16,{IPV6}", "127.0.0.1")], ids=["IPv6 alone", "both"]
 )
-def test_a_cluster_takes_the_objects_of_a_world(toolset: Toolset, tmp_path: Path, ranges: str, own: str) -> None:
+def test_world_objects_are_accepted_on_ipv6_only_and_dual_stack_clusters(
+    toolset: Toolset, tmp_path: Path, ranges: str, own: str
+) -> None:
     require(toolset, "kube-apiserver", "etcd")
     plan, image = plan_world(world(observers={"replicas": 1}), [], []), Image(reference="node:1")
     made = [

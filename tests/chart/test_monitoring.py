@@ -39,25 +39,25 @@ def expressions() -> Iterator[tuple[str, str]]:
         yield variable["name"], variable["query"]["query"]
 
 
-def test_nothing_is_made_unasked(render: Render) -> None:
+def test_monitoring_objects_are_disabled_by_default(render: Render) -> None:
     assert of_kind(render(), *ON_REQUEST) == []
 
 
-def test_each_is_found_by_the_labels_of_the_user(render: Render) -> None:
+def test_monitoring_objects_carry_the_configured_labels(render: Render) -> None:
     for kind in ON_REQUEST:
         labels = only(render("metrics"), kind)["metadata"]["labels"]
         assert {"release": "prometheus"}.items() <= labels.items()
     assert labels["grafana_dashboard"] == "1"
 
 
-def test_a_service_monitor_finds_the_operator(render: Render) -> None:
+def test_service_monitor_selects_the_operator(render: Render) -> None:
     monitor = only(render("metrics"), "ServiceMonitor")
     service = only(render("metrics"), "Service", f"{NAME}-metrics")
     assert monitor["spec"]["endpoints"][0]["port"] == service["spec"]["ports"][0]["name"]
     assert monitor["spec"]["selector"]["matchLabels"].items() <= service["metadata"]["labels"].items()
 
 
-def test_a_pod_monitor_looks_where_the_operator_makes_nodes(render: Render) -> None:
+def test_pod_monitor_selects_nodes_in_the_watched_namespaces(render: Render) -> None:
     def places(*settings: str) -> object:
         return only(render("metrics", *settings), "PodMonitor")["spec"]["namespaceSelector"]
 
@@ -67,7 +67,7 @@ def test_a_pod_monitor_looks_where_the_operator_makes_nodes(render: Render) -> N
     assert [item["key"] for item in spec["selector"]["matchExpressions"]] == spec["podTargetLabels"] == [WORLD_LABEL]
 
 
-def test_who_forgets_to_let_prometheus_in_is_told(helm: Helm) -> None:
+def test_install_notes_warn_if_the_network_policy_blocks_prometheus(helm: Helm) -> None:
     def notes(*settings: str) -> str:
         options = [word for setting in settings for word in ("--set", setting)]
         return helm.run("install", "r", str(CHART), "--dry-run=client", *options).stdout.partition("NOTES:")[2]
@@ -78,19 +78,19 @@ def test_who_forgets_to_let_prometheus_in_is_told(helm: Helm) -> None:
     assert "nodeMetricsFrom" not in notes("metrics.podMonitor.enabled=true", let_in)
 
 
-def test_the_files_arrive_whole(render: Render) -> None:
+def test_alerts_and_dashboard_are_rendered_unchanged(render: Render) -> None:
     assert only(render("metrics"), "PrometheusRule")["spec"] == read(ALERTS)
     made = only(render("metrics"), "ConfigMap")["data"]["agent-world.json"]
     assert json.loads(made) == json.loads(DASHBOARD.read_text(encoding="utf-8"))
 
 
-def test_every_metric_that_is_asked_for_exists() -> None:
+def test_every_queried_metric_exists() -> None:
     asked = {(place, name) for place, text in expressions() for name in re.findall(r"\bagentworld_\w+", text)}
     assert {(place, name) for place, name in asked if name not in KNOWN} == set()
     assert len(asked) > 30
 
 
-def test_every_alert_says_what_to_do_and_stands_in_the_manual() -> None:
+def test_every_alert_has_a_description_and_is_documented() -> None:
     manual = (ROOT / "docs" / "monitoring.md").read_text(encoding="utf-8")
     for rule in read(ALERTS)["groups"][0]["rules"]:
         assert set(rule["annotations"]) == {"summary", "description"}
@@ -112,11 +112,11 @@ def promtool() -> Callable[..., None]:
     return judge
 
 
-def test_prometheus_raises_the_alerts_and_ends_them(promtool: Callable[..., None]) -> None:
+def test_alerts_fire_and_resolve_under_promtool(promtool: Callable[..., None]) -> None:
     promtool("test", "rules", str(ROOT / "tests" / "chart" / "alerts_test.yaml"))
 
 
-def test_prometheus_understands_the_dashboard(promtool: Callable[..., None], tmp_path: Path) -> None:
+def test_dashboard_queries_are_valid_promql(promtool: Callable[..., None], tmp_path: Path) -> None:
     asked = {place: text for place, text in expressions() if not text.startswith("label_values")}
     # Grafana fills in its variables.
     rules = [{"alert": place, "expr": text.replace("$__rate_interval", "5m")} for place, text in asked.items()]
@@ -136,7 +136,7 @@ def lost(given: Any, kept: Any, place: str = "") -> Iterator[str]:
         yield place
 
 
-def test_grafana_knows_every_field_of_the_dashboard() -> None:
+def test_dashboard_has_only_fields_that_grafana_knows() -> None:
     """Grafana's SDK models drop unknown fields, so a round trip through them reveals typos."""
     register_default_plugins()
     dashboard = json.loads(DASHBOARD.read_text(encoding="utf-8"))

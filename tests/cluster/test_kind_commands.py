@@ -47,7 +47,7 @@ def machine(tmp_path: Path) -> Machine:
     return Machine(tmp_path)
 
 
-def test_a_docker_daemon_makes_kind_the_provider(machine: Machine) -> None:
+def test_kind_is_the_provider_when_docker_is_running(machine: Machine) -> None:
     assert machine.tool.run("provider") == "kind\n"
 
 
@@ -79,26 +79,26 @@ def test_images_are_built_by_docker_and_loaded_by_kind(machine: Machine) -> None
     ]
 
 
-def test_kubectl_gets_its_words_untouched(machine: Machine) -> None:
+def test_kubectl_arguments_are_passed_through_unchanged(machine: Machine) -> None:
     machine.tool.run("up")
     machine.tool.run("kubectl", "-n", "x", "get", "--name", "y z")
     assert machine.called("kubectl")[-1] == ["-n", "x", "get", "--name", "y z"]
 
 
-def test_a_missing_program_is_named(machine: Machine) -> None:
+def test_missing_program_is_named_in_the_error(machine: Machine) -> None:
     (machine.bin / "kind").unlink()
     done = machine.tool.try_run("up")
     assert done.returncode == 1
     assert "kind is not on the PATH" in done.stderr
 
 
-def test_faults_are_left_to_docker(machine: Machine) -> None:
+def test_fault_injection_on_kind_fails_and_refers_to_docker(machine: Machine) -> None:
     done = machine.tool.try_run("fault", "freeze", "kube-apiserver")
     assert done.returncode == 1
     assert "with docker" in done.stderr
 
 
-def test_an_unknown_target_is_refused(machine: Machine) -> None:
+def test_unknown_image_target_is_rejected(machine: Machine) -> None:
     done = machine.tool.try_run("image", "everything")
     assert done.returncode == 1
     assert "node, operator" in done.stderr

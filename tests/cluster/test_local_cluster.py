@@ -61,7 +61,7 @@ def run_box(tool: Tool, folder: Path) -> None:
     tool.run("kubectl", "wait", "--for=condition=Ready", "pod/box", f"--timeout={DEFAULT_TIMEOUT_SECONDS}s")
 
 
-def test_pods_volumes_and_names_work_and_nothing_is_left_while_a_second_cluster_goes_on(
+def test_cluster_runs_pods_volumes_and_dns_and_is_purged_without_affecting_another(
     tool: Tool, other: Tool, tmp_path: Path
 ) -> None:
     assert tool.run("provider") == "local\n"
@@ -95,7 +95,7 @@ def test_pods_volumes_and_names_work_and_nothing_is_left_while_a_second_cluster_
     assert other.run("kubectl", "exec", "box", "--", "cat", "/data/log") == "started\n"
 
 
-def test_a_cluster_that_was_down_has_its_objects_and_volumes_again_and_can_grow(tool: Tool, tmp_path: Path) -> None:
+def test_restarted_cluster_keeps_its_objects_and_volumes_and_can_add_nodes(tool: Tool, tmp_path: Path) -> None:
     tool.run("up")
     run_box(tool, tmp_path)
     before = Remains(tool.name)
@@ -113,7 +113,7 @@ def test_a_cluster_that_was_down_has_its_objects_and_volumes_again_and_can_grow(
     wait_until(started_again, what="the pod, with its volume")
 
 
-def test_up_starts_again_only_what_has_died(tool: Tool) -> None:
+def test_up_restarts_only_the_dead_processes(tool: Tool) -> None:
     tool.run("up", "--nodes", "2")
     pids = Remains(tool.name).folders.pids
     before = {path.name: path.read_text() for path in pids.iterdir()}
@@ -132,7 +132,7 @@ def test_up_starts_again_only_what_has_died(tool: Tool) -> None:
 
 
 @pytest.mark.parametrize("step", ["certificates", "1 node", "API server"])
-def test_an_interrupted_up_stops_what_it_had_started(tool: Tool, step: str) -> None:
+def test_interrupted_up_stops_the_processes_that_it_started(tool: Tool, step: str) -> None:
     with tool.start("up") as process:
         assert process.stderr is not None
         for line in process.stderr:
@@ -145,7 +145,7 @@ def test_an_interrupted_up_stops_what_it_had_started(tool: Tool, step: str) -> N
 
 
 @pytest.mark.parametrize("step", ["certificates", "1 node", "API server"])
-def test_down_finds_what_a_killed_up_had_started(tool: Tool, step: str) -> None:
+def test_down_cleans_up_after_a_killed_up(tool: Tool, step: str) -> None:
     with tool.start("up") as process:
         assert process.stderr is not None
         for line in process.stderr:

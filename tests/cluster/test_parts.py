@@ -50,14 +50,12 @@ def test_addresses_of_a_slot_lie_in_its_networks() -> None:
     assert {ipaddress.IPv4Address(ip) in services for ip in (addresses.dns_ip, addresses.kubernetes_ip)} == {True}
 
 
-def test_a_slot_is_not_free_while_its_network_is_routed_elsewhere() -> None:
+def test_slot_is_not_free_if_an_existing_route_overlaps_its_network() -> None:
     addresses = Addresses(slots.SLOTS - 1)
     assert not slots.is_free(addresses, [ipaddress.IPv4Network("10.0.0.0/8")])
 
 
-def test_a_cluster_keeps_its_slot_and_gives_it_back_with_its_state(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_cluster_keeps_its_slot_until_its_state_is_deleted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     monkeypatch.setattr(slots, "_routes", list)
     monkeypatch.setattr(slots, "is_free", lambda addresses, routes: addresses.slot != 1)
@@ -68,7 +66,7 @@ def test_a_cluster_keeps_its_slot_and_gives_it_back_with_its_state(
 
 
 @pytest.mark.parametrize("name", ["", "-a", "a-", "A", "a/b", "..", "a" * 33, "a.b"])
-def test_names_that_could_not_name_folders_and_groups_are_refused(name: str) -> None:
+def test_names_that_are_unsafe_for_directories_and_cgroups_are_rejected(name: str) -> None:
     with pytest.raises(ClusterError, match="name"):
         folders(name)
 
@@ -82,18 +80,18 @@ def test_names_that_could_not_name_folders_and_groups_are_refused(name: str) -> 
         ("example.org:5000/a", "example.org:5000/a:latest"),
     ],
 )
-def test_image_names_are_completed(image: str, completed: str) -> None:
+def test_image_references_get_a_default_registry_and_tag(image: str, completed: str) -> None:
     assert images.reference(image) == completed
 
 
-def test_everything_behind_kubectl_is_handed_on() -> None:
+def test_arguments_after_kubectl_or_helm_are_passed_through() -> None:
     words = ["--name", "x", "kubectl", "-n", "kube-system", "--name", "get"]
     assert cli._split(words) == (["--name", "x", "kubectl"], ["-n", "kube-system", "--name", "get"])
     assert cli._split(["logs", "kubectl"]) == (["logs", "kubectl"], [])
     assert cli._split(["--name", "kubectl", "helm", "list"]) == (["--name", "kubectl", "helm"], ["list"])
 
 
-def test_kind_gives_the_control_plane_a_node_of_its_own_only_when_there_are_more() -> None:
+def test_kind_has_a_dedicated_control_plane_node_only_in_multi_node_clusters() -> None:
     assert kind.configuration(1).count("role:") == 1
     assert kind.configuration(2).count("role: worker") == 2
 
@@ -105,7 +103,7 @@ def processes(tmp_path: Path) -> Iterator[Processes]:
     made.stop(made.names(), seconds=0)
 
 
-def test_a_process_is_stopped_and_forgotten(processes: Processes) -> None:
+def test_stop_terminates_a_process_and_deletes_its_record(processes: Processes) -> None:
     pid = processes.spawn("one", ["sleep", "60"])
     assert processes.alive("one")
     processes.stop(["one"], seconds=5)
@@ -113,7 +111,7 @@ def test_a_process_is_stopped_and_forgotten(processes: Processes) -> None:
     assert processes.names() == []
 
 
-def test_what_a_killed_run_had_not_recorded_is_found_and_nothing_else(processes: Processes) -> None:
+def test_stop_unrecorded_kills_only_the_clusters_stray_processes(processes: Processes) -> None:
     kept = processes.spawn("kept", ["bash", "-c", "sleep 60; true"], nested=True)
     with (
         subprocess.Popen(["sleep", "60"], env=processes.environment, start_new_session=True) as stray,
@@ -167,7 +165,7 @@ def stranger() -> Iterator[subprocess.Popen[bytes]]:
         process.kill()
 
 
-def test_another_process_with_the_recorded_id_is_left_alone(
+def test_process_that_reuses_a_recorded_pid_is_not_stopped(
     processes: Processes, stranger: subprocess.Popen[bytes]
 ) -> None:
     processes.record("mine", stranger.pid)
@@ -181,7 +179,7 @@ def test_another_process_with_the_recorded_id_is_left_alone(
         assert stranger.poll() is None
 
 
-def test_children_end_with_a_leader_that_is_already_gone(processes: Processes) -> None:
+def test_stop_kills_the_children_of_a_dead_session_leader(processes: Processes) -> None:
     leader = processes.spawn("tree", ["bash", "-c", "sleep 60 & echo forked; wait"])
     wait_until(lambda: processes.tail("tree") == "forked", what="the child")
     os.kill(leader, 9)
@@ -191,7 +189,7 @@ def test_children_end_with_a_leader_that_is_already_gone(processes: Processes) -
     assert [pid for pid, stat in live_processes() if stat.session == leader] == []
 
 
-def test_what_ends_at_once_is_reported_with_its_last_words(processes: Processes) -> None:
+def test_process_that_exits_immediately_is_reported_with_its_output(processes: Processes) -> None:
     def start_and_ask() -> None:
         # On a busy machine, spawn itself may notice the exit and raise.
         processes.spawn("brief", ["bash", "-c", "echo no such luck; exec sleep 0"])
@@ -202,7 +200,7 @@ def test_what_ends_at_once_is_reported_with_its_last_words(processes: Processes)
         start_and_ask()
 
 
-def test_a_lock_file_that_was_removed_meanwhile_is_taken_anew(tmp_path: Path) -> None:
+def test_deleted_lock_file_is_recreated_on_the_next_acquisition(tmp_path: Path) -> None:
     path = tmp_path / "lock"
     with slots.locked(path, waiting_for="nobody"):
         path.unlink()
@@ -219,7 +217,7 @@ def interruptible() -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("interruptible")
-def test_an_interruption_waits_for_the_end_of_the_block() -> None:
+def test_interrupt_is_deferred_until_the_uninterrupted_block_ends() -> None:
     ended: list[str] = []
     with pytest.raises(KeyboardInterrupt):
         interrupted_while_holding(ended)
@@ -236,7 +234,7 @@ def interrupted_while_holding(ended: list[str]) -> None:
 
 
 @pytest.mark.usefixtures("interruptible")
-def test_work_on_a_node_has_ended_when_an_interruption_during_its_start_is_heard_of(
+def test_run_in_parallel_waits_for_its_threads_when_interrupted_while_starting_them(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     start, given_up, ended = threading.Thread.start, threading.Event(), threading.Event()
@@ -259,7 +257,7 @@ def test_work_on_a_node_has_ended_when_an_interruption_during_its_start_is_heard
 
 
 @pytest.mark.parametrize("gone", [True, False])
-def test_a_device_that_goes_by_itself_is_removed_and_one_that_stays_is_told(
+def test_remove_device_ignores_an_error_only_if_the_device_is_gone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, gone: bool
 ) -> None:
     device = tmp_path / "aw0n1"
@@ -280,7 +278,7 @@ def test_a_device_that_goes_by_itself_is_removed_and_one_that_stays_is_told(
             nodes.remove_device("aw0n1")
 
 
-def test_nodes_made_side_by_side_get_certificates_with_numbers_of_their_own(
+def test_concurrently_created_node_certificates_have_unique_serial_numbers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))

@@ -21,7 +21,7 @@ RELEASE_2 = Path(__file__).parent / "release-2"
 
 
 @dataclass(frozen=True)
-class Relic:
+class ReleasedWorld:
     """A released version's world, running on the current code.
 
     ``folder`` is its data directory. ``stopped`` is an untouched copy of one node's data directory.
@@ -47,13 +47,13 @@ def stopped(release: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="session")
-def relic(stopped: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Relic]:
+def relic(stopped: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ReleasedWorld]:
     """Start a copy of the release's world with the current code."""
     folder = Path(shutil.copytree(stopped, tmp_path_factory.mktemp("relic") / "world", symlinks=True))
     command = [sys.executable, "-m", "agentworld_node"]
     subprocess.run([*command, "up", "--data", folder, "--port", "0", "--detach"], check=True, timeout=300)
     try:
         gateway = json.loads((folder / "supervisor.json").read_text())["gateway"]
-        yield Relic(folder, stopped / "nodes" / "relic-0" / "data", gateway)
+        yield ReleasedWorld(folder, stopped / "nodes" / "relic-0" / "data", gateway)
     finally:
         subprocess.run([*command, "down", "--data", folder], check=True, timeout=300)

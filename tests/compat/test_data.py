@@ -21,7 +21,7 @@ from agentworld_node.ledger.offline import DataDirSource
 from agentworld_node.maintenance.check import check
 from agentworld_node.maintenance.pins import list_pins
 from agentworld_sandbox import WasmSandbox
-from tests.compat.conftest import RELEASE, RELEASE_2, Relic
+from tests.compat.conftest import RELEASE, RELEASE_2, ReleasedWorld
 from tests.unit.node.maintenance.data_dirs import files_below
 
 pytestmark = pytest.mark.usefixtures("with_and_without_native")
@@ -35,7 +35,7 @@ DENIED_ROOT = "fa4e728def4197a2e790ac8000bf91f9fd5bc664abb923a3ee62b4314f6e04e6"
 """The state root of release 1 after one module denied an action that another module had already recorded."""
 
 
-def test_a_data_folder_is_whole_and_stays_as_it_is(stopped: Path) -> None:
+def test_released_data_directory_passes_the_check_and_is_not_modified(stopped: Path) -> None:
     data = stopped / "nodes" / "relic-0" / "data"
     before = files_below(data)
     report = check(data)
@@ -45,7 +45,7 @@ def test_a_data_folder_is_whole_and_stays_as_it_is(stopped: Path) -> None:
 
 
 @pytest.mark.parametrize("kind", ["world", "node", "archive"])
-async def test_it_replays_to_the_same_state(release: Path, stopped: Path, kind: str) -> None:
+async def test_released_data_replays_to_the_same_state_root(release: Path, stopped: Path, kind: str) -> None:
     folder = stopped if kind == "world" else stopped / "nodes" / "relic-0"
     source = ArchiveSource(release / "export.tar") if kind == "archive" else DataDirSource(folder)
     verifier = Verifier(await source.genesis(), replay=True, sandbox=WasmSandbox())
@@ -56,7 +56,7 @@ async def test_it_replays_to_the_same_state(release: Path, stopped: Path, kind: 
     source.close()
 
 
-async def test_what_modules_kept_of_denied_actions_stays_in_its_world() -> None:
+async def test_release_1_world_keeps_module_state_written_by_denied_actions() -> None:
     source = ArchiveSource(RELEASE / "denied.tar")
     verifier = Verifier(await source.genesis(), replay=True, sandbox=WasmSandbox())
     assert (await verifier.verify(source)).state_root == DENIED_ROOT
@@ -85,7 +85,7 @@ async def test_modules_of_protocol_version_3_replay_to_the_same_root(
     source.close()
 
 
-def test_nodes_of_the_release_read_the_configuration_that_is_written_today(stopped: Path) -> None:
+def test_node_config_has_no_fields_unknown_to_released_nodes(stopped: Path) -> None:
     """A World may use an older image, which rejects unknown fields. New fields therefore belong in NodeSettings."""
     released = json.loads((stopped / "nodes" / "relic-0" / "config.json").read_text())
     written = NodeConfig(world_id="relic", node_id="relic-0").to_dict()
@@ -93,20 +93,20 @@ def test_nodes_of_the_release_read_the_configuration_that_is_written_today(stopp
     assert written["lease"].keys() <= released["lease"].keys()
 
 
-async def test_an_archive_is_imported(release: Path, tmp_path: Path) -> None:
+async def test_released_archive_can_be_imported(release: Path, tmp_path: Path) -> None:
     report = await import_archive(release / "export.tar", tmp_path / "data", sandbox=WasmSandbox())
     assert (report.height, report.state_root) == (10, STATE_ROOTS[release])
     assert (await asyncio.to_thread(check, tmp_path / "data")).is_intact
 
 
-def test_a_world_goes_on(release: Path, relic: Relic) -> None:
+def test_restarted_world_keeps_its_released_blocks(release: Path, relic: ReleasedWorld) -> None:
     """The client program in test_programs.py checks that the world also accepts new actions."""
     source = DataDirSource(relic.folder / "nodes" / "relic-0" / "data")
     assert asyncio.run(source.block(10)).block.state_root == STATE_ROOTS[release]
     source.close()
 
 
-def test_a_queue_of_alerts_keeps_the_newest_letter_about_each_subject(tmp_path: Path) -> None:
+def test_released_alert_queue_keeps_the_newest_alert_per_subject(tmp_path: Path) -> None:
     """In the stored queue, ``world_stalled`` is pending for the second webhook and its resolution is a dead letter."""
     path = tmp_path / "alerts.sqlite"
     with contextlib.closing(sqlite3.connect(path)) as written:

@@ -22,7 +22,7 @@ def sandbox():
 @pytest.mark.parametrize(
     "name", [pytest.param(name, marks=[pytest.mark.slow] if name in SLOW else []) for name in CASES]
 )
-def test_a_call_has_its_recorded_outcome(sandbox, name):
+def test_module_call_matches_its_recorded_outcome(sandbox, name):
     if name.startswith("recursion") and name not in RECORDED:
         pytest.skip("no depth is recorded for this platform; run `python -m tests.compat.engine_vectors`")
     assert CASES[name](sandbox) == RECORDED[name], "this would split worlds: see docs/develop/updating-wasmtime.md"

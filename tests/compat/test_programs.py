@@ -12,16 +12,16 @@ import pytest
 
 from agentworld_node.cli import main
 from tests.compat import client
-from tests.compat.conftest import Relic
+from tests.compat.conftest import ReleasedWorld
 from tests.compat.observe import Ended, observe, observe_routes
 from tests.compat.surface import current, is_kept, recorded
 
 
-async def test_a_program_for_agents_and_auditors_works(relic: Relic) -> None:
+async def test_released_client_program_still_works(relic: ReleasedWorld) -> None:
     await client.main(relic.gateway, relic.folder / "ada.pem")
 
 
-def test_every_released_name_is_there_and_is_used_as_before() -> None:
+def test_every_released_name_exists_and_is_backward_compatible() -> None:
     now = current()
     changed = {name: (form, now.get(name)) for name, form in recorded().items() if not is_kept(form, now.get(name))}
     assert changed == {}
@@ -44,7 +44,7 @@ def test_every_released_name_is_there_and_is_used_as_before() -> None:
         (None, False),
     ],
 )
-def test_a_change_of_parameters_is_noticed(after: str | None, kept: bool) -> None:
+def test_incompatible_signature_changes_are_detected(after: str | None, kept: bool) -> None:
     assert is_kept("(self, height, *, timeout=5)", after) is kept
 
 
@@ -60,8 +60,8 @@ def run(words: list[str]) -> Ended:
     return code, output.getvalue(), errors.getvalue()
 
 
-def test_commands_and_routes_keep_flags_codes_and_fields(
-    release: Path, relic: Relic, monkeypatch: pytest.MonkeyPatch
+def test_commands_and_routes_keep_their_flags_exit_codes_and_fields(
+    release: Path, relic: ReleasedWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("AGENTWORLD_GATEWAY", relic.gateway)
     # After an earlier test has used a bucket, commands exit through os._exit, which would end pytest with status 0.

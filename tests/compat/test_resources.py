@@ -60,12 +60,12 @@ def newest(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.mark.parametrize("example", ["quickstart", "kubernetes/world.yaml", "kubernetes/world-full.yaml"])
 @pytest.mark.parametrize("release", [RELEASE, RELEASE_2], ids=lambda directory: directory.name)
-def test_examples_are_accepted(release: Path, example: str, tmp_path: Path) -> None:
+def test_released_examples_are_accepted(release: Path, example: str, tmp_path: Path) -> None:
     assert read_manifests([unpacked(release / "resources.tar.xz", tmp_path) / "examples" / example]).manifests
 
 
 @pytest.mark.parametrize("kind", ["world", "validator", "membershipkey"])
-def test_fields_stay_with_type_default_and_range(released: Path, newest: Path, kind: str) -> None:
+def test_crd_fields_keep_their_type_default_and_range(released: Path, newest: Path, kind: str) -> None:
     now = yaml.safe_load((ROOT / "crds" / f"{kind}.yaml").read_text())
     for release, accepted in ((released, SINCE_THE_FIRST), (newest, ())):
         before = yaml.safe_load((release / "crds" / f"{kind}.yaml").read_text())
@@ -77,7 +77,7 @@ def test_fields_stay_with_type_default_and_range(released: Path, newest: Path, k
             assert not broken, "\n".join(broken)
 
 
-def test_values_of_the_chart_stay_with_type_range_and_default(newest: Path) -> None:
+def test_chart_values_keep_their_type_default_and_range(newest: Path) -> None:
     old, new = (json.loads((place / CHART / "values.schema.json").read_text()) for place in (newest, ROOT))
     broken = list(breaks(resolved(old, old), resolved(new, new), "values"))
     assert not broken, "\n".join(broken)

@@ -71,7 +71,7 @@ def agentworld(newest_python: Path) -> Run:
     return functools.partial(run, BUILD / "environment" / "bin" / "agentworld")
 
 
-def live(agentworld: Run, folder: Path, *manifests: object) -> str:
+def exercise_world(agentworld: Run, folder: Path, *manifests: object) -> str:
     """Start a world, submit an action, verify the world and stop it. Return the output of `up`."""
     data = ("--data", folder / "world")
     try:
@@ -91,10 +91,10 @@ def live(agentworld: Run, folder: Path, *manifests: object) -> str:
 
 
 def test_a_world_runs_on_the_newest_python(agentworld: Run, tmp_path: Path) -> None:
-    assert "libp2p" not in live(agentworld, tmp_path)
+    assert "libp2p" not in exercise_world(agentworld, tmp_path)
 
 
-def test_a_wheel_needs_no_compiler_and_nothing_of_linux_and_names_what_brings_libp2p(
+def test_wheel_needs_no_compiler_or_linux_features_and_explains_how_to_add_libp2p(
     newest_python: Path, tmp_path: Path
 ) -> None:
     tools = tmp_path / "environment" / "bin"
@@ -110,7 +110,8 @@ def test_a_wheel_needs_no_compiler_and_nothing_of_linux_and_names_what_brings_li
     (tmp_path / "older.json").write_text(json.dumps(older | {"spec": {"genesis": {"rules": 1}}}))
 
     (command,) = re.findall(
-        r"libp2p is not installed; install it: (.*)", live(agentworld, tmp_path, "-f", tmp_path / "older.json")
+        r"libp2p is not installed; install it: (.*)",
+        exercise_world(agentworld, tmp_path, "-f", tmp_path / "older.json"),
     )
     alone("/bin/sh", "-c", command)
-    assert "libp2p" not in live(functools.partial(alone, "agentworld"), tmp_path)
+    assert "libp2p" not in exercise_world(functools.partial(alone, "agentworld"), tmp_path)

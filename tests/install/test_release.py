@@ -25,7 +25,9 @@ def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.parametrize("for_this_machine", [True, False])
-def test_the_native_package_is_installed_where_it_fits(release: Path, tmp_path: Path, for_this_machine: bool) -> None:
+def test_rust_extension_is_installed_only_on_a_matching_platform(
+    release: Path, tmp_path: Path, for_this_machine: bool
+) -> None:
     choice = [] if for_this_machine else ["--platform", "another", "--only-binary", ":all:"]
     command = [sys.executable, "-m", "pip", "install", "--no-deps", "--requirement", release / "requirements.txt"]
     subprocess.run([*command, "--target", tmp_path, *choice], check=True)
