@@ -1,4 +1,4 @@
-"""Warnings about events and kinds are issued when something is lost, and only then."""
+"""Unknown kinds, unknown tables and undelivered events are reported, without false alarms."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ def test_names_that_a_script_cannot_have_are_reported_even_if_it_computes_its_ki
 
 
 def test_the_events_of_a_module_of_the_first_release_are_not_taken_for_complete(tmp_path, monkeypatch):
-    """Version 0.1.0 did not note that a script computes kinds, and its modules have only the entry ``reduce``."""
+    """Version 0.1.0 did not record that a script computes its kinds. Its modules export only ``reduce``."""
     monkeypatch.setattr(scripts, "_build_description", lambda *_: b'{"events":{},"rows":[]}')
     source = RULE.format(imports="from agentworld import emit", call='emit("lake." + action.actor)')
     code, manifest = build_script("lake.py", source.encode())

@@ -1,4 +1,4 @@
-"""A world in a program treats an expensive beat as a validator does."""
+"""An in-process world handles a beat that runs out of fuel in the same way as a validator."""
 
 from __future__ import annotations
 

@@ -241,7 +241,7 @@ def test_pettingzoo_reports_failures(pond, strict):
 @pytest.mark.slow
 @pytest.mark.parametrize("strict", [False, True])
 async def test_a_failure_behind_an_mcp_server_reaches_the_program(pond, strict):
-    """The model gets the error as the result of its tool, and would just continue."""
+    """The model sees the error only as a tool result and would just continue, so the program must be notified too."""
     world = World([pond], native=True, strict=strict)
     with pytest.raises(RuleFailed) if strict else pytest.warns(RuleFailedWarning):
         async with world.connect(agent="ada") as ada, serving([ada]) as server, Client(server) as client:

@@ -1,4 +1,4 @@
-"""What docs/testing-worlds.md shows works."""
+"""Run the examples in docs/testing-worlds.md."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def test_the_run_that_is_watched_leaves_its_archive():
 
 @pytest.mark.slow
 def test_the_experiment_has_the_printed_results():
-    """How the fish grow follows from the code of the module, and so from each change of the interpreter in it."""
+    """The fish stock is not compared, because it depends on the module's bytes, which change with the interpreter."""
     for seed in (0, 1):
         row = {"seed": seed, "fish": 20, **run(EXPERIMENT)["season"](seed, 20)}
         printed = re.escape(str(row)).replace(f"'stock':\\ {row['stock']}", r"'stock':\ \d+")
@@ -53,7 +53,7 @@ def test_the_experiment_has_the_printed_results():
 
 @pytest.mark.slow
 def test_the_futures_are_those_that_are_printed(capsys):
-    """But for how the fish grow, as above."""
+    """The fish stock is not compared, for the same reason as in the previous test."""
     run(FUTURES)
     printed = "".join(f"    {line}\n" for line in capsys.readouterr().out.splitlines())
     assert re.sub(r"\d+}", "N}", printed) in re.sub(r"\d+}", "N}", GUIDE)

@@ -1,4 +1,4 @@
-"""Leaving as rules in Python, their tests and programs meet it."""
+"""Agents that leave or are removed, as seen by Python rules, rule tests and agent programs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Values from outside take the place of those in a script, the same wherever it is built or run."""
+"""Parameters override a script's constants, with the same result wherever the script is built or run."""
 
 from __future__ import annotations
 

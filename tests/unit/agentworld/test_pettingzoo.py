@@ -1,4 +1,4 @@
-"""PettingZoo judges its environment itself."""
+"""The PettingZoo environment, checked with PettingZoo's own conformance tests among others."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def test_one_step_is_one_block():
 
 @pytest.mark.parametrize("copied", [copy.copy, copy.deepcopy, lambda env: pickle.loads(pickle.dumps(env))])
 def test_copies_have_worlds_of_their_own(copied):
-    """Libraries that train in many environments at once copy one, before it begins or later."""
+    """Libraries that train on many environments in parallel copy one, either before or after its reset."""
     first = Counting()
     second = copied(first)
     for env in (first, second):

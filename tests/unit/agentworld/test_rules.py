@@ -1,4 +1,4 @@
-"""Rules in Python, in a world inside of a program."""
+"""Python rules in an in-process world, and rule tests with ``agentworld.testing.call``."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ def test_a_world_has_the_state_that_rules_begin_with_before_the_first_call(rules
 def test_this_interpreter_comes_to_the_same_as_the_one_in_the_module(rules, tmp_path):
     native = a_day_at_the_lake(rules, native=True)
     assert native.state_root == a_day_at_the_lake(rules).state_root
-    native.export(tmp_path / "run.tar")  # which the module replays
+    native.export(tmp_path / "run.tar")  # the export replays the run in the sandbox
 
 
 @pytest.mark.parametrize("native", [True, False])
@@ -112,7 +112,7 @@ def test_a_script_that_makes_too_much_at_the_start_is_named(tmp_path):
 
 @pytest.mark.parametrize("native", [True, False])
 def test_actions_that_fail_cost_no_more_than_they_use(rules, native):
-    """Else twenty mistyped actions would leave no room for others in their block."""
+    """Otherwise, twenty mistyped actions would leave no room for other actions in their block."""
     world = World([rules], native=native)
     ada, bob = world.agents(["ada", "bob"])
     before = world.height
@@ -324,7 +324,7 @@ def rule(state, action):
 
 
 def in_a_rule(tmp_path, monkeypatch, line):
-    """Returns what ``call`` says of a rule with this line, where bob has a row and ada stands at 0, 0."""
+    """Return the result of ``call`` for a rule that consists of this line. Bob has a row, and Ada is at (0, 0)."""
     (tmp_path / "one_line.py").write_text(ROWS.replace("LINE", line))
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.delitem(sys.modules, "one_line", raising=False)

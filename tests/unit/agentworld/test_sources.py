@@ -1,4 +1,4 @@
-"""A world in a program goes on from another one, whose agents it can play without their keys."""
+"""``World.from_source`` forks an existing world in-process and can act as its agents without their keys."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def added(world, by, name="ada"):
 
 @pytest.fixture(scope="module")
 def archive(tmp_path_factory):
-    """Ada and bob have one key; the counter is 5 at height 3, and 7 at height 4."""
+    """An archive in which Ada and Bob share a key. The counter is 5 at height 3, and 7 at height 4."""
     world = World(COUNTER, name="aurora", beat_ms=500)
 
     async def live():

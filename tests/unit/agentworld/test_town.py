@@ -1,4 +1,4 @@
-"""The town of the examples: its programs run, no gold is lost, and what its page shows works."""
+"""The town example: its programs run, gold is conserved, and the code in its documentation works."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ FEAST, TEST = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
 
 @pytest.fixture
 def town(tmp_path, monkeypatch):
-    """Folder of the example, from which its programs are imported, with the rule that the page adds."""
+    """An importable copy of the example directory, with the extra rule from docs/town.md."""
     folder = shutil.copytree(ROOT / "examples" / "town", tmp_path / "town")
     with (folder / "town.py").open("a", encoding="utf-8") as rules:
         rules.write(f"\n\n{FEAST}")
@@ -150,7 +150,7 @@ def test_the_tax_is_a_parameter(town):
 
 @pytest.mark.slow
 async def test_the_studies_of_their_page_run(town, monkeypatch, capsys):
-    """On an archive in place of the town that runs, and with threads in place of Dask."""
+    """An archive stands in for the running town, and threads stand in for Dask."""
     page = (ROOT / "docs" / "studies.md").read_text(encoding="utf-8").replace("http://127.0.0.1:8080", "town.tar")
     futures, study, runs, _ = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
     monkeypatch.chdir(town)

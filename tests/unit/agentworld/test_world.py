@@ -1,4 +1,4 @@
-"""A world inside of a program is one like any other, and its programs are those of a cluster."""
+"""An in-process world behaves like a deployed one and runs the same agent programs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a benchmark run writes to build/bench.json and to the documentation."""
+"""The results that a benchmark run writes to build/bench.json and to the documentation."""
 
 from __future__ import annotations
 
