@@ -45,12 +45,12 @@ def relay(state, event):
         ("import agentworld as aw", 'aw.emit("lake.caught")'),
     ],
 )
-def test_an_event_of_an_aliased_emit_is_not_called_unknown(tmp_path, imports, call):
+def test_event_from_an_aliased_emit_is_not_reported_as_unknown(tmp_path, imports, call):
     (tmp_path / "lake.py").write_text(RULE.format(imports=imports, call=call))
     assert World([tmp_path / "lake.py"], native=True, strict=True).table("lake.caught") == []
 
 
-def test_an_aliased_rows_makes_the_list_of_tables_incomplete():
+def test_aliasing_rows_marks_the_table_list_as_incomplete():
     source = RULE.format(imports="from agentworld import rows as table", call='table("nets")["a"] = 1')
     code, manifest = build_script("lake.py", source.encode())
     description = described_by([(parse_manifest(manifest), code)])["modules"]["lake"]
@@ -71,7 +71,7 @@ def test_an_aliased_rows_makes_the_list_of_tables_incomplete():
         ('rows("nets"); [rows for rows in "ab"]', ["nets"], True),
     ],
 )
-def test_the_description_lists_each_table_or_says_that_there_are_more(call, tables, is_incomplete):
+def test_description_lists_every_table_or_marks_the_list_as_incomplete(call, tables, is_incomplete):
     source = RULE.format(imports='from agentworld import rows\nNETS = "nets"\nMARKET = "market"', call=call)
     description = json.loads(scripts._build_description("lake", [source.encode()], {}))
     assert (description["rows"], "more_rows" in description) == (tables, is_incomplete)
@@ -88,7 +88,7 @@ def test_a_typo_is_reported_if_the_script_has_constants_for_its_names(tmp_path):
         world.rows("lake", "net")
 
 
-def test_names_that_a_script_cannot_have_are_reported_even_if_it_computes_its_kinds(tmp_path):
+def test_impossible_names_are_reported_even_if_the_script_computes_its_kinds(tmp_path):
     source = RULE.format(imports="from agentworld import emit", call='emit("lake." + action.actor)')
     (tmp_path / "lake.py").write_text(source)
     world = World([tmp_path / "lake.py"], native=True, strict=True)
@@ -98,7 +98,7 @@ def test_names_that_a_script_cannot_have_are_reported_even_if_it_computes_its_ki
         world.history("lake", "nets")
 
 
-def test_the_events_of_a_module_of_the_first_release_are_not_taken_for_complete(tmp_path, monkeypatch):
+def test_event_list_of_a_first_release_module_is_treated_as_incomplete(tmp_path, monkeypatch):
     """Version 0.1.0 did not record that a script computes its kinds. Its modules export only ``reduce``."""
     monkeypatch.setattr(scripts, "_build_description", lambda *_: b'{"events":{},"rows":[]}')
     source = RULE.format(imports="from agentworld import emit", call='emit("lake." + action.actor)')
@@ -126,7 +126,7 @@ def test_a_rule_for_an_impossible_kind_builds_with_a_warning(decorator):
     assert [(one.filename, one.lineno) for one in caught] == [("town.py", 1 if "+" in decorator else 3)]
 
 
-def test_a_rule_for_an_event_that_the_kernel_does_not_have_builds_with_a_warning():
+def test_rule_for_an_unknown_kernel_event_builds_with_a_warning():
     """The action is agent.move and its event is agent.moved, so they are easy to confuse."""
     source = b'from agentworld import on_event\n\n@on_event("agent.move")\ndef walk(state, event):\n    pass\n'
     with pytest.warns(UserWarning, match=r"will never be called.*did you mean agent\.moved") as caught:

@@ -28,7 +28,7 @@ def walk(seed, steps, name="ada"):
     return {"height": world.height, "root": world.state_root}
 
 
-def test_all_combinations_are_run_with_each_seed_and_become_rows():
+def test_batch_run_returns_a_row_for_each_combination_and_seed():
     rows = batch_run(walk, {"steps": [1, 3], "name": "bob"}, iterations=2)
     assert [(row["steps"], row["seed"], row["name"], row["height"]) for row in rows] == [
         (1, 0, "bob", 2),
@@ -50,7 +50,7 @@ def trade(seed, native, price):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", EXECUTORS)
-def test_an_executor_gives_the_same_rows_and_the_same_errors_and_stays_open(kind):
+def test_executor_gives_the_same_rows_and_errors_and_is_not_shut_down(kind):
     choices = {"native": [True, False], "price": [5, 6]}
     with EXECUTORS[kind]() as executor:
         with pytest.raises(ActionNotTaken, match="price must be") as error:
@@ -62,13 +62,13 @@ def test_an_executor_gives_the_same_rows_and_the_same_errors_and_stays_open(kind
             batch_run(trade, choices, number_processes=2, executor=executor)
 
 
-def test_a_run_may_have_many_rows():
+def test_run_can_yield_several_rows():
     rows = batch_run(lambda seed, most: ({"n": n} for n in range(most)), {"most": range(1, 3)})
     assert rows == [{"seed": 0, "most": 1, "n": 0}, {"seed": 0, "most": 2, "n": 0}, {"seed": 0, "most": 2, "n": 1}]
 
 
 @pytest.mark.parametrize("place", ["notebook", "script"])
-def test_several_processes_that_cannot_import_the_model_say_what_to_do(tmp_path, place):
+def test_error_explains_the_fix_when_worker_processes_cannot_import_the_model(tmp_path, place):
     program = """
 from agentworld.experiments import batch_run
 def model(seed):

@@ -90,7 +90,7 @@ def pond(tmp_path_factory):
 
 
 @pytest.mark.parametrize("native", [True, pytest.param(False, marks=pytest.mark.slow)])
-def test_a_failed_beat_warns_with_the_rule_and_the_line_and_the_world_continues(pond, native):
+def test_failed_beat_warns_with_its_rule_and_line_and_the_world_continues(pond, native):
     world = World([pond], native=native)
     with pytest.warns(RuleFailedWarning, match="module pond failed at a beat") as caught:
         world.step(ms=3_000)
@@ -139,13 +139,13 @@ def test_each_kind_of_rule_and_each_limit_is_reported_with_its_rule(pond, kind, 
         World([pond], strict=True).agent("ada").act(kind)
 
 
-def test_an_agent_that_ignores_refusals_does_not_hide_a_failure(pond):
+def test_failed_rule_warns_in_addition_to_refusing_the_action(pond):
     ada = World([pond], native=True).agent("ada")
     with pytest.warns(RuleFailedWarning, match="ZeroDivisionError"), pytest.raises(ActionNotTaken):
         ada.act("pond.divide")
 
 
-async def test_a_refused_action_keeps_its_error_where_warnings_are_errors(pond):
+async def test_refused_action_raises_its_own_error_when_warnings_are_errors(pond):
     world = World([pond], native=True)
     with pytest.raises(ActionNotTaken, match="ZeroDivisionError"):
         world.agent("ada").act("pond.divide")
@@ -156,7 +156,7 @@ async def test_a_refused_action_keeps_its_error_where_warnings_are_errors(pond):
             await ada.act("pond.banish")
 
 
-async def test_only_the_connected_agent_that_led_to_a_failure_gets_the_error(pond):
+async def test_only_the_connected_agent_that_caused_a_failure_gets_the_error(pond):
     world = World([pond], native=True, strict=True)
     world.agents(["ada", "bob"])
     async with world.connect(agents=["ada", "bob"]) as (ada, bob):
@@ -211,7 +211,7 @@ def test_batch_run_reports_failures_in_the_calling_process(pond, executor):
             batch_run(partial(season, pond), {"strict": True}, executor=pool)
 
 
-def test_the_error_of_a_run_names_the_rule_that_failed_before(pond):
+def test_error_of_a_run_mentions_an_earlier_rule_failure(pond):
     with pytest.raises(KeyError) as error:
         batch_run(partial(season, pond), {"reads": "harvest"})
     assert "module pond failed at a beat" in error.value.__notes__[1]

@@ -24,26 +24,26 @@ def run(code):
 
 
 @pytest.mark.slow
-def test_the_tests_pass():
+def test_example_tests_pass():
     tests = [value for name, value in run(TEST).items() if name.startswith("test_")]
     assert len(tests) == 2
     for test in tests:
         test()
 
 
-def test_the_agents_come_to_the_printed_end(capsys):
+def test_agents_example_prints_the_documented_output(capsys):
     run(AGENTS)
     assert f"    {capsys.readouterr().out}" in GUIDE
 
 
 @pytest.mark.slow
-def test_the_run_that_is_watched_leaves_its_archive():
+def test_watched_run_example_writes_an_archive():
     run(WATCHED)["page"].close()
     assert Path("run.tar").exists()
 
 
 @pytest.mark.slow
-def test_the_experiment_has_the_printed_results():
+def test_experiment_example_returns_the_documented_results():
     """The fish stock is not compared, because it depends on the module's bytes, which change with the interpreter."""
     for seed in (0, 1):
         row = {"seed": seed, "fish": 20, **run(EXPERIMENT)["season"](seed, 20)}
@@ -52,14 +52,14 @@ def test_the_experiment_has_the_printed_results():
 
 
 @pytest.mark.slow
-def test_the_futures_are_those_that_are_printed(capsys):
+def test_fork_example_prints_the_documented_output(capsys):
     """The fish stock is not compared, for the same reason as in the previous test."""
     run(FUTURES)
     printed = "".join(f"    {line}\n" for line in capsys.readouterr().out.splitlines())
     assert re.sub(r"\d+}", "N}", printed) in re.sub(r"\d+}", "N}", GUIDE)
 
 
-def test_the_environment_trains():
+def test_training_environment_example_returns_rewards():
     env = run(TRAINING)["Lake"]()
     env.reset(seed=1)
     assert env.step({"ada": 5, "bob": 0})[1] == {"ada": 5, "bob": 0}

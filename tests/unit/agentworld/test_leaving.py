@@ -65,7 +65,7 @@ def town(tmp_path_factory):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("native", [False, True])
-def test_rules_refuse_hear_and_remove(town, native):
+def test_rules_can_refuse_a_departure_react_to_it_and_remove_agents(town, native):
     world = World(town, native=native)
     ada, bob = world.agents(["ada", "bob"])
     with pytest.raises(ActionNotTaken, match="an heir must be near"):
@@ -81,13 +81,13 @@ def test_rules_refuse_hear_and_remove(town, native):
         bob.act("town.spend")
 
 
-def test_a_test_of_a_rule_sees_whom_it_removes(town):
+def test_call_reports_the_agents_that_a_rule_removes(town):
     starve = runpy.run_path(str(town))["starve"]
     answer = call(starve, {}, rows={"people": {"adam": {"gold": 0}, "bob": {"gold": 0}, "eve": {"gold": 1}}})
     assert answer.removed == {"adam": "starved", "bob": "starved"}
 
 
-def test_in_a_fork_who_has_left_comes_back_with_a_key_of_that_world(town, tmp_path):
+def test_departed_agent_can_rejoin_a_fork_with_the_forks_key(town, tmp_path):
     world = World(town)
     world.agent("ada").act("agent.leave")
     world.export(tmp_path / "town.tar")
@@ -96,7 +96,7 @@ def test_in_a_fork_who_has_left_comes_back_with_a_key_of_that_world(town, tmp_pa
         assert other.agent("ada").act("town.count").results["town"] == [["ada"], ["ada"]]
 
 
-async def test_rules_and_models_do_not_find_helpers(town):
+async def test_helpers_are_hidden_from_rules_and_models(town):
     world = World(town)
     async with (
         world.connect(agent="dev-town", key=world._derive_signer("governance")) as dev,
@@ -110,7 +110,7 @@ async def test_rules_and_models_do_not_find_helpers(town):
     assert world.fork("next").value("agents") == {"count": 1}
 
 
-async def test_a_program_leaves_and_its_name_stays_its_own():
+async def test_departed_agents_name_stays_bound_to_its_key():
     world = World()
     async with world.connect(agent="ada") as ada, world.connect(agent="ada", key=Ed25519Signer(bytes(32))) as other:
         await ada.register()
@@ -125,7 +125,7 @@ async def test_a_program_leaves_and_its_name_stays_its_own():
     assert world.value("agent/ada") is not None
 
 
-async def test_a_model_that_is_removed_wakes_and_is_told_so(town, tmp_path):
+async def test_waiting_model_is_notified_when_its_agent_is_removed(town, tmp_path):
     world = World(town)
     async with world.connect(agents=["ada", "bob"]) as (ada, bob):
         await (watch := WorldView([ada, bob])).start()

@@ -94,7 +94,7 @@ def test_actions_and_beat_rules_wait_until_all_migrations_have_finished(scripts,
     assert world.module_state("bank")["beats"] == 3
 
 
-def test_a_new_world_does_not_wait(scripts, native):
+def test_new_world_does_not_wait_for_migrations(scripts, native):
     world = World(scripts[1], native=native, strict=True)
     assert world.agent("ada").act("bank.read").results == {"bank": [0]}
     world.step(ms=2000)
@@ -115,7 +115,7 @@ def test_a_bad_row_is_named_and_the_migration_continues_after_its_repair(scripts
     assert world.agent("ada").act("bank.read").results == {"bank": [60, 30, 20, 60, 12, 6]}
 
 
-async def test_dev_does_not_report_the_progress_as_an_unused_table():
+async def test_dev_does_not_report_the_migration_progress_table_as_unused():
     class Client:
         async def state_entries(self, prefix):
             return [{"key": prefix + table, "value": {"count": 1}} for table in ("_migrations", "accounts", "loans")]
@@ -123,7 +123,7 @@ async def test_dev_does_not_report_the_progress_as_an_unused_table():
     assert await find_unused_tables(Client(), ModuleFile(*build_script("bank.py", NEW.encode()))) == {"loans": 1}
 
 
-def test_mistakes_are_reported_by_the_build():
+def test_invalid_migrations_are_rejected_at_build_time():
     for old, new, message in (
         ('"sum-queue"', '"rename-gold"', "two migrations have the name rename-gold"),
         ("state, key, account", "state", r"write def rename\(state, key, row\)"),
@@ -141,7 +141,7 @@ def import_script(path, source, monkeypatch):
     return runpy.run_path(str(path))
 
 
-def test_call_runs_one_migration_to_its_end(tmp_path, monkeypatch):
+def test_call_runs_one_migration_to_completion(tmp_path, monkeypatch):
     bank = import_script(tmp_path / "bank.py", NEW, monkeypatch)
     accounts = {name: {"gold": 60, "children": 2} for name in "abcde"}
     answer = call(bank["rename"], {"queue": [1]}, rows={"accounts": accounts})

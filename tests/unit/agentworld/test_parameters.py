@@ -66,7 +66,7 @@ def invoke(*words):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("native", [False, True])
-def test_all_that_a_script_makes_of_a_parameter_follows_and_errors_name_its_lines(shop, native):
+def test_parameters_apply_to_derived_values_and_preserve_line_numbers(shop, native):
     world = World([shop], native=native, FEE=20, MOST=7, GOODS=("salt",))
     assert bought(world, 7) == [7, 40, ["salt"]]
     with pytest.raises(ActionNotTaken, match="from 1 to 7, not 8"):
@@ -77,7 +77,7 @@ def test_all_that_a_script_makes_of_a_parameter_follows_and_errors_name_its_line
 
 @pytest.mark.slow
 @pytest.mark.parametrize("native", [False, True])
-def test_a_fork_keeps_what_was_set_and_needs_no_file(shop, native):
+def test_fork_keeps_parameters_and_does_not_need_the_script_file(shop, native):
     world = World([shop], native=native, FEE=20, MOST=7, GOODS=("salt",))
     assert bought(world.fork("anew", [shop])) == [1, 20, ["tea"]]
     shop.unlink()
@@ -86,7 +86,7 @@ def test_a_fork_keeps_what_was_set_and_needs_no_file(shop, native):
 
 
 @pytest.mark.slow
-def test_a_replay_needs_nothing_but_the_ledger(shop):
+def test_replay_with_parameters_does_not_need_the_script_file(shop):
     world = World([shop], FEE=20, MOST=7, GOODS=("salt",))
     bought(world, 7)
     world.export(archive := shop.with_name("shop.tar"))
@@ -95,14 +95,14 @@ def test_a_replay_needs_nothing_but_the_ledger(shop):
     assert (result.exit_code, world.state_root in result.stdout) == (0, True)
 
 
-def test_a_name_is_set_in_each_script_that_has_it(shop):
+def test_parameter_is_set_in_every_script_that_defines_it(shop):
     other = shop.with_name("inn.py")
     other.write_text("from agentworld import on\nFEE = 1\n@on('inn.stay')\ndef stay(state, action):\n    return FEE\n")
     world = World([shop, other], native=True, FEE=20, MOST=7)
     assert (bought(world, 7)[1], world.agent("ada").act("inn.stay").results["inn"]) == (40, 20)
 
 
-def test_a_test_sets_them_for_one_call(shop):
+def test_call_sets_parameters_for_one_call_only(shop):
     rule = importlib.import_module("shop").buy
     assert call(rule, {}, {"count": 7}, FEE=20, MOST=7).result == [7, 40, ["tea"]]
     assert call(rule, {}, {"count": 5}).result == [5, 20, ["tea"]]
@@ -112,7 +112,7 @@ def test_a_test_sets_them_for_one_call(shop):
         call(rule, {}, {"count": 1}, FEES=20)
 
 
-def test_a_test_with_parameters_is_compared_with_a_world(shop):
+def test_call_uses_its_parameters_in_the_sandbox_comparison(shop):
     shop.write_text(RULES.replace("1 // (FEE - 20)", "sum(1 for _ in range(MOST))"), encoding="utf-8")
     with pytest.raises(AssertionError, match="does something else in a world"):
         call(importlib.import_module("shop").fail, {}, MOST=1_000_000)
@@ -133,7 +133,7 @@ def test_a_test_with_parameters_is_compared_with_a_world(shop):
         ({"TWICE": 1}, 'File "shop.py", line 13: TWICE is computed'),
     ],
 )
-def test_what_a_script_cannot_take_is_refused(shop, given, says):
+def test_unknown_parameters_and_invalid_values_are_rejected(shop, given, says):
     with pytest.raises(InvalidField) as error:
         World([shop], **given)
     assert says in str(error.value)
@@ -148,7 +148,7 @@ def test_what_a_script_cannot_take_is_refused(shop, given, says):
         (b"def f():\n    FEE = 1\n", "write a line FEE = "),
     ],
 )
-def test_a_script_in_which_it_would_not_count_is_refused(source, says):
+def test_script_is_rejected_if_the_override_would_not_take_effect(source, says):
     with pytest.raises(InvalidField, match=says):
         with_parameters(Path("shop.py"), source, {"FEE": 2})
 
@@ -172,20 +172,20 @@ def test_a_world_without_scripts_has_no_parameters():
         ("GUEST", Typed("ada"), "ada"),
     ],
 )
-def test_values_arrive_as_they_are_meant(name, given, value):
+def test_parameter_values_are_converted_and_escaped_correctly(name, given, value):
     source = b"\xef\xbb\xbf" + RULES.partition("@on")[0].replace("\n", "\r\n").encode()
     names = {}
     exec(with_parameters(Path("shop.py"), source, {name: given}), names)
     assert repr(names[name]) == repr(value)
 
 
-def test_the_value_that_is_there_makes_no_other_module():
+def test_setting_the_default_value_leaves_the_source_unchanged():
     assert with_parameters(Path("shop.py"), b"MOST = 1_000\n", {"MOST": 1000}) == b"MOST = 1_000\n"
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_edited", [False, True])
-def test_compare_says_which_parameters_differ_and_whether_more_does(shop, is_edited):
+def test_compare_reports_differing_parameters_and_whether_the_code_differs_too(shop, is_edited):
     world = World([shop])
     world.export(one := shop.with_name("one.tar"))
     shop.write_text(RULES.replace("count, TWICE", "TWICE, count") if is_edited else RULES, encoding="utf-8")
@@ -197,7 +197,7 @@ def test_compare_says_which_parameters_differ_and_whether_more_does(shop, is_edi
 
 
 @pytest.mark.slow
-def test_commands_build_the_same_module_as_a_program(shop):
+def test_cli_builds_the_same_module_as_the_python_api(shop):
     settings = ["--set", "FEE=20", "--set", "MOST=7", "--set", 'GOODS=["salt"]']
     assert invoke("module", "build", shop, *settings).exit_code == 0
     assert World([shop.with_suffix(".wasm")]).state_root == World([shop], FEE=20, MOST=7, GOODS=["salt"]).state_root
@@ -213,6 +213,6 @@ def test_commands_build_the_same_module_as_a_program(shop):
     ("setting", "says"),
     [("FEE", "must be NAME=VALUE"), ("TAX=1", "is no parameter"), ("FEE=much", "from 0 to 100, not 'much'")],
 )
-def test_commands_refuse_before_they_do_anything(shop, command, setting, says):
+def test_cli_rejects_invalid_parameters(shop, command, setting, says):
     result = invoke(*command, shop, "--set", setting)
     assert (result.exit_code, says in result.stderr) == (1, True), result.output

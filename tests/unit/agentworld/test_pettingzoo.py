@@ -29,7 +29,7 @@ class Counting(WorldEnv):
         return {event.data["actor"]: float(event.data["by"]) for event in events if event.name == "counter.changed"}
 
 
-def test_it_passes_the_tests_of_pettingzoo():
+def test_environment_passes_the_pettingzoo_conformance_tests():
     parallel_api_test(Counting(), num_cycles=20)
     parallel_seed_test(Counting, num_cycles=3)
 
@@ -47,7 +47,7 @@ def test_one_step_is_one_block():
 
 
 @pytest.mark.parametrize("copied", [copy.copy, copy.deepcopy, lambda env: pickle.loads(pickle.dumps(env))])
-def test_copies_have_worlds_of_their_own(copied):
+def test_copied_environments_have_independent_worlds(copied):
     """Libraries that train on many environments in parallel copy one, either before or after its reset."""
     first = Counting()
     second = copied(first)

@@ -107,7 +107,7 @@ def test_only_the_changes_of_the_failing_rule_are_lost(sky, fault, occasion):
         assert (native.state_root, native.events()) == (world.state_root, world.events())
 
 
-def test_rules_continue_one_sequence_of_random_numbers(sky):
+def test_rules_of_one_beat_share_a_random_number_sequence(sky):
     world = run_with_fault(sky, "draw", "beat", native=False)
     first, last = world.module_state("sky")["draws"]
     (failure,) = world.events("module.call_failed")

@@ -60,7 +60,7 @@ def a_day_at_the_lake(rules, **options):
 
 
 @pytest.mark.slow
-def test_rules_in_python_and_the_beats_that_they_ask_for(rules):
+def test_python_rules_handle_actions_and_beats(rules):
     world = a_day_at_the_lake(rules)
     assert [event.data["beat"] for event in world.events("step.beat")] == [1, 2, 3, 4]
     assert world.time_ms == BEGINNING_MS + 4_500
@@ -68,7 +68,7 @@ def test_rules_in_python_and_the_beats_that_they_ask_for(rules):
     assert [row["fish"] for row in world.table("lake.caught")] == [10, 1, 2]
 
 
-def test_a_world_has_the_state_that_rules_begin_with_before_the_first_call(rules, tmp_path):
+def test_initial_module_state_is_readable_before_the_first_call(rules, tmp_path):
     world = World([rules])
     assert world.module_state("lake") == {"stock": 1_000, "caught": {}}
     later = tmp_path / "Lake.py"
@@ -77,14 +77,14 @@ def test_a_world_has_the_state_that_rules_begin_with_before_the_first_call(rules
     assert World().fork("later", [later]).module_state("lake")["stock"] == 50
 
 
-def test_this_interpreter_comes_to_the_same_as_the_one_in_the_module(rules, tmp_path):
+def test_host_interpreter_and_sandbox_reach_the_same_state(rules, tmp_path):
     native = a_day_at_the_lake(rules, native=True)
     assert native.state_root == a_day_at_the_lake(rules).state_root
     native.export(tmp_path / "run.tar")  # the export replays the run in the sandbox
 
 
 @pytest.mark.parametrize("native", [True, False])
-def test_a_rule_that_fails_names_its_line(rules, native):
+def test_error_of_a_failed_rule_names_its_line(rules, native):
     ada = World([rules], native=native).agent("ada")
     with pytest.raises(ActionNotTaken, match=r"File \"Lake.py\", line 18, in tell: KeyError: 'ada'"):
         ada.act("lake.tell")
@@ -94,7 +94,7 @@ def test_a_rule_that_fails_names_its_line(rules, native):
 
 
 @pytest.mark.slow
-def test_a_changed_script_is_built_again(tmp_path):
+def test_script_is_rebuilt_when_an_imported_file_changes(tmp_path):
     file, other = tmp_path / "rules.py", tmp_path / "prices.py"
     file.write_text('from agentworld import on\nfrom prices import BREAD\n@on("x.ask")\ndef ask(_, __): return BREAD\n')
     for price in (2, 35):
@@ -102,7 +102,7 @@ def test_a_changed_script_is_built_again(tmp_path):
         assert World([file]).agent("ada").act("x.ask").results == {"rules": price}
 
 
-def test_a_script_that_makes_too_much_at_the_start_is_named(tmp_path):
+def test_script_with_too_much_top_level_data_is_rejected(tmp_path):
     (tmp_path / "rules.py").write_text(
         'from agentworld import on\nPRICES = {str(n): [n] for n in range(5000)}\n@on("x.y")\ndef y(_, __): pass\n'
     )
@@ -111,7 +111,7 @@ def test_a_script_that_makes_too_much_at_the_start_is_named(tmp_path):
 
 
 @pytest.mark.parametrize("native", [True, False])
-def test_actions_that_fail_cost_no_more_than_they_use(rules, native):
+def test_failed_actions_are_charged_only_for_the_fuel_they_use(rules, native):
     """Otherwise, twenty mistyped actions would leave no room for other actions in their block."""
     world = World([rules], native=native)
     ada, bob = world.agents(["ada", "bob"])
@@ -183,7 +183,7 @@ def mistakes(tmp_path_factory):
     return file
 
 
-WHAT_CANNOT_BE_KEPT = {
+EXPECTED_ERRORS = {
     "x.halve": "line 11, in halve: TypeError: caught.ada.1: a float cannot be kept; use // or round() to get an int",
     "x.number": "line 15, in number: TypeError: caught.ada: a dict that is kept has keys of type str, not int",
     "x.answer": "line 19, in answer: TypeError: result.half: a float cannot be kept; use // or round() to get an int",
@@ -194,9 +194,9 @@ WHAT_CANNOT_BE_KEPT = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("native", [True, False])
-def test_what_cannot_be_kept_is_named_with_the_rule_that_made_it(mistakes, native):
+def test_unserializable_value_is_reported_with_its_path_and_rule(mistakes, native):
     ada = World([mistakes], native=native).agent("ada")
-    for kind, says in WHAT_CANNOT_BE_KEPT.items():
+    for kind, says in EXPECTED_ERRORS.items():
         with pytest.raises(ActionNotTaken) as refused:
             ada.act(kind, fish=1)
         assert refused.value.message.endswith(f'File "rules.py", {says}')
@@ -204,7 +204,7 @@ def test_what_cannot_be_kept_is_named_with_the_rule_that_made_it(mistakes, nativ
 
 @pytest.mark.slow
 @pytest.mark.parametrize("line", [3, 6, 9])
-def test_a_rule_is_named_wherever_it_begins(tmp_path, line):
+def test_error_names_the_rule_whichever_line_it_starts_on(tmp_path, line):
     head = "from agentworld import on" + "\n" * (line - 2)
     (tmp_path / "x.py").write_text(f"{head}@on('x.y')\ndef half(state, action):\n\n    return 0.5\n")
     for native in (True, False):
@@ -214,7 +214,7 @@ def test_a_rule_is_named_wherever_it_begins(tmp_path, line):
 
 @pytest.mark.parametrize("native", [True, False])
 @pytest.mark.parametrize("kind", ["x.catch", "x.catch_all"])
-def test_a_refusal_stays_whatever_the_rule_catches(mistakes, native, kind):
+def test_rule_cannot_cancel_a_refusal_by_catching_it(mistakes, native, kind):
     world = World([mistakes], native=native)
     with pytest.raises(ActionNotTaken, match="3 at most"):
         world.agent("ada").act(kind, fish=4)
@@ -222,12 +222,12 @@ def test_a_refusal_stays_whatever_the_rule_catches(mistakes, native, kind):
 
 
 @pytest.mark.parametrize("native", [True, False])
-def test_only_the_state_outlives_a_call(mistakes, native):
+def test_global_variables_are_reset_between_calls(mistakes, native):
     ada = World([mistakes], native=native).agent("ada")
     assert [ada.act("x.remember").results["rules"] for _ in range(2)] == [1, 1]
 
 
-def test_a_rule_that_a_test_calls_changes_no_variable_either(mistakes, monkeypatch):
+def test_call_does_not_change_the_scripts_global_variables(mistakes, monkeypatch):
     monkeypatch.syspath_prepend(mistakes.parent)
     rules = importlib.import_module("rules")
     del sys.modules["rules"]  # monkeypatch would put it back after the test
@@ -284,7 +284,7 @@ def different(tmp_path, monkeypatch):
     del sys.modules["differing"]
 
 
-def test_a_test_fails_where_a_world_does_something_else(different):
+def test_call_fails_if_the_sandbox_behaves_differently(different):
     with pytest.raises(
         AssertionError, match=r"count\(\) does something else in a world: state.found.names.1 is '{2, 1}'"
     ):
@@ -295,7 +295,7 @@ def test_a_test_fails_where_a_world_does_something_else(different):
         call(different.too_deep, {})
 
 
-def test_a_rule_is_compared_alone_and_with_all_that_it_sees(different):
+def test_sandbox_comparison_runs_only_the_called_rule_with_the_same_inputs(different):
     assert call(different.price, {}, {"of": "bread"}).result is True
     assert call(different.other, {}).result == "other"
     assert call(different.beat, {}).state == {"beats": 1}
@@ -342,11 +342,11 @@ def in_a_rule(tmp_path, monkeypatch, line):
         ("return [True & False, True | False, True ^ True, True & 1]", [False, True, False, 1]),
     ],
 )
-def test_what_rules_read_is_the_same_in_a_world(tmp_path, monkeypatch, line, result):
+def test_edge_case_expressions_give_the_same_result_in_the_sandbox(tmp_path, monkeypatch, line, result):
     assert repr(in_a_rule(tmp_path, monkeypatch, line).result) == repr(result)
 
 
-def test_a_table_that_a_test_tried_to_read_by_itself_is_still_there_for_rules(tmp_path, monkeypatch):
+def test_reading_a_table_outside_a_rule_fails_without_breaking_later_calls(tmp_path, monkeypatch):
     assert in_a_rule(tmp_path, monkeypatch, "return list(players)").result == ["bob"]
     rules = importlib.reload(sys.modules["one_line"])
     with pytest.raises(RuntimeError, match="read it in a rule"):
@@ -354,7 +354,7 @@ def test_a_table_that_a_test_tried_to_read_by_itself_is_still_there_for_rules(tm
     assert call(rules.rule, {}, rows={"players": {"bob": 1}}).result == ["bob"]
 
 
-def test_a_row_that_a_rule_makes_and_removes_again_was_never_there(tmp_path, monkeypatch):
+def test_row_created_and_deleted_in_one_call_is_absent(tmp_path, monkeypatch):
     assert in_a_rule(tmp_path, monkeypatch, "players['eve'] = 1; del players['eve']").rows["players"].keys() == {"bob"}
 
 
@@ -369,12 +369,12 @@ def test_a_row_that_a_rule_makes_and_removes_again_was_never_there(tmp_path, mon
         ("return 'x' * 5000", AssertionError, "fails there, result: 5003 bytes exceed"),
     ],
 )
-def test_what_no_world_takes_fails_in_a_test(tmp_path, monkeypatch, line, error, says):
+def test_call_rejects_values_that_a_world_would_reject(tmp_path, monkeypatch, line, error, says):
     with pytest.raises(error, match=says):
         in_a_rule(tmp_path, monkeypatch, line)
 
 
-def test_what_a_test_puts_into_a_script_is_no_difference(different, monkeypatch):
+def test_monkeypatched_or_inline_rules_do_not_fail_the_sandbox_comparison(different, monkeypatch):
     monkeypatch.setitem(different.PRICES, "cake", 3)
     assert call(different.price, {}, {"of": "cake"}).result is False
     on("x.here")(rule_of_a_test := lambda state, action: PRICE < 0.5)
@@ -384,7 +384,7 @@ def test_what_a_test_puts_into_a_script_is_no_difference(different, monkeypatch)
 PRICE = 1
 
 
-def test_without_an_engine_rules_are_tried_here_alone_which_is_said_once(different, monkeypatch):
+def test_call_warns_once_and_skips_the_comparison_if_the_sandbox_is_missing(different, monkeypatch):
     monkeypatch.setitem(sys.modules, "agentworld_sandbox", None)
     comparison._import_builder.cache_clear()
     with pytest.warns(UserWarning, match="rules are tried in this Python alone; to compare it with a world, install"):

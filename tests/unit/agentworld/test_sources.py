@@ -48,7 +48,7 @@ def archive(tmp_path_factory):
     return path
 
 
-def test_agents_are_played_from_any_height_in_many_futures(archive):
+def test_agents_can_act_in_several_forks_from_any_height(archive):
     assert added(World.from_source(archive, height=3), 1) == 6
     now = pickle.loads(pickle.dumps(World.from_source(archive)))
     assert [added(now.fork(f"by-{by}"), by, "bob") for by in (1, 2)] == [8, 9]
@@ -56,12 +56,12 @@ def test_agents_are_played_from_any_height_in_many_futures(archive):
     assert now.value("beat")["every_ms"] == 500
 
 
-def test_the_same_reading_and_name_give_the_same_world(archive):
+def test_same_source_seed_and_name_give_the_same_state_root(archive):
     roots = [World.from_source(archive, seed=seed).fork("run").state_root for seed in (1, 1, 2)]
     assert roots[0] == roots[1] != roots[2]
 
 
-async def test_programs_run_unchanged_with_their_keys_also_where_an_event_loop_runs(archive):
+async def test_programs_keep_their_original_keys_inside_a_running_event_loop(archive):
     world = World.from_source(archive)
     async with world.connect(agent="ada", key=KEY) as ada:
         await ada.register()
@@ -73,7 +73,7 @@ async def test_programs_run_unchanged_with_their_keys_also_where_an_event_loop_r
 
 
 @pytest.mark.slow
-def test_new_rules_stay_in_its_forks(archive, tmp_path):
+def test_added_rules_are_inherited_by_forks(archive, tmp_path):
     rules = tmp_path / "inn.py"
     rules.write_text("from agentworld import on\nFEE = 1\n@on('inn.stay')\ndef stay(state, action):\n    return FEE\n")
     now = World.from_source(archive, [rules], FEE=2)
@@ -81,7 +81,7 @@ def test_new_rules_stay_in_its_forks(archive, tmp_path):
     assert [one.agent("ada").act("inn.stay").results["inn"] for one in futures] == [2, 2, 20]
 
 
-def test_a_future_replays_and_is_compared_with_its_source(archive, tmp_path):
+def test_fork_replays_and_can_be_compared_with_its_source(archive, tmp_path):
     future = World.from_source(archive, height=3).fork("other")
     added(future, 10, "bob")
     future.export(tmp_path / "other.tar")
@@ -95,7 +95,7 @@ def test_a_future_replays_and_is_compared_with_its_source(archive, tmp_path):
 
 
 @pytest.mark.parametrize(("seed", "says"), [(1, "aurora has another one if a program"), (2, "the keys of agents")])
-def test_two_futures_do_not_pass_their_root_off_as_that_of_their_source(archive, tmp_path, seed, says):
+def test_compare_does_not_present_a_rekeyed_root_as_the_sources_root(archive, tmp_path, seed, says):
     World.from_source(archive, seed=1, name="one").export(tmp_path / "one.tar")
     World.from_source(archive, seed=seed, name="other").export(tmp_path / "other.tar")
     said = " ".join(invoke("compare", tmp_path / "other.tar", "--source", tmp_path / "one.tar").stdout.split())
@@ -103,7 +103,7 @@ def test_two_futures_do_not_pass_their_root_off_as_that_of_their_source(archive,
     assert "height 4, state root" not in said
 
 
-def test_a_future_that_differs_in_more_than_keys_is_found_out(archive, tmp_path, monkeypatch):
+def test_compare_detects_a_fork_whose_initial_state_differs_beyond_the_keys(archive, tmp_path, monkeypatch):
     real = worlds.read_state(str(archive), height=4, genesis_hash=None, bucket=False, region="")
     other = World(COUNTER, name="aurora")
     for _ in range(4):
@@ -122,7 +122,7 @@ def test_a_future_that_differs_in_more_than_keys_is_found_out(archive, tmp_path,
 
 
 @pytest.mark.slow
-def test_a_data_folder_gives_the_same_world_as_an_archive(archive, tmp_path):
+def test_data_directory_gives_the_same_world_as_an_archive(archive, tmp_path):
     assert invoke("import", archive, "--data", tmp_path / "data").exit_code == 0
     assert World.from_source(tmp_path / "data", height=3).state_root == World.from_source(archive, height=3).state_root
     with pytest.raises(VerificationFailed, match="must be 0000"):
@@ -143,6 +143,6 @@ def test_a_data_folder_gives_the_same_world_as_an_archive(archive, tmp_path):
         ({"source": "nowhere/aurora.tar"}, "no such folder or file"),
     ],
 )
-def test_what_cannot_be_read_is_said(archive, given, says):
+def test_invalid_source_or_options_raise_a_clear_error(archive, given, says):
     with pytest.raises(AgentWorldError, match=says):
         World.from_source(**{"source": archive, **given})

@@ -53,7 +53,7 @@ def world(garden):
     return world
 
 
-def test_a_field_of_an_event_keeps_its_name_and_the_hidden_column_gets_a_prefix(world):
+def test_event_field_keeps_its_name_and_the_colliding_column_gets_a_prefix(world):
     grown, watered = world.table("garden.*")[:2]
     block = {"time_ms": BEGINNING_MS + 10, "world_height": 2}
     assert grown == {**block, "world_event": "garden.grown", "height": 180, "event": "birth"}
@@ -62,12 +62,12 @@ def test_a_field_of_an_event_keeps_its_name_and_the_hidden_column_gets_a_prefix(
     assert list(world.table("step.started")[0]) == ["height", "time_ms", "event"]
 
 
-def test_an_added_column_does_not_hide_a_field_either():
+def test_prefixed_column_does_not_overwrite_a_field():
     rows = merge_columns([({"key": "a"}, {"key": 1, "world_key": 2})], prefix="world_")
     assert rows == [{"key": 1, "world_key": 2, "world_world_key": "a"}]
 
 
-def test_a_result_of_a_run_does_not_hide_a_parameter():
+def test_run_result_does_not_overwrite_a_parameter_column():
     def model(seed, height, tax, grid):
         return {"height": 7, "tax": tax, "grid": grid.copy()}
 
@@ -120,7 +120,7 @@ def test_any_event_kind_is_accepted_if_the_rules_compute_names(tmp_path):
     assert World([tmp_path / "garden.py"], native=True, strict=True).table("garden.ada") == []
 
 
-async def test_a_notebook_shows_what_an_object_is(world):
+async def test_reprs_are_readable_and_hide_credentials(world):
     assert repr(world) == "<World 'world': height=3, seed='', modules=['garden']>"
     assert repr(world.agent("ada")) == "<WorldAgent 'ada' in 'world'>"
     async with world.connect(agent="ada") as ada:
@@ -129,7 +129,7 @@ async def test_a_notebook_shows_what_an_object_is(world):
     assert "secret" not in repr(GatewayClient("http://ada:secret@127.0.0.1:1"))
 
 
-def test_compare_tells_two_runs_of_one_name_apart(tmp_path, monkeypatch):
+def test_compare_distinguishes_two_runs_with_the_same_name(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     past = World()
     past.agent("ada")
@@ -171,6 +171,6 @@ def test_a_step_takes_any_whole_number_of_milliseconds(ms):
 
 
 @pytest.mark.parametrize("ms", [-5, 0.5, float("nan"), float("inf"), "5", None], ids=repr)
-def test_a_step_names_its_argument_if_it_is_not_a_whole_number_of_milliseconds(ms):
+def test_step_rejects_a_duration_that_is_not_a_whole_number_of_milliseconds(ms):
     with pytest.raises(InvalidField, match=r"^ms: must be a whole number of milliseconds"):
         World().step(ms=ms)

@@ -42,7 +42,7 @@ def town(tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
-async def test_people_live_there_and_no_gold_is_lost(town):
+async def test_season_matches_the_documented_result_and_conserves_gold(town):
     world = World([town / "town.py"])
     found = await importlib.import_module("taxes").season(world, 100, 20)
     assert f"now: {found}\n" in PAGE
@@ -51,7 +51,7 @@ async def test_people_live_there_and_no_gold_is_lost(town):
 
 
 @pytest.mark.slow
-async def test_folk_arrive_with_faces_live_by_beats_and_answer(town):
+async def test_folk_register_with_icons_act_on_beats_and_answer_messages(town):
     world, folk = World([town / "town.py", town / "looks.py"]), importlib.import_module("folk")
     folk.DICE.seed(1)
     living = asyncio.create_task(folk.main(world.connect))
@@ -73,7 +73,7 @@ async def test_folk_arrive_with_faces_live_by_beats_and_answer(town):
 
 
 @pytest.mark.slow
-def test_folk_say_how_to_start_a_town_that_is_not_there(town):
+def test_folk_script_explains_how_to_start_the_town_if_it_is_unreachable(town):
     with socket.socket() as deaf:
         deaf.bind(("127.0.0.1", 0))
         there = os.environ | {"AGENTWORLD_GATEWAY": f"http://127.0.0.1:{deaf.getsockname()[1]}"}
@@ -86,7 +86,7 @@ def test_folk_say_how_to_start_a_town_that_is_not_there(town):
 
 
 @pytest.mark.slow
-def test_a_second_demo_leaves_the_first_alone(tmp_path):
+def test_second_demo_refuses_to_start_while_the_first_runs(tmp_path):
     first = os.open(tmp_path, os.O_RDONLY)
     fcntl.flock(first, fcntl.LOCK_EX)
     words = [sys.executable, ROOT / "hack" / "demo.py", tmp_path]
@@ -96,7 +96,7 @@ def test_a_second_demo_leaves_the_first_alone(tmp_path):
 
 
 @pytest.mark.slow
-async def test_its_laws_say_what_an_action_does_and_not_its_looks(town):
+async def test_action_descriptions_come_from_the_town_rules_and_not_from_looks(town):
     async with World([town / "town.py", town / "looks.py"]).connect(agent="ada") as ada:
         actions = actions_of(await ada.client.description())
     assert actions["town.build"]["description"].startswith("Makes a house")
@@ -104,7 +104,7 @@ async def test_its_laws_say_what_an_action_does_and_not_its_looks(town):
 
 
 @pytest.mark.slow
-def test_the_gold_of_who_leaves_stays_in_the_town(town):
+def test_gold_of_a_departed_agent_goes_to_the_town_chest(town):
     world = World([town / "town.py", town / "looks.py"])
     bob, eve = world.agents(["bob", "eve"])
     bob.act("town.sell", goods=bob.act("town.work").results["town"], price=20)
@@ -114,7 +114,7 @@ def test_the_gold_of_who_leaves_stays_in_the_town(town):
 
 
 @pytest.mark.slow
-def test_who_buys_gets_the_cheapest(town):
+def test_buyer_gets_the_cheapest_offer(town):
     world = World([town / "town.py"])
     ada, bob, eve = world.agents(["ada", "bob", "eve"])
     for seller, price in ((ada, 100), (bob, 20)):
@@ -127,7 +127,7 @@ def test_who_buys_gets_the_cheapest(town):
         eve.act("town.buy", goods="bread", most=100)
 
 
-def test_the_page_adds_a_rule_and_its_test(town):
+def test_documented_feast_rule_and_its_test_work(town):
     names = {}
     exec(TEST, names)
     names["test_only_neighbours_get_bread"]()
@@ -149,7 +149,7 @@ def test_the_tax_is_a_parameter(town):
 
 
 @pytest.mark.slow
-async def test_the_studies_of_their_page_run(town, monkeypatch, capsys):
+async def test_documented_studies_run(town, monkeypatch, capsys):
     """An archive stands in for the running town, and threads stand in for Dask."""
     page = (ROOT / "docs" / "studies.md").read_text(encoding="utf-8").replace("http://127.0.0.1:8080", "town.tar")
     futures, study, runs, _ = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
@@ -169,7 +169,7 @@ async def test_the_studies_of_their_page_run(town, monkeypatch, capsys):
 
 
 @pytest.mark.slow
-def test_a_lake_has_the_same_state_events_and_answers_in_python_and_in_c():
+def test_python_and_c_lake_modules_give_the_same_state_events_and_results():
     def history(rules):
         world = World([rules])
         agents = world.agents(["b", "a", "ada", "zz", "c"])

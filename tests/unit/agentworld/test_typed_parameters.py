@@ -47,7 +47,7 @@ def set_value(declaration, text):
         (": Union[int, str] = 1", "2", 2),
     ],
 )
-def test_the_type_of_the_parameter_decides(declaration, text, value):
+def test_value_is_parsed_according_to_the_parameter_type(declaration, text, value):
     assert repr(set_value(declaration, text)) == repr(value)
 
 

@@ -19,7 +19,7 @@ from agentworld_sandbox import WasmSandbox
 COUNTER = Path(__file__).parents[3] / "examples" / "modules" / "counter" / "counter.wasm"
 
 
-def test_an_agent_acts_and_has_its_receipt():
+def test_act_applies_the_action_and_returns_its_receipt():
     world = World(COUNTER)
     ada = world.agent("ada", x=3)
     receipt = ada.act("counter.add", by=5)
@@ -39,14 +39,14 @@ def test_an_agent_acts_and_has_its_receipt():
         ("message.send", {"to": "bob", "body": "x" * 2000}, "too_large", "limit"),
     ],
 )
-def test_a_refused_action_says_why(kind, payload, code, says):
+def test_refused_action_raises_with_its_code_and_reason(kind, payload, code, says):
     ada = World([COUNTER]).agent("ada")
     with pytest.raises(ActionNotTaken, match=says) as refused:
         ada.act(kind, **payload)
     assert refused.value.code == code
 
 
-def test_a_step_is_a_block_of_several_actions_and_time_passes_only_there():
+def test_step_commits_its_actions_in_one_block_and_advances_time():
     world = World()
     ada, bob = world.agent("ada"), world.agent("bob")
     receipts = world.step([ada.action("agent.move", to=[1, 0]), bob.action("message.send", to="eve", body="")], ms=250)
@@ -58,7 +58,7 @@ def test_a_step_is_a_block_of_several_actions_and_time_passes_only_there():
         World(name="other").step([ada.action("agent.move", to=[1, 0])])
 
 
-def test_events_are_those_of_the_client_and_make_a_table():
+def test_events_can_be_filtered_and_read_as_a_table():
     world = World([COUNTER])
     ada = world.agent("ada")
     ada.act("counter.add", by=2)
@@ -73,7 +73,7 @@ def test_events_are_those_of_the_client_and_make_a_table():
 
 
 @pytest.mark.slow
-def test_what_one_block_does_not_hold_comes_into_the_next():
+def test_actions_that_exceed_one_block_spill_into_the_next():
     world = World()
     ada = world.agent("ada")
     receipts = world.step([ada.action("object.create", object_id=f"o{number}", data=0) for number in range(5_000)])
@@ -95,14 +95,14 @@ async def run_of_many_agents(seed):
     return world
 
 
-async def test_the_same_seed_gives_the_same_state_also_with_many_agents_at_once():
+async def test_same_seed_gives_the_same_state_with_concurrent_agents():
     first, second, other = [await run_of_many_agents(seed) for seed in (7, "7", 8)]
     assert first.module_state("counter") == [80, 40]
     assert first.height < 20
     assert first.state_root == second.state_root != other.state_root
 
 
-async def test_programs_of_agents_follow_events_and_read_their_messages():
+async def test_connected_agents_follow_events_and_read_messages():
     world = World([COUNTER])
     async with world.connect(agent="ada") as ada, world.connect(agent="bob") as bob:
         await ada.register()
@@ -120,7 +120,7 @@ async def test_programs_of_agents_follow_events_and_read_their_messages():
             await ada.client.status()
 
 
-async def test_its_archive_replays(tmp_path):
+async def test_exported_archive_replays_to_the_same_state(tmp_path):
     world = await run_of_many_agents("7")
     report = world.export(tmp_path / "run.tar")
     assert (report.height, report.state_root) == (world.height, world.state_root)
@@ -129,7 +129,7 @@ async def test_its_archive_replays(tmp_path):
         assert (await verifier.verify(archive)).state_root == world.state_root
 
 
-def test_a_module_that_cannot_be_read_is_named(tmp_path):
+def test_unreadable_module_is_named_in_the_error(tmp_path):
     with pytest.raises(InvalidField, match=r"nothing\.wasm"):
         World([tmp_path / "nothing.wasm"])
     alone = tmp_path / "alone.wasm"
@@ -142,7 +142,7 @@ def test_a_module_that_cannot_be_read_is_named(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_fork_goes_on_from_here_with_the_same_agents_and_changes_nothing_here(tmp_path):
+def test_fork_inherits_state_and_agents_and_does_not_affect_its_parent(tmp_path):
     rules = tmp_path / "lake.py"
     source = """from agentworld import on, start
 start({"stock": 10})
@@ -194,7 +194,7 @@ CORRECTED = LIMPING.replace('state["walls"]', "7").replace('state["gifts"]', "No
 
 
 @pytest.mark.slow
-def test_a_rule_that_does_too_much_says_what_to_do(tmp_path):
+def test_out_of_fuel_error_suggests_a_remedy(tmp_path):
     (tmp_path / "sums.py").write_text(
         "from agentworld import on\n\n@on('sum.up')\ndef up(s, a):\n    sum(range(10**9))\n"
     )
@@ -202,14 +202,14 @@ def test_a_rule_that_does_too_much_says_what_to_do(tmp_path):
         World([tmp_path / "sums.py"]).agent("ada").act("sum.up")
 
 
-def test_rules_may_have_a_name_in_capital_letters(tmp_path):
+def test_script_file_name_may_be_uppercase(tmp_path):
     (tmp_path / "LAKE.PY").write_text(CORRECTED)
     assert World(tmp_path / "LAKE.PY", native=True).agent("ada").act("agent.move", to=[1, 1]).results == {"lake": 7}
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("native", [True, False])
-def test_a_rule_that_fails_refuses_the_action_and_says_where(tmp_path, native):
+def test_failed_rule_refuses_the_action_and_reports_its_location(tmp_path, native):
     (tmp_path / "town.py").write_text(LIMPING)
     world = World(tmp_path / "town.py", native=native)
     with pytest.warns(RuleFailedWarning, match="in greet"):
@@ -223,7 +223,7 @@ def test_a_rule_that_fails_refuses_the_action_and_says_where(tmp_path, native):
 
 @pytest.mark.parametrize("native", [True, False])
 @pytest.mark.parametrize("copied", [copy.copy, copy.deepcopy, lambda world: pickle.loads(pickle.dumps(world))])
-def test_a_copy_goes_on_as_the_world_itself_would(tmp_path, native, copied):
+def test_copied_world_is_independent_and_reaches_the_same_state(tmp_path, native, copied):
     (tmp_path / "lake.py").write_text(CORRECTED)
     world = World(tmp_path / "lake.py", native=native, seed=7)
     world.agent("ada")
@@ -234,7 +234,7 @@ def test_a_copy_goes_on_as_the_world_itself_would(tmp_path, native, copied):
     assert other.state_root == world.state_root
 
 
-async def test_an_agent_that_is_copied_acts_in_a_world_of_its_own():
+async def test_copied_agent_acts_in_a_copy_of_the_world():
     world = World()
     ada = world.agent("ada")
     async with world.connect(agent="bob") as bob:
@@ -246,14 +246,14 @@ async def test_an_agent_that_is_copied_acts_in_a_world_of_its_own():
     assert world.height == 2
 
 
-async def test_several_agents_connect_at_once_as_to_a_world_that_runs() -> None:
+async def test_connect_accepts_several_agents() -> None:
     async with World().connect(agents=["ada", "bob"]) as (ada, bob):
         await asyncio.gather(ada.register(), bob.register())
         await ada.act("message.send", to="bob", body="hello")
         assert [entry["value"]["body"] for entry in await bob.client.state_entries("mail/bob/")] == ["hello"]
 
 
-def test_rows_that_there_cannot_be_are_not_an_empty_table(tmp_path):
+def test_unknown_table_or_module_raises_instead_of_returning_no_rows(tmp_path):
     rules = "from agentworld import on, rows\n@on('a.b')\ndef rule(state, action):\n    rows('boats')['x'] = 1\n"
     (tmp_path / "lake.py").write_text(rules)
     (tmp_path / "sea.py").write_text(rules + "    rows(action.kind)['x'] = 1\n")
