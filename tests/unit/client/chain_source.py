@@ -1,4 +1,4 @@
-"""A committed chain as a source in memory, which a test may change, and blocks with forged results."""
+"""An in-memory block source that tests can tamper with, and a builder for blocks with forged results."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.unit.core.world.agents import action, register
 
 
 class ChainSource:
-    """Serves a chain; remembers the heights it was asked for."""
+    """Serves a chain from memory. ``asked`` records the start height of each ``blocks`` call."""
 
     def __init__(self, chain: Chain):
         self.world = chain.genesis
@@ -68,9 +68,10 @@ class ChainSource:
 
 
 def a_chain(*, last: Sequence[ActionEnvelope] = ()) -> Chain:
-    """Eight blocks of two agents: a second directory at height 2, snapshots at 3 and 6, mail, an object, a refusal.
+    """Build a chain of eight blocks with two agents, a message, an object and a refused action.
 
-    ``last`` are other actions of the last block.
+    A second membership directory is committed at height 2, and snapshots are taken at heights 3 and 6. If ``last`` is
+    given, it replaces the actions of the last block.
     """
     made = Chain()
     made.commit(register("ada"), register("bob"))
@@ -93,9 +94,9 @@ def forged(
     receipt: Receipt | None = None,
     state_root: str | None = None,
 ) -> tuple[BlockBundle, dict[str, bytes]]:
-    """The next block with another result than execution gives, signed by everybody, and the blobs that it names.
+    """Return the next block with a forged result and a valid certificate, and the blobs that it references.
 
-    ``event`` and ``receipt`` take the place of the ones with the same number.
+    ``event`` replaces the event with the same id, and ``receipt`` replaces the receipt at the same position.
     """
     state = chain.state
     batch = make_batch(state, actions)

@@ -1,4 +1,4 @@
-"""A gateway that answers what the test says, and remembers what it was asked."""
+"""A fake gateway that returns scripted responses and records the requests."""
 
 from __future__ import annotations
 
@@ -12,9 +12,10 @@ Answer = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 class ScriptedGateway:
-    """Gives the next answer of its list to each request, the last one for ever.
+    """Serves the given responses in order, and repeats the last one indefinitely.
 
-    With ``worlds``, encoded genesis documents, it gives those to whoever asks for one, in the same way.
+    ``worlds`` is a list of encoded genesis documents. If it is given, requests for the genesis are served from it in
+    the same way, and are not recorded.
     """
 
     def __init__(self, *answers: web.Response | Answer, worlds: Sequence[bytes] = ()):
@@ -39,7 +40,7 @@ def refusal(status: int, code: str, *, retryable: bool) -> web.Response:
 
 
 async def hang_up(request: web.Request) -> web.StreamResponse:
-    """Ends the connection without an answer."""
+    """Close the connection without a response."""
     assert request.transport is not None
     request.transport.close()
     return web.Response()

@@ -1,4 +1,4 @@
-"""What programs read of an event, whoever has made it."""
+"""Kernel events and module events, as client programs read and filter them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The client of a gateway: what it tries again, what it believes, and how it says what went wrong."""
+"""The gateway client: retries, response validation, event streams, submissions and error messages."""
 
 from __future__ import annotations
 
@@ -252,14 +252,14 @@ def blocks(*heights: int, **more: object) -> web.Response:
 
 
 def hashed(*heights: int, block_hash: str = "hash") -> web.Response:
-    """What a gateway sends that has these blocks when it is asked: no sign of life comes before them."""
+    """Return the stream of a gateway that already has these blocks, so that no keepalive precedes them."""
     found = blocks(*heights, block_hash=block_hash).body
     assert isinstance(found, bytes)
     return web.Response(body=found.removeprefix(b": alive\n\n"))
 
 
 async def heights(client: GatewayClient, last: int, start: int | None = None) -> list[int]:
-    """Follows the events until a height is there."""
+    """Follow the event stream up to the height ``last``, and return the heights received."""
     found: list[int] = []
     async for document in client.events(start):
         found.append(document["height"])
@@ -478,10 +478,10 @@ ACTIONS = [register(name) for name in ("ada", "bob", "cyd", "dan", "eve")]
 
 
 class TestRateLimit:
-    """A gateway takes some actions of each request, and wants the others later, as one with a rate limit does."""
+    """A rate-limited gateway accepts some actions of each request and asks the client to resend the others later."""
 
     async def submit(self, *, takes: int, patience: float, wait_ms: int = 1) -> tuple[list[dict[str, Any]], list[int]]:
-        """Returns the receipts, and how many actions each request had."""
+        """Return the receipts and the size of each request, if the gateway accepts ``takes`` actions per request."""
         sizes: list[int] = []
 
         async def answer(request: web.Request) -> web.StreamResponse:

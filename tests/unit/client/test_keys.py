@@ -1,4 +1,4 @@
-"""Key files: written once, readable by their owner alone, and told what is wrong with them."""
+"""Key files: never overwritten by accident, readable only by their owner, and rejected with helpful errors."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def test_a_place_that_cannot_be_written_is_told(tmp_path: Path) -> None:
 
 
 def forms(signer: Ed25519Signer) -> dict[str, bytes]:
-    """A key as other programs and editors keep it."""
+    """Return the key in the encodings that other programs and editors produce."""
     key = Ed25519PrivateKey.from_private_bytes(signer.seed)
     der = key.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption())
     return {
@@ -147,6 +147,6 @@ def test_an_agent_that_came_along_from_an_earlier_world_has_its_key(
         created_at_ms=1,
         modules=pieces_of(encode(export_fork_state(chain.state))),
     )
-    kept("bob", before)  # is not the one who is registered
+    kept("bob", before)  # differs from the key that Bob registered with
     assert kept("ada", after).key_id == ada.key_id == kept("ada", after).key_id
     assert kept("bob", after).key_id != kept("bob", before).key_id

@@ -1,4 +1,4 @@
-"""Signed statuses: whose they are, and what is none."""
+"""Signing and verifying node statuses."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The status document of a node: as released, and read from nodes of any version."""
+"""The node status document: its released format, parsing across versions, and the storage summary."""
 
 import dataclasses
 import json

@@ -1,4 +1,4 @@
-"""Several programs act as one agent: what is signed anew, and what must stay as it is."""
+"""Exactly-once submission when several programs act as one agent: which actions are re-signed, and which are not."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def agent(now: int = NOW) -> Agent:
 
 
 class World:
-    """A gateway that knows which nonces are used, and whose answers may be lost after it has taken the actions."""
+    """A fake gateway that tracks used nonces. It drops the next ``lost`` responses after accepting their actions."""
 
     def __init__(self, used: NonceWindow, *, lost: int = 0, rules: int = 0):
         self.rules = rules

@@ -1,4 +1,6 @@
-"""Three programs act as one agent through nodes that are behind, while answers are lost: each action is taken once."""
+"""Exactly-once submission under random schedules, with three programs for one agent, lagging nodes and lost
+responses.
+"""
 
 from __future__ import annotations
 
@@ -23,11 +25,11 @@ from tests.effort import few_of
 from tests.unit.core.world.agents import signer
 
 CLOCKS_AHEAD = (0, 0, 1, 10**8, -(10**7))
-"""Microseconds; two that agree make programs use the same nonces."""
+"""Clock offsets in microseconds. Two programs with the same offset choose the same nonces."""
 
 
 class Node:
-    """One that has applied some of the blocks, and has actions waiting."""
+    """A node with its applied height and its mempool."""
 
     def __init__(self) -> None:
         self.height = 0
@@ -35,7 +37,7 @@ class Node:
 
 
 class World:
-    """Nodes behind one address. Whatever may happen next, chance decides."""
+    """Three nodes behind one address. A seeded random generator schedules gossip, commits and failures."""
 
     def __init__(self, seed: int):
         self.chance = random.Random(seed)
@@ -91,7 +93,10 @@ class World:
         return {"action_id": action.action_id, "status": "pooled"}
 
     async def post(self, actions: Sequence[ActionEnvelope], _wait: bool) -> list[dict[str, Any]]:
-        """Gives the answer of any node once nothing of this waits there; requests and answers get lost."""
+        """Submit to a random node and respond once the actions have left its mempool.
+
+        Requests and responses are lost at random. Raises GatewayUnreachable after four lost attempts.
+        """
         for _ in range(4):
             await asyncio.sleep(0)
             node = self.chance.choice(self.nodes)
@@ -110,7 +115,7 @@ class World:
 
 
 async def act(world: World, agent: Agent, name: int) -> list[bytes]:
-    """Has each of some actions taken, however often they have to be submitted; returns their payloads."""
+    """Submit five batches of actions, retrying each until it is committed, and return their payloads."""
     wanted: list[bytes] = []
     for turn in range(5):
         count = world.chance.choice((1, 1, 5))
@@ -127,7 +132,7 @@ async def act(world: World, agent: Agent, name: int) -> list[bytes]:
 
 
 class NoTime:
-    """asyncio with pauses that take no time."""
+    """A stand-in for ``asyncio`` whose ``sleep`` only yields control."""
 
     get_running_loop = staticmethod(asyncio.get_running_loop)
 

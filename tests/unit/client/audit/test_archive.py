@@ -1,4 +1,4 @@
-"""An archive has one right sequence of bytes, holds all that an audit needs, and is refused as anything else."""
+"""An archive has one canonical encoding and contains all data for an audit. Any deviation is rejected."""
 
 from __future__ import annotations
 
@@ -275,7 +275,7 @@ async def test_a_signed_genesis_that_is_out_of_range_is_refused_by_its_field(
 
 @pytest.mark.parametrize("more", [b"", b"\x01"])
 async def test_a_later_archive_is_no_damaged_one(archive: Path, tmp_path: Path, more: bytes) -> None:
-    """Also when its header has fields that are not known here."""
+    """This also holds if the header has unknown fields."""
     items = header(format=2)(entries(archive))
     data = bytes([items[0][1][0] + len(more)]) + items[0][1][1:] + more
     with pytest.raises(NewerFormat, match="format 2 of a newer agent-world"):

@@ -1,4 +1,4 @@
-"""Two sources that part at a known place: height and action are found wherever it is, with few probes."""
+"""Bisection finds the height and the action at which two sources diverge, with few probes."""
 
 from __future__ import annotations
 
@@ -25,12 +25,15 @@ PEOPLE = ("ada", "bob", "cyn")
 
 
 def moves(height: int, *, by: int = 0) -> list[ActionEnvelope]:
-    """One move of everybody; ``by`` makes it another one."""
+    """Return one move for each agent. A non-zero ``by`` gives different moves."""
     return [action(name, "agent.move", {"to": [height + by, place]}, height + by) for place, name in enumerate(PEOPLE)]
 
 
 def a_chain(heights: int, *, other_from: int | None = None) -> Chain:
-    """Blocks of three moves each, after one of registrations; from a height on the moves are others."""
+    """Build a chain with one block of registrations, followed by blocks of three moves.
+
+    The moves differ from the default chain's starting at the height ``other_from``.
+    """
     made = Chain()
     made.commit(*[register(name) for name in PEOPLE])
     for height in range(2, heights + 1):
@@ -46,7 +49,10 @@ def chain() -> Chain:
 def with_wrong(
     chain: Chain, height: int, *, event: int | None = None, receipt: int | None = None
 ) -> tuple[ChainSource, WorldEvent | None, Receipt | None]:
-    """A source whose block of a height, its last one, has a forged event or receipt under a quorum's signatures."""
+    """Return a source that ends at ``height`` with a certified block that has a forged event or receipt.
+
+    The forged event and receipt are returned as well.
+    """
     before = a_chain(height - 1)
     right = execute(before.state, make_batch(before.state, moves(height)), header(before.state))
     assert right.block == dataclasses.replace(chain.bundles[height - 1].block, signature=b"")
@@ -98,7 +104,7 @@ class TestHeights:
 
 
 class TestActions:
-    """The batch is the same, the result is another one."""
+    """Both blocks have the same batch but different results."""
 
     @pytest.mark.parametrize("height", few_of([2, 9, HEIGHT]))
     @pytest.mark.parametrize("position", range(len(PEOPLE)))

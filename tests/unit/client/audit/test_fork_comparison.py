@@ -1,4 +1,4 @@
-"""A world and the one that it goes on from: where they part, in what agents do or in what comes of it."""
+"""Comparing a fork with its parent or a sibling finds the first difference in their actions or outcomes."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ COUNTER = Path(__file__).parents[4] / "examples" / "modules" / "counter" / "coun
 
 
 async def compared(folder: Path, one: World, other: World) -> ForkComparison | None:
-    """What comparing the archives of two worlds comes to."""
+    """Export two worlds and compare their archives."""
     paths = [folder / f"{number}.tar" for number in (1, 2)]
     for world, path in zip((one, other), paths, strict=True):
         world.export(path)

@@ -1,4 +1,4 @@
-"""Whatever an inspector returns has been proved; what does not prove itself is refused with its height."""
+"""The inspector returns only verified data. It rejects other data and reports the affected height."""
 
 from __future__ import annotations
 
@@ -172,7 +172,7 @@ class TestLies:
 
 
 class TestProofsOfANode:
-    """A gateway proves the values of its head; nothing it says beside the proof counts."""
+    """A gateway proves values at its head with Merkle proofs. The inspector trusts nothing else in the response."""
 
     async def ask(self, chain: Chain, key: str, **lies: Any) -> dict[str, Any]:
         tree = chain.state.tree

@@ -1,4 +1,4 @@
-"""What changed between two heights follows from verified journals, in both directions, with the events that did it."""
+"""The state diff between two heights is computed from verified journals, in either direction, with its causes."""
 
 from __future__ import annotations
 

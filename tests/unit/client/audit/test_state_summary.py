@@ -1,4 +1,4 @@
-"""What has become of two worlds is said in numbers and rows, and in few of them."""
+"""The bounded summary of how the states of two worlds differ, and its output in `agentworld compare`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Verifying a world trusts nothing but keys: whatever is tampered with, the height and the reason are named."""
+"""The verifier trusts only keys. It detects any tampering and reports the height and the reason."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def chain() -> Chain:
 
 
 class World:
-    """What a node serves of a chain."""
+    """A fake node that serves a chain over HTTP, two blocks per request."""
 
     def __init__(self, chain: Chain):
         self.genesis: Genesis = chain.genesis
@@ -134,7 +134,7 @@ async def test_the_store_of_another_world_does_no_harm(chain: Chain, tmp_path: P
 
 
 def tampered(chain: Chain, how: str) -> Sequence[BlockBundle]:
-    """The chain's blocks, of which the third was tampered with."""
+    """Return the chain's blocks, with the third one tampered with as ``how`` specifies."""
     bundles = list(chain.bundles)
     good = bundles[2]
     moved = action("ada", "agent.move", {"to": [99, 99]}, 1)

@@ -1,4 +1,4 @@
-"""Verifying with and without replay, from a height to a height; a wrong result is traced to the first action."""
+"""Verifying a range of heights with and without replay, and tracing a wrong result to the first affected action."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ async def test_the_height_object_and_field_are_named(chain: Chain, replay: bool,
 
 
 class TestWrongResults:
-    """What only replay finds, since a whole quorum has signed it."""
+    """A quorum has signed these results, so only replay can detect that they are wrong."""
 
     def two_moves(self) -> list[Any]:
         return [action("ada", "agent.move", {"to": [9, 9]}, 5), action("bob", "agent.move", {"to": [8, 8]}, 4)]

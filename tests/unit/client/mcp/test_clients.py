@@ -1,4 +1,4 @@
-"""The MCP server as third-party clients meet it: schemas, guards, pauses, tokens and records."""
+"""The MCP server as third-party clients use it: schemas, guards, pauses, tokens and transcripts."""
 
 from __future__ import annotations
 
@@ -147,7 +147,7 @@ async def test_a_record_is_checked_against_an_archive(tmp_path):
 
 @pytest.fixture
 async def running(monkeypatch):
-    """Give in-process worlds a pause: while the event is clear, submissions wait, as they do at a real gateway."""
+    """Make in-process worlds pausable. While the event is clear, submissions wait, as they do at a real gateway."""
     event, post = asyncio.Event(), MemoryGateway._post
     event.set()
 

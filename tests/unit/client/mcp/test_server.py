@@ -1,4 +1,4 @@
-"""What a model sees and does in a town of this program, by the official client."""
+"""The MCP server on an in-process world, tested through the official MCP client."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ TOWN = Path(__file__).parents[4] / "examples" / "town" / "town.py"
 
 @asynccontextmanager
 async def playing(world, **options):
-    """Gives what calls tools as ada; an error begins with "!"."""
+    """Yield a function that calls a tool as Ada and returns the result text, prefixed with "!" for an error."""
     async with world.connect(agent="ada") as ada, serving([ada], **options) as server, Client(server) as client:
 
         async def call(tool, /, **arguments):
@@ -187,15 +187,15 @@ async def test_messages_are_shown_once_also_over_restarts_and_a_mailbox_never_fi
     assert "2 more messages wait" in seen
     async with playing(world) as call:
         assert re.findall(r'"m(\d)"', await call("wait")) == ["3", "4"]
-        for _ in range(6):  # and the model never looks
+        for _ in range(6):  # the model does not call look during this loop
             receipts = world.step(bob.action("message.send", to="ada", body="more") for _ in range(100))
             assert all(receipt.ok for receipt in receipts)
-            if rules == 1:  # whose mailboxes make no room themselves
+            if rules == 1:  # in protocol version 1, a full mailbox does not drop old messages
                 await eventually(
                     lambda: (box := world.value("agent/ada"))["mail_next"] - box["mail_first"] <= MAX_UNREAD_MESSAGES
                 )
             else:
-                await call("agent_move", to=[0, 0])  # so that the server has seen them
+                await call("agent_move", to=[0, 0])  # ensures that the server has seen the messages
         assert rules == 1 or len(world.events("mailbox.cleared")) == 2, "only what was read is cleared"
         assert f"{600 - MAX_UNREAD_MESSAGES} old messages are gone unread." in await call("look")
     assert not world.events("action.rejected")
@@ -274,7 +274,7 @@ async def test_a_record_that_is_changed_is_found_out_and_not_sealed_again(tmp_pa
         with pytest.raises(HashMismatch):
             async with playing(world, record=tmp_path):
                 pass
-    # Who has the key can seal anything, but not what the ledger has otherwise.
+    # The key holder can seal any text, but the check still fails if its actions do not match the ledger.
     for text in (true.replace("town.work", "town.build"), true + '{"action": 1}\n', true + '{"action": {"id": 1}}\n'):
         path.write_text(text)
         data = {"lines": text.count("\n"), "hash": content_id(text.encode())}

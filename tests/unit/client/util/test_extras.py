@@ -1,4 +1,4 @@
-"""The command that a program names when packages are missing: from the same source, into the same environment."""
+"""The install command suggested for missing packages uses the same source and environment as the installation."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ Advice = Callable[..., str]
 
 @pytest.fixture
 def advice(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Advice:
-    """What is said in an environment of its own, where agent-world was installed from a source."""
+    """Return a function that gives the install advice in a fake environment, for a given direct_url.json."""
     environment = tmp_path / "venvs" / "agent-world"
     (environment / "bin").mkdir(parents=True)
     pip = environment / "bin" / "pip"

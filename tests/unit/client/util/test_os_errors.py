@@ -1,4 +1,4 @@
-"""What the operating system refuses is system_refused in one sentence, and not again and again."""
+"""Operating system errors become one-sentence ``system_refused`` errors and are not logged repeatedly."""
 
 from __future__ import annotations
 
