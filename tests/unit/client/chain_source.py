@@ -73,17 +73,17 @@ def a_chain(*, last: Sequence[ActionEnvelope] = ()) -> Chain:
     A second membership directory is committed at height 2, and snapshots are taken at heights 3 and 6. If ``last`` is
     given, it replaces the actions of the last block.
     """
-    made = Chain()
-    made.commit(register("ada"), register("bob"))
-    made.commit(directory=successor(made.genesis.directory, DirectoryChanges()))
-    made.commit(action("ada", "agent.move", {"to": [1, 0]}, 1))
-    made.commit(action("ada", "object.create", {"object_id": "lamp", "data": {"lit": False}}, 2))
-    made.commit(action("bob", "message.send", {"to": "ada", "body": "hello"}, 1))
-    made.commit(action("ada", "object.update", {"object_id": "lamp", "data": {"lit": True}}, 3))
-    made.commit(action("bob", "object.update", {"object_id": "lamp", "data": 0}, 2))
-    usual = [action("ada", "mailbox.clear", {"up_to": 1}, 4), action("bob", "agent.move", {"to": [5, 5]}, 3)]
-    made.commit(*(last or usual))
-    return made
+    chain = Chain()
+    chain.commit(register("ada"), register("bob"))
+    chain.commit(directory=successor(chain.genesis.directory, DirectoryChanges()))
+    chain.commit(action("ada", "agent.move", {"to": [1, 0]}, 1))
+    chain.commit(action("ada", "object.create", {"object_id": "lamp", "data": {"lit": False}}, 2))
+    chain.commit(action("bob", "message.send", {"to": "ada", "body": "hello"}, 1))
+    chain.commit(action("ada", "object.update", {"object_id": "lamp", "data": {"lit": True}}, 3))
+    chain.commit(action("bob", "object.update", {"object_id": "lamp", "data": 0}, 2))
+    default_actions = [action("ada", "mailbox.clear", {"up_to": 1}, 4), action("bob", "agent.move", {"to": [5, 5]}, 3)]
+    chain.commit(*(last or default_actions))
+    return chain
 
 
 def forged(

@@ -43,7 +43,7 @@ def later(retry_after_ms: object) -> dict[str, Any]:
 
 
 class TestRetries:
-    async def test_what_may_succeed_later_is_tried_again(self) -> None:
+    async def test_transient_errors_are_retried(self) -> None:
         busy = refusal(503, "busy", retryable=True)
         answers = (busy, hang_up, web.Response(status=502, body=b"bad gateway"), OK)
         async with scripted(*answers) as gateway, GatewayClient(gateway.url) as client:
@@ -62,20 +62,20 @@ class TestRetries:
             client.patience = 60
             assert await client.status() == {"status": "fine"}
 
-    async def test_a_submission_that_is_tried_again_is_the_same(self) -> None:
+    async def test_retried_submission_has_an_identical_body(self) -> None:
         actions = [register("ada"), register("bob")]
         async with scripted(hang_up, results_of(*actions)) as gateway, GatewayClient(gateway.url) as client:
             assert [item["status"] for item in await client.submit(actions)] == ["pooled", "pooled"]
         bodies = [body for _, _, body in gateway.requests]
         assert bodies == [encode(Actions(tuple(actions)))] * 2
 
-    async def test_large_bodies_are_sent_whole_again(self) -> None:
+    async def test_large_body_is_resent_in_full(self) -> None:
         actions = [action("ada", "object.create", {"object_id": f"o{n}", "data": "x" * 15_000}, n) for n in range(50)]
         async with scripted(hang_up, results_of(*actions)) as gateway, GatewayClient(gateway.url) as client:
             await client.submit(actions)
         assert [len(body) for _, _, body in gateway.requests] == [len(encode(Actions(tuple(actions))))] * 2
 
-    async def test_what_is_wrong_is_not_tried_again(self) -> None:
+    async def test_non_retryable_error_is_not_retried(self) -> None:
         wrong = refusal(400, "invalid_field", retryable=False)
         async with scripted(wrong, OK) as gateway, GatewayClient(gateway.url) as client:
             with pytest.raises(GatewayError) as caught:
@@ -90,7 +90,7 @@ class TestRetries:
         )
         assert len(gateway.requests) == 1
 
-    async def test_it_comes_again_when_the_gateway_says_and_not_before(self) -> None:
+    async def test_retry_waits_for_retry_after_ms(self) -> None:
         times: list[float] = []
 
         async def answer(_: web.Request) -> web.StreamResponse:
@@ -109,7 +109,7 @@ class TestRetries:
         ],
         ids=["seconds", "date"],
     )
-    async def test_a_proxy_that_is_asked_too_often_says_when_it_takes_more(self, headers: dict[str, str]) -> None:
+    async def test_retry_after_header_of_a_proxy_is_parsed(self, headers: dict[str, str]) -> None:
         async def answer(_: web.Request) -> web.StreamResponse:
             return web.Response(status=429, text="<html>Too many</html>", content_type="text/html", headers=headers)
 
@@ -118,7 +118,7 @@ class TestRetries:
                 await client.status()
         assert (caught.value.retryable, caught.value.retry_after_ms) == (True, 1000)
 
-    async def test_what_the_gateway_says_beyond_patience_is_not_waited_for(self) -> None:
+    async def test_retry_delay_longer_than_the_timeout_fails_immediately(self) -> None:
         answer = web.json_response(later(60_000), status=429)
         async with scripted(answer) as gateway, GatewayClient(gateway.url, patience=30) as client:
             with pytest.raises(GatewayError, match="too fast") as caught:
@@ -128,7 +128,7 @@ class TestRetries:
         assert len(gateway.requests) == 1
 
     @pytest.mark.parametrize("value", [-1, 0, True, 1.5, "1", None, {}, pytest.param(10**400, id="huge")])
-    async def test_a_time_to_wait_that_makes_no_sense_is_none(self, value: object) -> None:
+    async def test_invalid_retry_after_ms_is_ignored(self, value: object) -> None:
         results = web.json_response({"results": [later(value)]})
         async with scripted(results) as gateway, GatewayClient(gateway.url, patience=5) as client:
             assert await client.submit([register("ada")]) == [later(value)]
@@ -138,14 +138,14 @@ class TestRetries:
                 await client.status()
         assert caught.value.retry_after_ms == 0
 
-    async def test_patience_ends(self) -> None:
+    async def test_retries_stop_at_the_timeout(self) -> None:
         busy = refusal(503, "busy", retryable=True)
         async with scripted(busy) as gateway, GatewayClient(gateway.url, patience=1) as client:
             with pytest.raises(GatewayError, match="busy"):
                 await client.status()
         assert len(gateway.requests) >= 2
 
-    async def test_nobody_there_is_told_with_the_address(self, silent_address: str) -> None:
+    async def test_unreachable_or_malformed_address_is_named_in_the_error(self, silent_address: str) -> None:
         async with GatewayClient(f"http://{silent_address}", patience=0) as client:
             with pytest.raises(GatewayUnreachable, match=silent_address) as caught:
                 await client.head()
@@ -153,12 +153,12 @@ class TestRetries:
         with pytest.raises(InvalidField, match=r"'no address'.*http://127\.0\.0\.1:8080"):
             GatewayClient("no address")
 
-    async def test_without_a_context_it_says_so(self, silent_address: str) -> None:
+    async def test_use_outside_a_context_manager_raises(self, silent_address: str) -> None:
         with pytest.raises(RuntimeError, match="context manager"):
             await GatewayClient(f"http://{silent_address}").status()
 
 
-class TestAnswers:
+class TestResponses:
     async def ask(self, answer: web.Response, method: str, *arguments: Any) -> Any:
         async with scripted(answer) as gateway, GatewayClient(gateway.url, patience=0) as client:
             return await getattr(client, method)(*arguments)
@@ -177,36 +177,36 @@ class TestAnswers:
         )
         assert genesis_hash(chain.genesis)
 
-    async def test_no_head_yet_is_none(self) -> None:
+    async def test_head_is_none_before_the_first_block(self) -> None:
         assert await self.ask(refusal(404, "not_found", retryable=False), "head") is None
 
-    async def test_a_state_key_that_is_not_there_is_not_found(self) -> None:
+    async def test_missing_state_key_returns_found_false(self) -> None:
         answer = await self.ask(refusal(404, "not_found", retryable=False), "state", "agent/eve")
         assert answer == {"key": "agent/eve", "found": False}
 
-    async def test_state_keys_are_quoted(self) -> None:
+    async def test_state_keys_are_url_encoded(self) -> None:
         async with scripted(OK) as gateway, GatewayClient(gateway.url) as client:
             await client.state("agent/a?proof=1#x y%2f", proof=True)
         path, _, query = gateway.requests[0][1].partition("?")
         assert (unquote(path), query) == ("/v1/state/agent/a?proof=1#x y%2f", "proof=1")
 
-    async def test_other_bytes_than_asked_for_are_refused(self) -> None:
+    async def test_blob_with_the_wrong_hash_is_rejected(self) -> None:
         with pytest.raises(HashMismatch):
             await self.ask(web.Response(body=b"other"), "blob", content_id(b"bytes"))
 
     @pytest.mark.parametrize("method", ["head", "genesis", "blocks", "directory"])
-    async def test_garbage_is_a_typed_error(self, method: str) -> None:
+    async def test_undecodable_response_raises_a_typed_error(self, method: str) -> None:
         with pytest.raises(AgentWorldError):
             await self.ask(web.Response(body=b"garbage"), method, *([1] if method == "blocks" else []))
 
     @pytest.mark.parametrize("body", [b"", b"garbage", b"[1, 2]", b"3", b"\xff"])
-    async def test_json_that_is_none_is_a_typed_error(self, body: bytes) -> None:
+    async def test_response_that_is_not_a_json_object_raises_a_typed_error(self, body: bytes) -> None:
         for method in ("status", "receipt"):
             with pytest.raises(GatewayError, match="cannot be understood"):
                 await self.ask(web.Response(body=body), method, *(["a" * 64] if method == "receipt" else []))
 
     @pytest.mark.parametrize("body", [b"{}", b'{"results": 3}', b'{"results": []}'])
-    async def test_receipts_must_be_as_many_as_actions(self, body: bytes) -> None:
+    async def test_receipt_count_must_match_the_action_count(self, body: bytes) -> None:
         with pytest.raises(GatewayError, match="1 results expected"):
             await self.ask(web.Response(body=body), "submit", [register("ada")])
 
@@ -215,12 +215,12 @@ class TestAnswers:
             await self.ask(web.Response(body=b'{"results": [3]}'), "submit", [register("ada")])
 
     @pytest.mark.parametrize("body", [b"", b"<html>", b'{"error": 3}', b'{"error": {}}', b"[]"])
-    async def test_errors_of_others_are_errors_too(self, body: bytes) -> None:
+    async def test_error_response_in_an_unknown_format_raises_gateway_error(self, body: bytes) -> None:
         with pytest.raises(GatewayError) as caught:
             await self.ask(web.Response(status=418, body=body), "status")
         assert caught.value.status == 418
 
-    async def test_an_answer_without_end_is_not_read_to_the_end(self) -> None:
+    async def test_response_over_the_size_limit_is_rejected(self) -> None:
         endless = web.Response(body=bytes(100_000))
         async with (
             scripted(endless) as gateway,
@@ -229,7 +229,7 @@ class TestAnswers:
             with pytest.raises(GatewayError, match="more than 1000 bytes"):
                 await client.blob("a" * 64)
 
-    async def test_a_redirect_is_followed_only_where_that_is_wanted(self) -> None:
+    async def test_following_redirects_can_be_disabled(self) -> None:
         async def answer(request: web.Request) -> web.StreamResponse:
             if request.path == "/moved":
                 return web.json_response({"status": "fine"})
@@ -272,13 +272,13 @@ WORLD = [encode(Chain().genesis)]
 
 
 class TestEvents:
-    async def test_a_stream_goes_on_where_it_was_and_has_each_block_once(self) -> None:
+    async def test_stream_resumes_after_a_disconnect_and_yields_each_block_once(self) -> None:
         answers = (blocks(3, 4), hang_up, refusal(503, "busy", retryable=True), blocks(4, 5), blocks(6))
         async with scripted(*answers, worlds=WORLD) as gateway, GatewayClient(gateway.url) as client:
             assert await heights(client, 6, start=3) == [3, 4, 5, 6]
         assert gateway.requests[-1][1] == "/v1/events?from=6"
 
-    async def test_another_gateway_goes_on_where_one_has_ended(self) -> None:
+    async def test_stream_fails_over_to_the_next_gateway(self) -> None:
         async with (
             scripted(blocks(3), hang_up, worlds=WORLD) as first,
             scripted(blocks(4, 5), worlds=WORLD) as second,
@@ -286,7 +286,7 @@ class TestEvents:
         ):
             assert await heights(client, 5, start=3) == [3, 4, 5]
 
-    async def test_what_happened_is_said(self, caplog: pytest.LogCaptureFixture) -> None:
+    async def test_reconnects_and_failovers_are_logged(self, caplog: pytest.LogCaptureFixture) -> None:
         async with (
             scripted(hashed(3), hashed(3, 4), hang_up, worlds=WORLD) as first,
             scripted(hashed(4, 5), worlds=WORLD) as second,
@@ -303,7 +303,7 @@ class TestEvents:
             "no events from height 5 on",
         ]
 
-    async def test_what_many_streams_of_a_client_meet_is_said_once(self, caplog: pytest.LogCaptureFixture) -> None:
+    async def test_outage_is_logged_once_for_all_streams_of_a_client(self, caplog: pytest.LogCaptureFixture) -> None:
         async with scripted(*[hang_up] * 200, worlds=WORLD) as gateway, GatewayClient(gateway.url) as client:
             ends = await asyncio.gather(
                 *(anext(client.events(3, patience=0.3)) for _ in range(3)), return_exceptions=True
@@ -311,9 +311,7 @@ class TestEvents:
         assert [type(end) for end in ends] == [GatewayUnreachable] * 3
         assert len(caplog.records) == 1
 
-    async def test_a_gateway_that_is_behind_or_of_another_world_is_passed_over(
-        self, caplog: pytest.LogCaptureFixture
-    ) -> None:
+    async def test_gateway_that_lags_or_serves_another_world_is_skipped(self, caplog: pytest.LogCaptureFixture) -> None:
         alive = web.Response(body=b": alive\n\n")
         other = [encode(replace(Chain().genesis, world_id="boreal"))]
         async with (
@@ -328,18 +326,18 @@ class TestEvents:
         assert f"{behind.url} is behind: it has no block 4 yet" in caplog.text
         assert f"another world has taken the place of this one (got '{wrong.url}')" in caplog.text
 
-    async def test_another_block_at_a_height_that_was_seen_is_an_error(self) -> None:
+    async def test_conflicting_block_at_a_known_height_is_an_error(self) -> None:
         answers = hashed(3), hashed(3, 4, block_hash="other")
         async with scripted(*answers, worlds=WORLD) as gateway, GatewayClient(gateway.url) as client:
             with pytest.raises(WrongWorld, match="another block 3"):
                 await heights(client, 4, start=3)
 
-    async def test_a_gap_is_an_error(self) -> None:
+    async def test_gap_in_heights_is_an_error(self) -> None:
         async with scripted(blocks(3, 5), worlds=WORLD) as gateway, GatewayClient(gateway.url) as client:
             with pytest.raises(GatewayError, match="block 4 expected, not 5"):
                 await heights(client, 5, start=3)
 
-    async def test_who_wants_some_events_asks_for_those_and_not_again_for_what_has_passed(self) -> None:
+    async def test_filtered_stream_resumes_after_skipped_blocks_and_can_filter_locally(self) -> None:
         def block(height: int, *kinds: str) -> bytes:
             events = [{"event_id": 1, "tick": 1, "kind": kind, "payload": {}, "caused_by": ""} for kind in kinds]
             return f"id: {height}\nevent: block\ndata: {json.dumps({'height': height, 'events': events})}\n\n".encode()
@@ -359,7 +357,7 @@ class TestEvents:
         paths = ["/v1/events?from=3&kind=a.*", "/v1/events?from=10&kind=a.*", "/v1/events?from=10"]
         assert [path for _, path, _ in gateway.requests] == paths
 
-    async def test_a_program_says_how_long_it_waits(self) -> None:
+    async def test_stream_gives_up_after_its_own_timeout(self) -> None:
         async with scripted(blocks(3), hang_up, worlds=WORLD) as gateway, GatewayClient(gateway.url) as client:
             events = client.events(3, patience=0.3)
             assert (await anext(events))["height"] == 3
@@ -374,19 +372,19 @@ class TestEvents:
         async with scripted(head, hang_up, blocks(2, 3), worlds=WORLD) as gateway, GatewayClient(gateway.url) as client:
             assert await heights(client, 3) == [2, 3]
 
-    async def test_documents_may_have_any_length(self) -> None:
+    async def test_large_event_document_is_accepted(self) -> None:
         async with (
             scripted(blocks(3, events=["x" * 2_000_000]), worlds=WORLD) as gateway,
             GatewayClient(gateway.url) as client,
         ):
             assert await heights(client, 3, start=3) == [3]
 
-    async def test_the_end_is_an_error_when_nobody_goes_on(self) -> None:
+    async def test_closed_stream_raises_when_retries_are_disabled(self) -> None:
         async with scripted(blocks(3), worlds=WORLD) as gateway, GatewayClient(gateway.url, patience=0) as client:
             with pytest.raises(GatewayUnreachable, match="closed the stream"):
                 await heights(client, 4, start=3)
 
-    async def test_another_world_in_the_place_of_the_old_one_is_an_error(self) -> None:
+    async def test_changed_genesis_after_a_reconnect_is_an_error(self) -> None:
         genesis = Chain().genesis
         worlds = [encode(one) for one in (genesis, replace(genesis, world_id="boreal"))]
         async with scripted(blocks(3), worlds=worlds) as gateway, GatewayClient(gateway.url) as client:
@@ -394,12 +392,12 @@ class TestEvents:
                 await heights(client, 4, start=3)
 
     @pytest.mark.parametrize("body", [b"data: garbage\n", b"data: {}\n", b'data: {"height": "3"}\n', b"data: []\n"])
-    async def test_what_is_no_document_is_an_error(self, body: bytes) -> None:
+    async def test_malformed_event_document_is_an_error(self, body: bytes) -> None:
         async with scripted(web.Response(body=body), worlds=WORLD) as gateway, GatewayClient(gateway.url) as client:
             with pytest.raises(GatewayError):
                 await heights(client, 3, start=3)
 
-    async def test_a_line_without_end_is_an_error(self) -> None:
+    async def test_line_over_the_size_limit_is_an_error(self) -> None:
         endless = web.Response(body=b"data: " + b"x" * 100_000)
         async with (
             scripted(endless, worlds=WORLD) as gateway,
@@ -410,7 +408,7 @@ class TestEvents:
 
 
 class TestSubmitting:
-    async def test_an_agent_never_uses_a_nonce_twice_also_after_a_restart(self) -> None:
+    async def test_agent_never_reuses_a_nonce_even_after_a_restart(self) -> None:
         clock = 1_700_000_000_000_000_000
 
         def agent() -> Agent:
@@ -423,7 +421,7 @@ class TestSubmitting:
         second = agent()
         assert second.act("agent.move", {"to": [0, 0]}).nonce > nonces[-1]
 
-    async def test_many_actions_go_in_requests_that_a_gateway_takes(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def test_submit_all_splits_requests_by_action_count_and_size(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(submit_module, "SUBMIT_CHUNK", 10)
 
         async def answer(request: web.Request) -> web.StreamResponse:
@@ -441,7 +439,7 @@ class TestSubmitting:
             assert len(gateway.requests) == 6
             assert await submit_all(client, []) == []
 
-    async def test_requests_fit_through_a_proxy_with_the_usual_limit(self) -> None:
+    async def test_submit_all_fits_the_one_mebibyte_body_limit_of_a_proxy(self) -> None:
         async def answer(request: web.Request) -> web.StreamResponse:
             body = await request.read()
             if len(body) > 2**20:
@@ -454,9 +452,7 @@ class TestSubmitting:
             with pytest.raises(GatewayError, match="does not take so large a request; raise its limit"):
                 await client.submit(large)
 
-    async def test_receipts_are_not_lost_when_a_later_request_gets_no_answer(
-        self, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_earlier_receipts_are_kept_when_a_later_request_fails(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(submit_module, "SUBMIT_CHUNK", 2)
         answers = (results_of(*ACTIONS[:2]), hang_up)
         async with scripted(*answers) as gateway, GatewayClient(gateway.url, patience=0) as client:
@@ -467,7 +463,7 @@ class TestSubmitting:
         ]
         assert len(gateway.requests) == 2, "nothing more is sent to who does not answer"
 
-    async def test_without_any_receipt_of_many_no_answer_is_an_error(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def test_submit_all_raises_if_the_first_request_fails(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(submit_module, "SUBMIT_CHUNK", 2)
         async with scripted(hang_up) as gateway, GatewayClient(gateway.url, patience=0) as client:
             with pytest.raises(GatewayUnreachable):
@@ -493,17 +489,17 @@ class TestRateLimit:
         async with scripted(answer) as gateway, GatewayClient(gateway.url, patience=patience) as client:
             return await client.submit(ACTIONS), sizes
 
-    async def test_what_was_refused_goes_again_and_nothing_else_while_some_of_it_is_taken(self) -> None:
+    async def test_only_rate_limited_actions_are_resent(self) -> None:
         receipts, sizes = await self.submit(takes=2, patience=10)
         assert receipts == [pooled(action) for action in ACTIONS]
         assert sizes == [5, 3, 1]
 
-    async def test_patience_begins_anew_with_every_action_that_is_taken(self) -> None:
+    async def test_timeout_restarts_whenever_an_action_is_accepted(self) -> None:
         receipts, sizes = await self.submit(takes=1, patience=0.35, wait_ms=200)
         assert receipts == [pooled(action) for action in ACTIONS]
         assert sizes == [5, 4, 3, 2, 1]
 
-    async def test_who_waited_for_a_commit_in_vain_does_not_wait_anew_for_each_of_the_others(self) -> None:
+    async def test_resends_do_not_wait_for_a_commit_after_the_first_wait_timed_out(self) -> None:
         rows = [pooled(action) for action in ACTIONS[:3]]
         answers = [
             web.json_response({"results": found}) for found in ([rows[0], later(1), later(1)], [rows[1], later(1)])
@@ -513,12 +509,12 @@ class TestRateLimit:
             assert await client.submit(ACTIONS[:3], wait=True) == rows
         assert ["wait=committed" in path for _, path, _ in gateway.requests] == [True, False, False]
 
-    async def test_when_nothing_is_taken_patience_ends_and_says_why(self) -> None:
+    async def test_rate_limit_errors_are_returned_if_no_action_is_accepted_in_time(self) -> None:
         receipts, sizes = await self.submit(takes=0, patience=0.35)
         assert receipts == [later(1)] * 5
         assert 2 <= len(sizes) <= 4, "a gateway that says 1 ms is not asked a thousand times a second"
 
-    async def test_without_patience_the_refusals_come_back_at_once(self) -> None:
+    async def test_rate_limit_errors_are_returned_immediately_when_retries_are_disabled(self) -> None:
         receipts, sizes = await self.submit(takes=2, patience=0)
         assert receipts == [pooled(action) for action in ACTIONS[:2]] + [later(1)] * 3
         assert sizes == [5]
@@ -532,7 +528,7 @@ class TestRateLimit:
             (web.json_response({"results": []}), "bad_answer"),
         ],
     )
-    async def test_receipts_are_not_lost_when_the_rest_gets_no_answer(self, answer: Any, code: str) -> None:
+    async def test_earlier_receipts_are_kept_when_the_resend_fails(self, answer: Any, code: str) -> None:
         first = web.json_response({"results": [pooled(ACTIONS[0]), later(1), later(1)]})
         async with scripted(first, answer) as gateway, GatewayClient(gateway.url, patience=0.3) as client:
             taken, *others = await client.submit(ACTIONS[:3])
@@ -540,7 +536,7 @@ class TestRateLimit:
         assert [other["error"]["code"] for other in others] == [code] * 2
         assert [other["action_id"] for other in others] == [one.action_id for one in ACTIONS[1:3]]
 
-    async def test_without_any_receipt_no_answer_is_an_error(self) -> None:
+    async def test_failed_resend_raises_if_no_action_was_accepted(self) -> None:
         first = web.json_response({"results": [later(1)]})
         async with scripted(first, hang_up) as gateway, GatewayClient(gateway.url, patience=0.3) as client:
             with pytest.raises(GatewayUnreachable):

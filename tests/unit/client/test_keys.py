@@ -30,7 +30,7 @@ from tests.unit.core.ledger.chains import Chain, make_genesis
 from tests.unit.core.world.agents import register
 
 
-def test_a_key_is_read_as_it_was_written(tmp_path: Path) -> None:
+def test_saved_key_loads_and_is_readable_only_by_its_owner(tmp_path: Path) -> None:
     signer, path = generate(), tmp_path / "deep" / "ada.pem"
     save(signer, path)
     assert load(path).key_id == signer.key_id
@@ -38,7 +38,7 @@ def test_a_key_is_read_as_it_was_written(tmp_path: Path) -> None:
     assert [item.name for item in path.parent.iterdir()] == ["ada.pem"]
 
 
-def test_a_key_is_not_overwritten_unless_told_so(tmp_path: Path) -> None:
+def test_key_file_is_not_overwritten_by_default(tmp_path: Path) -> None:
     first, second, path = generate(), generate(), tmp_path / "ada.pem"
     save(first, path)
     with pytest.raises(InvalidField, match="exists already"):
@@ -49,14 +49,14 @@ def test_a_key_is_not_overwritten_unless_told_so(tmp_path: Path) -> None:
     assert len(list(tmp_path.iterdir())) == 1
 
 
-def test_its_name_is_on_the_disk_when_it_is_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_save_syncs_the_directory_after_creating_the_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     names: list[list[str]] = []
     monkeypatch.setattr("agentworld_client.util.files.sync_directory", lambda folder: names.append(os.listdir(folder)))
     save(generate(), tmp_path / "ada.pem")
     assert "ada.pem" in names[-1]
 
 
-def test_a_place_that_cannot_be_written_is_told(tmp_path: Path) -> None:
+def test_unwritable_path_is_reported(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(InvalidField, match=r"file.ada\.pem"):
         save(generate(), tmp_path / "file" / "ada.pem")
@@ -83,14 +83,14 @@ def forms(signer: Ed25519Signer) -> dict[str, bytes]:
     }
 
 
-def test_other_forms_are_read_too(tmp_path: Path) -> None:
+def test_other_key_encodings_are_accepted(tmp_path: Path) -> None:
     signer = generate()
     for name, data in forms(signer).items():
         (tmp_path / name).write_bytes(data)
         assert load(str(tmp_path / name)).key_id == signer.key_id, name
 
 
-def test_a_key_that_cannot_be_read_as_it_is_comes_with_the_command_that_converts_it(tmp_path: Path) -> None:
+def test_unusable_key_file_is_rejected_with_a_specific_remedy(tmp_path: Path) -> None:
     signer, path = generate(), tmp_path / "my key"
     key, locked = Ed25519PrivateKey.from_private_bytes(signer.seed), BestAvailableEncryption(b"secret")
     public = key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
@@ -112,7 +112,7 @@ def test_a_key_that_cannot_be_read_as_it_is_comes_with_the_command_that_converts
         assert remedy in str(caught.value.remedy)
 
 
-def test_the_command_that_converts_32_bytes_makes_pkcs_8(tmp_path: Path) -> None:
+def test_suggested_command_converts_a_raw_seed_to_pkcs8(tmp_path: Path) -> None:
     signer, path = generate(), tmp_path / "key.b64"
     path.write_bytes(base64.b64encode(signer.seed))
     with pytest.raises(InvalidField) as caught:
@@ -121,7 +121,7 @@ def test_the_command_that_converts_32_bytes_makes_pkcs_8(tmp_path: Path) -> None
     assert subprocess.run(["sh", "-c", makes], capture_output=True, check=True).stdout == forms(signer)["DER"]
 
 
-def test_what_is_no_key_is_told(tmp_path: Path) -> None:
+def test_missing_or_invalid_key_file_is_reported(tmp_path: Path) -> None:
     with pytest.raises(NotFound, match="no such key file"):
         load(tmp_path / "none")
     (tmp_path / "garbage").write_bytes(b"garbage")
@@ -132,9 +132,7 @@ def test_what_is_no_key_is_told(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_an_agent_that_came_along_from_an_earlier_world_has_its_key(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_agent_inherited_by_a_fork_reuses_its_stored_key(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
     before, chain = make_genesis(), Chain()
     ada = kept("ada", before)

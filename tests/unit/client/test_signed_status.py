@@ -13,11 +13,11 @@ ME, OTHER = Ed25519Signer(bytes(32)), Ed25519Signer(b"\1" * 32)
 STATUS = {"peer_id": peer_id_of(ME.public_key), "node_id": "ünser-1"}
 
 
-def test_a_signed_status_names_who_has_signed_it() -> None:
+def test_open_status_returns_the_status_and_its_signer() -> None:
     assert open_status(sign_status(STATUS, "n1", ME), "n1") == (STATUS, STATUS["peer_id"])
 
 
-def test_a_status_of_an_older_release_is_signed_by_nobody() -> None:
+def test_unsigned_status_from_an_older_release_has_no_signer() -> None:
     assert open_status(STATUS, "n1") == (STATUS, "")
 
 
@@ -36,6 +36,6 @@ def test_a_status_of_an_older_release_is_signed_by_nobody() -> None:
         ({"signed": 5}, "n1"),
     ],
 )
-def test_what_is_signed_by_another_or_for_another_question_is_refused(change: dict[str, str], nonce: str) -> None:
+def test_status_with_a_wrong_signer_signature_or_nonce_is_rejected(change: dict[str, str], nonce: str) -> None:
     with pytest.raises(InvalidSignature):
         open_status({**sign_status(STATUS, "n1", ME), **change}, nonce)

@@ -203,12 +203,12 @@ STATUS = NodeStatus(
 )
 
 
-def test_the_document_is_written_and_read_as_released() -> None:
+def test_status_round_trips_in_the_released_format() -> None:
     assert json.loads(json.dumps(STATUS.to_json())) == DOCUMENT
     assert NodeStatus.from_json(DOCUMENT) == STATUS
 
 
-def test_what_a_node_does_not_know_is_null() -> None:
+def test_unknown_values_are_serialized_as_null() -> None:
     document = NodeStatus(node_id="aurora-0").to_json()
     assert document["pending_directory"] is None
     assert document["signing"]["active_key_id"] is None
@@ -217,7 +217,7 @@ def test_what_a_node_does_not_know_is_null() -> None:
     assert NodeStatus.from_json(document) == NodeStatus(node_id="aurora-0")
 
 
-def test_a_newer_node_may_say_more_and_an_older_one_less() -> None:
+def test_extra_and_missing_fields_are_tolerated() -> None:
     newer = {**DOCUMENT, "weather": "fine", "head": {**DOCUMENT["head"], "colour": 3}}
     assert NodeStatus.from_json(newer) == STATUS
     older = {name: value for name, value in DOCUMENT.items() if name not in ("consensus", "evidence", "storage")}
@@ -245,11 +245,11 @@ def test_a_newer_node_may_say_more_and_an_older_one_less() -> None:
         {"consensus": ["Idle"]},
     ],
 )
-def test_whatever_a_node_says_becomes_an_empty_status_not_a_crash(junk: object) -> None:
+def test_malformed_document_parses_as_an_empty_status(junk: object) -> None:
     assert NodeStatus.from_json(junk) == NodeStatus(node_id="")
 
 
-def test_who_holds_a_world_has_the_role_and_has_read_its_disk() -> None:
+def test_node_counts_as_a_copy_only_with_the_storage_role_and_a_checked_complete_disk() -> None:
     holder = NodeStatus(roles=("validator", "storage"), storage_checked=True)
     members = {
         "a": holder,
@@ -263,7 +263,7 @@ def test_who_holds_a_world_has_the_role_and_has_read_its_disk() -> None:
     assert storage_of({"a": holder}, ["a"]) == StorageSummary(holders=1, wanted=1)
 
 
-def test_a_bucket_is_a_holder_when_one_that_has_all_says_so() -> None:
+def test_bucket_counts_as_a_copy_only_if_a_complete_node_confirms_it() -> None:
     partly = NodeStatus(roles=("validator", "storage"), bucket_complete=True, bucket_keys=True)
     assert storage_of({"a": partly}, []) == StorageSummary(wanted=1)
     holder = dataclasses.replace(partly, storage_checked=True)
@@ -272,7 +272,7 @@ def test_a_bucket_is_a_holder_when_one_that_has_all_says_so() -> None:
     assert storage_of({"a": holder, "b": failing}, []) == expected
 
 
-def test_blocks_are_not_backed_up_when_no_node_puts_them() -> None:
+def test_late_backup_is_reported_only_if_every_storage_node_is_late() -> None:
     late = NodeStatus(roles=("validator", "storage"), bucket_height=4, bucket_late="no block after 4 is there yet")
     found = storage_of({"a": late, "b": late, "c": None, "d": NodeStatus(roles=("validator",))}, [])
     assert (found.bucket_height, found.bucket_problem) == (4, "no block after 4 is there yet")
@@ -281,7 +281,7 @@ def test_blocks_are_not_backed_up_when_no_node_puts_them() -> None:
     assert (found.bucket_height, found.bucket_problem) == (9, "")
 
 
-def test_a_bucket_without_keys_is_no_holder_unless_people_keep_them() -> None:
+def test_bucket_without_a_key_backup_counts_only_if_the_user_supplied_the_keys() -> None:
     holder = NodeStatus(roles=("validator", "storage"), bucket_complete=True, storage_checked=True)
     found = storage_of({"a": holder}, [])
     assert (found.holders, found.bucket_complete) == (1, True)

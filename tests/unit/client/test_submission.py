@@ -78,7 +78,7 @@ def places(actions: Any) -> list[bytes]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("ahead", few_of([5_000, 1, 10**13]))
-async def test_what_was_overtaken_is_signed_anew_and_taken_once_and_in_order(ahead: int) -> None:
+async def test_actions_with_stale_nonces_are_signed_again_and_committed_once_in_order(ahead: int) -> None:
     world, ada = World(NonceWindow(NOW + ahead + 1000)), agent()
     wanted = moves(ada, 300)
     async with scripted(world.answer) as gateway, GatewayClient(gateway.url, patience=0) as client:
@@ -94,7 +94,7 @@ async def test_what_was_overtaken_is_signed_anew_and_taken_once_and_in_order(ahe
         assert len(world.received) == requests + 1, "the agent goes on where it is"
 
 
-async def test_an_action_whose_answer_was_lost_is_sent_again_as_it_is() -> None:
+async def test_action_is_resent_unchanged_after_a_lost_response() -> None:
     world, ada = World(NonceWindow(NOW + 10_000), lost=2), agent()
     (wanted,) = moves(ada, 1)
     async with scripted(world.answer) as gateway, GatewayClient(gateway.url) as client:
@@ -104,7 +104,7 @@ async def test_an_action_whose_answer_was_lost_is_sent_again_as_it_is() -> None:
     assert len(world.taken) == 1
 
 
-async def test_while_another_action_only_waits_under_the_nonce_nothing_is_signed_anew() -> None:
+async def test_action_is_not_signed_again_while_a_conflicting_action_is_only_pending() -> None:
     world, ada = World(NonceWindow()), agent()
     (wanted,) = moves(ada, 1)
     world.waiting.add(wanted.nonce)
@@ -113,7 +113,7 @@ async def test_while_another_action_only_waits_under_the_nonce_nothing_is_signed
     assert world.received == [[wanted], [wanted]]
 
 
-async def test_only_those_that_were_refused_are_sent_again_and_others_actions_are_never_signed() -> None:
+async def test_only_refused_actions_are_resent_and_foreign_actions_are_never_signed_again() -> None:
     ada, foreign = agent(), action("ada", "agent.move", {"to": [9, 9]}, NOW + 3)
     wanted = [*moves(ada, 2), foreign, *moves(ada, 1)]
     world = World(NonceWindow(NOW).use(NOW + 1).use(NOW + 3))
@@ -125,7 +125,7 @@ async def test_only_those_that_were_refused_are_sent_again_and_others_actions_ar
 
 
 @pytest.mark.parametrize("together", [True, False])
-async def test_what_later_actions_of_the_agent_have_overtaken_does_not_follow_them(together: bool) -> None:
+async def test_ordered_nonces_prevent_signing_again_after_a_later_action_committed(together: bool) -> None:
     ada = agent()
     wanted = moves(ada, 3)
     world = World(NonceWindow(wanted[0].nonce + 1), rules=ORDERED_NONCES)
@@ -138,7 +138,7 @@ async def test_what_later_actions_of_the_agent_have_overtaken_does_not_follow_th
     assert list(world.taken.values()) == wanted[1:]
 
 
-async def test_who_signs_without_an_agent_of_ours_may_say_how_to_sign_again() -> None:
+async def test_custom_signer_can_provide_a_callback_for_signing_again() -> None:
     wanted = exactly_once.allow_signing_again(
         action("ada", "agent.move", {"to": [1, 1]}, NOW),
         lambda _one, used: action("ada", "agent.move", {"to": [1, 1]}, used.next_free),
@@ -148,7 +148,7 @@ async def test_who_signs_without_an_agent_of_ours_may_say_how_to_sign_again() ->
         assert (await submit_all(client, [wanted]))[0]["status"] == "committed"
 
 
-async def test_an_action_whose_nonce_is_contested_is_not_taken_for_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_contested_nonce_raises_outcome_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(exactly_once, "MAX_SIGNING_ROUNDS", 1)
     contested = {"error": NonceContested(NOW, waiting="a" * 64).as_dict()}
     world, wanted = World(NonceWindow(0)), agent().act("agent.move", {"to": [1, 1]})
@@ -159,7 +159,7 @@ async def test_an_action_whose_nonce_is_contested_is_not_taken_for_refused(monke
     assert unknown.value.action == wanted
 
 
-async def test_submissions_of_an_agent_set_out_in_their_order_whatever_gateways_they_take() -> None:
+async def test_submissions_of_an_agent_start_in_order_across_gateways() -> None:
     ada, count = agent(), 3 * Turns.AT_ONCE
     wanted, under_way, most = moves(ada, count), 0, 0
     set_out: list[ActionEnvelope] = []

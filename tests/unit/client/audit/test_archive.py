@@ -89,7 +89,7 @@ def written(path: Path, items: Entries) -> Path:
 
 
 class TestExport:
-    async def test_it_is_a_tar_file_with_everything_in_its_order(self, chain: Chain, archive: Path) -> None:
+    async def test_archive_is_a_tar_file_with_all_entries_in_order(self, chain: Chain, archive: Path) -> None:
         names = [name for name, _ in entries(archive)]
         assert names[:2] == ["archive.cbor", "genesis.cbor"]
         assert names.index(block_name(8)) < names.index(directory_name(1)) < names.index("snapshot/manifest.cbor")
@@ -120,7 +120,7 @@ class TestExport:
         for replay in (False, True):
             assert (await checked(tmp_path / "world.tar", replay=replay)).state_root == root == report.state_root
 
-    async def test_nothing_is_written_when_the_source_is_wrong(self, chain: Chain, tmp_path: Path) -> None:
+    async def test_no_file_is_left_when_the_source_fails_verification(self, chain: Chain, tmp_path: Path) -> None:
         source = ChainSource(chain)
         source.bundles[4] = with_fields(source.bundles[4], "block", tick=99)
         with pytest.raises(VerificationFailed) as caught:
@@ -132,7 +132,7 @@ class TestExport:
             await export(ChainSource(chain), tmp_path / "world.tar", height=9)
         assert names_in(tmp_path) == []
 
-    async def test_files_that_cannot_be_written(self, chain: Chain, archive: Path, tmp_path: Path) -> None:
+    async def test_existing_or_unwritable_path_is_rejected(self, chain: Chain, archive: Path, tmp_path: Path) -> None:
         before = read(archive)
         for path, says in ((archive, "exists already"), (tmp_path / "no" / "world.tar", "cannot be written")):
             with pytest.raises(InvalidField, match=says):
@@ -141,7 +141,7 @@ class TestExport:
 
 
 class TestReading:
-    async def test_it_is_a_source_like_any_other(self, chain: Chain, archive: Path) -> None:
+    async def test_archive_can_be_inspected_and_diffed_like_any_source(self, chain: Chain, archive: Path) -> None:
         with ArchiveSource(archive) as source:
             it = await Inspector.open(source)
             assert (await it.block("4"))["height"] == 4
@@ -159,7 +159,7 @@ class TestReading:
             with pytest.raises(NotFound):
                 await source.directory(3)
 
-    async def test_verification_may_begin_at_its_snapshot(self, archive: Path) -> None:
+    async def test_verification_can_start_at_the_archives_snapshot(self, archive: Path) -> None:
         report = await checked(archive, replay=True, start=7)
         assert (report.from_height, report.height) == (7, HEIGHT)
 
@@ -243,7 +243,7 @@ TAMPERING: dict[str, Callable[[Entries], Entries]] = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("how", TAMPERING)
-async def test_an_archive_that_is_anything_else_is_refused(archive: Path, tmp_path: Path, how: str) -> None:
+async def test_tampered_archive_is_rejected(archive: Path, tmp_path: Path, how: str) -> None:
     items = entries(archive)
     changed = TAMPERING[how](list(items))
     assert changed != items
@@ -256,7 +256,7 @@ async def test_an_archive_that_is_anything_else_is_refused(archive: Path, tmp_pa
 @pytest.mark.parametrize(
     "field", ["max_batch_actions", "max_batch_bytes", "journal_events_per_segment", "snapshot_interval"]
 )
-async def test_a_signed_genesis_that_is_out_of_range_is_refused_by_its_field(
+async def test_signed_genesis_with_an_out_of_range_parameter_is_rejected(
     chain: Chain, archive: Path, tmp_path: Path, field: str
 ) -> None:
     parameters = dataclasses.replace(chain.genesis.parameters, **{field: 0})
@@ -274,7 +274,7 @@ async def test_a_signed_genesis_that_is_out_of_range_is_refused_by_its_field(
 
 
 @pytest.mark.parametrize("more", [b"", b"\x01"])
-async def test_a_later_archive_is_no_damaged_one(archive: Path, tmp_path: Path, more: bytes) -> None:
+async def test_newer_archive_format_is_not_reported_as_damage(archive: Path, tmp_path: Path, more: bytes) -> None:
     """This also holds if the header has unknown fields."""
     items = header(format=2)(entries(archive))
     data = bytes([items[0][1][0] + len(more)]) + items[0][1][1:] + more
@@ -282,8 +282,8 @@ async def test_a_later_archive_is_no_damaged_one(archive: Path, tmp_path: Path, 
         ArchiveSource(written(tmp_path / "later.tar", [(items[0][0], data), *items[1:]]))
 
 
-class TestBytes:
-    async def test_cut_off_anywhere(self, archive: Path, tmp_path: Path) -> None:
+class TestFileFormat:
+    async def test_truncated_archive_is_reported_as_damaged(self, archive: Path, tmp_path: Path) -> None:
         data = read(archive)
         path = tmp_path / "cut.tar"
         for size in [1, 100, *range(BLOCK_BYTES, len(data), 7 * BLOCK_BYTES + 13), len(data) - 1, len(data) - 512]:
@@ -292,7 +292,7 @@ class TestBytes:
                 await checked(path)
 
     @pytest.mark.slow
-    async def test_any_byte_changed_in_any_header_or_padding(self, archive: Path, tmp_path: Path) -> None:
+    async def test_changed_byte_at_any_offset_is_detected(self, archive: Path, tmp_path: Path) -> None:
         data = read(archive)
         path = tmp_path / "changed.tar"
         for place in range(0, len(data), 293):
@@ -300,14 +300,16 @@ class TestBytes:
             with pytest.raises(AgentWorldError):
                 await checked(path)
 
-    async def test_bytes_behind_the_end(self, archive: Path) -> None:
+    async def test_trailing_bytes_are_rejected(self, archive: Path) -> None:
         with archive.open("ab") as file:
             file.write(b"\0")
         with pytest.raises(ArchiveDamaged, match="end of the file"):
             await checked(archive)
 
     @pytest.mark.parametrize("kind", [tarfile.SYMTYPE, tarfile.LNKTYPE, tarfile.DIRTYPE, tarfile.GNUTYPE_LONGNAME])
-    async def test_anything_but_regular_files(self, archive: Path, tmp_path: Path, kind: bytes) -> None:
+    async def test_entries_other_than_regular_files_are_rejected(
+        self, archive: Path, tmp_path: Path, kind: bytes
+    ) -> None:
         data = bytearray(read(archive))
         header = slice(2 * BLOCK_BYTES, 3 * BLOCK_BYTES)  # of the second entry
         assert parse_entry_header(data[header])[0] == "genesis.cbor"
@@ -321,7 +323,9 @@ class TestBytes:
         with pytest.raises(ArchiveDamaged):
             await checked(path)
 
-    async def test_a_file_that_was_packed_again_is_not_called_damaged(self, archive: Path, tmp_path: Path) -> None:
+    async def test_compressed_repacked_or_unrelated_file_gets_a_specific_error(
+        self, archive: Path, tmp_path: Path
+    ) -> None:
         data, again = read(archive), tmp_path / "again.tar"
         items, packed = entries(archive), io.BytesIO()
         with zipfile.ZipFile(packed, "w") as file:
@@ -347,7 +351,7 @@ class TestBytes:
             with pytest.raises(InvalidField, match=says):
                 ArchiveSource(again)
 
-    def test_a_name_and_size_have_one_header(self) -> None:
+    def test_entry_header_round_trips_and_rejects_invalid_input(self) -> None:
         header_ = entry_header("blocks/1", 10)
         assert parse_entry_header(header_) == ("blocks/1", 10)
         for name, size in (("x" * 101, 1), ("x", -1), ("x", 2**40)):
@@ -358,7 +362,7 @@ class TestBytes:
                 parse_entry_header(data)
 
     @pytest.mark.slow
-    def test_what_cannot_be_read(self, tmp_path: Path) -> None:
+    def test_missing_file_or_directory_is_rejected(self, tmp_path: Path) -> None:
         for path in (tmp_path / "none", tmp_path):
             with pytest.raises(InvalidField):
                 ArchiveSource(path)

@@ -72,10 +72,10 @@ def probed(source: ChainSource) -> int:
     return len(set(source.asked))
 
 
-class TestHeights:
+class TestDivergentHeight:
     @pytest.mark.slow
     @pytest.mark.parametrize("parted", range(2, HEIGHT + 1))
-    async def test_every_height_is_found_in_few_probes(self, chain: Chain, parted: int) -> None:
+    async def test_divergence_at_any_height_is_found_in_logarithmic_probes(self, chain: Chain, parted: int) -> None:
         one, other = ChainSource(chain), ChainSource(a_chain(HEIGHT, other_from=parted))
         found = await compare(one, other)
         assert found.divergence is not None
@@ -87,7 +87,7 @@ class TestHeights:
         assert set(found.divergence.fields) >= {"action_root", "event_root", "state_root", "signature"}
         assert found.divergence.parent_hash == other.bundles[parted - 1].block.prev_block_hash
 
-    async def test_the_same_is_said_after_one_probe(self, chain: Chain) -> None:
+    async def test_matching_sources_need_one_probe(self, chain: Chain) -> None:
         one, other = ChainSource(chain), ChainSource(a_chain(HEIGHT - 3))
         assert await compare(one, other) == Comparison(agreed=HEIGHT - 3, compared=HEIGHT - 3, probes=1)
         assert await compare(one, other, up_to=4) == Comparison(agreed=4, compared=4, probes=1)
@@ -95,7 +95,7 @@ class TestHeights:
         with pytest.raises(NotAvailable):
             await compare(one, other, up_to=HEIGHT)
 
-    async def test_one_action_more_is_a_difference_of_the_batch(self, chain: Chain) -> None:
+    async def test_extra_action_is_reported_as_a_batch_difference(self, chain: Chain) -> None:
         shorter = a_chain(HEIGHT - 1)
         shorter.commit(*moves(HEIGHT)[:2])
         found = (await compare(ChainSource(chain), ChainSource(shorter))).divergence
@@ -103,12 +103,12 @@ class TestHeights:
         assert (found.position, found.actions) == (2, (moves(HEIGHT)[2].action_id, ""))
 
 
-class TestActions:
+class TestDivergentResult:
     """Both blocks have the same batch but different results."""
 
     @pytest.mark.parametrize("height", few_of([2, 9, HEIGHT]))
     @pytest.mark.parametrize("position", range(len(PEOPLE)))
-    async def test_the_event_of_every_action(self, chain: Chain, height: int, position: int) -> None:
+    async def test_forged_event_is_traced_to_its_action(self, chain: Chain, height: int, position: int) -> None:
         source, event, _ = with_wrong(chain, height, event=1 + position)
         found = await self.differing(source, chain)
         assert event is not None
@@ -117,18 +117,18 @@ class TestActions:
         assert "one says agent.moved_elsewhere, the other says agent.moved" in str(found)
 
     @pytest.mark.parametrize("position", range(len(PEOPLE)))
-    async def test_the_receipt_of_every_action(self, chain: Chain, position: int) -> None:
+    async def test_forged_receipt_is_traced_to_its_action(self, chain: Chain, position: int) -> None:
         source, _, _ = with_wrong(chain, 9, receipt=position)
         found = await self.differing(source, chain)
         assert (found.what, found.field, found.position) == ("receipt", "message", position)
 
-    async def test_the_earlier_action_counts(self, chain: Chain) -> None:
+    async def test_difference_of_the_earlier_action_is_reported(self, chain: Chain) -> None:
         source, _, _ = with_wrong(chain, 9, event=3, receipt=0)
         assert (await self.differing(source, chain)).what == "receipt"
         source, _, _ = with_wrong(chain, 9, event=1, receipt=2)
         assert (await self.differing(source, chain)).what == "event"
 
-    async def test_what_the_step_does_itself(self, chain: Chain) -> None:
+    async def test_step_events_have_no_action_and_are_ordered_around_the_actions(self, chain: Chain) -> None:
         source, _, _ = with_wrong(chain, 9, event=0, receipt=0)
         found = await self.differing(source, chain)
         assert (found.what, found.action_id, found.position) == ("event", "", -1)
@@ -137,7 +137,7 @@ class TestActions:
         source, _, _ = with_wrong(chain, 9, event=4)
         assert (await self.differing(source, chain)).action_id == ""
 
-    async def test_one_segment_and_the_receipts_are_read(self, chain: Chain) -> None:
+    async def test_only_the_differing_journal_segment_is_fetched(self, chain: Chain) -> None:
         source, _, _ = with_wrong(chain, 9, event=4)
         read: list[str] = []
         blob = source.blob
@@ -152,7 +152,7 @@ class TestActions:
         assert len(block.segments) == 2
         assert read == [block.segments[1].content_hash]
 
-    async def test_sources_that_do_not_show_it(self, chain: Chain) -> None:
+    async def test_missing_blobs_give_the_differing_fields_without_details(self, chain: Chain) -> None:
         source, _, _ = with_wrong(chain, 9, event=1)
         source.blobs.clear()
         found = (await compare(source, ChainSource(chain))).divergence
@@ -171,7 +171,7 @@ class TestActions:
 class TestVerdicts:
     @pytest.mark.slow
     @pytest.mark.parametrize("height", [2, 3, 9, HEIGHT])
-    async def test_execution_says_who_is_right(self, chain: Chain, height: int) -> None:
+    async def test_replay_determines_which_source_is_correct(self, chain: Chain, height: int) -> None:
         source, _, _ = with_wrong(chain, height, event=2)
         found = (await compare(source, ChainSource(chain), replay=True)).divergence
         assert found is not None
@@ -182,7 +182,7 @@ class TestVerdicts:
         assert (wrong.difference.position, wrong.difference.executed) == (1, "agent.moved")
         assert found.as_dict()["verdicts"][0]["difference"]["position"] == 1
 
-    async def test_the_state_before_comes_from_whoever_has_it(self, chain: Chain) -> None:
+    async def test_replay_loads_the_prior_state_from_either_source(self, chain: Chain) -> None:
         source, _, _ = with_wrong(chain, 9, event=2)
         kept = dict(source.blobs)
         source.blobs.clear()
@@ -196,12 +196,12 @@ class TestVerdicts:
         source.blobs.update(kept)
         assert (await compare(source, right, replay=True)).divergence is not None
 
-    async def test_a_fork_that_a_quorum_has_signed_twice_is_right_twice(self, chain: Chain) -> None:
+    async def test_two_valid_certified_branches_are_both_correct(self, chain: Chain) -> None:
         found = await compare(ChainSource(chain), ChainSource(a_chain(HEIGHT, other_from=12)), replay=True)
         assert found.divergence is not None
         assert [verdict.right for verdict in found.divergence.verdicts] == [True, True]
 
-    async def test_a_block_without_a_quorum(self, chain: Chain) -> None:
+    async def test_block_without_a_quorum_gets_a_certificate_error(self, chain: Chain) -> None:
         source, _, _ = with_wrong(chain, 9, event=2)
         bundle = source.bundles[-1]
         source.bundles[-1] = dataclasses.replace(bundle, certificate=make_certificate(bundle.block, voters=("a",)))
@@ -211,14 +211,14 @@ class TestVerdicts:
         assert "certificate" in found.verdicts[1].error
 
 
-class TestSourcesThatContradictThemselves:
-    async def test_another_genesis(self, chain: Chain) -> None:
+class TestInconsistentSources:
+    async def test_different_genesis_is_rejected(self, chain: Chain) -> None:
         other = Chain(make_genesis(first_directory({"a": 2, "b": 1, "c": 1, "d": 1})))
         with pytest.raises(VerificationFailed, match="two worlds") as caught:
             await compare(ChainSource(chain), ChainSource(other))
         assert caught.value.place == "genesis"
 
-    async def test_a_block_that_does_not_follow_the_one_before(self, chain: Chain) -> None:
+    async def test_block_with_the_wrong_parent_hash_is_rejected(self, chain: Chain) -> None:
         other = ChainSource(chain)
         bundle = other.bundles[8]
         block = resign(dataclasses.replace(bundle.block, prev_block_hash="1" * 64), "a")
@@ -228,7 +228,7 @@ class TestSourcesThatContradictThemselves:
             await compare(ChainSource(chain), other)
         assert (caught.value.height, caught.value.place) == (9, "block.prev_block_hash")
 
-    async def test_a_block_that_is_announced_and_not_served(self, chain: Chain) -> None:
+    async def test_announced_block_that_is_not_served_is_rejected(self, chain: Chain) -> None:
         other = ChainSource(a_chain(HEIGHT, other_from=9))
         blocks = other.blocks
 
@@ -239,7 +239,7 @@ class TestSourcesThatContradictThemselves:
         with pytest.raises(VerificationFailed, match="does not serve"):
             await compare(ChainSource(chain), other)
 
-    async def test_a_block_of_another_height(self, chain: Chain) -> None:
+    async def test_block_with_the_wrong_height_is_rejected(self, chain: Chain) -> None:
         other = ChainSource(a_chain(HEIGHT, other_from=9))
         other.bundles[7] = other.bundles[6]
         with pytest.raises(VerificationFailed, match="serves block 7 instead"):

@@ -29,7 +29,7 @@ def a_world(name: str = "world") -> World:
     return world
 
 
-async def test_worlds_part_at_the_first_action_that_another_agent_did_or_did_otherwise(tmp_path: Path) -> None:
+async def test_forks_diverge_at_the_first_differing_action(tmp_path: Path) -> None:
     world = a_world()
     future = world.fork("other")
     for one in (world, future):
@@ -52,7 +52,7 @@ async def test_worlds_part_at_the_first_action_that_another_agent_did_or_did_oth
     ]
 
 
-async def test_the_same_action_with_another_outcome_parts_them_too(tmp_path: Path) -> None:
+async def test_extra_action_in_the_parent_is_the_divergence_point(tmp_path: Path) -> None:
     world = a_world()
     future = world.fork("other")
     world.agent("bob")
@@ -65,7 +65,7 @@ async def test_the_same_action_with_another_outcome_parts_them_too(tmp_path: Pat
     assert (first["actor_id"], second["actor_id"], second["code"]) == ("bob", "ada", "not_found")
 
 
-async def test_two_futures_of_one_world_are_the_same_as_far_as_both_have_come(tmp_path: Path) -> None:
+async def test_sibling_forks_match_if_one_is_a_prefix_of_the_other(tmp_path: Path) -> None:
     world = a_world()
     futures = [world.fork(name) for name in ("one", "two")]
     for future in (*futures, futures[0]):
@@ -75,11 +75,11 @@ async def test_two_futures_of_one_world_are_the_same_as_far_as_both_have_come(tm
     assert (found.worlds, found.alike, found.parted) == (("one", "two"), 1, None)
 
 
-async def test_worlds_with_nothing_in_common_are_not_compared(tmp_path: Path) -> None:
+async def test_unrelated_worlds_are_not_compared(tmp_path: Path) -> None:
     assert await compared(tmp_path, a_world(), a_world("other")) is None
 
 
-async def test_a_state_that_the_earlier_world_never_had_is_found_out(
+async def test_origin_state_that_the_parent_never_had_is_rejected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world = a_world()

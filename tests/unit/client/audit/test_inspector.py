@@ -39,8 +39,8 @@ async def inspector(source: ChainSource) -> Inspector:
     return await Inspector.open(source)
 
 
-class TestWhatIsThere:
-    async def test_a_block_by_height_and_by_hash(self, chain: Chain, source: ChainSource) -> None:
+class TestLookups:
+    async def test_block_is_found_by_height_and_by_hash(self, chain: Chain, source: ChainSource) -> None:
         it = await Inspector.open(source, trusted_genesis=genesis_hash(chain.genesis))
         bundle = chain.bundles[7]
         by_height = await it.block("8")
@@ -61,7 +61,7 @@ class TestWhatIsThere:
         with pytest.raises(NotFound, match="height 3 has no such key"):
             await it.state("object/lamp", height=3)
 
-    async def test_a_receipt_with_its_action(self, chain: Chain, source: ChainSource) -> None:
+    async def test_receipt_includes_its_action(self, chain: Chain, source: ChainSource) -> None:
         refused = chain.bundles[6].batch.actions[0]
         found = await (await inspector(source)).receipt(refused.action_id)
         assert (found["height"], found["ok"], found["code"]) == (7, False, "unauthorized")
@@ -69,7 +69,7 @@ class TestWhatIsThere:
         source.pooled.add("a" * 64)
         assert (await (await inspector(source)).receipt("a" * 64))["proof"] == []
 
-    async def test_a_snapshot_by_height_and_by_hash(self, chain: Chain, source: ChainSource) -> None:
+    async def test_snapshot_is_found_by_height_and_by_hash(self, chain: Chain, source: ChainSource) -> None:
         it = await inspector(source)
         found = await it.snapshot("6")
         assert found == await it.snapshot(chain.bundles[5].block.snapshot_ref or "")
@@ -77,7 +77,7 @@ class TestWhatIsThere:
         with pytest.raises(NotFound, match="names no such snapshot"):
             await it.snapshot("5")
 
-    async def test_a_segment_with_the_block_that_names_it(self, chain: Chain, source: ChainSource) -> None:
+    async def test_segment_is_linked_to_the_block_that_references_it(self, chain: Chain, source: ChainSource) -> None:
         segment = chain.bundles[7].block.segments[1]
         found = await (await inspector(source)).segment(segment.content_hash)
         assert (found["height"], found["events"][0]["event_id"]) == (8, segment.from_event_id)
@@ -96,7 +96,7 @@ class TestWhatIsThere:
         ("segment", "a" * 64), ("state", "agent/eve"),
     ],
 )  # fmt: skip
-async def test_what_is_not_there_is_told(source: ChainSource, ask: str, name: str) -> None:
+async def test_missing_item_raises_not_found(source: ChainSource, ask: str, name: str) -> None:
     with pytest.raises(NotFound):
         await getattr(await inspector(source), ask)(name)
 
@@ -106,12 +106,12 @@ async def test_what_is_not_there_is_told(source: ChainSource, ask: str, name: st
     [("block", "-1"), ("block", "x"), ("block", "A" * 64), ("block", "1" * 20), ("receipt", "9"), ("receipt", ""),
      ("snapshot", "latest"), ("segment", "../x"), ("state", ""), ("state", "k" * 257)],
 )  # fmt: skip
-async def test_what_is_no_id_is_told(source: ChainSource, ask: str, name: str) -> None:
+async def test_malformed_id_raises_invalid_field(source: ChainSource, ask: str, name: str) -> None:
     with pytest.raises(InvalidField):
         await getattr(await inspector(source), ask)(name)
 
 
-class TestLies:
+class TestTamperedSource:
     async def failure(self, source: ChainSource, ask: str, name: str) -> VerificationFailed:
         with pytest.raises(VerificationFailed) as caught:
             await getattr(await inspector(source), ask)(name)
@@ -124,7 +124,7 @@ class TestLies:
             ("batch", {"actions": ()}), ("certificate", {"votes": ()}), ("certificate", {"height": 3}),
         ],
     )  # fmt: skip
-    async def test_a_changed_block_is_refused(self, source: ChainSource, part: str, fields: dict[str, Any]) -> None:
+    async def test_modified_block_is_rejected(self, source: ChainSource, part: str, fields: dict[str, Any]) -> None:
         source.bundles[7] = with_fields(source.bundles[7], part, **fields)
         if fields == {"directory_epoch": 7}:
             with pytest.raises(NotFound):
@@ -132,7 +132,7 @@ class TestLies:
             return
         assert (await self.failure(source, "block", "8")).height == 8
 
-    async def test_another_block_than_the_one_asked_for_is_refused(self, source: ChainSource) -> None:
+    async def test_block_other_than_the_requested_one_is_rejected(self, source: ChainSource) -> None:
         wanted = block_hash_of(source.bundles[7].block)
 
         async def other(block: object) -> Any:
@@ -142,12 +142,14 @@ class TestLies:
         assert "another block" in str(await self.failure(source, "block", wanted))
         assert "another block" in str(await self.failure(source, "block", "8"))
 
-    async def test_a_directory_that_governance_has_not_signed(self, chain: Chain, source: ChainSource) -> None:
+    async def test_unsigned_membership_directory_is_rejected(self, chain: Chain, source: ChainSource) -> None:
         unsigned = dataclasses.replace(successor(chain.genesis.directory, DirectoryChanges()), signatures=())
         source.bundles[1] = with_fields(source.bundles[1], "batch", directory=unsigned)
         assert (await self.failure(source, "block", "8")).cause_code in ("unauthorized", "invalid_signature")
 
-    async def test_receipts_and_manifests_of_another_block(self, chain: Chain, source: ChainSource) -> None:
+    async def test_receipts_and_snapshot_manifest_of_another_block_are_rejected(
+        self, chain: Chain, source: ChainSource
+    ) -> None:
         action_id = chain.bundles[7].batch.actions[0].action_id
         source.blobs[chain.bundles[7].block.receipts_root] = chain.executions[6].blobs[
             chain.bundles[6].block.receipts_root
@@ -157,13 +159,15 @@ class TestLies:
         source.blobs[second] = source.blobs[first]
         assert (await self.failure(source, "snapshot", "6")).cause_code == "hash_mismatch"
 
-    async def test_a_journal_that_does_not_lead_to_the_signed_root(self, chain: Chain, source: ChainSource) -> None:
+    async def test_journal_that_does_not_match_the_signed_state_root_is_rejected(
+        self, chain: Chain, source: ChainSource
+    ) -> None:
         block = resign(dataclasses.replace(chain.bundles[7].block, state_root="1" * 64), "a")
         source.bundles[7] = dataclasses.replace(source.bundles[7], block=block, certificate=make_certificate(block))
         error = await self.failure(source, "state", "agent/ada")
         assert (error.height, error.place) == (8, "block.state_root")
 
-    async def test_another_genesis_is_refused(self, source: ChainSource) -> None:
+    async def test_untrusted_or_modified_genesis_is_rejected(self, source: ChainSource) -> None:
         with pytest.raises(VerificationFailed):
             await Inspector.open(source, trusted_genesis="a" * 64)
         source.world = dataclasses.replace(source.world, created_at_ms=5)
@@ -171,7 +175,7 @@ class TestLies:
             await inspector(source)
 
 
-class TestProofsOfANode:
+class TestGatewayProofs:
     """A gateway proves values at its head with Merkle proofs. The inspector trusts nothing else in the response."""
 
     async def ask(self, chain: Chain, key: str, **lies: Any) -> dict[str, Any]:
@@ -211,6 +215,6 @@ class TestProofsOfANode:
             },
         ],
     )  # fmt: skip
-    async def test_a_lie_is_refused(self, chain: Chain, lies: dict[str, Any]) -> None:
+    async def test_invalid_proof_is_rejected(self, chain: Chain, lies: dict[str, Any]) -> None:
         with pytest.raises(VerificationFailed):
             await self.ask(chain, "agent/bob", **lies)

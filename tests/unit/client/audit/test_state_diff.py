@@ -36,7 +36,7 @@ def entries(tree: Tree) -> dict[str, bytes]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("start", few_of(range(HEIGHT + 1), 3))
-async def test_it_is_the_difference_of_the_two_states_whatever_they_are(chain: Chain, start: int) -> None:
+async def test_diff_matches_the_two_states_for_any_pair_of_heights(chain: Chain, start: int) -> None:
     states = trees(chain)
     for end in range(HEIGHT + 1):
         found = await changes(chain, start, end)
@@ -51,7 +51,7 @@ async def test_it_is_the_difference_of_the_two_states_whatever_they_are(chain: C
         assert kinds == expected, (start, end)
 
 
-async def test_values_are_decoded_and_causes_named(chain: Chain) -> None:
+async def test_diff_has_decoded_values_and_the_events_that_caused_them(chain: Chain) -> None:
     found = {item.key: item for item in (await changes(chain, 3, 8)).keys}
     lamp = found["object/lamp"]
     assert (lamp.group, lamp.change, lamp.events, lamp.before) == ("object", "added", 2, None)
@@ -68,7 +68,7 @@ async def test_values_are_decoded_and_causes_named(chain: Chain) -> None:
     assert document["keys"][0]["group"] == "agent"
 
 
-async def test_nothing_is_taken_on_trust(chain: Chain) -> None:
+async def test_block_without_votes_is_rejected(chain: Chain) -> None:
     source = ChainSource(chain)
     source.bundles[4] = with_fields(source.bundles[4], "certificate", votes=())
     with pytest.raises(VerificationFailed) as caught:
@@ -77,7 +77,7 @@ async def test_nothing_is_taken_on_trust(chain: Chain) -> None:
 
 
 @pytest.mark.parametrize("lie", ["another journal", "no journal", "root"])
-async def test_a_journal_that_is_not_the_one_of_the_block_is_refused(chain: Chain, lie: str) -> None:
+async def test_journal_that_does_not_match_its_block_is_rejected(chain: Chain, lie: str) -> None:
     source = ChainSource(chain)
     block = source.bundles[4].block
     if lie == "another journal":
@@ -93,6 +93,6 @@ async def test_a_journal_that_is_not_the_one_of_the_block_is_refused(chain: Chai
     assert caught.value.height == 5
 
 
-async def test_a_height_that_is_not_there_yet_is_told(chain: Chain) -> None:
+async def test_height_beyond_the_head_raises_not_available(chain: Chain) -> None:
     with pytest.raises(NotAvailable, match="newest height is 8"):
         await changes(chain, 2, 9)

@@ -30,7 +30,7 @@ def compared(folder: Path, one: World, other: World, *words: str) -> Result:
     return CliRunner().invoke(app, ["compare", str(folder / "other"), "--source", str(folder / "one"), *words])
 
 
-def test_a_table_has_its_numbers_and_its_differences() -> None:
+def test_table_summary_has_statistics_and_differing_rows() -> None:
     same = {"row/town/people/ada": {"gold": 1, "age": 3}, "row/town/people-2/x": 1}
     one = {**same, "row/town/people/bob": {"gold": 5, "age": 4, "news": None, "sick": 1}, "nonce/bob/key": 1}
     other = {**same, "row/town/people/bob": {"gold": 9, "age": 4, "sick": True}, "row/town/people/e/ve": "new"}
@@ -47,7 +47,7 @@ def test_a_table_has_its_numbers_and_its_differences() -> None:
     ]
 
 
-def test_resources_are_summed_up_by_kind_and_a_state_may_be_any_bytes() -> None:
+def test_resources_are_summed_by_kind_and_undecodable_state_is_shown_as_hex() -> None:
     one = {"resource/ada/power": {"amount": 1}, "resource/ada/data": {"amount": 7}, "modstate/m": {"state": b"\xff"}}
     state, resources = parts(one, {**one, "resource/bob/power": {"amount": 2}, "modstate/m": {"state": b"\xfe"}})[
         "parts"
@@ -56,7 +56,7 @@ def test_resources_are_summed_up_by_kind_and_a_state_may_be_any_bytes() -> None:
     assert [(it["path"], it["values"][1]["sum"]) for it in resources["numbers"]] == [(["power"], 3)]
 
 
-def test_the_answer_does_not_grow_with_rows_fields_or_tables() -> None:
+def test_summary_size_is_bounded_for_many_rows_fields_and_tables() -> None:
     def state(gold: int) -> dict[str, Any]:
         rows = {
             f"row/a/people/{at}": {"owes": {f"{at}-{to}": gold for to in range(30)}, "wealth": gold}
@@ -71,7 +71,7 @@ def test_the_answer_does_not_grow_with_rows_fields_or_tables() -> None:
     assert (len(people["numbers"]), people["numbers"][-1]["path"]) == (20, ["wealth"])
 
 
-def test_the_command_shows_it_for_two_futures(tmp_path: Path) -> None:
+def test_compare_prints_the_summary_of_two_forks(tmp_path: Path) -> None:
     world = World()
     world.agents(["ada", "bob"])
     futures = world.fork("left"), world.fork("right")
@@ -93,7 +93,7 @@ def test_the_command_shows_it_for_two_futures(tmp_path: Path) -> None:
     assert json.loads(compared(tmp_path, *futures, "--rows", "0", "-o", "json").stdout)["outcome"] is None
 
 
-def test_what_agents_write_makes_no_line_of_its_own(tmp_path: Path) -> None:
+def test_newlines_in_agent_data_are_escaped(tmp_path: Path) -> None:
     world = World()
     world.agent("ada").act("object.create", object_id="sign", data={"a\nb": ""})
     future = world.fork("other")
@@ -102,16 +102,14 @@ def test_what_agents_write_makes_no_line_of_its_own(tmp_path: Path) -> None:
     assert " ".join(last.split()) == r"sign data.a\nb x\nheight 9 9"
 
 
-def test_futures_that_have_come_to_the_same_are_said_to(tmp_path: Path) -> None:
+def test_compare_reports_identical_states(tmp_path: Path) -> None:
     world = World()
     world.agent("ada")
     shown = compared(tmp_path, world, world.fork("idle"))
     assert (shown.exit_code, "what modules keep are the same" in shown.stdout) == (0, True)
 
 
-def test_a_state_that_cannot_be_read_does_not_hide_where_they_part(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_divergence_is_reported_even_if_a_state_is_unavailable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def gone(*_: object, **__: object) -> None:
         raise NotFound("the folder has the blocks from height 9 on")
 
@@ -124,7 +122,7 @@ def test_a_state_that_cannot_be_read_does_not_hide_where_they_part(
     assert "What became of them is not known: the folder has the blocks from height 9 on" in shown.stdout
 
 
-def test_two_runs_of_one_seed_are_compared_at_their_ends_or_at_a_height(tmp_path: Path) -> None:
+def test_runs_with_the_same_seed_are_compared_at_their_heads_or_at_a_given_height(tmp_path: Path) -> None:
     runs = World(seed=1), World(seed=1)
     for steps, run in enumerate(runs, 1):
         for x in range(steps):
@@ -134,7 +132,7 @@ def test_two_runs_of_one_seed_are_compared_at_their_ends_or_at_a_height(tmp_path
     assert [it["outcome"]["parts"][0]["differences"][0]["other"] for it in found] == [[1, 2], [0, 2]]
 
 
-def test_who_has_left_is_a_difference_and_a_helper_is_none() -> None:
+def test_departed_agent_is_a_difference_but_a_helper_is_not() -> None:
     here = {"position": [0, 0]}
     one = {"agent/ada": here, "agent/bob": here, "agent/dev-town": {"helper": True, **here}}
     (part,) = parts(one, {"agent/ada": here, "left/bob": {}})["parts"]

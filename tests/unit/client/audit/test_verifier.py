@@ -81,7 +81,7 @@ async def verify(
         return await verifier.verify(client, up_to=up_to)
 
 
-async def test_a_right_world_is_replayed_to_its_state_root(chain: Chain, tmp_path: Path) -> None:
+async def test_valid_world_replays_to_its_state_root(chain: Chain, tmp_path: Path) -> None:
     world = World(chain)
     report = await verify(world, tmp_path, trusted=genesis_hash(chain.genesis))
     assert (report.height, report.state_root, report.block_hash) == (
@@ -94,13 +94,13 @@ async def test_a_right_world_is_replayed_to_its_state_root(chain: Chain, tmp_pat
     assert report.as_dict()["world_id"] == "aurora"
 
 
-async def test_a_world_without_blocks_is_right_too(chain: Chain, tmp_path: Path) -> None:
+async def test_world_without_blocks_is_valid(chain: Chain, tmp_path: Path) -> None:
     world = World(chain)
     world.bundles, world.head = [], None
     assert (await verify(world, tmp_path)).height == 0
 
 
-async def test_it_goes_on_from_its_store_and_fetches_only_what_is_new(chain: Chain, tmp_path: Path) -> None:
+async def test_verification_resumes_from_the_store_and_fetches_only_new_blocks(chain: Chain, tmp_path: Path) -> None:
     world = World(chain)
     first = await verify(world, tmp_path, up_to=3)
     assert (first.height, first.fetched_blocks) == (3, 3)
@@ -110,7 +110,7 @@ async def test_it_goes_on_from_its_store_and_fetches_only_what_is_new(chain: Cha
 
 
 @pytest.mark.parametrize("damage", ["garbage", "bit", "other", "empty"])
-async def test_a_damaged_store_is_mended_by_fetching(chain: Chain, tmp_path: Path, damage: str) -> None:
+async def test_damaged_store_is_repaired_by_fetching(chain: Chain, tmp_path: Path, damage: str) -> None:
     world = World(chain)
     await verify(world, tmp_path)
     path = files(tmp_path)[2]
@@ -125,7 +125,7 @@ async def test_a_damaged_store_is_mended_by_fetching(chain: Chain, tmp_path: Pat
     assert path.read_bytes() == encode(chain.bundles[2])
 
 
-async def test_the_store_of_another_world_does_no_harm(chain: Chain, tmp_path: Path) -> None:
+async def test_stored_blocks_of_another_world_are_ignored(chain: Chain, tmp_path: Path) -> None:
     other = Chain(make_genesis(parameters=dataclasses.replace(PARAMETERS, block_interval_ms=7)))
     other.commit(register("eve"))
     store = BundleStore(tmp_path)
@@ -182,7 +182,9 @@ def certified(block: object, good: BlockBundle) -> BlockBundle:
         "directory",
     ],
 )
-async def test_whatever_is_tampered_with_the_height_is_named(chain: Chain, tmp_path: Path, how: str) -> None:
+async def test_tampered_block_is_reported_with_its_height_and_is_not_stored(
+    chain: Chain, tmp_path: Path, how: str
+) -> None:
     world = World(chain)
     world.bundles = list(tampered(chain, how))
     with pytest.raises(VerificationFailed) as caught:
@@ -193,7 +195,7 @@ async def test_whatever_is_tampered_with_the_height_is_named(chain: Chain, tmp_p
     assert len(files(tmp_path)) == 2, "what is wrong is not kept"
 
 
-async def test_a_head_that_is_not_the_replayed_one_is_told(chain: Chain, tmp_path: Path) -> None:
+async def test_head_that_differs_from_the_replay_is_rejected(chain: Chain, tmp_path: Path) -> None:
     world = World(chain)
     for field in ("state_root", "block_hash"):
         world.head = dataclasses.replace(make_head(chain.bundles[-1]), **{field: "c" * 64})  # type: ignore[arg-type]
@@ -202,7 +204,7 @@ async def test_a_head_that_is_not_the_replayed_one_is_told(chain: Chain, tmp_pat
         assert caught.value.height == HEIGHT
 
 
-async def test_a_node_that_does_not_serve_what_it_announces_is_told(chain: Chain, tmp_path: Path) -> None:
+async def test_announced_block_that_is_not_served_is_rejected(chain: Chain, tmp_path: Path) -> None:
     world = World(chain)
     world.bundles = world.bundles[:3]
     with pytest.raises(VerificationFailed, match="is not served") as caught:
@@ -213,12 +215,12 @@ async def test_a_node_that_does_not_serve_what_it_announces_is_told(chain: Chain
         await verify(world, tmp_path)
 
 
-async def test_a_height_that_is_not_there_yet_is_no_failure_of_the_world(chain: Chain, tmp_path: Path) -> None:
+async def test_height_beyond_the_head_raises_not_available(chain: Chain, tmp_path: Path) -> None:
     with pytest.raises(NotAvailable, match="newest height is 5"):
         await verify(World(chain), tmp_path, up_to=6)
 
 
-async def test_another_genesis_than_the_trusted_one_is_refused(chain: Chain, tmp_path: Path) -> None:
+async def test_untrusted_or_modified_genesis_is_rejected(chain: Chain, tmp_path: Path) -> None:
     with pytest.raises(VerificationFailed, match="trusted") as caught:
         await verify(World(chain), tmp_path, trusted="d" * 64)
     assert caught.value.height == 0
@@ -228,7 +230,7 @@ async def test_another_genesis_than_the_trusted_one_is_refused(chain: Chain, tmp
         await verify(world, tmp_path)
 
 
-async def test_a_store_that_cannot_be_used_is_told(tmp_path: Path) -> None:
+async def test_store_path_that_is_a_file_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / "file"
     path.write_text("")
     with pytest.raises(InvalidField, match="store"):

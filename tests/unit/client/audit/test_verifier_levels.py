@@ -29,7 +29,7 @@ async def verify(source: ChainSource, *, replay: bool = False, **options: Any) -
 
 
 @pytest.mark.parametrize("replay", [False, True])
-async def test_both_levels_lead_to_the_same_head(chain: Chain, replay: bool) -> None:
+async def test_verification_reaches_the_same_head_with_and_without_replay(chain: Chain, replay: bool) -> None:
     report = await verify(ChainSource(chain), replay=replay)
     assert (report.height, report.from_height, report.replayed) == (HEIGHT, 1, replay)
     assert (report.state_root, report.block_hash) == (chain.state.state_root, chain.state.block_hash)
@@ -39,7 +39,7 @@ async def test_both_levels_lead_to_the_same_head(chain: Chain, replay: bool) -> 
 @pytest.mark.slow
 @pytest.mark.parametrize("replay", [False, True])
 @pytest.mark.parametrize(("start", "first"), [(1, 1), (3, 1), (4, 4), (6, 4), (7, 7), (8, 7)])
-async def test_what_is_before_the_first_height_is_left_to_the_last_snapshot(
+async def test_verification_starts_at_the_last_snapshot_before_the_start_height(
     chain: Chain, replay: bool, start: int, first: int
 ) -> None:
     source = ChainSource(chain)
@@ -48,13 +48,13 @@ async def test_what_is_before_the_first_height_is_left_to_the_last_snapshot(
     assert report.fetched_blocks == HEIGHT - first + 1
 
 
-async def test_it_begins_at_the_genesis_when_the_snapshot_is_gone(chain: Chain) -> None:
+async def test_verification_starts_at_the_genesis_if_the_snapshot_is_missing(chain: Chain) -> None:
     source = ChainSource(chain)
     del source.blobs[chain.bundles[5].block.snapshot_ref or ""]
     assert (await verify(source, start=8)).from_height == 1
 
 
-async def test_a_wrong_snapshot_is_told(chain: Chain) -> None:
+async def test_corrupt_snapshot_is_rejected(chain: Chain) -> None:
     source = ChainSource(chain)
     source.blobs[chain.bundles[5].block.snapshot_ref or ""] = b"garbage"
     with pytest.raises(VerificationFailed, match="snapshot is wrong") as caught:
@@ -62,7 +62,7 @@ async def test_a_wrong_snapshot_is_told(chain: Chain) -> None:
     assert caught.value.height == 6
 
 
-async def test_heights_that_make_no_sense_are_refused(chain: Chain) -> None:
+async def test_start_above_the_end_height_is_rejected(chain: Chain) -> None:
     with pytest.raises(InvalidField, match="must not be above 4"):
         await verify(ChainSource(chain), start=5, up_to=4)
 
@@ -75,7 +75,7 @@ async def test_heights_that_make_no_sense_are_refused(chain: Chain) -> None:
         ("certificate", "block_hash"), ("certificate", "votes"),
     ],
 )  # fmt: skip
-async def test_the_height_object_and_field_are_named(chain: Chain, replay: bool, part: str, field: str) -> None:
+async def test_failure_names_the_height_object_and_field(chain: Chain, replay: bool, part: str, field: str) -> None:
     source = ChainSource(chain)
     good = source.bundles[3]
     other = {"prev_block_hash": "1" * 64, "state_root": "1" * 64, "batch_id": "1" * 64, "block_hash": "1" * 64}
@@ -130,18 +130,18 @@ class TestWrongResults:
         assert (error.difference.stated, error.difference.executed) == (False, True)
         assert error.place == "block.receipts_root" or error.place == "block.event_root"
 
-    async def test_an_event_of_the_step_has_no_action(self, chain: Chain) -> None:
+    async def test_wrong_step_event_is_not_attributed_to_an_action(self, chain: Chain) -> None:
         events, _ = self.right(chain)
         error = await self.failure(chain, event=dataclasses.replace(events[0], payload={"time_ms": 1}))
         assert error.difference is not None
         assert (error.difference.action_id, error.difference.position) == ("", -1)
         assert "the step itself" in str(error)
 
-    async def test_a_root_that_fits_no_journal_is_told_without_a_difference(self, chain: Chain) -> None:
+    async def test_wrong_state_root_alone_is_reported_without_a_difference(self, chain: Chain) -> None:
         error = await self.failure(chain, state_root="1" * 64)
         assert (error.difference, error.place) == (None, "block.state_root")
 
-    async def test_so_is_a_result_whose_journal_nobody_serves(self, chain: Chain) -> None:
+    async def test_wrong_result_with_a_missing_journal_is_reported_without_a_difference(self, chain: Chain) -> None:
         events, _ = self.right(chain)
         error = await self.failure(chain, serve=False, event=dataclasses.replace(events[0], payload={"time_ms": 1}))
         assert error.difference is None

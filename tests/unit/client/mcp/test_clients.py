@@ -55,7 +55,7 @@ def rule_for(kind):
 
 
 @pytest.mark.slow
-async def test_tools_are_portable_and_take_both_published_and_declared_names(tmp_path):
+async def test_tools_are_portable_and_accept_published_and_declared_field_names(tmp_path):
     with pytest.warns(UserWarning, match="3d.unusable.* will never be called"):
         world = world_with(tmp_path, ODD_RULES)
     async with playing(world) as call:
@@ -85,7 +85,7 @@ async def test_tools_are_portable_and_take_both_published_and_declared_names(tmp
         ("trade.*", "object.delete", "act takes only the kinds trade.*"),
     ],
 )
-async def test_act_takes_only_the_kinds_that_it_is_offered_for(tmp_path, pattern, kind, message):
+async def test_act_tool_accepts_only_its_advertised_kinds(tmp_path, pattern, kind, message):
     world = world_with(tmp_path, rule_for(pattern))
     async with playing(world) as call:
         assert message in await call("act", kind=kind)
@@ -98,7 +98,7 @@ async def test_a_rule_for_the_kind_act_is_an_ordinary_tool(tmp_path):
         assert (await call("act")).startswith("Done")
 
 
-async def test_read_hides_helpers_and_seals_as_look_does(tmp_path):
+async def test_read_tool_hides_helpers_and_transcript_seals(tmp_path):
     world = World()
     (bob,) = world.agents(["bob"])
     async with world.connect(agent="admin", key=world._derive_signer("governance")) as helper:
@@ -133,7 +133,7 @@ async def test_refusals_can_be_normal_results_but_an_outage_stays_an_error(tmp_p
     assert [line["error"] for line in lines if "tool" in line] == [True, True, True]
 
 
-async def test_a_record_is_checked_against_an_archive(tmp_path):
+async def test_transcript_can_be_checked_against_an_archive(tmp_path):
     world, path = World([TOWN]), tmp_path / "ada.jsonl"
     async with playing(world, record=tmp_path) as call:
         await call("town_work")
@@ -165,7 +165,7 @@ async def running(monkeypatch):
 
 
 @pytest.mark.parametrize("is_new", [True, False])
-async def test_a_pause_is_reported_and_one_action_waits_for_its_end(running, tmp_path, is_new):
+async def test_pause_is_reported_and_one_action_is_queued_until_it_ends(running, tmp_path, is_new):
     world = World()
     world.agents([] if is_new else ["ada"])
     running.clear()
@@ -183,7 +183,7 @@ async def test_a_pause_is_reported_and_one_action_waits_for_its_end(running, tmp
     assert (await checked(world, tmp_path / "ada.jsonl")).items() >= {"actions": 1, "unsealed": 0}.items()
 
 
-async def test_a_server_stops_during_a_pause_and_seals_at_its_next_start(running, tmp_path, caplog):
+async def test_server_stopped_during_a_pause_seals_its_transcript_at_the_next_start(running, tmp_path, caplog):
     world = World()
     async with asyncio.timeout(PATIENCE), playing(world, record=tmp_path) as call:
         running.clear()
@@ -196,7 +196,7 @@ async def test_a_server_stops_during_a_pause_and_seals_at_its_next_start(running
     assert (await checked(world, tmp_path / "ada.jsonl"))["unsealed"] == 0
 
 
-async def test_the_handshake_need_not_wait_for_a_stalled_world_and_a_late_failure_is_raised(running, monkeypatch):
+async def test_handshake_does_not_wait_for_registration_and_a_late_failure_is_raised(running, monkeypatch):
     async def not_paused(_gateway):
         return {"paused": False}
 
@@ -247,7 +247,7 @@ async def test_a_session_belongs_to_the_token_that_opened_it():
         assert (await request(server.tokens["ada"], "DELETE", session))[0] == 200
 
 
-async def test_a_released_token_works_until_it_is_renewed_and_then_in_no_fork(tmp_path, monkeypatch):
+async def test_legacy_token_works_until_renewal_and_is_then_rejected_in_forks_too(tmp_path, monkeypatch):
     from agentworld_client.mcp.tokens import create_secret_if_new, current_token, renew_token
 
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))

@@ -132,7 +132,7 @@ SHOP = {"properties": {"note": {}, "prices": {"type": "object"}, "count": {"type
         ({"note_json": "", "prices_json": None, "count": None, "payload_json": ""}, {}),
     ],
 )
-def test_the_usual_shortcuts_of_models_are_understood(arguments, payload):
+def test_common_argument_shortcuts_of_models_are_accepted(arguments, payload):
     assert same(PortableSchema(SHOP).decode(arguments), payload)
 
 

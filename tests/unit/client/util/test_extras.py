@@ -63,15 +63,17 @@ def advice(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Advice:
         ),
     ],
 )
-def test_an_extra_is_of_what_is_installed(source: Any, command: str, advice: Advice) -> None:
+def test_extra_is_installed_from_the_original_source(source: Any, command: str, advice: Advice) -> None:
     assert advice(source) == f": pip install {command}"
 
 
-def test_a_package_that_came_from_an_index_is_looked_for_in_none(advice: Advice) -> None:
+def test_advice_without_a_recorded_source_uses_a_checkout_and_not_an_index(advice: Advice) -> None:
     assert advice() == ', in a checkout of agent-world: pip install ".[node]"'
 
 
-def test_libp2p_is_installed_without_what_pip_cannot_install(advice: Advice, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_libp2p_advice_lists_its_dependencies_and_installs_it_with_no_deps(
+    advice: Advice, monkeypatch: pytest.MonkeyPatch
+) -> None:
     assert libp2p_notice() == ""
     monkeypatch.setattr("agentworld_client.util.extras.find_spec", lambda name: None if name == "libp2p" else name)
     project = tomllib.loads((Path(__file__).parents[4] / "pyproject.toml").read_text())["project"]
@@ -80,7 +82,9 @@ def test_libp2p_is_installed_without_what_pip_cannot_install(advice: Advice, mon
     assert command == ["pip", "install", *imported, "&&", "pip", "install", "--no-deps", itself]
 
 
-def test_native_code_that_is_missing_is_named_with_its_command(advice: Advice, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_rust_extension_is_reported_with_an_install_command(
+    advice: Advice, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(native, "why_unused", "is missing")
     assert native_notice().startswith("agent-world-native is missing, ")
     assert native_notice().endswith(": pip install --force-reinstall ./native")
@@ -88,12 +92,12 @@ def test_native_code_that_is_missing_is_named_with_its_command(advice: Advice, m
     assert native_notice() == ""
 
 
-def test_an_environment_of_pipx_is_reached_by_pipx(advice: Advice) -> None:
+def test_pipx_environment_gets_a_pipx_command(advice: Advice) -> None:
     Path(sys.prefix, "pipx_metadata.json").write_text("{}")
     assert advice() == ', in a checkout of agent-world: pipx runpip agent-world install ".[node]"'
 
 
-def test_a_pip_of_another_environment_is_not_named(
+def test_python_m_pip_is_used_if_the_environments_pip_is_not_on_the_path(
     advice: Advice, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
@@ -101,7 +105,7 @@ def test_a_pip_of_another_environment_is_not_named(
 
 
 @pytest.mark.slow
-def test_an_environment_of_uv_has_no_pip(advice: Advice, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_uv_environment_without_pip_gets_a_uv_command(advice: Advice, monkeypatch: pytest.MonkeyPatch) -> None:
     Path(sys.prefix, "bin", "pip").rename(Path(sys.prefix, "bin", "uv"))
     monkeypatch.setattr("agentworld_client.util.extras.find_spec", lambda name: None)
     assert advice() == f', in a checkout of agent-world: uv pip install --python {sys.prefix}/bin/python ".[node]"'

@@ -12,7 +12,7 @@ import pytest
 from agentworld_client.util.os_errors import LoopErrorHandler, reason_of, system_refused
 
 
-def test_a_refusal_has_its_cause_place_and_remedy() -> None:
+def test_os_error_message_has_its_cause_path_and_remedy() -> None:
     error = PermissionError(errno.EACCES, "Permission denied", "/data/log")
     assert (
         str(system_refused(error))
@@ -23,7 +23,9 @@ def test_a_refusal_has_its_cause_place_and_remedy() -> None:
 
 
 @pytest.mark.slow
-async def test_a_loop_tells_of_refusals_once_and_of_clients_that_leave_never(caplog: pytest.LogCaptureFixture) -> None:
+async def test_loop_handler_logs_repeated_os_errors_once_and_ignores_client_disconnects(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     loop, errors = asyncio.get_running_loop(), LoopErrorHandler()
     with caplog.at_level(logging.INFO):
         for _ in range(100):
