@@ -69,8 +69,8 @@ def condition(name: str, status: str) -> dict[str, Any]:
     return {"type": name, "status": status, "reason": "Test", "message": "", "lastTransitionTime": time}
 
 
-def world_with_status(spec: dict[str, Any], **status: Any) -> dict[str, Any]:
-    """Return a World with the given spec and status fields."""
+def stored(spec: dict[str, Any], **status: Any) -> dict[str, Any]:
+    """Return a World as the API server stores it, with the given spec and status fields."""
     return resource("World", "aurora", spec, status)
 
 
@@ -80,7 +80,7 @@ REVOKED = [{"keyId": KEY_A, "reason": "lost"}, {"keyId": KEY_B}]
 MISTYPED = {"unknownKeyIds": [KEY_B]}
 MODULE = {"moduleId": "market", "version": "1.0.0"}
 PINNED = {"genesisHash": HASH}
-PARTY = world_with_status({"join": PINNED}, genesisHash=HASH)
+PARTY = stored({"join": PINNED}, genesisHash=HASH)
 
 WORLDS_ACCEPTED = [
     Case("pods are replaced at night", world("updateStrategy.window", {"start": "22:30", "end": "04:00"})),
@@ -109,13 +109,13 @@ WORLDS_ACCEPTED = [
     Case("replicas change", world("validators.replicas", 7), before=world()),
     Case("volume grows", world("validators.template.storage.size", "20Gi"),
          before=world("validators.template.storage.size", "10000Mi")),
-    Case("genesis is edited before the start", world_with_status(nested("genesis.parameters", {"a": 2})),
-         before=world_with_status(nested("genesis.parameters", {"a": 1}), conditions=[condition("Initialized", "False")])),
-    Case("others change after the start", world_with_status(nested("paused", True)),
-         before=world_with_status({}, conditions=[condition("Initialized", "True")], genesisHash=HASH)),
+    Case("genesis is edited before the start", stored(nested("genesis.parameters", {"a": 2})),
+         before=stored(nested("genesis.parameters", {"a": 1}), conditions=[condition("Initialized", "False")])),
+    Case("others change after the start", stored(nested("paused", True)),
+         before=stored({}, conditions=[condition("Initialized", "True")], genesisHash=HASH)),
     Case("a party", world("join", {"addresses": ["a.example:4001"], "service": {"type": "NodePort"}})),
-    Case("a party says which world", world_with_status({"join": PINNED}), before=world_with_status({"join": {}})),
-    Case("a party names other peers", world_with_status({"join": {**PINNED, "peers": ["[2001:db8::1]:4001"]}}), before=PARTY),
+    Case("a party says which world", stored({"join": PINNED}), before=stored({"join": {}})),
+    Case("a party names other peers", stored({"join": {**PINNED, "peers": ["[2001:db8::1]:4001"]}}), before=PARTY),
     Case("a party is restored", world("join", PINNED, restore={"identityRef": {"name": "key"}})),
     Case("world id is written out", world("worldId", "aurora"), before=world()),
 ]  # fmt: skip
@@ -128,10 +128,10 @@ WORLDS_REFUSED = [
     Case("world id changes", world("worldId", "b"), "worldId cannot be changed", before=world("worldId", "a")),
     Case("world id appears", world("worldId", "b"), "worldId cannot be changed", before=world()),
     Case("world id goes away", world(), "worldId cannot be changed", before=world("worldId", "b")),
-    Case("a world becomes a party", world_with_status({"join": PINNED}), "join cannot be", before=world_with_status({}, genesisHash=HASH)),
-    Case("a party becomes a world", world_with_status({}), "join cannot be", before=PARTY),
-    Case("a party forgets its world", world_with_status({"join": {}}), "join cannot be", before=PARTY),
-    Case("a party changes worlds", world_with_status({"join": {"genesisHash": "cd" * 32}}), "join cannot be", before=PARTY),
+    Case("a world becomes a party", stored({"join": PINNED}), "join cannot be", before=stored({}, genesisHash=HASH)),
+    Case("a party becomes a world", stored({}), "join cannot be", before=PARTY),
+    Case("a party forgets its world", stored({"join": {}}), "join cannot be", before=PARTY),
+    Case("a party changes worlds", stored({"join": {"genesisHash": "cd" * 32}}), "join cannot be", before=PARTY),
     Case("a party with a genesis", world("join", {}, genesis={"beat": "1s"}), "a party makes no genesis"),
     Case("a state limit in version 3", world("genesis", {"rules": 3, "maxStateBytes": 2**30}), "maxStateBytes needs"),
     Case("a party goes back", world("join", PINNED, restore={"height": 5}), "one party cannot take"),
@@ -185,18 +185,18 @@ WORLDS_REFUSED = [
         "blob": HASH, "configMapKeyRef": {"name": "a", "key": "b"}}), "exactly one source"),
     Case("module twice", world("genesis.modules", [{**MODULE, "artifact": {"blob": HASH}}] * 2), "genesis.modules"),
     Case("fraction as a parameter", world("genesis.parameters", {"g": 9.81}), "spec.genesis.parameters"),
-    Case("genesis changes after the start", world_with_status(nested("genesis.parameters", {"a": 2})), "genesis cannot be changed",
-         before=world_with_status(nested("genesis.parameters", {"a": 1}), conditions=[condition("Initialized", "True")])),
-    Case("genesis goes away after the start", world_with_status({}), "genesis cannot be changed",
-         before=world_with_status(nested("genesis.parameters", {"a": 1}), genesisHash=HASH)),
-    Case("genesis appears after the start", world_with_status(nested("genesis.parameters", {"a": 2})), "genesis cannot be changed",
-         before=world_with_status({}, genesisHash=HASH)),
+    Case("genesis changes after the start", stored(nested("genesis.parameters", {"a": 2})), "genesis cannot be changed",
+         before=stored(nested("genesis.parameters", {"a": 1}), conditions=[condition("Initialized", "True")])),
+    Case("genesis goes away after the start", stored({}), "genesis cannot be changed",
+         before=stored(nested("genesis.parameters", {"a": 1}), genesisHash=HASH)),
+    Case("genesis appears after the start", stored(nested("genesis.parameters", {"a": 2})), "genesis cannot be changed",
+         before=stored({}, genesisHash=HASH)),
     Case("volume shrinks", world("validators.template.storage.size", "1Gi"), "a volume cannot shrink", before=world()),
     Case("size is not a size", world("validators.template.storage.size", "big"), "storage.size"),
     Case("storage class appears", world("validators.template.storage.storageClassName", "fast"),
          "storage class of a volume cannot be changed", before=world()),
-    Case("storage that was refused is taken back", world_with_status(nested("validators.template.storage.size", "1Gi")),
-         before=world_with_status(nested("validators.template.storage", {"size": "2Gi", "storageClassName": "fast"}),
+    Case("storage that was refused is taken back", stored(nested("validators.template.storage.size", "1Gi")),
+         before=stored(nested("validators.template.storage", {"size": "2Gi", "storageClassName": "fast"}),
                       conditions=[condition("Degraded", "True")])),
     Case("our own label", world("validators.template.podLabels", {"agentworld.dev/world": "x"}), "set by the operator"),
     Case("our own annotation", world("validators.template.podAnnotations", {"agentworld.dev/x": ""}), "set by the op"),
@@ -323,6 +323,6 @@ LARGEST = [
     Case("most mistyped ids are replaced", key(revoked=[{"keyId": f"{n:032x}"} for n in range(256, 512)]),
          before=key(revoked=[{"keyId": f"{n:032x}"} for n in range(256)],
                     status={"unknownKeyIds": [f"{n:032x}" for n in range(256)]})),
-    Case("largest genesis", world_with_status(nested("genesis.parameters", {f"p{n}": "x" * 256 for n in range(64)}), ),
-         before=world_with_status(nested("genesis.parameters", {f"p{n}": "x" * 256 for n in range(64)}), genesisHash=HASH)),
+    Case("largest genesis", stored(nested("genesis.parameters", {f"p{n}": "x" * 256 for n in range(64)}), ),
+         before=stored(nested("genesis.parameters", {f"p{n}": "x" * 256 for n in range(64)}), genesisHash=HASH)),
 ]  # fmt: skip

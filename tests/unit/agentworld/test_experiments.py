@@ -1,3 +1,5 @@
+"""Parameter sweeps with ``batch_run``, in one process and on executors."""
+
 from __future__ import annotations
 
 import multiprocessing
