@@ -1,6 +1,6 @@
-"""One cluster of the tests' own, with the operator installed, and one world that most tests share.
+"""Fixtures of the end-to-end tests: a cluster with the operator installed, and a world that most tests share.
 
-E2E_CLUSTER=NAME takes a cluster of that name and leaves it running, which saves minutes while working on a test.
+Set E2E_CLUSTER=NAME to use the cluster of that name and leave it running, which saves minutes while working on a test.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ def cluster() -> Iterator[Cluster]:
     kept = os.environ.get("E2E_CLUSTER")
     started = Cluster(kept or DEFAULT_NAME)
     if kept is None:
-        started.tool("down", "--purge")  # a run that was killed left its worlds, and they would count as this run's
+        started.tool("down", "--purge")  # a killed run may have left its worlds behind
     try:
         started.start()
         yield started
@@ -32,7 +32,11 @@ def cluster() -> Iterator[Cluster]:
 
 @pytest.fixture
 def namespace(cluster: Cluster, request: pytest.FixtureRequest) -> Iterator[Namespace]:
-    """A namespace that goes with its test."""
+    """A namespace that is deleted after the test.
+
+    It is named after the first 50 characters of the test's name. These must be unique, because deletion is
+    asynchronous.
+    """
     name = "t-" + request.node.name.split("[")[0].removeprefix("test_").replace("_", "-")[:50].strip("-")
     made = Namespace(cluster, name)
     made.create()
@@ -42,9 +46,9 @@ def namespace(cluster: Cluster, request: pytest.FixtureRequest) -> Iterator[Name
 
 @pytest.fixture(scope="session")
 def aurora(cluster: Cluster) -> RunningWorld:
-    """A world of four validators that begins with a module, made once; tests leave it as a world of four that works.
+    """A shared world with four validators and a genesis module. Tests must leave it healthy, with four validators.
 
-    The ConfigMap of the module is gone as soon as the world is initialized: everything after that does without it.
+    The module's ConfigMap is deleted as soon as the world is initialized, to show that nothing needs it afterwards.
     """
     namespace = Namespace(cluster, "aurora")
     namespace.create()

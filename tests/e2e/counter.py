@@ -1,4 +1,4 @@
-"""The example module that worlds of these tests begin with, and the ConfigMap that it comes from."""
+"""The example counter module that the test worlds have in their genesis, and its ConfigMap."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ COUNTER: dict[str, Any] = {
     "version": "1.0.0",
     "artifact": {"configMapKeyRef": {"name": "counter", "key": "counter.wasm"}},
 }
-"""What ``spec.genesis.modules`` says about it."""
+"""The module's entry in ``spec.genesis.modules``."""
 
 
 def make_counter(namespace: Namespace) -> None:
-    """Makes the ConfigMap as the documentation says."""
+    """Create the module's ConfigMap with the documented command."""
     files = [f"--from-file={EXAMPLE / name}" for name in ("counter.wasm", "manifest.json")]
     namespace.kubectl("create", "configmap", "counter", *files)

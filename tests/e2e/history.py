@@ -1,4 +1,4 @@
-"""What a world may never do, whatever was broken: lose or double an action, fork, or go back in terms."""
+"""Safety checks that hold under any fault: no lost or duplicated action, no fork, and no decreasing term."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.e2e.kube import PATIENCE_SECONDS
 
 
 async def chain_at(url: str) -> tuple[dict[int, str], list[int], Counter[str]]:
-    """Returns what a node serves: block hashes by height, the term of each block in order, and its actions."""
+    """Read a node's chain and return the block hashes by height, each block's term, and the action id counts."""
     hashes: dict[int, str] = {}
     terms: list[int] = []
     actions: Counter[str] = Counter()
@@ -28,7 +28,7 @@ async def chain_at(url: str) -> tuple[dict[int, str], list[int], Counter[str]]:
 
 
 def assert_one_history(urls: Iterable[str], promised: Sequence[str]) -> None:
-    """Fails unless all nodes serve one chain, in which terms never fall and each promised action stands once."""
+    """Assert that all nodes serve the same chain, terms never decrease, and each acknowledged action occurs once."""
     known: dict[int, str] = {}
     for url in urls:
         hashes, terms, actions = asyncio.run(chain_at(url))

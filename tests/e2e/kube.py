@@ -1,4 +1,4 @@
-"""A real cluster as the end-to-end tests use it: kubectl, the operator by helm, and worlds to look at and break."""
+"""Helpers that drive a real cluster: run kubectl, install the operator with Helm, inspect and break worlds."""
 
 from __future__ import annotations
 
@@ -34,13 +34,13 @@ OPERATOR = "app.kubernetes.io/name=agent-world"
 
 POLL_SECONDS = 0.3
 PATIENCE_SECONDS = 300
-"""How long to wait for what has to come. It says nothing about speed: a machine may be slow and busy."""
+"""The default timeout. It is generous because the machine may be slow or busy, so it does not test speed."""
 
 Body = dict[str, Any]
 
 
 class Refused(Exception):
-    """kubectl ended with an error; the text is what it said."""
+    """A command such as kubectl exited with an error. The message contains its stderr."""
 
 
 def wait_until(
@@ -51,9 +51,10 @@ def wait_until(
     explain: Callable[[], object] = str,
     pause: float = POLL_SECONDS,
 ) -> float:
-    """Waits until the check holds and returns the seconds it took; fails with ``explain()`` when it is too late.
+    """Poll until ``check`` returns True, and return the elapsed seconds.
 
-    It does not hold while it is Refused: something is not there yet, or the API server has too much to do.
+    A CommandFailed from ``check`` counts as False, because an object may not exist yet or the API server may be
+    overloaded. On timeout, raise an AssertionError that includes ``explain()``.
     """
     started = time.monotonic()
     while True:
@@ -69,13 +70,13 @@ def wait_until(
 
 
 class Cluster:
-    """One cluster by name."""
+    """A named local Kubernetes cluster, managed with ``hack/cluster/cluster``."""
 
     def __init__(self, name: str):
         self.name = name
 
     def tool(self, *words: str) -> str:
-        """Runs the cluster tool and returns its output."""
+        """Run a subcommand of the cluster tool and return its output."""
         return _run([TOOL, "--name", self.name, *words])
 
     @cached_property
@@ -84,7 +85,7 @@ class Cluster:
         return self.tool("provider").strip()
 
     def start(self) -> None:
-        """Brings the cluster up with our images in it and the operator installed."""
+        """Start the cluster, build and load our images, and install the operator."""
         self.tool("up")
         self.tool("image", "--tag", VERSION, *IMAGES)
         self.tool("load", *IMAGES.values())
@@ -121,94 +122,93 @@ class Cluster:
         return _run(["bash", "-euo", "pipefail", "-c", f"{setup}\n{commands}"])
 
     def install(self, *values: str) -> None:
-        """Installs the chart, or upgrades it, with these values and else those of the file."""
+        """Install or upgrade the chart, overriding its defaults with these ``--set`` values."""
         settings = [word for value in (f"global.imageRegistry={REGISTRY}", *values) for word in ("--set", value)]
         chart = ["upgrade", "--install", "agent-world", CHART, "-n", SYSTEM, "--create-namespace", *settings]
         self.tool("helm", *chart, "--wait", "--timeout", f"{PATIENCE_SECONDS}s")
 
     def wait_operator(self) -> None:
-        """Waits until the operator runs."""
+        """Wait until the operator's Deployment has rolled out."""
         self.kubectl("-n", SYSTEM, "rollout", "status", "deployment/agent-world", f"--timeout={PATIENCE_SECONDS}s")
 
     def kubectl(self, *words: str, given: object = None) -> str:
-        """Runs kubectl and returns its output; raises Refused with what it said."""
+        """Run kubectl, with ``stdin`` encoded as JSON, and return its output. Raise CommandFailed on an error."""
         text = None if given is None else json.dumps(given)
         return _run([TOOL, "--name", self.name, "kubectl", *words], text)
 
     def operator_pods(self) -> list[Body]:
-        """Returns the operator's pods."""
         found = self.kubectl("-n", SYSTEM, "get", "pods", "-l", OPERATOR, "-o", "json")
         return list(json.loads(found)["items"])
 
     def kill_operator(self) -> None:
-        """Ends the operator at once; its Deployment starts another."""
+        """Force-delete the operator's pods. Their Deployment replaces them."""
         for pod in self.operator_pods():
             name = pod["metadata"]["name"]
             at_once = ("--grace-period=0", "--force", "--wait=false", "--ignore-not-found")
             self.kubectl("-n", SYSTEM, "delete", "pod", name, *at_once)
 
     def operator_logs(self) -> str:
-        """Returns the last lines of the operator's log."""
+        """Return the last 60 lines of the operator's log."""
         return self.kubectl("-n", SYSTEM, "logs", "deployment/agent-world", "--tail=60")
 
 
 class Namespace:
-    """A namespace of one test, with the strictest Pod Security from the start."""
+    """A test namespace that enforces the ``restricted`` Pod Security Standard."""
 
     def __init__(self, cluster: Cluster, name: str):
         self.cluster = cluster
         self.name = name
 
     def create(self) -> None:
-        """Makes the namespace; pods can be made in it once it has its ServiceAccount, which comes a moment later."""
+        """Create the namespace and wait for its default ServiceAccount, without which pods are rejected."""
         labels = {"pod-security.kubernetes.io/enforce": "restricted"}
         namespace = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": self.name, "labels": labels}}
         self.cluster.kubectl("apply", "-f", "-", given=namespace)
         wait_until("a ServiceAccount", lambda: bool(self.get("serviceaccount", "default")))
 
     def kubectl(self, *words: str, given: object = None) -> str:
-        """Runs kubectl in the namespace."""
+        """Run kubectl in this namespace and return its output."""
         return self.cluster.kubectl("-n", self.name, *words, given=given)
 
     def apply(self, *objects: Body) -> None:
-        """Applies objects as a user would."""
+        """Apply objects with ``kubectl apply``."""
         self.kubectl("apply", "-f", "-", given={"apiVersion": "v1", "kind": "List", "items": list(objects)})
 
     def get(self, kind: str, name: str) -> Body:
-        """Returns an object; raises Refused when there is none."""
+        """Return an object. Raise CommandFailed if it does not exist."""
         return dict(json.loads(self.kubectl("get", kind, name, "-o", "json")))
 
     def find(self, kinds: str, selector: str = "") -> list[Body]:
-        """Returns all objects of some kinds."""
+        """Return the objects of the comma-separated ``kinds`` that match a label selector."""
         words = ["-l", selector] if selector else []
         return list(json.loads(self.kubectl("get", kinds, *words, "-o", "json"))["items"])
 
     def patch(self, kind: str, name: str, spec: Body) -> None:
-        """Changes fields of an object's spec."""
+        """Merge-patch an object's spec."""
         self.kubectl("patch", kind, name, "--type=merge", "-p", json.dumps({"spec": spec}))
 
     def status(self, kind: str, name: str) -> Body:
-        """Returns the status of an object."""
+        """Return an object's status, or an empty dict if it has none yet."""
         return dict(self.get(kind, name).get("status") or {})
 
     def condition(self, kind: str, name: str, condition: str) -> Body:
-        """Returns a condition of an object, empty when it has none of that type."""
+        """Return an object's condition of this type, or an empty dict if it has none."""
         rows = self.status(kind, name).get("conditions", [])
         return next((row for row in rows if row["type"] == condition), {})
 
     def is_true(self, kind: str, name: str, condition: str) -> bool:
-        """True when a condition is True for the present generation."""
+        """Return whether a condition is True for the object's current generation."""
         row = self.condition(kind, name, condition)
         generation = self.get(kind, name)["metadata"]["generation"]
         return row.get("status") == "True" and row.get("observedGeneration", generation) == generation
 
     def reasons(self) -> list[str]:
-        """Returns the reasons of all events of our operator in the namespace."""
+        """Return the reasons of all Events that our operator has emitted in this namespace."""
         events = self.find("events")
         return [event["reason"] for event in events if "agentworld" in str(event.get("reportingComponent", ""))]
 
     def explain(self) -> str:
-        """Returns everything somebody would look at first when a test fails."""
+        """Return diagnostics for a failed test: objects, conditions, recent Events and the operator's log."""
         parts = []
         looks = (
             partial(self.kubectl, "get", "aw,awv,awk,pods,leases", "-o", "wide"),
@@ -224,7 +224,7 @@ class Namespace:
         return "\n".join(parts)
 
     def _conditions(self) -> str:
-        """Returns a line for each condition that says something, and what is known of each key."""
+        """Return a line for each condition whose reason is not AsExpected, and for each key in a status."""
         lines = []
         for found in self.find("aw,awv,awk"):
             name, status = f"{found['kind']} {found['metadata']['name']}", found.get("status") or {}
@@ -235,7 +235,7 @@ class Namespace:
 
 
 class RunningWorld:
-    """A World in a namespace, seen from outside."""
+    """A World in a namespace, as a user sees it through kubectl and the nodes' HTTP API."""
 
     def __init__(self, namespace: Namespace, name: str):
         self.namespace = namespace
@@ -243,11 +243,10 @@ class RunningWorld:
 
     @property
     def status(self) -> Body:
-        """The status of the World."""
         return self.namespace.status("aw", self.name)
 
     def wait_ready(self) -> None:
-        """Waits until the World is Ready, for which a quorum is enough, and then for all other validators."""
+        """Wait until the World is Ready, which needs only a quorum, and then until all validators are in sync."""
         self.wait("World is Ready", lambda: self.namespace.is_true("aw", self.name, "Ready"))
         self.wait("all validators are in sync", lambda: all(in_sync(node) for node in self.nodes().values()))
 
@@ -259,13 +258,13 @@ class RunningWorld:
         seconds: float = PATIENCE_SECONDS,
         pause: float = POLL_SECONDS,
     ) -> float:
-        """Waits for something in this world; explains the namespace when it does not come."""
+        """Wait as ``wait_until`` does, with the namespace's diagnostics in the failure message."""
         return wait_until(what, check, seconds=seconds, explain=self.namespace.explain, pause=pause)
 
     def wait_killing(self, what: str, check: Callable[[], bool], *, kinds: str) -> int:
-        """Waits for something that the operator does, and kills it after each step; returns how often.
+        """Wait for ``check`` while killing the operator after each of its steps. Return the number of kills.
 
-        A step is whatever it makes, replaces or deletes of these kinds of objects.
+        A step is the creation, replacement or deletion of an object of the comma-separated ``kinds``.
         """
         kills, seen = 0, set[str]()
 
@@ -281,12 +280,12 @@ class RunningWorld:
         return kills
 
     def validators(self) -> list[str]:
-        """Returns the names of the validator pods, in order."""
+        """Return the sorted names of the validator pods."""
         selector = f"agentworld.dev/world={self.name},agentworld.dev/validator"
         return sorted(pod["metadata"]["name"] for pod in self.namespace.find("pods", selector))
 
     def node(self, pod: str) -> Body:
-        """Returns what a node says of itself, through the API server's proxy; empty while it does not answer."""
+        """Return a node's /v1/status through the API server's proxy, or an empty dict if it does not respond."""
         path = f"/api/v1/namespaces/{self.namespace.name}/pods/{pod}:8080/proxy/v1/status"
         try:
             return dict(json.loads(self.namespace.cluster.kubectl("get", "--raw", path)))
@@ -294,11 +293,11 @@ class RunningWorld:
             return {}
 
     def nodes(self) -> dict[str, Body]:
-        """Returns what every validator says of itself."""
+        """Return the /v1/status of every validator, by pod name."""
         return {pod: self.node(pod) for pod in self.validators()}
 
     def writer(self) -> tuple[str, int]:
-        """Returns holder and term of the writer's Lease, as soon as it has a holder: it may just change hands."""
+        """Return the holder and term of the sequencer Lease. During a handover, wait until it has a holder."""
         found: list[Body] = []
 
         def has_holder() -> bool:
@@ -309,11 +308,11 @@ class RunningWorld:
         return found[-1]["holderIdentity"], int(found[-1].get("leaseTransitions") or 0) + 1
 
     def wait_reasons(self, *reasons: str) -> None:
-        """Waits for events of these reasons: they come a moment after the status that they speak of."""
+        """Wait for Events with these reasons, which are emitted shortly after the corresponding status change."""
         self.wait(f"events {reasons}", lambda: set(reasons) <= set(self.namespace.reasons()))
 
     def pod_identities(self) -> dict[str, tuple[str, int]]:
-        """Returns for every validator pod its uid and how often its container was restarted."""
+        """Return the uid and the container restart count of every validator pod, by pod name."""
         found = {}
         for pod in self.namespace.find("pods", f"agentworld.dev/world={self.name},agentworld.dev/validator"):
             restarts = sum(row["restartCount"] for row in pod["status"].get("containerStatuses", []))
@@ -321,14 +320,14 @@ class RunningWorld:
         return found
 
     def kill(self, pod: str) -> None:
-        """Sends SIGKILL to the node process of a pod, without telling Kubernetes."""
+        """Send SIGKILL to a pod's node process, bypassing Kubernetes."""
         self.signal(pod, signal.SIGKILL)
 
     @contextmanager
     def frozen(self, pod: str) -> Iterator[None]:
-        """Stops the node process of a pod in its tracks, without telling Kubernetes, and lets it go on at the end.
+        """Suspend a pod's node process with SIGSTOP, bypassing Kubernetes, and resume it on exit.
 
-        After a minute Kubernetes notices by itself, and has another process in its place.
+        After a minute, Kubernetes detects the hang and restarts the container.
         """
         stopped = self.signal(pod, signal.SIGSTOP)
         try:
@@ -338,18 +337,18 @@ class RunningWorld:
                 signal_process(process, signal.SIGCONT)
 
     def signal(self, pod: str, number: signal.Signals) -> list[int]:
-        """Sends a signal to the node process of a pod, which is a process of this machine; returns whom it reached."""
+        """Signal a pod's node process, which runs on this machine, and return the signaled process ids."""
         return signal_pod(self.namespace.get("pod", pod), number)
 
     def urls(self, *, gateways: bool = False) -> dict[str, str]:
-        """Returns where each validator, and each gateway, answers this machine without the API server in between."""
+        """Return the direct URL of each validator pod, or with ``gateways`` of all the world's pods, by name."""
         which = "" if gateways else ",agentworld.dev/validator"
         pods = self.namespace.find("pods", f"agentworld.dev/world={self.name}{which}")
         addresses = {pod["metadata"]["name"]: pod["status"].get("podIP") for pod in pods}
         return {name: f"http://{address}:8080" for name, address in addresses.items() if address}
 
     def gateway_url(self) -> str:
-        """Returns where the gateway's Service answers this machine without the API server in between."""
+        """Return a URL of the gateway's Service that does not go through the API server."""
         service = self.namespace.get("service", f"{self.name}-gateway")
         if self.namespace.cluster.provider == "kind":
             node_port = kind_access.create_node_port_service(service)
@@ -360,14 +359,14 @@ class RunningWorld:
         return f"http://{spec['clusterIP']}:{spec['ports'][0]['port']}"
 
     def transfer(self, target: str) -> None:
-        """Asks for another writer by the annotation."""
+        """Request a sequencer transfer to ``target`` by annotating the World."""
         self.namespace.kubectl("annotate", "aw", self.name, f"agentworld.dev/transfer-to={target}")
 
     @contextmanager
     def gateway(self) -> Iterator[str]:
-        """Forwards a local port to the gateway's Service, as the documentation says, and yields the URL.
+        """Forward a local port to the gateway's Service with the documented command, and yield the URL.
 
-        kubectl ends with the first connection that breaks, so that this is nothing for a test that breaks things.
+        kubectl exits when a connection breaks, so tests that inject faults must use ``gateway_url`` instead.
         """
         command = [TOOL, "--name", self.namespace.cluster.name, "kubectl", "-n", self.namespace.name, "port-forward"]
         words = [*command, f"service/{self.name}-gateway", ":8080"]
@@ -383,12 +382,12 @@ class RunningWorld:
 
 
 def in_sync(node: Body) -> bool:
-    """True when a node answers and says that it is level with its peers."""
+    """Return whether a node's status reports that it is in sync. An empty status yields False."""
     return node.get("sync", {}).get("state") == "in_sync"
 
 
 def metrics(url: str) -> dict[str, float]:
-    """Returns all series of a node, which are of one moment; empty while it does not answer."""
+    """Scrape a node's metrics once and return them by series, or an empty dict if it does not respond."""
     try:
         with urllib.request.urlopen(f"{url}/metrics", timeout=5) as answer:
             lines = answer.read().decode().splitlines()
@@ -399,13 +398,13 @@ def metrics(url: str) -> dict[str, float]:
 
 
 def world(name: str, **spec: Any) -> Body:
-    """Returns the manifest of a World."""
+    """Return the manifest of a World with this spec."""
     return {"apiVersion": "agentworld.dev/v1alpha1", "kind": "World", "metadata": {"name": name}, "spec": spec}
 
 
 @contextmanager
 def four_validators(cluster: Cluster, name: str) -> Iterator[RunningWorld]:
-    """A world in a namespace of its own, which both have this name; the namespace goes at the end."""
+    """Run a ready world of four validators in a namespace of the same name, which is deleted afterwards."""
     namespace = Namespace(cluster, name)
     namespace.create()
     namespace.apply(world(name, validators={"replicas": 4}))
@@ -416,7 +415,7 @@ def four_validators(cluster: Cluster, name: str) -> Iterator[RunningWorld]:
 
 
 def signal_pod(pod: Body, number: signal.Signals) -> list[int]:
-    """Sends a signal to our process in a pod, which is a process of this machine; returns whom it reached."""
+    """Wait for our processes in a pod, which run on this machine, signal them, and return their ids."""
     uid, found = pod["metadata"]["uid"], list[int]()
 
     def runs() -> bool:
@@ -431,6 +430,7 @@ def signal_pod(pod: Body, number: signal.Signals) -> list[int]:
 
 
 def _is_ours_in(entry: Path, uid: str) -> bool:
+    """Return whether the /proc entry is an agentworld process in the pod with this uid."""
     try:
         cgroup = (entry / "cgroup").read_text()
         command = (entry / "cmdline").read_bytes()

@@ -1,4 +1,4 @@
-"""Alerts on Kubernetes: an Alertmanager hears of a problem and its end, and a webhook that was dead misses nothing."""
+"""Alerts on Kubernetes: delivery to a real Alertmanager, and redelivery to a webhook after an outage."""
 
 from __future__ import annotations
 
@@ -41,13 +41,13 @@ REVOCATION = {
 
 
 def service(name: str) -> Body:
-    """A Service of the pod of the same name."""
+    """Return the manifest of a Service for the pod of the same name."""
     spec = {"selector": {"app": name}, "ports": [{"port": 9093}]}
     return {"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec}
 
 
 def receiver(name: str, image: str, command: list[str]) -> Body:
-    """A pod that takes alerts."""
+    """Return the manifest of a pod that receives alerts on port 9093."""
     security = {
         "runAsNonRoot": True,
         "runAsUser": 65534,
@@ -69,7 +69,7 @@ def receiver(name: str, image: str, command: list[str]) -> Body:
 
 @pytest.fixture(scope="module")
 def ward(cluster: Cluster) -> Iterator[RunningWorld]:
-    """A world with two sinks, of which the webhook is dead."""
+    """A world with two alert sinks: a running Alertmanager, and a webhook that has no pod yet."""
     from_scratch(ALERTMANAGER, alertmanager_root(), ["--workingdir", "/"])
     cluster.tool("load", ALERTMANAGER)
     namespace = Namespace(cluster, "ward")
@@ -86,7 +86,7 @@ def ward(cluster: Cluster) -> Iterator[RunningWorld]:
 
 @contextmanager
 def without_operator(cluster: Cluster) -> Iterator[None]:
-    """Takes the operator away for a while."""
+    """Scale the operator to zero, and back to one on exit."""
     scale = ("-n", SYSTEM, "scale", "deployment/agent-world")
     cluster.kubectl(*scale, "--replicas=0")
     try:
@@ -98,7 +98,7 @@ def without_operator(cluster: Cluster) -> Iterator[None]:
 
 
 def heard(ward: RunningWorld) -> set[str]:
-    """Returns the codes of the alerts that the Alertmanager takes for unsolved."""
+    """Return the codes of the alerts that the Alertmanager lists as unresolved."""
     path = f"/api/v1/namespaces/{ward.namespace.name}/services/alertmanager:9093/proxy/api/v2/alerts"
     return {alert["labels"]["alertname"] for alert in loads(ward.namespace.cluster.kubectl("get", "--raw", path))}
 
@@ -110,7 +110,7 @@ def test_an_alertmanager_hears_of_a_silent_validator_and_of_its_return(ward: Run
 
 
 def replays(ward: RunningWorld) -> dict[str, str]:
-    """Returns when each validator with dead letters replays them next, by the status of the World."""
+    """Return the next redelivery time of each validator with dead letters, from the World's status."""
     rows = ward.status.get("replay", [])
     return {row["targetNode"]: row["nextReplayTime"] for row in rows if row["deadLetters"] and "nextReplayTime" in row}
 
@@ -130,7 +130,7 @@ def test_dead_letters_follow_the_interval_and_arrive_also_without_the_operator(w
     ward.wait("an earlier replay", lambda: replays(ward).get(pod, in_an_hour) < in_an_hour)
 
     def alerts(*names: str) -> list[int]:
-        """What the node says of its alerts, all at one moment."""
+        """Return these fields of the node's alert status from a single request, with -1 for a missing one."""
         said = ward.node(pod).get("alerts", {})
         return [int({**said, **said.get("replay", {})}.get(name, -1)) for name in names]
 

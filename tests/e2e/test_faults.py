@@ -1,8 +1,10 @@
-"""What a world bears while actions flow: the world goes on, or stops safely and comes back by itself.
+"""Faults under traffic: the world keeps committing, or stops safely and recovers without intervention.
 
-A world of its own, with a short lease, on two Kubernetes nodes: three validators on the first, and ``edge`` alone on
-the second, which can be lost. E2E_API_SERVER_SECONDS says how long the API server is away at least, 60 is what is
-promised; it stays away until validators have made blocks in turn.
+The tests share a world with a short lease on two Kubernetes nodes. Three validators run on the first node, and ``edge``
+runs alone on the second, which tests may kill.
+
+E2E_API_SERVER_SECONDS sets the minimum length of the API server outage (the requirement is 60). The outage also lasts
+until the validators have committed blocks by rotating the proposer.
 """
 
 from __future__ import annotations
@@ -27,7 +29,7 @@ pytestmark = pytest.mark.long
 
 API_SERVER_SECONDS = float(os.environ.get("E2E_API_SERVER_SECONDS", "60"))
 LEASE_SECONDS = 8
-"""Long enough to be kept on a machine that is busy with other things."""
+"""Long enough for the holder to renew in time on a busy machine."""
 SEQUENCER = {"leaseDuration": f"{LEASE_SECONDS}s", "renewDeadline": "6s", "retryPeriod": "1s"}
 NODE1, NODE2 = ({"kubernetes.io/hostname": name} for name in ("node1", "node2"))
 TAINT = "agentworld-test/edge"
@@ -42,7 +44,7 @@ EDGE = {
 
 @pytest.fixture(scope="module")
 def storm(cluster: Cluster) -> Iterator[RunningWorld]:
-    """The world on two nodes; what the tests of other files run stays on the first."""
+    """The two-node world. A taint keeps the pods of other tests off the second node."""
     cluster.tool("up", "--nodes", "2")
     cluster.kubectl("taint", "node", "node2", f"{TAINT}=yes:NoSchedule", "--overwrite")
     namespace = Namespace(cluster, "storm")
@@ -58,7 +60,7 @@ def storm(cluster: Cluster) -> Iterator[RunningWorld]:
 
 @contextmanager
 def acting(storm: RunningWorld) -> Iterator[Traffic]:
-    """Lets actions flow, and judges the whole history once they have stopped."""
+    """Run traffic around the block, then check that all nodes have the same chain and that it replays."""
     url = storm.gateway_url()
     with Traffic(url) as traffic:
         goes_on(storm, traffic)
@@ -71,21 +73,21 @@ def acting(storm: RunningWorld) -> Iterator[Traffic]:
 
 
 def goes_on(storm: RunningWorld, traffic: Traffic) -> float:
-    """Waits until another action is committed; returns the seconds that took."""
+    """Wait until the traffic commits another action, and return the elapsed seconds."""
     seen = len(traffic.committed)
     return storm.wait("actions go on", lambda: len(traffic.committed) > seen)
 
 
 def writer_is(storm: RunningWorld, *names: str, after: int = 0) -> bool:
-    """True when one of the named holds the Lease, in a term above."""
+    """Return whether one of ``names`` holds the sequencer Lease in a term greater than ``after``."""
     holder, term = storm.writer()
     return holder in names and term > after
 
 
 def make_writer(storm: RunningWorld, target: str) -> None:
-    """Has a validator write, by the annotation, and waits until it does and an event says so.
+    """Transfer the Lease to ``target`` by annotation, and wait for the transfer and its Event.
 
-    It is asked for again when it was refused because the target was a few blocks behind, or did not answer at once.
+    The request is repeated if it was refused because the target was a few blocks behind or slow to respond.
     """
     storm.transfer(target)
 
@@ -105,12 +107,12 @@ def others(storm: RunningWorld, name: str) -> list[str]:
 
 
 def events(storm: RunningWorld, reason: str) -> str:
-    """Returns the messages of all events of one reason."""
+    """Return the messages of all Events with this reason, one per line."""
     return "\n".join(event["message"] for event in storm.namespace.find("events") if event["reason"] == reason)
 
 
 def marks(storm: RunningWorld) -> str:
-    """Returns the annotations of the World as text."""
+    """Return the World's annotations as text."""
     return str(storm.namespace.get("aw", storm.name)["metadata"].get("annotations"))
 
 
@@ -121,7 +123,7 @@ def test_a_writer_that_is_killed_and_one_that_is_frozen_lose_nothing_and_write_n
         victim = storm.writer()[0]
         storm.kill(victim)
         killed = goes_on(storm, traffic)
-        # One at a time: two of four are more than the quorum can lose.
+        # Inject one fault at a time: with two of four validators down there is no quorum.
         storm.wait("it is back", lambda: in_sync(storm.node(victim)))
         holder, term = storm.writer()
         with storm.frozen(holder):
@@ -139,7 +141,7 @@ def test_the_writer_is_transferred_by_annotation_and_by_draining_its_node(
 ) -> None:
     cluster = storm.namespace.cluster
     with acting(storm) as traffic:
-        if storm.writer()[0] == "edge":  # a fault before this test may have made it the writer
+        if storm.writer()[0] == "edge":  # an earlier test's fault may have made it the sequencer
             make_writer(storm, others(storm, "edge")[0])
         make_writer(storm, "edge")
         storm.transfer("nobody")
@@ -241,7 +243,7 @@ def test_a_lease_edited_by_hand_is_explained_and_mended(storm: RunningWorld) -> 
         storm.wait("a higher term", lambda: storm.writer()[1] > term)
         goes_on(storm, traffic)
         term = storm.writer()[1]
-        # Time enough to be seen: no validator waits for longer.
+        # Long enough for the operator to see the unknown holder. No validator waits longer than this for a lease.
         edit(holderIdentity="somebody", leaseDurationSeconds=4 * LEASE_SECONDS)
         storm.wait("a validator writes", lambda: writer_is(storm, *storm.validators(), after=term))
         goes_on(storm, traffic)
@@ -267,11 +269,11 @@ def test_without_an_api_server_the_validators_propose_in_turn_until_it_is_back(
         with silent_api_server(cluster):
             says = "LeaseUnreachable"
             wait_until("the node says why", lambda: asyncio.run(verdict_at(url)) == says)
-            # The node says so at once, and holds the lease until its renew deadline has passed.
+            # The node reports the outage immediately, but holds the lease until its renew deadline.
             passes(max(API_SERVER_SECONDS / 2, LEASE_SECONDS))
         try:
             ended = len(traffic.committed)
-            # More than the block that was under way.
+            # Require more actions than the block that was already in progress can hold.
             went_on = wait_until("blocks", lambda: len(traffic.committed) > ended + BATCH)
             passes(API_SERVER_SECONDS)
         finally:
@@ -286,7 +288,7 @@ def test_without_an_api_server_the_validators_propose_in_turn_until_it_is_back(
 
 @contextmanager
 def silent_api_server(cluster: Cluster) -> Iterator[None]:
-    """Has the API server answer nothing, and kills it at the end: to be silent and to refuse are two faults."""
+    """Freeze the API server, and kill it on exit. A hang and a refused connection are different faults."""
     cluster.tool("fault", "freeze", "kube-apiserver")
     try:
         yield
@@ -295,7 +297,10 @@ def silent_api_server(cluster: Cluster) -> Iterator[None]:
 
 
 async def are_level(urls: Iterable[str]) -> bool:
-    """True when all these nodes answer and have one head; one that has not heard of a block yet is in sync without."""
+    """Return whether all these nodes respond and have the same head block.
+
+    The sync state is not enough: a node that has not heard of the last block still reports that it is in sync.
+    """
     heads = set()
     for url in urls:
         try:
@@ -307,7 +312,7 @@ async def are_level(urls: Iterable[str]) -> bool:
 
 
 async def verdict_at(url: str) -> str:
-    """Returns the word by which a node says whether it makes blocks, and why not; empty when it does not answer."""
+    """Return the ``consensus.state`` of a node's status, or "" if the node does not respond."""
     try:
         async with GatewayClient(url, patience=0, request_timeout=5) as client:
             return str((await client.status())["consensus"]["state"])

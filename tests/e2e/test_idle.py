@@ -1,4 +1,4 @@
-"""A world in which nothing happens costs nothing: the operator writes nothing at all."""
+"""The operator makes no API writes for an idle world."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 
 from tests.e2e.kube import Namespace, RunningWorld, wait_until, world
 
-# Ten minutes is what is promised; a shorter watch finds a loop as well, and leaves time for the other tests.
+# The requirement is ten minutes. A shorter window also detects a write loop, and leaves time for the other tests.
 IDLE_SECONDS = float(os.environ.get("E2E_IDLE_SECONDS", "75"))
 KINDS = (
     "aw,awv,awk,pods,pvc,services,deployments,configmaps,secrets,roles,rolebindings,serviceaccounts,pdb,netpol,events"
@@ -17,7 +17,7 @@ KINDS = (
 
 
 def versions(namespace: Namespace) -> dict[str, str]:
-    """Returns the resource version of every object that the operator looks after."""
+    """Return the resource version of every object of the kinds that the operator manages."""
     return {
         f"{item['kind']}/{item['metadata']['name']}": item["metadata"]["resourceVersion"]
         for item in namespace.find(KINDS)
@@ -39,7 +39,7 @@ def test_an_idle_world_is_written_by_nobody(namespace: Namespace) -> None:
         return not written
 
     still.wait("the world has settled", lambda: idle(5))
-    # What comes once may come late, on a busy machine; a loop writes in each of three watches.
+    # On a busy machine, a one-time write may come late. A write loop would show in all three windows.
     wait_until(
         f"{IDLE_SECONDS:.0f} s without a write",
         lambda: idle(IDLE_SECONDS),

@@ -1,6 +1,7 @@
-"""Rotation and revocation on a running world: nothing lost, no pod restarted, finished whatever happens.
+"""Key rotation and revocation in a running world: no lost action, no pod restart, and recovery from crashes.
 
-E2E_ROTATIONS says how often every validator key is rotated while agents act; 20 is what is promised, in some minutes.
+E2E_ROTATIONS sets how often every validator key is rotated under traffic. The requirement is 20, which takes several
+minutes.
 """
 
 from __future__ import annotations
@@ -26,13 +27,16 @@ from tests.e2e.traffic import Traffic, assert_each_once
 
 KEY = "aurora-1"
 CONFIRM_SECONDS = 55
-"""Idle machines need under 5 s, which is printed; after a minute nodes compare their revocations anyway."""
+"""The timeout for a revocation to reach all nodes.
+
+An idle machine needs under 5 s. The limit is below a minute, after which periodic anti-entropy would spread it anyway.
+"""
 ROTATIONS = int(os.environ.get("E2E_ROTATIONS", "3"))
 REVOCATIONS = 50
 
 
 def rotate(aurora: RunningWorld, key: str = KEY) -> tuple[str, int]:
-    """Asks for the next generation of a key; returns the key id that signs now and the wanted generation."""
+    """Request the next generation of a key. Return the currently active key id and the requested generation."""
     found = aurora.namespace.get("awk", key)
     generation = found["spec"].get("generation", 1) + 1
     aurora.namespace.patch("awk", key, {"generation": generation})
@@ -40,12 +44,12 @@ def rotate(aurora: RunningWorld, key: str = KEY) -> tuple[str, int]:
 
 
 def active(aurora: RunningWorld, key: str = KEY) -> str:
-    """Returns the id of the key that signs, by the status of the resource."""
+    """Return the active key id from the MembershipKey's status, or "" if it has none."""
     return str(aurora.namespace.status("awk", key).get("activeKeyId") or "")
 
 
 def votes_without(aurora: RunningWorld, validator: str, key_id: str) -> bool:
-    """True when a validator votes, and signs with another key than this."""
+    """Return whether a validator is voting with a key other than ``key_id``."""
     signing = aurora.node(validator).get("signing", {})
     return bool(signing.get("voting")) and signing["active_key_id"] != key_id
 
@@ -105,7 +109,7 @@ def test_a_revoked_key_is_refused_by_all_nodes_within_seconds(
 
 
 def governance_key(aurora: RunningWorld) -> Ed25519Signer:
-    """Returns the key that governs now, from where docs/governance.md says that it is."""
+    """Return the active governance key, read from its Secret as docs/governance.md describes."""
     rows = aurora.namespace.status("awk", "aurora-governance")["keys"]
     generation = next(row["generation"] for row in rows if row["state"] == "Active")
     secret = aurora.namespace.get("secret", f"aurora-governance-g{generation}")
@@ -113,7 +117,7 @@ def governance_key(aurora: RunningWorld) -> Ed25519Signer:
 
 
 async def revoke(node: GatewayClient, key_id: str, governance: Ed25519Signer) -> None:
-    """Gives one node the signed revocation of a key."""
+    """Sign the revocation of a key and submit it to one node."""
     statement = Revocation(
         world_id="aurora",
         key_id=key_id,
@@ -126,13 +130,13 @@ async def revoke(node: GatewayClient, key_id: str, governance: Ed25519Signer) ->
 
 
 async def refuses(node: GatewayClient, key_id: str, after: int) -> None:
-    """Returns as soon as a node's audit log says, behind an entry, that a key is revoked."""
+    """Wait until a node's audit log has an entry about the key after entry number ``after``."""
     while key_id not in [entry["about"].get("key_id") for entry in (await node.audit(after))[0]]:  # noqa: ASYNC110
-        await asyncio.sleep(0.02)  # no node tells of it unasked
+        await asyncio.sleep(0.02)  # the audit log can only be polled
 
 
 async def spread(urls: Sequence[str], governance: Ed25519Signer) -> list[float]:
-    """Revokes keys one after another, each at another node, and returns the seconds until all nodes refuse each."""
+    """Revoke keys one by one, rotating through the nodes, and return the seconds each took to reach all nodes."""
     took = []
     async with AsyncExitStack() as stack:
         nodes = [await stack.enter_async_context(GatewayClient(url, patience=PATIENCE_SECONDS)) for url in urls]
@@ -154,7 +158,7 @@ def test_a_revocation_that_one_node_accepts_reaches_all_others(
     urls = list(aurora.urls(gateways=True).values())
     took = sorted(asyncio.run(spread(urls, governance_key(aurora))))
     assert len(took) == REVOCATIONS
-    median, slowest = took[len(took) // 2], took[-1]  # of 50 the slowest is the 99th percentile
+    median, slowest = took[len(took) // 2], took[-1]  # with 50 samples, the maximum is the 99th percentile
     with capsys.disabled():
         print(
             f" {REVOCATIONS} revocations at all {len(urls)} nodes: median {median:.2f} s, p99 {slowest:.2f} s ", end=""
@@ -162,7 +166,7 @@ def test_a_revocation_that_one_node_accepts_reaches_all_others(
 
 
 def counted(aurora: RunningWorld, url: str) -> dict[str, float]:
-    """Returns the metrics of a node that runs, once it has time to answer."""
+    """Return the metrics of a running node, retrying until it responds."""
     found: dict[str, float] = {}
 
     def has_answered() -> bool:
@@ -216,7 +220,7 @@ def test_a_node_that_was_away_refuses_a_key_revoked_meanwhile_before_its_first_v
 
 
 def refused_votes(aurora: RunningWorld) -> dict[str, float]:
-    """Returns by node how many votes of others it has refused, by reason."""
+    """Return the counters of rejected votes of all validators, keyed by pod name and series."""
     found = {}
     for name, url in aurora.urls().items():
         refused = {
@@ -235,7 +239,7 @@ def test_every_validator_key_is_rotated_again_and_again_without_a_failed_action_
     left = dict.fromkeys(aurora.validators(), ROTATIONS)
 
     def all_rotated() -> bool:
-        """Asks for the next generation of each key whose last one signs."""
+        """Request the next rotation of each key that has finished its last one. Return whether all are done."""
         for found in aurora.namespace.find("awk"):
             name, rows = found["metadata"]["name"], found["status"].get("conditions", [])
             rotating = next((row for row in rows if row["type"] == "Rotating"), {})
@@ -286,7 +290,7 @@ STEPS: dict[str, Callable[[RunningWorld, int], Any]] = {
 def test_an_operator_killed_at_any_step_finishes_the_rotation(aurora: RunningWorld, step: str) -> None:
     made = [row["generation"] for row in aurora.namespace.status("awk", KEY).get("keys", [])]
     old, asked = rotate(aurora)
-    generation = max(asked, max(made, default=0) + 1)  # a key that replaced a revoked one has taken a number
+    generation = max(asked, max(made, default=0) + 1)  # the replacement of a revoked key has used up a generation
     wait_until(step, lambda: bool(STEPS[step](aurora, generation)), explain=aurora.namespace.explain)
     aurora.namespace.cluster.kill_operator()
     aurora.wait("the rotation ends", lambda: state_of(aurora, generation) == "Active")

@@ -1,4 +1,4 @@
-"""Members that people make themselves, and the keys of governance, on a running world."""
+"""Membership changes in a running world: user-created Validators, state sync, and governance keys."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from tests.e2e.test_observers import root_at
 from tests.e2e.test_world import act, height_at, verify
 
 BLOCKS = int(os.environ.get("E2E_BLOCKS", "600"))
-"""Height of a long world. A start at a snapshot needs two snapshots; 20,000 blocks take some ten minutes."""
+"""The height of the long world. State sync needs two snapshots, and 20,000 blocks take about ten minutes."""
 
 
 @pytest.mark.long
@@ -95,7 +95,7 @@ def test_a_validator_that_only_stores_is_no_member_and_holds_the_world(aurora: R
 
 
 async def grow(url: str, height: int) -> None:
-    """Acts until the world has this height; two clients take turns, so that an action always waits for a block."""
+    """Submit actions until the world reaches ``height``. Two clients run, so that an action is always pending."""
 
     async def work() -> None:
         while await height_at(url) < height:
@@ -108,7 +108,7 @@ async def grow(url: str, height: int) -> None:
 def test_a_fifth_validator_of_a_long_world_begins_at_a_snapshot_and_votes(
     namespace: Namespace, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    # One validator alone makes blocks several times as fast as four, which share the processors of this machine.
+    # Build the chain with one validator, which is several times faster than four that share this machine's CPUs.
     pace = {"blockInterval": "10ms", "maxActions": 1}
     namespace.apply(world("long", validators={"replicas": 1}, gateway={"replicas": 0}, consensus=pace))
     long = RunningWorld(namespace, "long")
@@ -130,7 +130,7 @@ def test_a_fifth_validator_of_a_long_world_begins_at_a_snapshot_and_votes(
     def has_voted() -> bool:
         if not long.node("long-4").get("signing", {}).get("voting"):
             return False
-        asyncio.run(act(url))  # so that there is something to vote on
+        asyncio.run(act(url))  # create a block to vote on
         return metrics(long.urls()["long-4"]).get("agentworld_votes_signed_total", 0) > 0
 
     namespace.kubectl("scale", "aw/long", "--replicas=5")
@@ -144,7 +144,7 @@ def test_a_fifth_validator_of_a_long_world_begins_at_a_snapshot_and_votes(
 
 
 class People:
-    """People who keep governance keys where no cluster is, and type what docs/governance.md says."""
+    """Administrators who keep governance keys outside the cluster and run the commands of docs/governance.md."""
 
     def __init__(self, namespace: Namespace, folder: Path):
         self._folder = folder
@@ -159,25 +159,25 @@ class People:
         self._environment = {**os.environ, "PATH": path}
 
     def documented(self, command: str) -> str:
-        """Returns the lines of the page that have a command in them."""
+        """Return the first shell block of the page that contains ``command``."""
         return next(block for block in self._blocks if command in block)
 
     def type(self, script: str, *, gateway: str = "") -> None:
-        """Runs lines of a shell, where commands talk to a node at ``gateway``."""
+        """Run a bash script with AGENTWORLD_GATEWAY set to ``gateway``, and assert that it succeeds."""
         environment = {**self._environment, "AGENTWORLD_GATEWAY": gateway}
         command = ["bash", "-euo", "pipefail", "-c", script]
         done = subprocess.run(command, cwd=self._folder, env=environment, capture_output=True, text=True, check=False)
         assert done.returncode == 0, f"{script}\n{done.stdout}\n{done.stderr}"
 
     def key(self, name: str) -> Ed25519Signer:
-        """Returns the key of a person, made at the first call."""
+        """Return an administrator's key, generating it on first use."""
         if not (self._folder / f"{name}.pem").exists():
             self.type(f"agentworld keys generate {name}.pem")
         return keys.load(self._folder / f"{name}.pem")
 
 
 def governance_key(name: str, public_key: bytes, **spec: object) -> Body:
-    """Returns the manifest of a governance key whose private half is not in the cluster."""
+    """Return the manifest of a governance key whose private key is not in the cluster."""
     known = {"world": "aurora", "purpose": "Governance", "publicKey": public_key.hex()}
     return {
         "apiVersion": "agentworld.dev/v1alpha1",
@@ -188,7 +188,7 @@ def governance_key(name: str, public_key: bytes, **spec: object) -> Body:
 
 
 def missing(aurora: RunningWorld) -> str:
-    """Returns which documents wait for whom, as the World says it; empty when none does."""
+    """Return the World's message about missing signatures without its remedy, or "" if none are missing."""
     row = aurora.namespace.condition("aw", "aurora", "Degraded")
     return row["message"].partition(". Next: ")[0] if row.get("reason") == "SignaturesMissing" else ""
 
@@ -210,7 +210,7 @@ def test_two_of_three_people_govern_with_keys_that_are_never_in_the_cluster(
         aurora.wait("the signature counts", lambda before=before: missing(aurora) != before)
     aurora.wait_ready()
 
-    # Governance changes: eve gets another key. Two who keep theirs sign copies apart, and hand them in together.
+    # Rotate eve's key. The other two sign separate copies of the directory, which are submitted together.
     namespace.apply(governance_key("eve", people.key("new").public_key, generation=2))
     aurora.wait("the directory waits", lambda: "directory epoch 2" in missing(aurora))
     node = aurora.urls()["aurora-0"]
@@ -219,7 +219,7 @@ def test_two_of_three_people_govern_with_keys_that_are_never_in_the_cluster(
     people.type(f"{take}\ncp directory-2.cbor copy.cbor\n{apart}", gateway=node)
     aurora.wait("it is in force", lambda: aurora.status["directory"]["epoch"] == 2)
 
-    # The new key governs: with it and another one the old one is revoked.
+    # The new key is valid: it co-signs the revocation of the old one.
     old = people.key("eve").key_id
     prepare = f"agentworld governance prepare revoke {old} --reason lost --out old.cbor"
     sign = [f"agentworld governance sign old.cbor --key {name}.pem" for name in ("bob", "new")]

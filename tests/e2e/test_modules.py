@@ -1,4 +1,4 @@
-"""Actions that go through a WebAssembly module that a world begins with, and that is upgraded while actions flow."""
+"""WebAssembly modules on Kubernetes: loading from the genesis, and an upgrade under traffic."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ ADDS = 20
 
 
 def governance_key(aurora: RunningWorld, folder: Path) -> Ed25519Signer:
-    """The key that governs, from its Secret, as a person with the right to read it would take it."""
+    """Load the active governance key from its Secret, as an administrator with read access would."""
     name = "aurora-governance"
     rows = aurora.namespace.status("awk", name)["keys"]
     generation = next(row["generation"] for row in rows if row["keyId"] == active(aurora, name))
@@ -35,7 +35,7 @@ def governance_key(aurora: RunningWorld, folder: Path) -> Ed25519Signer:
 
 
 async def add(url: str) -> list[str]:
-    """Has a new agent add one to the counter, again and again; returns the ids of the committed actions."""
+    """Have a new agent increment the counter ADDS times, and return the ids of the committed actions."""
     async with GatewayClient(url, patience=PATIENCE_SECONDS) as client:
         signer = keys.generate()
         agent = Agent(signer, world_id=(await client.genesis()).world_id, actor_id=f"adder-{signer.key_id[:12]}")

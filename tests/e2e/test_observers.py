@@ -1,4 +1,4 @@
-"""A world watched from outside of the cluster, with nothing but a hash and an address; and a disk that is lost."""
+"""Observing a world from outside the cluster with only its genesis hash and an address, and volume loss."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ from tests.e2e.test_world import act
 
 
 def observe(world: RunningWorld) -> Body:
-    """Returns what somebody sees who has only what the status of the World says; Refused when nobody answers."""
+    """Run ``agentworld observe --once`` with the hash and address from the World's status, and return its output.
+
+    Raise CommandFailed if the command fails, for example because no peer responds.
+    """
     status = world.status
     origin = ["--world", world.name, "--genesis-hash", status["genesisHash"], "--peer", status["observers"]["address"]]
     command = [sys.executable, "-m", "agentworld_node", "observe", *origin, "--once", "--output", "json"]
@@ -27,13 +30,13 @@ def observe(world: RunningWorld) -> Body:
 
 
 async def root_at(url: str) -> str:
-    """Returns the state root at the head of a node."""
+    """Return the state root of a node's head block."""
     async with GatewayClient(url, patience=PATIENCE_SECONDS) as client:
         return NodeStatus.from_json(await client.status()).head.state_root
 
 
 def shows_head(world: RunningWorld, url: str) -> bool:
-    """True when somebody outside sees the state at the head, which observers have a moment after the gateway."""
+    """Return whether an outside observer sees the gateway's state root. Observers lag slightly behind it."""
     return bool(observe(world)["state_root"] == asyncio.run(root_at(url)))
 
 

@@ -1,4 +1,4 @@
-"""Two operators, of which one stands by, and a newer chart: worlds notice nothing."""
+"""Operator failover and chart upgrades do not disturb a running world."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.long
 
 @pytest.fixture
 def pair(cluster: Cluster) -> Iterator[RunningWorld]:
-    """A world with two operators."""
+    """A world that is managed by two operator replicas."""
     cluster.install("operator.replicas=2")
     with four_validators(cluster, "pair") as running:
         yield running
@@ -23,7 +23,7 @@ def pair(cluster: Cluster) -> Iterator[RunningWorld]:
 
 
 def leader(pair: RunningWorld) -> str:
-    """Returns the pod of the operator that works."""
+    """Return the name of the operator pod that holds the leader Lease, or "" if none does."""
     holder = str(pair.namespace.get("lease", "operator.agentworld.dev")["spec"].get("holderIdentity", ""))
     names = [pod["metadata"]["name"] for pod in pair.namespace.cluster.operator_pods()]
     return next((name for name in names if name in holder), "")

@@ -1,4 +1,4 @@
-"""A shared world of which one party is a World on the cluster, and the others are machines in the cluster's network."""
+"""A shared world in which one party is a World on the cluster and the others are hosts on its network."""
 
 from __future__ import annotations
 
@@ -23,14 +23,17 @@ from tests.integration.blackbox.machines import run
 
 NAME = "uni"
 NODE_PORT = 30_041
-"""Kubernetes gives ports this low to no Service that does not ask for them, while there are others."""
+"""Kubernetes assigns node ports this low automatically only when all higher ones are taken."""
 AWAY_SECONDS = float(os.environ.get("E2E_AWAY_SECONDS", "60"))
 EARLIER = os.environ.get("E2E_EARLIER", "")
-"""The folder ``node`` of the version with which the machines begin; without one they start anew with the same."""
+"""The ``node`` directory of the version that the hosts start with. If empty, the upgrade is only a restart."""
 
 
 class Host(parties.Host):
-    """A machine on the bridge of the cluster. All ends there with its first process, and that with the test."""
+    """A host in its own Linux namespaces, attached to the cluster's bridge.
+
+    All its processes exit with the first process of its PID namespace, which exits at the end of the test.
+    """
 
     def __init__(self, name: str, number: int, folder: Path, *, node_ip: str, stack: ExitStack):
         ip, cable = f"{node_ip.rpartition('.')[0]}.{200 + number}", f"host{os.getpid()}n{number}"
@@ -46,14 +49,15 @@ class Host(parties.Host):
         bridge = json.loads(subprocess.check_output(["ip", "-json", "route", "get", node_ip]))[0]["dev"]
         run("ip", "link", "add", cable, "type", "veth", "peer", "name", "eth0", "netns", str(first.pid))
         stack.callback(run, "ip", "link", "delete", cable)
-        # A bridge takes the lowest address of its ports for its own, and the cluster has learned the one that it has.
+        # A bridge adopts the lowest MAC address of its ports. Use a high one, since the cluster has cached the current
+        # one.
         run("ip", "link", "set", cable, "address", f"fe:ff:ff:ff:ff:{number:02x}", "master", bridge, "up")
         steps = ["link set lo up", "link set eth0 up", f"addr add {ip}/24 dev eth0", f"route add default via {node_ip}"]
         run(*self._there, "ip", "-batch", "-", text="\n".join(steps) + "\n")
 
 
 class Shared:
-    """The parties, and the agents whose registration one of them has acknowledged."""
+    """The parties of the shared world. ``agents`` lists the agents whose registration was acknowledged."""
 
     def __init__(self, namespace: Namespace, hosts: list[Host], node_ip: str):
         self.namespace, self.hosts, self.node_ip = namespace, hosts, node_ip
@@ -64,15 +68,16 @@ class Shared:
         return asyncio.run(host.does(*words))
 
     def shows(self, what: str, check: Callable[[dict], object]) -> None:
-        """Waits for the status of the World."""
+        """Wait until ``check`` accepts the World's status."""
         self.own.wait(what, lambda: bool(check(self.own.status)), pause=1)
 
     def all_vote(self, count: int) -> None:
+        """Wait until the World is Ready and reports ``count`` of ``count`` votes."""
         votes = f"{count}/{count}"
         self.shows(f"{votes} vote", lambda now: (now["phase"], now["validators"].get("votes")) == ("Ready", votes))
 
     def found(self) -> None:
-        """Founds the world with the card of the World, which then pins its genesis."""
+        """Found the world from the cards of the World and three hosts, then pin the genesis hash in the World."""
         ada, *others = founders = self.hosts[:3]
         join = {"addresses": [f"{self.node_ip}:{NODE_PORT}"], "service": {"type": "NodePort"}}
         self.namespace.apply(world(NAME, worldId="shared", join=join))
@@ -93,7 +98,7 @@ class Shared:
         self.all_vote(4)
 
     def act(self, *hosts: Host) -> None:
-        """Has an action committed at each of these hosts, and one at the cluster."""
+        """Commit one action through each of these hosts, and one through the cluster's gateway."""
 
         async def register(host: Host, *where: str) -> None:
             self.agents.append(agent := f"agent-{len(self.agents)}")
@@ -105,7 +110,10 @@ class Shared:
         asyncio.run(everywhere())
 
     def decide(self, words: list[object], reason: str, first: Host, second: Host) -> None:
-        """Has a document signed by three: two hosts, and the World by the command in its condition."""
+        """Prepare a governance document and have two hosts and the World sign it.
+
+        The World signs through the kubectl command that its Progressing condition suggests.
+        """
         epoch = self.does(first, "status", "--gateway", self.own.urls()[f"{NAME}-0"])["directory"]["epoch"]
         asyncio.run(first.when(lambda state: all(node["epoch"] >= epoch for node in state["nodes"]), "the last epoch"))
         file = self.does(first, "governance", "prepare", *words)["file"]
@@ -123,7 +131,7 @@ class Shared:
         asyncio.run(second.signs(reason))
 
     def await_roll(self) -> None:
-        """Waits until the validator of the World votes with the second image."""
+        """Wait until the World's validator runs the image tagged ``second`` and all four validators vote."""
 
         def has_it() -> bool:
             pod = self.namespace.get("pod", f"{NAME}-0")
@@ -133,7 +141,7 @@ class Shared:
         self.all_vote(4)
 
     def verify(self, *hosts: Host) -> None:
-        """Replays the world at each of these hosts and at the cluster; each has all that was acknowledged."""
+        """Replay the world at these hosts and at the cluster, and check that each has every acknowledged action."""
         url = self.own.gateway_url()
 
         async def at(host: Host, *where: str) -> None:
@@ -154,7 +162,7 @@ class Shared:
 def shared(namespace: Namespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Shared]:
     if namespace.cluster.provider != "local":
         pytest.skip("hosts can join only the local provider's network; run `CLUSTER_PROVIDER=local make e2e` as root")
-    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)  # for the plugin of kubectl
+    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)  # for the kubectl plugin
     addresses = namespace.find("nodes")[0]["status"]["addresses"]
     node_ip = next(item["address"] for item in addresses if item["type"] == "InternalIP")
     with ExitStack() as stack:
@@ -258,7 +266,7 @@ def test_the_world_outlasts_a_cheat_the_upgrades_of_all_and_a_long_absence(share
         time.sleep(20)
     shared.does(bo, "up", "--detach")
     shared.all_vote(4)
-    shared.does(ada, "down")  # so that the next block needs the vote of who is back
+    shared.does(ada, "down")  # the next block now needs the vote of the host that returned
     shared.act(bo)
     shared.does(ada, "up", "--detach")
     shared.verify(ada, bo, di)

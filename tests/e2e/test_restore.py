@@ -1,4 +1,4 @@
-"""A World whose cluster is gone comes back on a new one from its bucket alone, at the block that its manifest names."""
+"""Disaster recovery: a World is restored on a new cluster from its bucket alone, at a chosen height."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ PORT = 9093
 
 @pytest.fixture
 def doomed() -> Iterator[Cluster]:
-    """A cluster of the test's own, which it may lose."""
+    """A separate cluster that the test may destroy."""
     cluster = Cluster("aw-doomed")
     cluster.tool("down", "--purge")
     try:
@@ -35,24 +35,24 @@ def doomed() -> Iterator[Cluster]:
 
 
 def outside(cluster: Cluster) -> str:
-    """Returns the address at which pods of the cluster reach this machine."""
+    """Return the IP address at which the cluster's pods reach this machine."""
     nodes = json.loads(cluster.kubectl("get", "nodes", "-o", "json"))["items"]
     addresses = {row["type"]: row["address"] for row in nodes[0]["status"]["addresses"]}
     return str(addresses["InternalIP"]).rpartition(".")[0] + ".1"
 
 
 def store(host: str, **more: str) -> Body:
-    """Returns where the bucket is."""
+    """Return the spec of the test's S3 bucket, served at ``host``."""
     return {"bucket": "worlds", "endpoint": f"http://{host}:{PORT}", "secretRef": {"name": "s3"}, **more}
 
 
 def is_listed(folder: Path, block_hash: str) -> bool:
-    """True when the bucket names a block."""
+    """Return whether the bucket's block index lists this block hash."""
     return any(block_hash in page.read_text() for page in folder.glob("buckets/worlds/**/blocks/*"))
 
 
 def manifest(bucket: Body, recipient: str, **spec: Any) -> Body:
-    """Returns the World as it is applied from git."""
+    """Return the manifest of a World that backs up its blocks and keys to ``bucket``."""
     storage = {"objectStore": bucket, "snapshotInterval": 4}
     return world("harbor", validators={"replicas": 4}, storage=storage, backup={"recipients": [recipient]}, **spec)
 
@@ -92,7 +92,7 @@ def test_a_world_comes_back_from_its_bucket_after_its_cluster_is_lost(doomed: Cl
         is_ready = partial(harbor.is_true, "aw", "harbor", "Ready")
         assert running.wait_killing("World is Ready", is_ready, kinds="secrets,configmaps,pods") > 0
         running.wait_ready()
-        # They vote as soon as they have the newest snapshot and all after it. What is older comes a moment later.
+        # Validators vote once they have the latest snapshot and the blocks after it. Older blocks are backfilled later.
         running.wait("everybody has all blocks again", lambda: running.status["storage"]["holders"] == 5)
         again = asyncio.run(verify(running.gateway_url(), up_to=height))
         same = attrgetter("genesis_hash", "height", "block_hash", "state_root")

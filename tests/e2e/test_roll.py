@@ -1,4 +1,4 @@
-"""Edits of a running World while actions flow: its pods follow one at a time, and nobody who acts notices."""
+"""Rolling updates under traffic: pods are replaced one at a time, and no action fails."""
 
 from __future__ import annotations
 
@@ -24,23 +24,23 @@ def tide(cluster: Cluster) -> Iterator[RunningWorld]:
 
 
 def uids(tide: RunningWorld) -> set[str]:
-    """Returns the pods that the validators have now."""
+    """Return the uids of the current validator pods."""
     return {uid for uid, _ in tide.pod_identities().values()}
 
 
 def is_rolled(tide: RunningWorld, before: set[str]) -> bool:
-    """True when every validator has another pod than before and the World says that all is done."""
+    """Return whether all four validator pods were replaced and the World reports the rollout as complete."""
     progress = tide.namespace.condition("aw", tide.name, "Progressing")
     return len(uids(tide) - before) == 4 and progress.get("reason") == "AsExpected"
 
 
 def wait_rolled(tide: RunningWorld, before: set[str]) -> float:
-    """Waits until that is so."""
+    """Wait until the rollout is complete, and return the elapsed seconds."""
     return tide.wait("all pods are replaced", lambda: is_rolled(tide, before), seconds=2 * PATIENCE_SECONDS)
 
 
 async def longest_silence(url: str, after: int) -> float:
-    """Returns the longest time between two blocks above a height, in seconds, by the times that they carry."""
+    """Return the longest gap in seconds between the timestamps of consecutive blocks, from height ``after`` on."""
     times: list[int] = []
     async with GatewayClient(url, patience=PATIENCE_SECONDS) as client:
         while bundles := await client.blocks(after + len(times)):

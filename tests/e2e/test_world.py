@@ -1,4 +1,4 @@
-"""A World from apply to deletion: it comes up, commits, verifies, survives, grows, and goes without a trace."""
+"""The lifecycle of a World: creation, commits, verification, pod failures, scaling and deletion."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ LEASE_SECONDS = 15
 
 
 async def act(url: str, count: int = 1) -> list[str]:
-    """Commits actions of a new agent and returns their ids."""
+    """Commit ``count`` actions of a new agent, starting with its registration, and return their ids."""
     async with GatewayClient(url, patience=PATIENCE_SECONDS) as client:
         signer = keys.generate()
         agent = Agent(signer, world_id=(await client.genesis()).world_id, actor_id=f"agent-{signer.key_id[:12]}")
@@ -32,7 +32,7 @@ async def act(url: str, count: int = 1) -> list[str]:
 
 
 async def verify(url: str, *, up_to: int | None = None) -> VerificationReport:
-    """Replays the world from genesis with a store of its own, by default to its head."""
+    """Replay the world from the genesis into a temporary store, up to ``up_to`` or the head."""
     with tempfile.TemporaryDirectory() as folder:
         async with GatewayClient(url, patience=PATIENCE_SECONDS) as client:
             store, sandbox = BundleStore(Path(folder)), WasmSandbox()
@@ -41,7 +41,7 @@ async def verify(url: str, *, up_to: int | None = None) -> VerificationReport:
 
 
 def verify_status(running: RunningWorld, url: str) -> VerificationReport:
-    """Replays the world up to the head that its status shows, and fails unless it comes to the same state."""
+    """Replay the world up to the head in the World's status, and assert that the state roots match."""
     running.wait("the status shows the head", lambda: shown_height(running) == asyncio.run(height_at(url)))
     head = running.status["head"]
     report = asyncio.run(verify(url, up_to=head["height"]))
@@ -50,7 +50,7 @@ def verify_status(running: RunningWorld, url: str) -> VerificationReport:
 
 
 def shown_height(running: RunningWorld) -> int:
-    """Returns the height of the head that the status of a World shows."""
+    """Return the head height in the World's status, or 0 if it has none."""
     return int(running.status.get("head", {}).get("height", 0))
 
 
@@ -85,7 +85,7 @@ def test_a_killed_writer_is_replaced_and_terms_only_grow(
     took = time.monotonic() - began
     with capsys.disabled():
         print(f" next block {took:.1f} s after SIGKILL of the writer, lease duration {LEASE_SECONDS} s ")
-    # The validators may have made the block in turn, before one of them took the lease.
+    # The validators may have committed that block by rotating the proposer, before any of them took the lease.
     aurora.wait("a higher term", lambda: aurora.writer()[1] > term)
     aurora.wait_ready()
     asyncio.run(act(url))
@@ -104,7 +104,7 @@ def test_a_deleted_validator_pod_comes_back_and_nothing_is_lost(
         victim = writer if which == "the writer" else next(pod for pod in aurora.validators() if pod != writer)
         aurora.namespace.kubectl("delete", "pod", victim, "--wait=false")
         if victim == writer:
-            # Another validator; or the same, if its new pod is ready before a busy machine gives the others a turn.
+            # Compare terms, not holders: on a busy machine, the same validator's new pod may take the lease again.
             took = aurora.wait("the next writer", lambda: aurora.writer()[1] > term)
             with capsys.disabled():
                 print(f" next writer {took:.1f} s after its pod was deleted, lease duration {LEASE_SECONDS} s ")
@@ -131,7 +131,7 @@ def test_all_pods_deleted_at_once_come_back_with_the_same_head(aurora: RunningWo
 
     aurora.wait("all pods are made again", all_new)
     aurora.wait_ready()
-    # The gateway keeps nothing of its own: it has to fetch the chain again.
+    # The gateway has no persistent volume, so it must fetch the chain again.
     aurora.wait("the gateway has the head", lambda: asyncio.run(height_at(url)) >= before.height)
     after = asyncio.run(verify(url, up_to=before.height))
     assert (after.height, after.state_root) == (before.height, before.state_root)
@@ -140,7 +140,7 @@ def test_all_pods_deleted_at_once_come_back_with_the_same_head(aurora: RunningWo
 
 
 async def height_at(url: str) -> int:
-    """Returns the height of the head that a gateway serves."""
+    """Return the height of a gateway's head block, or 0 if it has no block."""
     async with GatewayClient(url, patience=PATIENCE_SECONDS) as client:
         head = await client.head()
     return 0 if head is None else head.height
@@ -168,7 +168,7 @@ def test_a_deleted_world_goes_on_when_asked_and_leaves_nothing_when_it_says_so(n
     namespace.apply(manifest)
     brief = RunningWorld(namespace, "brief")
     brief.wait_ready()
-    brief.wait_reasons("WorldInitialized")  # of a new world, because an event is kept for an hour only
+    brief.wait_reasons("WorldInitialized")  # checked on a new world, because Events expire after an hour
     promised = asyncio.run(act(brief.gateway_url(), 5))
     genesis = brief.status["genesisHash"]
     namespace.kubectl("delete", "aw", "brief", f"--timeout={PATIENCE_SECONDS}s")

@@ -1,4 +1,4 @@
-"""Clients of a world that never stop acting while a test breaks things, and remember every promise they got."""
+"""Background traffic for fault tests, and checks of the ledger against the actions that were acknowledged."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ MOST_ROUNDS = 2000
 
 
 async def commit(client: GatewayClient, actions: Sequence[ActionEnvelope]) -> list[str]:
-    """Has actions committed and returns their ids; fails when one is refused."""
+    """Submit actions, wait until they are committed, and return their ids. Fail if one is rejected."""
     async with asyncio.timeout(PATIENCE_SECONDS):
         receipts = await submit_all(client, actions, wait=True)
-        # A gateway answers after half a minute, committed or not, and counts once what is submitted again.
+        # A gateway responds after 30 seconds even if the actions are still pending. Resubmission is idempotent.
         while any(item.get("status") == "pooled" for item in receipts):
             receipts = await submit_all(client, actions, wait=True)
     assert all(item.get("status") == "committed" and item["ok"] for item in receipts), receipts
@@ -32,7 +32,10 @@ async def commit(client: GatewayClient, actions: Sequence[ActionEnvelope]) -> li
 
 
 class Traffic:
-    """Submits a few actions at a time and waits for each batch; ``committed`` holds the ids that were promised."""
+    """Submits small batches of actions from a background thread, and waits for each batch.
+
+    ``committed`` holds the ids of the acknowledged actions, and ``refused`` the error messages.
+    """
 
     def __init__(self, url: str):
         self._url = url
@@ -73,7 +76,7 @@ class Traffic:
 
 
 async def count_in_ledger(url: str) -> Counter[str]:
-    """Returns how often each action id stands in the ledger that a gateway serves."""
+    """Return how often each action id occurs in the ledger that a gateway serves."""
     found: Counter[str] = Counter()
     async with GatewayClient(url, patience=PATIENCE_SECONDS) as client:
         height = 1
@@ -85,7 +88,7 @@ async def count_in_ledger(url: str) -> Counter[str]:
 
 
 async def silence_before(url: str, term: int) -> float:
-    """Returns the seconds between the first block of a term and the block before it, by the times that they carry."""
+    """Return the seconds between the first block of ``term`` or later and its parent, by their timestamps."""
     async with GatewayClient(url, patience=PATIENCE_SECONDS) as client:
         height, before = 1, 0
         while bundles := await client.blocks(height):
@@ -98,7 +101,7 @@ async def silence_before(url: str, term: int) -> float:
 
 
 def assert_each_once(url: str, promised: list[str]) -> None:
-    """Fails unless every promised action stands in the ledger exactly once, and nothing stands there twice."""
+    """Assert that every acknowledged action is in the ledger, and that no action is in it twice."""
     counts = asyncio.run(count_in_ledger(url))
     missing = [action_id for action_id in promised if counts[action_id] == 0]
     assert not missing, f"{len(missing)} of {len(promised)} committed actions are not in the ledger: {missing[:3]}"
