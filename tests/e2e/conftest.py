@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.e2e.counter import COUNTER, make_counter
+from tests.e2e.counter import COUNTER, create_counter_configmap
 from tests.e2e.kube import Cluster, Namespace, RunningWorld, world
 
 DEFAULT_NAME = "aw-e2e"
@@ -18,15 +18,15 @@ DEFAULT_NAME = "aw-e2e"
 
 @pytest.fixture(scope="session")
 def cluster() -> Iterator[Cluster]:
-    kept = os.environ.get("E2E_CLUSTER")
-    started = Cluster(kept or DEFAULT_NAME)
-    if kept is None:
+    kept_name = os.environ.get("E2E_CLUSTER")
+    started = Cluster(kept_name or DEFAULT_NAME)
+    if kept_name is None:
         started.tool("down", "--purge")  # a killed run may have left its worlds behind
     try:
         started.start()
         yield started
     finally:
-        if kept is None:
+        if kept_name is None:
             started.tool("down", "--purge")
 
 
@@ -38,9 +38,9 @@ def namespace(cluster: Cluster, request: pytest.FixtureRequest) -> Iterator[Name
     asynchronous.
     """
     name = "t-" + request.node.name.split("[")[0].removeprefix("test_").replace("_", "-")[:50].strip("-")
-    made = Namespace(cluster, name)
-    made.create()
-    yield made
+    created = Namespace(cluster, name)
+    created.create()
+    yield created
     cluster.kubectl("delete", "namespace", name, "--wait=false")
 
 
@@ -52,7 +52,7 @@ def aurora(cluster: Cluster) -> RunningWorld:
     """
     namespace = Namespace(cluster, "aurora")
     namespace.create()
-    make_counter(namespace)
+    create_counter_configmap(namespace)
     namespace.apply(world("aurora", validators={"replicas": 4}, genesis={"modules": [COUNTER]}))
     running = RunningWorld(namespace, "aurora")
     running.wait("it is initialized", lambda: namespace.is_true("aw", "aurora", "Initialized"))

@@ -15,7 +15,7 @@ COUNTER: dict[str, Any] = {
 """The module's entry in ``spec.genesis.modules``."""
 
 
-def make_counter(namespace: Namespace) -> None:
+def create_counter_configmap(namespace: Namespace) -> None:
     """Create the module's ConfigMap with the documented command."""
     files = [f"--from-file={EXAMPLE / name}" for name in ("counter.wasm", "manifest.json")]
     namespace.kubectl("create", "configmap", "counter", *files)

@@ -33,13 +33,13 @@ SYSTEM = "agent-world"
 OPERATOR = "app.kubernetes.io/name=agent-world"
 
 POLL_SECONDS = 0.3
-PATIENCE_SECONDS = 300
+TIMEOUT_SECONDS = 300
 """The default timeout. It is generous because the machine may be slow or busy, so it does not test speed."""
 
 Body = dict[str, Any]
 
 
-class Refused(Exception):
+class CommandFailed(Exception):
     """A command such as kubectl exited with an error. The message contains its stderr."""
 
 
@@ -47,7 +47,7 @@ def wait_until(
     what: str,
     check: Callable[[], bool],
     *,
-    seconds: float = PATIENCE_SECONDS,
+    seconds: float = TIMEOUT_SECONDS,
     explain: Callable[[], object] = str,
     pause: float = POLL_SECONDS,
 ) -> float:
@@ -58,14 +58,14 @@ def wait_until(
     """
     started = time.monotonic()
     while True:
-        refusal = ""
+        last_error = ""
         try:
             if check():
                 return time.monotonic() - started
-        except Refused as error:
-            refusal = f"{error}\n"
+        except CommandFailed as error:
+            last_error = f"{error}\n"
         if time.monotonic() - started > seconds:
-            raise AssertionError(f"after {seconds:.0f} s still waiting for: {what}\n{refusal}{explain()}")
+            raise AssertionError(f"after {seconds:.0f} s still waiting for: {what}\n{last_error}{explain()}")
         select.select([], [], [], pause)
 
 
@@ -125,27 +125,27 @@ class Cluster:
         """Install or upgrade the chart, overriding its defaults with these ``--set`` values."""
         settings = [word for value in (f"global.imageRegistry={REGISTRY}", *values) for word in ("--set", value)]
         chart = ["upgrade", "--install", "agent-world", CHART, "-n", SYSTEM, "--create-namespace", *settings]
-        self.tool("helm", *chart, "--wait", "--timeout", f"{PATIENCE_SECONDS}s")
+        self.tool("helm", *chart, "--wait", "--timeout", f"{TIMEOUT_SECONDS}s")
 
     def wait_operator(self) -> None:
         """Wait until the operator's Deployment has rolled out."""
-        self.kubectl("-n", SYSTEM, "rollout", "status", "deployment/agent-world", f"--timeout={PATIENCE_SECONDS}s")
+        self.kubectl("-n", SYSTEM, "rollout", "status", "deployment/agent-world", f"--timeout={TIMEOUT_SECONDS}s")
 
-    def kubectl(self, *words: str, given: object = None) -> str:
+    def kubectl(self, *words: str, stdin: object = None) -> str:
         """Run kubectl, with ``stdin`` encoded as JSON, and return its output. Raise CommandFailed on an error."""
-        text = None if given is None else json.dumps(given)
+        text = None if stdin is None else json.dumps(stdin)
         return _run([TOOL, "--name", self.name, "kubectl", *words], text)
 
     def operator_pods(self) -> list[Body]:
-        found = self.kubectl("-n", SYSTEM, "get", "pods", "-l", OPERATOR, "-o", "json")
-        return list(json.loads(found)["items"])
+        output = self.kubectl("-n", SYSTEM, "get", "pods", "-l", OPERATOR, "-o", "json")
+        return list(json.loads(output)["items"])
 
     def kill_operator(self) -> None:
         """Force-delete the operator's pods. Their Deployment replaces them."""
         for pod in self.operator_pods():
             name = pod["metadata"]["name"]
-            at_once = ("--grace-period=0", "--force", "--wait=false", "--ignore-not-found")
-            self.kubectl("-n", SYSTEM, "delete", "pod", name, *at_once)
+            force = ("--grace-period=0", "--force", "--wait=false", "--ignore-not-found")
+            self.kubectl("-n", SYSTEM, "delete", "pod", name, *force)
 
     def operator_logs(self) -> str:
         """Return the last 60 lines of the operator's log."""
@@ -163,16 +163,16 @@ class Namespace:
         """Create the namespace and wait for its default ServiceAccount, without which pods are rejected."""
         labels = {"pod-security.kubernetes.io/enforce": "restricted"}
         namespace = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": self.name, "labels": labels}}
-        self.cluster.kubectl("apply", "-f", "-", given=namespace)
+        self.cluster.kubectl("apply", "-f", "-", stdin=namespace)
         wait_until("a ServiceAccount", lambda: bool(self.get("serviceaccount", "default")))
 
-    def kubectl(self, *words: str, given: object = None) -> str:
+    def kubectl(self, *words: str, stdin: object = None) -> str:
         """Run kubectl in this namespace and return its output."""
-        return self.cluster.kubectl("-n", self.name, *words, given=given)
+        return self.cluster.kubectl("-n", self.name, *words, stdin=stdin)
 
     def apply(self, *objects: Body) -> None:
         """Apply objects with ``kubectl apply``."""
-        self.kubectl("apply", "-f", "-", given={"apiVersion": "v1", "kind": "List", "items": list(objects)})
+        self.kubectl("apply", "-f", "-", stdin={"apiVersion": "v1", "kind": "List", "items": list(objects)})
 
     def get(self, kind: str, name: str) -> Body:
         """Return an object. Raise CommandFailed if it does not exist."""
@@ -210,24 +210,24 @@ class Namespace:
     def explain(self) -> str:
         """Return diagnostics for a failed test: objects, conditions, recent Events and the operator's log."""
         parts = []
-        looks = (
+        sources = (
             partial(self.kubectl, "get", "aw,awv,awk,pods,leases", "-o", "wide"),
             self._conditions,
             lambda: self.kubectl("get", "events", "--sort-by=.lastTimestamp")[-4_000:],
             self.cluster.operator_logs,
         )
-        for look in looks:
+        for source in sources:
             try:
-                parts.append(look())
-            except Refused as error:
+                parts.append(source())
+            except CommandFailed as error:
                 parts.append(str(error))
         return "\n".join(parts)
 
     def _conditions(self) -> str:
         """Return a line for each condition whose reason is not AsExpected, and for each key in a status."""
         lines = []
-        for found in self.find("aw,awv,awk"):
-            name, status = f"{found['kind']} {found['metadata']['name']}", found.get("status") or {}
+        for resource in self.find("aw,awv,awk"):
+            name, status = f"{resource['kind']} {resource['metadata']['name']}", resource.get("status") or {}
             rows = [row for row in status.get("conditions", []) if row["reason"] != "AsExpected"]
             lines += [f"{name}: {row['type']} {row['status']} {row['reason']}: {row['message']}" for row in rows]
             lines += [f"{name}: {key}" for key in status.get("keys", [])]
@@ -255,13 +255,13 @@ class RunningWorld:
         what: str,
         check: Callable[[], bool],
         *,
-        seconds: float = PATIENCE_SECONDS,
+        seconds: float = TIMEOUT_SECONDS,
         pause: float = POLL_SECONDS,
     ) -> float:
         """Wait as ``wait_until`` does, with the namespace's diagnostics in the failure message."""
         return wait_until(what, check, seconds=seconds, explain=self.namespace.explain, pause=pause)
 
-    def wait_killing(self, what: str, check: Callable[[], bool], *, kinds: str) -> int:
+    def wait_killing_operator(self, what: str, check: Callable[[], bool], *, kinds: str) -> int:
         """Wait for ``check`` while killing the operator after each of its steps. Return the number of kills.
 
         A step is the creation, replacement or deletion of an object of the comma-separated ``kinds``.
@@ -276,7 +276,7 @@ class RunningWorld:
                 kills += 1
             return check()
 
-        self.wait(what, is_done, seconds=3 * PATIENCE_SECONDS)
+        self.wait(what, is_done, seconds=3 * TIMEOUT_SECONDS)
         return kills
 
     def validators(self) -> list[str]:
@@ -289,7 +289,7 @@ class RunningWorld:
         path = f"/api/v1/namespaces/{self.namespace.name}/pods/{pod}:8080/proxy/v1/status"
         try:
             return dict(json.loads(self.namespace.cluster.kubectl("get", "--raw", path)))
-        except (Refused, ValueError):
+        except (CommandFailed, ValueError):
             return {}
 
     def nodes(self) -> dict[str, Body]:
@@ -298,14 +298,14 @@ class RunningWorld:
 
     def writer(self) -> tuple[str, int]:
         """Return the holder and term of the sequencer Lease. During a handover, wait until it has a holder."""
-        found: list[Body] = []
+        specs: list[Body] = []
 
         def has_holder() -> bool:
-            found.append(self.namespace.get("lease", f"{self.name}-sequencer").get("spec") or {})
-            return bool(found[-1].get("holderIdentity"))
+            specs.append(self.namespace.get("lease", f"{self.name}-sequencer").get("spec") or {})
+            return bool(specs[-1].get("holderIdentity"))
 
         self.wait("a writer", has_holder)
-        return found[-1]["holderIdentity"], int(found[-1].get("leaseTransitions") or 0) + 1
+        return specs[-1]["holderIdentity"], int(specs[-1].get("leaseTransitions") or 0) + 1
 
     def wait_reasons(self, *reasons: str) -> None:
         """Wait for Events with these reasons, which are emitted shortly after the corresponding status change."""
@@ -313,11 +313,11 @@ class RunningWorld:
 
     def pod_identities(self) -> dict[str, tuple[str, int]]:
         """Return the uid and the container restart count of every validator pod, by pod name."""
-        found = {}
+        identities = {}
         for pod in self.namespace.find("pods", f"agentworld.dev/world={self.name},agentworld.dev/validator"):
             restarts = sum(row["restartCount"] for row in pod["status"].get("containerStatuses", []))
-            found[pod["metadata"]["name"]] = (pod["metadata"]["uid"], restarts)
-        return found
+            identities[pod["metadata"]["name"]] = (pod["metadata"]["uid"], restarts)
+        return identities
 
     def kill(self, pod: str) -> None:
         """Send SIGKILL to a pod's node process, bypassing Kubernetes."""
@@ -416,20 +416,20 @@ def four_validators(cluster: Cluster, name: str) -> Iterator[RunningWorld]:
 
 def signal_pod(pod: Body, number: signal.Signals) -> list[int]:
     """Wait for our processes in a pod, which run on this machine, signal them, and return their ids."""
-    uid, found = pod["metadata"]["uid"], list[int]()
+    uid, pids = pod["metadata"]["uid"], list[int]()
 
-    def runs() -> bool:
-        found.extend(int(entry.name) for entry in Path("/proc").glob("[0-9]*") if _is_ours_in(entry, uid))
-        return bool(found)
+    def has_process() -> bool:
+        pids.extend(int(entry.name) for entry in Path("/proc").glob("[0-9]*") if _is_our_process(entry, uid))
+        return bool(pids)
 
-    wait_until(f"a process of pod {pod['metadata']['name']} ({uid})", runs)
+    wait_until(f"a process of pod {pod['metadata']['name']} ({uid})", has_process)
     if os.geteuid() != 0:  # only kind runs without root
-        _run(kind_access.signal_command(pod["spec"]["nodeName"], found, number))
-        return found
-    return [process for process in found if signal_process(process, number)]
+        _run(kind_access.signal_command(pod["spec"]["nodeName"], pids, number))
+        return pids
+    return [process for process in pids if signal_process(process, number)]
 
 
-def _is_ours_in(entry: Path, uid: str) -> bool:
+def _is_our_process(entry: Path, uid: str) -> bool:
     """Return whether the /proc entry is an agentworld process in the pod with this uid."""
     try:
         cgroup = (entry / "cgroup").read_text()
@@ -439,8 +439,8 @@ def _is_ours_in(entry: Path, uid: str) -> bool:
     return (uid in cgroup or uid.replace("-", "_") in cgroup) and b"agentworld" in command
 
 
-def _run(command: list[str], given: str | None = None) -> str:
-    done = subprocess.run(command, input=given, capture_output=True, text=True, check=False)
-    if done.returncode != 0:
-        raise Refused(f"{' '.join(command[3:])}: {done.stderr.strip()}")
-    return done.stdout
+def _run(command: list[str], stdin: str | None = None) -> str:
+    process = subprocess.run(command, input=stdin, capture_output=True, text=True, check=False)
+    if process.returncode != 0:
+        raise CommandFailed(f"{' '.join(command[3:])}: {process.stderr.strip()}")
+    return process.stdout

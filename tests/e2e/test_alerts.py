@@ -11,7 +11,7 @@ import pytest
 from agentworld_client.util.clock import unix_ms
 from localcluster.images import from_scratch
 from tests.e2e.alertmanager import alertmanager_command, alertmanager_root
-from tests.e2e.kube import IMAGES, PATIENCE_SECONDS, SYSTEM, Body, Cluster, Namespace, RunningWorld, wait_until, world
+from tests.e2e.kube import IMAGES, SYSTEM, TIMEOUT_SECONDS, Body, Cluster, Namespace, RunningWorld, wait_until, world
 
 pytestmark = pytest.mark.long
 
@@ -77,7 +77,7 @@ def ward(cluster: Cluster) -> Iterator[RunningWorld]:
     command = alertmanager_command(":9093")
     namespace.apply(service("alertmanager"), service("hook"), receiver("alertmanager", ALERTMANAGER, command))
     namespace.apply(world("ward", validators={"replicas": 4}, revocation=REVOCATION, replay={"interval": "1h"}))
-    namespace.kubectl("wait", "--for=condition=Ready", "pod/alertmanager", f"--timeout={PATIENCE_SECONDS}s")
+    namespace.kubectl("wait", "--for=condition=Ready", "pod/alertmanager", f"--timeout={TIMEOUT_SECONDS}s")
     running = RunningWorld(namespace, "ward")
     running.wait_ready()
     yield running
@@ -97,42 +97,42 @@ def without_operator(cluster: Cluster) -> Iterator[None]:
         cluster.wait_operator()
 
 
-def heard(ward: RunningWorld) -> set[str]:
+def firing_alerts(ward: RunningWorld) -> set[str]:
     """Return the codes of the alerts that the Alertmanager lists as unresolved."""
     path = f"/api/v1/namespaces/{ward.namespace.name}/services/alertmanager:9093/proxy/api/v2/alerts"
     return {alert["labels"]["alertname"] for alert in loads(ward.namespace.cluster.kubectl("get", "--raw", path))}
 
 
-def test_an_alertmanager_hears_of_a_silent_validator_and_of_its_return(ward: RunningWorld) -> None:
+def test_alertmanager_receives_and_resolves_the_alert_for_an_unresponsive_validator(ward: RunningWorld) -> None:
     with ward.frozen("ward-3"):
-        ward.wait("an alert", lambda: "reconcile_silent" in heard(ward))
-    ward.wait("its end", lambda: "reconcile_silent" not in heard(ward))
+        ward.wait("an alert", lambda: "reconcile_silent" in firing_alerts(ward))
+    ward.wait("its end", lambda: "reconcile_silent" not in firing_alerts(ward))
 
 
-def replays(ward: RunningWorld) -> dict[str, str]:
+def next_redeliveries(ward: RunningWorld) -> dict[str, str]:
     """Return the next redelivery time of each validator with dead letters, from the World's status."""
     rows = ward.status.get("replay", [])
     return {row["targetNode"]: row["nextReplayTime"] for row in rows if row["deadLetters"] and "nextReplayTime" in row}
 
 
-def test_dead_letters_follow_the_interval_and_arrive_also_without_the_operator(ward: RunningWorld) -> None:
+def test_dead_letters_are_redelivered_at_the_configured_interval_even_without_the_operator(ward: RunningWorld) -> None:
     namespace = ward.namespace
-    found: dict[str, str] = {}
+    redeliveries: dict[str, str] = {}
 
     def has_dead_letters() -> bool:
-        found.update(replays(ward))
-        return bool(found)
+        redeliveries.update(next_redeliveries(ward))
+        return bool(redeliveries)
 
     with ward.frozen("ward-3"):
         ward.wait("dead letters with a next replay", has_dead_letters)
-    (pod, in_an_hour), *_ = found.items()
+    (pod, in_an_hour), *_ = redeliveries.items()
     namespace.patch("aw", "ward", {"replay": {"interval": "30m"}})
-    ward.wait("an earlier replay", lambda: replays(ward).get(pod, in_an_hour) < in_an_hour)
+    ward.wait("an earlier replay", lambda: next_redeliveries(ward).get(pod, in_an_hour) < in_an_hour)
 
     def alerts(*names: str) -> list[int]:
         """Return these fields of the node's alert status from a single request, with -1 for a missing one."""
-        said = ward.node(pod).get("alerts", {})
-        return [int({**said, **said.get("replay", {})}.get(name, -1)) for name in names]
+        alert_status = ward.node(pod).get("alerts", {})
+        return [int({**alert_status, **alert_status.get("replay", {})}.get(name, -1)) for name in names]
 
     def has_interval(milliseconds: int) -> bool:
         last_ms, next_ms = alerts("last_ms", "next_ms")

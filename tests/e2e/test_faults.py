@@ -21,9 +21,9 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.status import NodeStatus
 from agentworld_core.errors import AgentWorldError
 from tests.e2e.history import assert_one_history
-from tests.e2e.kube import PATIENCE_SECONDS, Cluster, Namespace, RunningWorld, in_sync, wait_until, world
+from tests.e2e.kube import TIMEOUT_SECONDS, Cluster, Namespace, RunningWorld, in_sync, wait_until, world
 from tests.e2e.test_world import verify, verify_status
-from tests.e2e.traffic import BATCH, Traffic, silence_before
+from tests.e2e.traffic import BATCH, Traffic, block_gap_before_term
 
 pytestmark = pytest.mark.long
 
@@ -33,7 +33,7 @@ LEASE_SECONDS = 8
 SEQUENCER = {"leaseDuration": f"{LEASE_SECONDS}s", "renewDeadline": "6s", "retryPeriod": "1s"}
 NODE1, NODE2 = ({"kubernetes.io/hostname": name} for name in ("node1", "node2"))
 TAINT = "agentworld-test/edge"
-DRAIN = ("--ignore-daemonsets", "--delete-emptydir-data", f"--timeout={PATIENCE_SECONDS}s")
+DRAIN = ("--ignore-daemonsets", "--delete-emptydir-data", f"--timeout={TIMEOUT_SECONDS}s")
 EDGE = {
     "apiVersion": "agentworld.dev/v1alpha1",
     "kind": "Validator",
@@ -59,20 +59,20 @@ def storm(cluster: Cluster) -> Iterator[RunningWorld]:
 
 
 @contextmanager
-def acting(storm: RunningWorld) -> Iterator[Traffic]:
+def checked_traffic(storm: RunningWorld) -> Iterator[Traffic]:
     """Run traffic around the block, then check that all nodes have the same chain and that it replays."""
     url = storm.gateway_url()
     with Traffic(url) as traffic:
-        goes_on(storm, traffic)
+        wait_for_commit(storm, traffic)
         yield traffic
-        goes_on(storm, traffic)
+        wait_for_commit(storm, traffic)
     urls = [url, *storm.urls().values()]
-    storm.wait("all are level", lambda: asyncio.run(are_level(urls)))
+    storm.wait("all are level", lambda: asyncio.run(have_same_head(urls)))
     assert_one_history(urls, traffic.committed)
     assert asyncio.run(verify(url)).height >= 1
 
 
-def goes_on(storm: RunningWorld, traffic: Traffic) -> float:
+def wait_for_commit(storm: RunningWorld, traffic: Traffic) -> float:
     """Wait until the traffic commits another action, and return the elapsed seconds."""
     seen = len(traffic.committed)
     return storm.wait("actions go on", lambda: len(traffic.committed) > seen)
@@ -84,7 +84,7 @@ def writer_is(storm: RunningWorld, *names: str, after: int = 0) -> bool:
     return holder in names and term > after
 
 
-def make_writer(storm: RunningWorld, target: str) -> None:
+def transfer_lease(storm: RunningWorld, target: str) -> None:
     """Transfer the Lease to ``target`` by annotation, and wait for the transfer and its Event.
 
     The request is repeated if it was refused because the target was a few blocks behind or slow to respond.
@@ -92,7 +92,7 @@ def make_writer(storm: RunningWorld, target: str) -> None:
     storm.transfer(target)
 
     def writes() -> bool:
-        if "transfer-to" in marks(storm):
+        if "transfer-to" in world_annotations(storm):
             return False
         if writer_is(storm, target) and f"{target} writes" in events(storm, "WriterTransferred"):
             return True
@@ -111,65 +111,65 @@ def events(storm: RunningWorld, reason: str) -> str:
     return "\n".join(event["message"] for event in storm.namespace.find("events") if event["reason"] == reason)
 
 
-def marks(storm: RunningWorld) -> str:
+def world_annotations(storm: RunningWorld) -> str:
     """Return the World's annotations as text."""
     return str(storm.namespace.get("aw", storm.name)["metadata"].get("annotations"))
 
 
-def test_a_writer_that_is_killed_and_one_that_is_frozen_lose_nothing_and_write_nothing_stale(
+def test_killed_or_frozen_sequencer_causes_no_lost_actions_or_stale_blocks(
     storm: RunningWorld, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    with acting(storm) as traffic:
+    with checked_traffic(storm) as traffic:
         victim = storm.writer()[0]
         storm.kill(victim)
-        killed = goes_on(storm, traffic)
+        killed = wait_for_commit(storm, traffic)
         # Inject one fault at a time: with two of four validators down there is no quorum.
         storm.wait("it is back", lambda: in_sync(storm.node(victim)))
         holder, term = storm.writer()
         with storm.frozen(holder):
             rest = others(storm, holder)
             storm.wait("another one writes", lambda: writer_is(storm, *rest, after=term))
-            frozen = goes_on(storm, traffic)
+            frozen = wait_for_commit(storm, traffic)
         storm.wait("it is back", lambda: in_sync(storm.node(holder)))
         assert storm.writer()[1] > term
     with capsys.disabled():
         print(f" goes on {killed:.1f} s after a kill, {frozen:.1f} s after a frozen writer's lease ", end="")
 
 
-def test_the_writer_is_transferred_by_annotation_and_by_draining_its_node(
+def test_sequencer_is_transferred_by_annotation_and_by_draining_its_node(
     storm: RunningWorld, capsys: pytest.CaptureFixture[str]
 ) -> None:
     cluster = storm.namespace.cluster
-    with acting(storm) as traffic:
+    with checked_traffic(storm) as traffic:
         if storm.writer()[0] == "edge":  # an earlier test's fault may have made it the sequencer
-            make_writer(storm, others(storm, "edge")[0])
-        make_writer(storm, "edge")
+            transfer_lease(storm, others(storm, "edge")[0])
+        transfer_lease(storm, "edge")
         storm.transfer("nobody")
         refusal = "no Validator of this World is called nobody"
         storm.wait("a refusal", lambda: refusal in events(storm, "TransferRefused"))
-        storm.wait("the annotation goes", lambda: "transfer-to" not in marks(storm))
+        storm.wait("the annotation goes", lambda: "transfer-to" not in world_annotations(storm))
         term = storm.writer()[1]
         rest = others(storm, "edge")
         cluster.kubectl("drain", "node2", "--pod-selector=agentworld.dev/world=storm", *DRAIN)
         storm.wait("another one writes", lambda: writer_is(storm, *rest, after=term))
-        goes_on(storm, traffic)
+        wait_for_commit(storm, traffic)
         cluster.kubectl("uncordon", "node2")
         storm.wait("it is back", lambda: in_sync(storm.node("edge")))
     url = storm.gateway_url()
-    transferred, drained = (asyncio.run(silence_before(url, new)) for new in (term, term + 1))
+    transferred, drained = (asyncio.run(block_gap_before_term(url, new)) for new in (term, term + 1))
     with capsys.disabled():
         print(f" {transferred:.1f} s without a block for the annotation, {drained:.1f} s for the drain ", end="")
 
 
-def test_the_plug_of_the_writers_node_is_pulled(storm: RunningWorld) -> None:
+def test_world_survives_a_power_loss_of_the_sequencers_node(storm: RunningWorld) -> None:
     cluster = storm.namespace.cluster
-    with acting(storm) as traffic:
-        make_writer(storm, "edge")
+    with checked_traffic(storm) as traffic:
+        transfer_lease(storm, "edge")
         _, term = storm.writer()
         cluster.tool("fault", "kill", "node2")
         rest = others(storm, "edge")
         storm.wait("another one writes", lambda: writer_is(storm, *rest, after=term))
-        goes_on(storm, traffic)
+        wait_for_commit(storm, traffic)
         storm.wait(
             "it says who is away",
             lambda: "edge" in storm.namespace.condition("aw", "storm", "Degraded").get("message", ""),
@@ -178,45 +178,45 @@ def test_the_plug_of_the_writers_node_is_pulled(storm: RunningWorld) -> None:
         storm.wait("it is back", lambda: in_sync(storm.node("edge")))
 
 
-def test_a_roll_keeps_a_validator_whose_machine_takes_no_pods(storm: RunningWorld) -> None:
+def test_rollout_keeps_a_validator_on_a_cordoned_node_until_it_is_uncordoned(storm: RunningWorld) -> None:
     namespace, before = storm.namespace, storm.pod_identities()
 
     def progress() -> dict[str, str]:
         return namespace.condition("aw", "storm", "Progressing")
 
-    with acting(storm) as traffic:
+    with checked_traffic(storm) as traffic:
         namespace.cluster.kubectl("cordon", "node2")
         namespace.kubectl("annotate", "--overwrite", "aw", "storm", "agentworld.dev/restarted-at=cordoned")
         storm.wait("it says who stays", lambda: "edge goes on as it is" in progress().get("message", ""))
-        goes_on(storm, traffic)
+        wait_for_commit(storm, traffic)
         assert storm.pod_identities()["edge"] == before["edge"]
         namespace.cluster.kubectl("uncordon", "node2")
-        storm.wait("all is done", lambda: progress().get("status") == "False", seconds=2 * PATIENCE_SECONDS)
+        storm.wait("all is done", lambda: progress().get("status") == "False", seconds=2 * TIMEOUT_SECONDS)
         assert storm.pod_identities()["edge"] != before["edge"]
 
 
-def test_a_roll_goes_on_after_a_drained_machine_and_waits_for_one_that_is_lost(storm: RunningWorld) -> None:
+def test_rollout_completes_after_a_node_is_drained_or_temporarily_lost(storm: RunningWorld) -> None:
     cluster = storm.namespace.cluster
 
-    def new(before: dict[str, tuple[str, int]]) -> list[str]:
+    def replaced_pods(before: dict[str, tuple[str, int]]) -> list[str]:
         return [name for name, (uid, _) in storm.pod_identities().items() if uid != before[name][0]]
 
     def restart(word: str) -> dict[str, tuple[str, int]]:
         before = storm.pod_identities()
         storm.namespace.kubectl("annotate", "--overwrite", "aw", "storm", f"agentworld.dev/restarted-at={word}")
-        storm.wait("the first is replaced", lambda: bool(new(before)))
+        storm.wait("the first is replaced", lambda: bool(replaced_pods(before)))
         return before
 
     def is_over(before: dict[str, tuple[str, int]]) -> bool:
         is_rolling = storm.namespace.condition("aw", "storm", "Progressing").get("status") == "True"
-        return len(new(before)) == 4 and not is_rolling
+        return len(replaced_pods(before)) == 4 and not is_rolling
 
-    with acting(storm) as traffic:
+    with checked_traffic(storm) as traffic:
         before = restart("drained")
         cluster.kubectl("drain", "node2", "--pod-selector=agentworld.dev/world=storm", *DRAIN)
-        goes_on(storm, traffic)
+        wait_for_commit(storm, traffic)
         cluster.kubectl("uncordon", "node2")
-        storm.wait("all pods are replaced", lambda: is_over(before), seconds=2 * PATIENCE_SECONDS)
+        storm.wait("all pods are replaced", lambda: is_over(before), seconds=2 * TIMEOUT_SECONDS)
 
         before = restart("lost")
         cluster.tool("fault", "kill", "node2")
@@ -224,70 +224,70 @@ def test_a_roll_goes_on_after_a_drained_machine_and_waits_for_one_that_is_lost(s
             "it says who is away",
             lambda: "edge" in storm.namespace.condition("aw", "storm", "Degraded").get("message", ""),
         )
-        goes_on(storm, traffic)
+        wait_for_commit(storm, traffic)
         cluster.tool("up", "--nodes", "2")
-        storm.wait("all pods are replaced", lambda: is_over(before), seconds=2 * PATIENCE_SECONDS)
+        storm.wait("all pods are replaced", lambda: is_over(before), seconds=2 * TIMEOUT_SECONDS)
 
 
-def test_a_lease_edited_by_hand_is_explained_and_mended(storm: RunningWorld) -> None:
+def test_manually_edited_or_deleted_lease_is_reported_and_repaired(storm: RunningWorld) -> None:
     lease = f"{storm.name}-sequencer"
 
     def edit(**spec: object) -> None:
         storm.namespace.patch("lease", lease, spec)
 
-    with acting(storm) as traffic:
+    with checked_traffic(storm) as traffic:
         edit(renewTime="2099-01-01T00:00:00.000000Z", acquireTime="2099-01-01T00:00:00.000000Z")
-        goes_on(storm, traffic)
+        wait_for_commit(storm, traffic)
         term = storm.writer()[1]
         edit(leaseTransitions=0)
         storm.wait("a higher term", lambda: storm.writer()[1] > term)
-        goes_on(storm, traffic)
+        wait_for_commit(storm, traffic)
         term = storm.writer()[1]
         # Long enough for the operator to see the unknown holder. No validator waits longer than this for a lease.
         edit(holderIdentity="somebody", leaseDurationSeconds=4 * LEASE_SECONDS)
         storm.wait("a validator writes", lambda: writer_is(storm, *storm.validators(), after=term))
-        goes_on(storm, traffic)
+        wait_for_commit(storm, traffic)
         storm.wait("it says so", lambda: "somebody" in events(storm, "UnknownWriter"))
         term = storm.writer()[1]
         storm.namespace.kubectl("delete", "lease", lease)
         storm.wait("an event", lambda: bool(events(storm, "LeaseMadeAgain")))
         storm.wait("a higher term", lambda: writer_is(storm, *storm.validators(), after=term))
-        goes_on(storm, traffic)
+        wait_for_commit(storm, traffic)
     storm.wait("no complaint is left", lambda: not storm.namespace.is_true("aw", "storm", "Degraded"))
 
 
-def test_without_an_api_server_the_validators_propose_in_turn_until_it_is_back(
+def test_validators_rotate_the_proposer_during_an_api_server_outage(
     storm: RunningWorld, capsys: pytest.CaptureFixture[str]
 ) -> None:
     cluster, url = storm.namespace.cluster, storm.urls()[storm.writer()[0]]
     began = time.monotonic()
 
-    def passes(seconds: float) -> None:
+    def wait_elapsed(seconds: float) -> None:
         wait_until(f"{seconds:g} s", lambda: time.monotonic() - began > seconds, seconds=seconds + 5)
 
-    with acting(storm) as traffic:
-        with silent_api_server(cluster):
-            says = "LeaseUnreachable"
-            wait_until("the node says why", lambda: asyncio.run(verdict_at(url)) == says)
+    with checked_traffic(storm) as traffic:
+        with frozen_api_server(cluster):
+            expected_state = "LeaseUnreachable"
+            wait_until("the node says why", lambda: asyncio.run(consensus_state_at(url)) == expected_state)
             # The node reports the outage immediately, but holds the lease until its renew deadline.
-            passes(max(API_SERVER_SECONDS / 2, LEASE_SECONDS))
+            wait_elapsed(max(API_SERVER_SECONDS / 2, LEASE_SECONDS))
         try:
             ended = len(traffic.committed)
             # Require more actions than the block that was already in progress can hold.
-            went_on = wait_until("blocks", lambda: len(traffic.committed) > ended + BATCH)
-            passes(API_SERVER_SECONDS)
+            resumed_seconds = wait_until("blocks", lambda: len(traffic.committed) > ended + BATCH)
+            wait_elapsed(API_SERVER_SECONDS)
         finally:
             cluster.tool("up", "--nodes", "2")
-        back = goes_on(storm, traffic)
-        make_writer(storm, others(storm, storm.writer()[0])[0])
+        back = wait_for_commit(storm, traffic)
+        transfer_lease(storm, others(storm, storm.writer()[0])[0])
     storm.wait("it says that it moves", lambda: storm.namespace.is_true("aw", "storm", "Moving"))
     verify_status(storm, storm.gateway_url())
     with capsys.disabled():
-        print(f" goes on without an API server {went_on:.0f} s later, {back:.1f} s after it is back ", end="")
+        print(f" goes on without an API server {resumed_seconds:.0f} s later, {back:.1f} s after it is back ", end="")
 
 
 @contextmanager
-def silent_api_server(cluster: Cluster) -> Iterator[None]:
+def frozen_api_server(cluster: Cluster) -> Iterator[None]:
     """Freeze the API server, and kill it on exit. A hang and a refused connection are different faults."""
     cluster.tool("fault", "freeze", "kube-apiserver")
     try:
@@ -296,7 +296,7 @@ def silent_api_server(cluster: Cluster) -> Iterator[None]:
         cluster.tool("fault", "kill", "kube-apiserver")
 
 
-async def are_level(urls: Iterable[str]) -> bool:
+async def have_same_head(urls: Iterable[str]) -> bool:
     """Return whether all these nodes respond and have the same head block.
 
     The sync state is not enough: a node that has not heard of the last block still reports that it is in sync.
@@ -311,7 +311,7 @@ async def are_level(urls: Iterable[str]) -> bool:
     return len(heads) == 1
 
 
-async def verdict_at(url: str) -> str:
+async def consensus_state_at(url: str) -> str:
     """Return the ``consensus.state`` of a node's status, or "" if the node does not respond."""
     try:
         async with GatewayClient(url, patience=0, request_timeout=5) as client:

@@ -25,7 +25,7 @@ def versions(namespace: Namespace) -> dict[str, str]:
 
 
 @pytest.mark.long
-def test_an_idle_world_is_written_by_nobody(namespace: Namespace) -> None:
+def test_idle_world_causes_no_api_writes(namespace: Namespace) -> None:
     namespace.apply(world("still", validators={"replicas": 1}))
     still = RunningWorld(namespace, "still")
     still.wait_ready()

@@ -21,7 +21,7 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.util.clock import unix_ms
 from agentworld_core.messages import Revocation
 from agentworld_core.signing import Ed25519Signer, add_signature
-from tests.e2e.kube import PATIENCE_SECONDS, Namespace, RunningWorld, metrics, wait_until, world
+from tests.e2e.kube import TIMEOUT_SECONDS, Namespace, RunningWorld, metrics, wait_until, world
 from tests.e2e.test_world import act, verify
 from tests.e2e.traffic import Traffic, assert_each_once
 
@@ -37,13 +37,13 @@ REVOCATIONS = 50
 
 def rotate(aurora: RunningWorld, key: str = KEY) -> tuple[str, int]:
     """Request the next generation of a key. Return the currently active key id and the requested generation."""
-    found = aurora.namespace.get("awk", key)
-    generation = found["spec"].get("generation", 1) + 1
+    resource = aurora.namespace.get("awk", key)
+    generation = resource["spec"].get("generation", 1) + 1
     aurora.namespace.patch("awk", key, {"generation": generation})
-    return found["status"]["activeKeyId"], generation
+    return resource["status"]["activeKeyId"], generation
 
 
-def active(aurora: RunningWorld, key: str = KEY) -> str:
+def active_key_id(aurora: RunningWorld, key: str = KEY) -> str:
     """Return the active key id from the MembershipKey's status, or "" if it has none."""
     return str(aurora.namespace.status("awk", key).get("activeKeyId") or "")
 
@@ -54,16 +54,16 @@ def votes_without(aurora: RunningWorld, validator: str, key_id: str) -> bool:
     return bool(signing.get("voting")) and signing["active_key_id"] != key_id
 
 
-def test_a_rotation_loses_nothing_and_restarts_nothing(aurora: RunningWorld) -> None:
+def test_key_rotation_loses_no_actions_and_restarts_no_pods(aurora: RunningWorld) -> None:
     pods = aurora.pod_identities()
     epoch = aurora.status["directory"]["epoch"]
     url = aurora.gateway_url()
     with Traffic(url) as traffic:
         old, generation = rotate(aurora)
-        aurora.wait("a new key is active", lambda: active(aurora) not in ("", old))
+        aurora.wait("a new key is active", lambda: active_key_id(aurora) not in ("", old))
         aurora.wait(
             "the node signs with it",
-            lambda: aurora.node(KEY).get("signing", {}).get("active_key_id") == active(aurora),
+            lambda: aurora.node(KEY).get("signing", {}).get("active_key_id") == active_key_id(aurora),
         )
         seen = len(traffic.committed)
         aurora.wait("actions go on", lambda: len(traffic.committed) > seen)
@@ -77,11 +77,11 @@ def test_a_rotation_loses_nothing_and_restarts_nothing(aurora: RunningWorld) -> 
     asyncio.run(verify(url))
 
 
-def test_a_revoked_key_is_refused_by_all_nodes_within_seconds(
+def test_revoked_key_is_rejected_by_all_nodes_and_replaced(
     aurora: RunningWorld, capsys: pytest.CaptureFixture[str]
 ) -> None:
     key = "aurora-2"
-    victim = active(aurora, key)
+    victim = active_key_id(aurora, key)
     revoked = aurora.namespace.get("awk", key)["spec"].get("revoked", [])
     started = time.monotonic()
     aurora.namespace.patch("awk", key, {"revoked": [*revoked, {"keyId": victim, "reason": "stolen"}]})
@@ -94,7 +94,7 @@ def test_a_revoked_key_is_refused_by_all_nodes_within_seconds(
     took = time.monotonic() - started
     with capsys.disabled():
         print(f" revocation confirmed by all nodes after {took:.1f} s ")
-    aurora.wait("the key is replaced", lambda: active(aurora, key) not in ("", victim))
+    aurora.wait("the key is replaced", lambda: active_key_id(aurora, key) not in ("", victim))
     aurora.wait("it votes with another one", lambda: votes_without(aurora, key, victim))
 
     def converged() -> bool:
@@ -129,34 +129,36 @@ async def revoke(node: GatewayClient, key_id: str, governance: Ed25519Signer) ->
     await node.publish_revocation(add_signature(statement, governance))
 
 
-async def refuses(node: GatewayClient, key_id: str, after: int) -> None:
+async def wait_until_revoked(node: GatewayClient, key_id: str, after: int) -> None:
     """Wait until a node's audit log has an entry about the key after entry number ``after``."""
     while key_id not in [entry["about"].get("key_id") for entry in (await node.audit(after))[0]]:  # noqa: ASYNC110
         await asyncio.sleep(0.02)  # the audit log can only be polled
 
 
-async def spread(urls: Sequence[str], governance: Ed25519Signer) -> list[float]:
+async def measure_propagation(urls: Sequence[str], governance: Ed25519Signer) -> list[float]:
     """Revoke keys one by one, rotating through the nodes, and return the seconds each took to reach all nodes."""
     took = []
     async with AsyncExitStack() as stack:
-        nodes = [await stack.enter_async_context(GatewayClient(url, patience=PATIENCE_SECONDS)) for url in urls]
+        nodes = [await stack.enter_async_context(GatewayClient(url, patience=TIMEOUT_SECONDS)) for url in urls]
         for number in range(REVOCATIONS):
             key_id = keys.generate().key_id
             newest = [(await node.audit())[1] for node in nodes]
             began = time.monotonic()
             async with asyncio.timeout(CONFIRM_SECONDS):
                 await revoke(nodes[number % len(nodes)], key_id, governance)
-                await asyncio.gather(*(refuses(node, key_id, after) for node, after in zip(nodes, newest, strict=True)))
+                await asyncio.gather(
+                    *(wait_until_revoked(node, key_id, after) for node, after in zip(nodes, newest, strict=True))
+                )
             took.append(time.monotonic() - began)
     return took
 
 
 @pytest.mark.long
-def test_a_revocation_that_one_node_accepts_reaches_all_others(
+def test_revocation_submitted_to_one_node_reaches_all_others(
     aurora: RunningWorld, capsys: pytest.CaptureFixture[str]
 ) -> None:
     urls = list(aurora.urls(gateways=True).values())
-    took = sorted(asyncio.run(spread(urls, governance_key(aurora))))
+    took = sorted(asyncio.run(measure_propagation(urls, governance_key(aurora))))
     assert len(took) == REVOCATIONS
     median, slowest = took[len(took) // 2], took[-1]  # with 50 samples, the maximum is the 99th percentile
     with capsys.disabled():
@@ -165,29 +167,29 @@ def test_a_revocation_that_one_node_accepts_reaches_all_others(
         )
 
 
-def counted(aurora: RunningWorld, url: str) -> dict[str, float]:
+def wait_for_metrics(aurora: RunningWorld, url: str) -> dict[str, float]:
     """Return the metrics of a running node, retrying until it responds."""
-    found: dict[str, float] = {}
+    series: dict[str, float] = {}
 
     def has_answered() -> bool:
-        found.update(metrics(url))
-        return bool(found)
+        series.update(metrics(url))
+        return bool(series)
 
     aurora.wait(f"metrics of {url}", has_answered)
-    return found
+    return series
 
 
 @pytest.mark.long
-def test_a_node_that_was_away_refuses_a_key_revoked_meanwhile_before_its_first_vote(aurora: RunningWorld) -> None:
+def test_restarted_validator_learns_of_a_missed_revocation_before_its_first_vote(aurora: RunningWorld) -> None:
     writer, _ = aurora.writer()
     absent, robbed = [pod for pod in aurora.validators() if pod != writer][:2]
-    before, urls, victim = aurora.pod_identities()[absent], aurora.urls(), active(aurora, robbed)
-    known = counted(aurora, urls[writer])["agentworld_revoked_keys"]
+    before, urls, victim = aurora.pod_identities()[absent], aurora.urls(), active_key_id(aurora, robbed)
+    known = wait_for_metrics(aurora, urls[writer])["agentworld_revoked_keys"]
     aurora.namespace.kubectl("delete", "pod", absent, "--wait=false")
     aurora.wait("it is away", lambda: not metrics(urls[absent]))
 
     async def steal() -> None:
-        async with GatewayClient(urls[writer], patience=PATIENCE_SECONDS) as node:
+        async with GatewayClient(urls[writer], patience=TIMEOUT_SECONDS) as node:
             await revoke(node, victim, governance_key(aurora))
 
     asyncio.run(steal())
@@ -208,30 +210,32 @@ def test_a_node_that_was_away_refuses_a_key_revoked_meanwhile_before_its_first_v
         aurora.wait("its first vote", has_voted, pause=0.01)
 
     async def audited() -> list[dict[str, Any]]:
-        async with GatewayClient(url, patience=PATIENCE_SECONDS) as node:
+        async with GatewayClient(url, patience=TIMEOUT_SECONDS) as node:
             _, last = await node.audit()
             entries, _ = await node.audit(max(0, last - 64))
         return [entry for entry in entries if entry["about"].get("key_id") == victim]
 
     assert [entry["outcome"] for entry in asyncio.run(audited())] == ["applied"]
-    aurora.wait("the key is replaced", lambda: active(aurora, robbed) not in ("", victim))
+    aurora.wait("the key is replaced", lambda: active_key_id(aurora, robbed) not in ("", victim))
     aurora.wait("it votes with another one", lambda: votes_without(aurora, robbed, victim))
     aurora.wait_ready()
 
 
 def refused_votes(aurora: RunningWorld) -> dict[str, float]:
     """Return the counters of rejected votes of all validators, keyed by pod name and series."""
-    found = {}
+    counters = {}
     for name, url in aurora.urls().items():
         refused = {
-            series: n for series, n in counted(aurora, url).items() if "messages_refused" in series and "vote" in series
+            series: n
+            for series, n in wait_for_metrics(aurora, url).items()
+            if "messages_refused" in series and "vote" in series
         }
-        found |= {f"{name} {series}": n for series, n in refused.items()}
-    return found
+        counters |= {f"{name} {series}": n for series, n in refused.items()}
+    return counters
 
 
 @pytest.mark.long
-def test_every_validator_key_is_rotated_again_and_again_without_a_failed_action_or_vote(
+def test_all_validator_keys_are_rotated_repeatedly_without_a_failed_action_or_vote(
     aurora: RunningWorld, capsys: pytest.CaptureFixture[str]
 ) -> None:
     aurora.wait_ready()
@@ -240,21 +244,21 @@ def test_every_validator_key_is_rotated_again_and_again_without_a_failed_action_
 
     def all_rotated() -> bool:
         """Request the next rotation of each key that has finished its last one. Return whether all are done."""
-        for found in aurora.namespace.find("awk"):
-            name, rows = found["metadata"]["name"], found["status"].get("conditions", [])
+        for resource in aurora.namespace.find("awk"):
+            name, rows = resource["metadata"]["name"], resource["status"].get("conditions", [])
             rotating = next((row for row in rows if row["type"] == "Rotating"), {})
-            done = rotating.get("observedGeneration") == found["metadata"]["generation"]
+            done = rotating.get("observedGeneration") == resource["metadata"]["generation"]
             if name in left and done and rotating["reason"] in ("AsExpected", "Overlap"):
                 if left[name] == 0:
                     del left[name]
                 else:
-                    aurora.namespace.patch("awk", name, {"generation": found["spec"].get("generation", 1) + 1})
+                    aurora.namespace.patch("awk", name, {"generation": resource["spec"].get("generation", 1) + 1})
                     left[name] -= 1
         return not left
 
     url = aurora.gateway_url()
     with Traffic(url) as traffic:
-        took = aurora.wait("all keys are rotated", all_rotated, seconds=PATIENCE_SECONDS * (1 + ROTATIONS))
+        took = aurora.wait("all keys are rotated", all_rotated, seconds=TIMEOUT_SECONDS * (1 + ROTATIONS))
         seen = len(traffic.committed)
         aurora.wait("actions go on", lambda: len(traffic.committed) > seen)
     assert traffic.refused == []
@@ -287,21 +291,23 @@ STEPS: dict[str, Callable[[RunningWorld, int], Any]] = {
 @pytest.mark.parametrize(
     "step", [step if step == "directory submitted" else pytest.param(step, marks=pytest.mark.long) for step in STEPS]
 )
-def test_an_operator_killed_at_any_step_finishes_the_rotation(aurora: RunningWorld, step: str) -> None:
-    made = [row["generation"] for row in aurora.namespace.status("awk", KEY).get("keys", [])]
-    old, asked = rotate(aurora)
-    generation = max(asked, max(made, default=0) + 1)  # the replacement of a revoked key has used up a generation
+def test_rotation_completes_when_the_operator_is_killed_at_any_step(aurora: RunningWorld, step: str) -> None:
+    generations = [row["generation"] for row in aurora.namespace.status("awk", KEY).get("keys", [])]
+    old, requested = rotate(aurora)
+    generation = max(
+        requested, max(generations, default=0) + 1
+    )  # the replacement of a revoked key has used up a generation
     wait_until(step, lambda: bool(STEPS[step](aurora, generation)), explain=aurora.namespace.explain)
     aurora.namespace.cluster.kill_operator()
     aurora.wait("the rotation ends", lambda: state_of(aurora, generation) == "Active")
     aurora.wait(
         "the node signs with the new key",
-        lambda: aurora.node(KEY).get("signing", {}).get("active_key_id") == active(aurora) != old,
+        lambda: aurora.node(KEY).get("signing", {}).get("active_key_id") == active_key_id(aurora) != old,
     )
     asyncio.run(act(aurora.gateway_url()))
 
 
-def test_a_broken_key_of_ones_own_is_named_and_changes_nothing(namespace: Namespace) -> None:
+def test_invalid_user_supplied_key_is_reported_with_the_name_of_its_secret(namespace: Namespace) -> None:
     secret = {
         "apiVersion": "v1",
         "kind": "Secret",

@@ -16,8 +16,8 @@ from agentworld_client import keys
 from agentworld_core.planning.topology import NEW_WORLD
 from agentworld_core.signing import Ed25519Signer
 from tests.e2e.kube import (
-    PATIENCE_SECONDS,
     REPOSITORY,
+    TIMEOUT_SECONDS,
     TOOL,
     Body,
     Namespace,
@@ -26,7 +26,7 @@ from tests.e2e.kube import (
     metrics,
     world,
 )
-from tests.e2e.test_keys import active, rotate
+from tests.e2e.test_keys import active_key_id, rotate
 from tests.e2e.test_observers import root_at
 from tests.e2e.test_world import act, height_at, verify
 
@@ -35,25 +35,25 @@ BLOCKS = int(os.environ.get("E2E_BLOCKS", "600"))
 
 
 @pytest.mark.long
-def test_a_governance_key_is_rotated_and_its_successor_governs(aurora: RunningWorld) -> None:
+def test_rotated_governance_key_signs_the_next_directory(aurora: RunningWorld) -> None:
     name = "aurora-governance"
     old, generation = rotate(aurora, name)
 
     def rotated() -> bool:
         rows = {row["generation"]: row["state"] for row in aurora.namespace.status("awk", name).get("keys", [])}
-        return rows.get(generation) == "Active" and active(aurora, name) != old
+        return rows.get(generation) == "Active" and active_key_id(aurora, name) != old
 
     aurora.wait("the new governance key is active", rotated)
-    before = active(aurora, "aurora-3")
+    before = active_key_id(aurora, "aurora-3")
     rotate(aurora, "aurora-3")
-    aurora.wait("a directory that it signed", lambda: active(aurora, "aurora-3") not in ("", before))
+    aurora.wait("a directory that it signed", lambda: active_key_id(aurora, "aurora-3") not in ("", before))
     url = aurora.gateway_url()
     asyncio.run(act(url))
     asyncio.run(verify(url))
 
 
 @pytest.mark.long
-def test_a_hand_made_validator_joins_and_leaves_the_directory_before_its_pod_goes(aurora: RunningWorld) -> None:
+def test_user_created_validator_joins_and_leaves_the_directory(aurora: RunningWorld) -> None:
     namespace = aurora.namespace
     hand = {
         "apiVersion": "agentworld.dev/v1alpha1",
@@ -73,7 +73,7 @@ def test_a_hand_made_validator_joins_and_leaves_the_directory_before_its_pod_goe
 
 
 @pytest.mark.long
-def test_a_validator_that_only_stores_is_no_member_and_holds_the_world(aurora: RunningWorld) -> None:
+def test_storage_only_validator_holds_the_blocks_without_joining_the_directory(aurora: RunningWorld) -> None:
     namespace, epoch = aurora.namespace, aurora.status["directory"]["epoch"]
     store = {
         "apiVersion": "agentworld.dev/v1alpha1",
@@ -105,7 +105,7 @@ async def grow(url: str, height: int) -> None:
 
 
 @pytest.mark.long
-def test_a_fifth_validator_of_a_long_world_begins_at_a_snapshot_and_votes(
+def test_fifth_validator_of_a_long_world_starts_from_a_snapshot_and_votes(
     namespace: Namespace, capsys: pytest.CaptureFixture[str]
 ) -> None:
     # Build the chain with one validator, which is several times faster than four that share this machine's CPUs.
@@ -117,14 +117,16 @@ def test_a_fifth_validator_of_a_long_world_begins_at_a_snapshot_and_votes(
     asyncio.run(grow(url, BLOCKS))
     grown = time.monotonic() - began
 
-    def is_whole(pod: str) -> bool:
+    def has_full_history(pod: str) -> bool:
         node = long.node(pod)
         return in_sync(node) and node["storage"]["missing"] == 0
 
     namespace.kubectl("scale", "aw/long", "--replicas=4")
     long.wait("four vote", lambda: long.status["validators"].get("summary") == "4/4")
     long.wait(
-        "they have the history", lambda: all(map(is_whole, long.validators())), seconds=PATIENCE_SECONDS + BLOCKS / 10
+        "they have the history",
+        lambda: all(map(has_full_history, long.validators())),
+        seconds=TIMEOUT_SECONDS + BLOCKS / 10,
     )
 
     def has_voted() -> bool:
@@ -143,7 +145,7 @@ def test_a_fifth_validator_of_a_long_world_begins_at_a_snapshot_and_votes(
         print(f" {BLOCKS} blocks in {grown:.0f} s; a fifth validator votes after {took:.1f} s ", end="")
 
 
-class People:
+class KeyHolders:
     """Administrators who keep governance keys outside the cluster and run the commands of docs/governance.md."""
 
     def __init__(self, namespace: Namespace, folder: Path):
@@ -162,7 +164,7 @@ class People:
         """Return the first shell block of the page that contains ``command``."""
         return next(block for block in self._blocks if command in block)
 
-    def type(self, script: str, *, gateway: str = "") -> None:
+    def run_script(self, script: str, *, gateway: str = "") -> None:
         """Run a bash script with AGENTWORLD_GATEWAY set to ``gateway``, and assert that it succeeds."""
         environment = {**self._environment, "AGENTWORLD_GATEWAY": gateway}
         command = ["bash", "-euo", "pipefail", "-c", script]
@@ -172,7 +174,7 @@ class People:
     def key(self, name: str) -> Ed25519Signer:
         """Return an administrator's key, generating it on first use."""
         if not (self._folder / f"{name}.pem").exists():
-            self.type(f"agentworld keys generate {name}.pem")
+            self.run_script(f"agentworld keys generate {name}.pem")
         return keys.load(self._folder / f"{name}.pem")
 
 
@@ -187,43 +189,43 @@ def governance_key(name: str, public_key: bytes, **spec: object) -> Body:
     }
 
 
-def missing(aurora: RunningWorld) -> str:
+def missing_signatures(aurora: RunningWorld) -> str:
     """Return the World's message about missing signatures without its remedy, or "" if none are missing."""
     row = aurora.namespace.condition("aw", "aurora", "Degraded")
     return row["message"].partition(". Next: ")[0] if row.get("reason") == "SignaturesMissing" else ""
 
 
 @pytest.mark.long
-def test_two_of_three_people_govern_with_keys_that_are_never_in_the_cluster(
+def test_two_of_three_offline_governance_keys_sign_genesis_directory_and_revocation(
     namespace: Namespace, tmp_path: Path
 ) -> None:
-    people, names = People(namespace, tmp_path), ("ada", "bob", "eve")
+    holders, names = KeyHolders(namespace, tmp_path), ("ada", "bob", "eve")
     governance = {"keys": list(names), "threshold": 2}
-    members = [governance_key(name, people.key(name).public_key) for name in names]
+    members = [governance_key(name, holders.key(name).public_key) for name in names]
     namespace.apply(*members, world("aurora", validators={"replicas": 1}, governance=governance))
     aurora = RunningWorld(namespace, "aurora")
-    aurora.wait("the genesis waits", lambda: "2 more of" in missing(aurora))
-    in_place = people.documented("kubectl patch configmap aurora-unsigned")
+    aurora.wait("the genesis waits", lambda: "2 more of" in missing_signatures(aurora))
+    in_place = holders.documented("kubectl patch configmap aurora-unsigned")
     for name in names:
-        before = missing(aurora)
-        people.type(in_place.replace("directory-2", "genesis").replace("ada.pem", f"{name}.pem"))
-        aurora.wait("the signature counts", lambda before=before: missing(aurora) != before)
+        before = missing_signatures(aurora)
+        holders.run_script(in_place.replace("directory-2", "genesis").replace("ada.pem", f"{name}.pem"))
+        aurora.wait("the signature counts", lambda before=before: missing_signatures(aurora) != before)
     aurora.wait_ready()
 
     # Rotate eve's key. The other two sign separate copies of the directory, which are submitted together.
-    namespace.apply(governance_key("eve", people.key("new").public_key, generation=2))
-    aurora.wait("the directory waits", lambda: "directory epoch 2" in missing(aurora))
+    namespace.apply(governance_key("eve", holders.key("new").public_key, generation=2))
+    aurora.wait("the directory waits", lambda: "directory epoch 2" in missing_signatures(aurora))
     node = aurora.urls()["aurora-0"]
-    take, apart = in_place.splitlines()[0], people.documented("governance submit directory-2.cbor copy.cbor")
+    take, apart = in_place.splitlines()[0], holders.documented("governance submit directory-2.cbor copy.cbor")
     apart = apart.replace("eve", "bob")
-    people.type(f"{take}\ncp directory-2.cbor copy.cbor\n{apart}", gateway=node)
+    holders.run_script(f"{take}\ncp directory-2.cbor copy.cbor\n{apart}", gateway=node)
     aurora.wait("it is in force", lambda: aurora.status["directory"]["epoch"] == 2)
 
     # The new key is valid: it co-signs the revocation of the old one.
-    old = people.key("eve").key_id
+    old = holders.key("eve").key_id
     prepare = f"agentworld governance prepare revoke {old} --reason lost --out old.cbor"
     sign = [f"agentworld governance sign old.cbor --key {name}.pem" for name in ("bob", "new")]
-    people.type("\n".join([prepare, *sign, "agentworld governance submit old.cbor"]), gateway=node)
+    holders.run_script("\n".join([prepare, *sign, "agentworld governance submit old.cbor"]), gateway=node)
     aurora.wait("it is revoked", lambda: aurora.node("aurora-0").get("revocations", {}).get("key_ids") == [old])
     private = [item["metadata"]["name"] for item in namespace.find("secrets") if "private.pem" in item["data"]]
     assert private == ["aurora-0-g1"]

@@ -13,9 +13,9 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent
 from agentworld_core.signing import Ed25519Signer
 from tests.counter import activate_counter, total
-from tests.e2e.counter import COUNTER, make_counter
-from tests.e2e.kube import PATIENCE_SECONDS, Namespace, RunningWorld, world
-from tests.e2e.test_keys import active
+from tests.e2e.counter import COUNTER, create_counter_configmap
+from tests.e2e.kube import TIMEOUT_SECONDS, Namespace, RunningWorld, world
+from tests.e2e.test_keys import active_key_id
 from tests.e2e.test_world import verify_status
 from tests.e2e.traffic import Traffic, assert_each_once, commit
 
@@ -26,7 +26,7 @@ def governance_key(aurora: RunningWorld, folder: Path) -> Ed25519Signer:
     """Load the active governance key from its Secret, as an administrator with read access would."""
     name = "aurora-governance"
     rows = aurora.namespace.status("awk", name)["keys"]
-    generation = next(row["generation"] for row in rows if row["keyId"] == active(aurora, name))
+    generation = next(row["generation"] for row in rows if row["keyId"] == active_key_id(aurora, name))
     secret = aurora.namespace.get("secret", f"{name}-g{generation}")
     path = folder / "governance.pem"
     path.touch(mode=0o600)
@@ -36,7 +36,7 @@ def governance_key(aurora: RunningWorld, folder: Path) -> Ed25519Signer:
 
 async def add(url: str) -> list[str]:
     """Have a new agent increment the counter ADDS times, and return the ids of the committed actions."""
-    async with GatewayClient(url, patience=PATIENCE_SECONDS) as client:
+    async with GatewayClient(url, patience=TIMEOUT_SECONDS) as client:
         signer = keys.generate()
         agent = Agent(signer, world_id=(await client.genesis()).world_id, actor_id=f"adder-{signer.key_id[:12]}")
         actions = [agent.act("agent.register", {"position": [0, 0]})]
@@ -44,38 +44,36 @@ async def add(url: str) -> list[str]:
         return await commit(client, actions)
 
 
-def test_the_module_of_the_genesis_runs_and_is_upgraded_while_actions_flow(
-    aurora: RunningWorld, tmp_path: Path
-) -> None:
+def test_genesis_module_runs_and_is_upgraded_under_traffic(aurora: RunningWorld, tmp_path: Path) -> None:
     signer = governance_key(aurora, tmp_path)
     url = aurora.gateway_url()
     with Traffic(url) as traffic:
-        promised = asyncio.run(add(url))
+        acknowledged = asyncio.run(add(url))
         asyncio.run(activate_counter(url, signer, "1.1.0"))
-        promised += asyncio.run(add(url))
+        acknowledged += asyncio.run(add(url))
     assert asyncio.run(total(url)) == [2 * ADDS, 2 * ADDS]
-    assert_each_once(url, [*traffic.committed, *promised])
+    assert_each_once(url, [*traffic.committed, *acknowledged])
     assert verify_status(aurora, url).genesis_hash == aurora.status["genesisHash"]
     aurora.wait_ready()
 
 
 @pytest.mark.long
-def test_a_world_waits_for_its_modules_and_says_for_what(namespace: Namespace) -> None:
+def test_world_reports_a_missing_or_invalid_module_and_starts_once_it_is_fixed(namespace: Namespace) -> None:
     namespace.apply(world("late", validators={"replicas": 1}, genesis={"modules": [COUNTER]}))
     running = RunningWorld(namespace, "late")
 
-    def said() -> str:
+    def initialized_message() -> str:
         return str(namespace.condition("aw", "late", "Initialized").get("message"))
 
-    running.wait("the missing ConfigMap is named", lambda: "there is no such ConfigMap" in said())
-    assert "spec.genesis.modules[0].artifact.configMapKeyRef.name" in said()
+    running.wait("the missing ConfigMap is named", lambda: "there is no such ConfigMap" in initialized_message())
+    assert "spec.genesis.modules[0].artifact.configMapKeyRef.name" in initialized_message()
     assert namespace.condition("aw", "late", "Ready")["reason"] == "InvalidGenesis"
     assert namespace.find("pods") == []
 
     namespace.kubectl("create", "configmap", "counter", "--from-literal=counter.wasm=text")
-    running.wait("the wrong one is judged", lambda: "has no manifest beside it" in said())
+    running.wait("the wrong one is judged", lambda: "has no manifest beside it" in initialized_message())
     namespace.kubectl("delete", "configmap", "counter")
-    make_counter(namespace)
+    create_counter_configmap(namespace)
     running.wait_ready()
     url = running.gateway_url()
     asyncio.run(add(url))

@@ -11,7 +11,7 @@ import pytest
 
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.status import NodeStatus
-from tests.e2e.kube import PATIENCE_SECONDS, Body, Refused, RunningWorld, in_sync
+from tests.e2e.kube import TIMEOUT_SECONDS, Body, CommandFailed, RunningWorld, in_sync
 from tests.e2e.test_world import act
 
 
@@ -23,15 +23,15 @@ def observe(world: RunningWorld) -> Body:
     status = world.status
     origin = ["--world", world.name, "--genesis-hash", status["genesisHash"], "--peer", status["observers"]["address"]]
     command = [sys.executable, "-m", "agentworld_node", "observe", *origin, "--once", "--output", "json"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_SECONDS, check=False)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_SECONDS, check=False)
     if done.returncode != 0:
-        raise Refused(done.stderr)
+        raise CommandFailed(done.stderr)
     return dict(json.loads(done.stdout))
 
 
 async def root_at(url: str) -> str:
     """Return the state root of a node's head block."""
-    async with GatewayClient(url, patience=PATIENCE_SECONDS) as client:
+    async with GatewayClient(url, patience=TIMEOUT_SECONDS) as client:
         return NodeStatus.from_json(await client.status()).head.state_root
 
 
@@ -41,7 +41,7 @@ def shows_head(world: RunningWorld, url: str) -> bool:
 
 
 @pytest.mark.long
-def test_a_world_is_watched_from_outside_and_a_lost_disk_is_filled_again(aurora: RunningWorld) -> None:
+def test_outside_observer_sees_the_head_and_a_validator_recovers_from_volume_loss(aurora: RunningWorld) -> None:
     namespace, url = aurora.namespace, aurora.gateway_url()
     namespace.patch("aw", "aurora", {"observers": {"replicas": 1, "service": {"type": "NodePort"}}})
     aurora.wait("observers have an address", lambda: "address" in aurora.status.get("observers", {}))

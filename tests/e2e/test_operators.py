@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.e2e.kube import Cluster, RunningWorld, four_validators, signal_pod, signal_process
-from tests.e2e.test_faults import acting, goes_on
+from tests.e2e.test_faults import checked_traffic, wait_for_commit
 
 pytestmark = pytest.mark.long
 
@@ -29,9 +29,9 @@ def leader(pair: RunningWorld) -> str:
     return next((name for name in names if name in holder), "")
 
 
-def test_a_leader_that_is_frozen_and_wakes_changes_nothing_and_neither_does_a_newer_chart(pair: RunningWorld) -> None:
+def test_operator_failover_and_chart_upgrade_restart_no_pods_and_fail_no_actions(pair: RunningWorld) -> None:
     cluster = pair.namespace.cluster
-    with acting(pair) as traffic:
+    with checked_traffic(pair) as traffic:
         frozen = leader(pair)
         (pod,) = [item for item in cluster.operator_pods() if item["metadata"]["name"] == frozen]
         stopped = signal_pod(pod, signal.SIGSTOP)
@@ -41,7 +41,7 @@ def test_a_leader_that_is_frozen_and_wakes_changes_nothing_and_neither_does_a_ne
         before = pair.pod_identities()
         for process in stopped:
             signal_process(process, signal.SIGCONT)
-        goes_on(pair, traffic)
+        wait_for_commit(pair, traffic)
         cluster.install("operator.replicas=2", "operator.podAnnotations.newer=chart")
         pair.wait("a new one works", lambda: leader(pair) not in ("", frozen))
         pair.namespace.patch("aw", "pair", {"validators": {"replicas": 4}})

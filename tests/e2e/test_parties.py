@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from agentworld_node.supervisor.world_dir import WorldDir
-from tests.e2e.kube import PATIENCE_SECONDS, Namespace, RunningWorld, world
+from tests.e2e.kube import TIMEOUT_SECONDS, Namespace, RunningWorld, world
 from tests.e2e.traffic import Traffic, assert_each_once
 from tests.integration import parties
 from tests.integration.blackbox.machines import run
@@ -56,7 +56,7 @@ class Host(parties.Host):
         run(*self._there, "ip", "-batch", "-", text="\n".join(steps) + "\n")
 
 
-class Shared:
+class SharedWorld:
     """The parties of the shared world. ``agents`` lists the agents whose registration was acknowledged."""
 
     def __init__(self, namespace: Namespace, hosts: list[Host], node_ip: str):
@@ -67,21 +67,23 @@ class Shared:
     def does(self, host: Host, *words: object) -> dict:
         return asyncio.run(host.does(*words))
 
-    def shows(self, what: str, check: Callable[[dict], object]) -> None:
+    def wait_status(self, what: str, check: Callable[[dict], object]) -> None:
         """Wait until ``check`` accepts the World's status."""
         self.own.wait(what, lambda: bool(check(self.own.status)), pause=1)
 
-    def all_vote(self, count: int) -> None:
+    def wait_all_vote(self, count: int) -> None:
         """Wait until the World is Ready and reports ``count`` of ``count`` votes."""
         votes = f"{count}/{count}"
-        self.shows(f"{votes} vote", lambda now: (now["phase"], now["validators"].get("votes")) == ("Ready", votes))
+        self.wait_status(
+            f"{votes} vote", lambda now: (now["phase"], now["validators"].get("votes")) == ("Ready", votes)
+        )
 
     def found(self) -> None:
         """Found the world from the cards of the World and three hosts, then pin the genesis hash in the World."""
         ada, *others = founders = self.hosts[:3]
         join = {"addresses": [f"{self.node_ip}:{NODE_PORT}"], "service": {"type": "NodePort"}}
         self.namespace.apply(world(NAME, worldId="shared", join=join))
-        self.shows("a card", lambda now: "card" in now)
+        self.wait_status("a card", lambda now: "card" in now)
 
         async def meet() -> None:
             cards = await asyncio.gather(*(one.does("card", one.name, "--address", one.address) for one in founders))
@@ -95,7 +97,7 @@ class Shared:
         self.invitation = self.does(ada, "invite")
         pinned = {"genesisHash": self.invitation["genesis_hash"], "peers": self.invitation["peers"]}
         self.namespace.patch("aw", NAME, {"join": pinned})
-        self.all_vote(4)
+        self.wait_all_vote(4)
 
     def act(self, *hosts: Host) -> None:
         """Commit one action through each of these hosts, and one through the cluster's gateway."""
@@ -120,25 +122,25 @@ class Shared:
         self.does(first, "governance", "sign", file)
         self.does(first, "governance", "submit", file)
         pattern = re.compile(rf"\({reason}\) waits for signatures(?:(?!waits for).)*? Next: kubectl ([^;]*)")
-        found = []
+        matches = []
 
-        def is_told() -> bool:
-            found.append(pattern.search(self.namespace.condition("aw", NAME, "Progressing")["message"]))
-            return found[-1] is not None
+        def has_command() -> bool:
+            matches.append(pattern.search(self.namespace.condition("aw", NAME, "Progressing")["message"]))
+            return matches[-1] is not None
 
-        self.own.wait(f"{reason} waits", is_told, pause=1)
-        assert reason in self.namespace.cluster.kubectl(*found[-1][1].split(), given="")
+        self.own.wait(f"{reason} waits", has_command, pause=1)
+        assert reason in self.namespace.cluster.kubectl(*matches[-1][1].split(), stdin="")
         asyncio.run(second.signs(reason))
 
     def await_roll(self) -> None:
         """Wait until the World's validator runs the image tagged ``second`` and all four validators vote."""
 
-        def has_it() -> bool:
+        def has_new_image() -> bool:
             pod = self.namespace.get("pod", f"{NAME}-0")
             return pod["spec"]["containers"][0]["image"].endswith(":second")
 
-        self.own.wait("its turn has come", has_it, seconds=4 * PATIENCE_SECONDS, pause=3)
-        self.all_vote(4)
+        self.own.wait("its turn has come", has_new_image, seconds=4 * TIMEOUT_SECONDS, pause=3)
+        self.wait_all_vote(4)
 
     def verify(self, *hosts: Host) -> None:
         """Replay the world at these hosts and at the cluster, and check that each has every acknowledged action."""
@@ -159,7 +161,7 @@ class Shared:
 
 
 @pytest.fixture
-def shared(namespace: Namespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Shared]:
+def shared(namespace: Namespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[SharedWorld]:
     if namespace.cluster.provider != "local":
         pytest.skip("hosts can join only the local provider's network; run `CLUSTER_PROVIDER=local make e2e` as root")
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)  # for the kubectl plugin
@@ -168,7 +170,7 @@ def shared(namespace: Namespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     with ExitStack() as stack:
         names = ("ada", "bo", "cy", "di")
         hosts = [Host(name, number, tmp_path, node_ip=node_ip, stack=stack) for number, name in enumerate(names)]
-        yield Shared(namespace, hosts, node_ip)
+        yield SharedWorld(namespace, hosts, node_ip)
     for log in sorted(tmp_path.glob("*/agentworld/*/supervisor.log")):
         print(f"\n=== {log}\n{log.read_text()[-2000:]}")
     # The next test needs the node port.
@@ -176,7 +178,7 @@ def shared(namespace: Namespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     namespace.kubectl("delete", "service", f"{NAME}-0-p2p", "--ignore-not-found")
 
 
-def test_a_world_is_one_party_among_machines(shared: Shared) -> None:
+def test_world_as_a_party_founds_rotates_its_key_and_signs_admission_and_removal(shared: SharedWorld) -> None:
     (ada, bo, cy, di), namespace = shared.hosts, shared.namespace
     shared.found()
     pods = shared.own.pod_identities()
@@ -193,11 +195,11 @@ def test_a_world_is_one_party_among_machines(shared: Shared) -> None:
     shared.own.wait("it signs with a new key, which nobody has signed for by hand", signs_with_another, pause=1)
 
     shared.decide(["admit", di.folder / "di.card"], "admit di", ada, bo)
-    shared.all_vote(5)
+    shared.wait_all_vote(5)
     shared.act(di)
 
     shared.decide(["remove", "cy"], "remove cy", bo, di)
-    shared.all_vote(4)
+    shared.wait_all_vote(4)
     assert [row["name"] for row in shared.own.status["parties"]] == ["ada", "bo", "di", NAME]
     shared.act(ada)
     shared.verify(*shared.hosts)
@@ -205,7 +207,7 @@ def test_a_world_is_one_party_among_machines(shared: Shared) -> None:
 
 
 @pytest.mark.long
-def test_a_party_is_rolled_in_its_turn_and_drained_unless_the_quorum_needs_it(shared: Shared) -> None:
+def test_party_is_rolled_or_drainable_only_while_the_quorum_does_not_need_it(shared: SharedWorld) -> None:
     (ada, bo, cy, _), namespace, pod = shared.hosts, shared.namespace, f"{NAME}-0"
     namespace.cluster.tool("image", "--tag", "second", "--load", "node")
     shared.found()
@@ -233,7 +235,7 @@ def test_a_party_is_rolled_in_its_turn_and_drained_unless_the_quorum_needs_it(sh
 
 @pytest.mark.long
 @pytest.mark.timeout(3600 + AWAY_SECONDS)
-def test_the_world_outlasts_a_cheat_the_upgrades_of_all_and_a_long_absence(shared: Shared) -> None:
+def test_shared_world_survives_equivocation_upgrades_of_all_parties_and_a_long_absence(shared: SharedWorld) -> None:
     ada, bo, cy, di = shared.hosts
     shared.namespace.cluster.tool("image", "--tag", "second", "--load", "node")
     for host in shared.hosts:
@@ -241,13 +243,13 @@ def test_the_world_outlasts_a_cheat_the_upgrades_of_all_and_a_long_absence(share
     shared.found()
     shared.does(di, "join", shared.invitation["invitation"], "--as", di.name, "--address", di.address, "--detach")
     shared.decide(["admit", di.folder / "di.card"], "admit di", ada, bo)
-    shared.all_vote(5)
+    shared.wait_all_vote(5)
     shared.act(*shared.hosts)
 
     shared.does(cy, "down")
     asyncio.run(parties.vote_twice(cy, ada))
     shared.decide(["remove", "cy"], "remove cy", bo, di)
-    shared.all_vote(4)
+    shared.wait_all_vote(4)
 
     for host, other in ((ada, bo), (bo, di), (di, ada)):
         shared.does(host, "down")
@@ -265,7 +267,7 @@ def test_the_world_outlasts_a_cheat_the_upgrades_of_all_and_a_long_absence(share
         shared.act(ada, di)
         time.sleep(20)
     shared.does(bo, "up", "--detach")
-    shared.all_vote(4)
+    shared.wait_all_vote(4)
     shared.does(ada, "down")  # the next block now needs the vote of the host that returned
     shared.act(bo)
     shared.does(ada, "up", "--detach")

@@ -51,7 +51,7 @@ def wait_for_output(namespace: Namespace, command: str, shown: str) -> str:
     return output
 
 
-def test_the_readme_creates_a_world_and_rotates_and_revokes_a_key(namespace: Namespace) -> None:
+def test_readme_commands_create_a_world_and_rotate_and_revoke_a_key(namespace: Namespace) -> None:
     aurora = RunningWorld(namespace, "aurora")
     run_commands(namespace, "Create a world")
     assert namespace.is_true("world", "aurora", "Ready")

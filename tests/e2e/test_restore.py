@@ -34,14 +34,14 @@ def doomed() -> Iterator[Cluster]:
         cluster.tool("down", "--purge")
 
 
-def outside(cluster: Cluster) -> str:
+def host_address(cluster: Cluster) -> str:
     """Return the IP address at which the cluster's pods reach this machine."""
     nodes = json.loads(cluster.kubectl("get", "nodes", "-o", "json"))["items"]
     addresses = {row["type"]: row["address"] for row in nodes[0]["status"]["addresses"]}
     return str(addresses["InternalIP"]).rpartition(".")[0] + ".1"
 
 
-def store(host: str, **more: str) -> Body:
+def bucket_spec(host: str, **more: str) -> Body:
     """Return the spec of the test's S3 bucket, served at ``host``."""
     return {"bucket": "worlds", "endpoint": f"http://{host}:{PORT}", "secretRef": {"name": "s3"}, **more}
 
@@ -57,14 +57,14 @@ def manifest(bucket: Body, recipient: str, **spec: Any) -> Body:
     return world("harbor", validators={"replicas": 4}, storage=storage, backup={"recipients": [recipient]}, **spec)
 
 
-def test_a_world_comes_back_from_its_bucket_after_its_cluster_is_lost(doomed: Cluster, tmp_path: Path) -> None:
+def test_world_is_restored_from_its_bucket_after_the_cluster_is_lost(doomed: Cluster, tmp_path: Path) -> None:
     identity, harbor = pyrage.x25519.Identity.generate(), Namespace(doomed, "harbor")
     recipient, running = str(identity.to_public()), RunningWorld(harbor, "harbor")
 
-    host = outside(doomed)
+    host = host_address(doomed)
     with serving(tmp_path, PORT, host=host):
         harbor.create()
-        harbor.apply(SECRET, manifest(store(host), recipient))
+        harbor.apply(SECRET, manifest(bucket_spec(host), recipient))
         running.wait_ready()
         for _ in range(10):
             asyncio.run(act(running.gateway_url(), 2))
@@ -78,11 +78,11 @@ def test_a_world_comes_back_from_its_bucket_after_its_cluster_is_lost(doomed: Cl
         doomed.tool("down", "--purge")
 
     doomed.start()
-    host = outside(doomed)
+    host = host_address(doomed)
     with serving(tmp_path, PORT, host=host):
-        restore = {"from": store(host), "height": height, "identityRef": {"name": "key"}}
+        restore = {"from": bucket_spec(host), "height": height, "identityRef": {"name": "key"}}
         harbor.create()
-        harbor.apply(SECRET, manifest(store(host, prefix="second"), recipient, restore=restore))
+        harbor.apply(SECRET, manifest(bucket_spec(host, prefix="second"), recipient, restore=restore))
         running.wait(
             "it says what is missing",
             lambda: "no Secret key" in harbor.condition("aw", "harbor", "Ready").get("message", ""),
@@ -90,7 +90,7 @@ def test_a_world_comes_back_from_its_bucket_after_its_cluster_is_lost(doomed: Cl
         secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "key"}}
         harbor.apply({**secret, "stringData": {"key.txt": str(identity)}})
         is_ready = partial(harbor.is_true, "aw", "harbor", "Ready")
-        assert running.wait_killing("World is Ready", is_ready, kinds="secrets,configmaps,pods") > 0
+        assert running.wait_killing_operator("World is Ready", is_ready, kinds="secrets,configmaps,pods") > 0
         running.wait_ready()
         # Validators vote once they have the latest snapshot and the blocks after it. Older blocks are backfilled later.
         running.wait("everybody has all blocks again", lambda: running.status["storage"]["holders"] == 5)

@@ -11,8 +11,8 @@ import pytest
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.keys import generate
 from agentworld_core.ids import peer_id_of
-from tests.e2e.kube import PATIENCE_SECONDS, Cluster, Namespace, RunningWorld, four_validators, world
-from tests.e2e.test_faults import acting, goes_on
+from tests.e2e.kube import TIMEOUT_SECONDS, Cluster, Namespace, RunningWorld, four_validators, world
+from tests.e2e.test_faults import checked_traffic, wait_for_commit
 
 pytestmark = pytest.mark.long
 
@@ -36,33 +36,33 @@ def is_rolled(tide: RunningWorld, before: set[str]) -> bool:
 
 def wait_rolled(tide: RunningWorld, before: set[str]) -> float:
     """Wait until the rollout is complete, and return the elapsed seconds."""
-    return tide.wait("all pods are replaced", lambda: is_rolled(tide, before), seconds=2 * PATIENCE_SECONDS)
+    return tide.wait("all pods are replaced", lambda: is_rolled(tide, before), seconds=2 * TIMEOUT_SECONDS)
 
 
-async def longest_silence(url: str, after: int) -> float:
+async def longest_block_gap(url: str, after: int) -> float:
     """Return the longest gap in seconds between the timestamps of consecutive blocks, from height ``after`` on."""
     times: list[int] = []
-    async with GatewayClient(url, patience=PATIENCE_SECONDS) as client:
+    async with GatewayClient(url, patience=TIMEOUT_SECONDS) as client:
         while bundles := await client.blocks(after + len(times)):
             times += [bundle.block.timestamp_ms for bundle in bundles]
     return max(later - earlier for earlier, later in itertools.pairwise(times)) / 1000
 
 
-def test_images_resources_an_identity_and_a_port_reach_a_world_that_goes_on(
+def test_image_resource_identity_and_port_changes_roll_out_without_failed_actions(
     tide: RunningWorld, capsys: pytest.CaptureFixture[str]
 ) -> None:
     namespace, took, identity = tide.namespace, list[float](), generate()
     namespace.cluster.tool("image", "--tag", "second", "--load", "node")
     secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "mine"}}
     namespace.apply({**secret, "stringData": {"identity.pem": identity.pem().decode()}})
-    with acting(tide) as traffic:
+    with checked_traffic(tide) as traffic:
         first, height = uids(tide), int(tide.status["head"]["height"])
         namespace.patch("aw", "tide", {"image": {"tag": "no-such-tag"}})
         tide.wait(
             "it says which image is missing",
             lambda: "no-such-tag" in namespace.condition("aw", "tide", "Degraded").get("message", ""),
         )
-        goes_on(tide, traffic)
+        wait_for_commit(tide, traffic)
         assert uids(tide) == first, "the gateway goes first, so no validator was lost to the image"
         namespace.patch("awv", "tide-2", {"identity": {"secretRef": {"name": "mine"}}})
         template = {"resources": {"requests": {"cpu": "11m"}}}
@@ -76,41 +76,41 @@ def test_images_resources_an_identity_and_a_port_reach_a_world_that_goes_on(
         tide.wait("it has its identity", lambda: tide.node("tide-2").get("peer_id") == peer_id_of(identity.public_key))
         namespace.patch("aw", "tide", {"network": {"port": 4444}})
         took.append(wait_rolled(tide, second))
-        goes_on(tide, traffic)
+        wait_for_commit(tide, traffic)
     assert traffic.refused == []
-    silence = asyncio.run(longest_silence(tide.gateway_url(), max(height, 1)))
+    silence = asyncio.run(longest_block_gap(tide.gateway_url(), max(height, 1)))
     with capsys.disabled():
         print(f" rolls of {took[0]:.0f} and {took[1]:.0f} s, at most {silence:.1f} s without a block ", end="")
 
 
-def test_an_operator_killed_at_each_step_finishes_a_roll_and_a_removal(tide: RunningWorld) -> None:
+def test_rollout_and_scale_down_complete_when_the_operator_is_killed_at_each_step(tide: RunningWorld) -> None:
     namespace = tide.namespace
-    with acting(tide) as traffic:
+    with checked_traffic(tide) as traffic:
         before = uids(tide)
         namespace.kubectl("annotate", "--overwrite", "aw", "tide", "agentworld.dev/restarted-at=now")
-        assert tide.wait_killing("all pods are replaced", lambda: is_rolled(tide, before), kinds="pods") > 0
+        assert tide.wait_killing_operator("all pods are replaced", lambda: is_rolled(tide, before), kinds="pods") > 0
         namespace.kubectl("scale", "aw/tide", "--replicas=3")
 
         def has_left() -> bool:
             return len(tide.validators()) == 3 and "tide-3" not in str(namespace.find("awv,awk"))
 
-        assert tide.wait_killing("one has left", has_left, kinds="pods,awv,awk") > 0
-        goes_on(tide, traffic)
+        assert tide.wait_killing_operator("one has left", has_left, kinds="pods,awv,awk") > 0
+        wait_for_commit(tide, traffic)
     assert traffic.refused == []
 
 
-def test_a_wrong_image_does_not_reach_the_only_validator_of_a_namespace_that_is_full(namespace: Namespace) -> None:
+def test_bad_image_does_not_replace_the_only_validator_when_the_pod_quota_is_full(namespace: Namespace) -> None:
     quota = {"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": "full"}, "spec": {"hard": {"pods": "2"}}}
     namespace.apply(quota, world("pond", validators={"replicas": 1}))
     pond = RunningWorld(namespace, "pond")
     pond.wait_ready()
     before = pond.pod_identities()
 
-    def says(text: str) -> bool:
+    def progress_mentions(text: str) -> bool:
         return text in namespace.condition("aw", "pond", "Progressing").get("message", "")
 
     namespace.patch("aw", "pond", {"image": {"tag": "no-such-tag"}})
-    pond.wait("it says what it waits for", lambda: says("room for one pod more than the World has"))
+    pond.wait("it says what it waits for", lambda: progress_mentions("room for one pod more than the World has"))
     namespace.kubectl("delete", "resourcequota", "full")
     pond.wait("it says which image is missing", lambda: "no-such-tag" in str(pond.status["conditions"]))
     assert pond.pod_identities() == before

@@ -15,7 +15,7 @@ from agentworld_client.audit.verifier import BundleStore, VerificationReport, Ve
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent
 from agentworld_sandbox import WasmSandbox
-from tests.e2e.kube import PATIENCE_SECONDS, Cluster, Namespace, Refused, RunningWorld, in_sync, wait_until, world
+from tests.e2e.kube import TIMEOUT_SECONDS, Cluster, CommandFailed, Namespace, RunningWorld, in_sync, wait_until, world
 from tests.e2e.traffic import Traffic, assert_each_once, commit
 
 LEASE_SECONDS = 15
@@ -23,7 +23,7 @@ LEASE_SECONDS = 15
 
 async def act(url: str, count: int = 1) -> list[str]:
     """Commit ``count`` actions of a new agent, starting with its registration, and return their ids."""
-    async with GatewayClient(url, patience=PATIENCE_SECONDS) as client:
+    async with GatewayClient(url, patience=TIMEOUT_SECONDS) as client:
         signer = keys.generate()
         agent = Agent(signer, world_id=(await client.genesis()).world_id, actor_id=f"agent-{signer.key_id[:12]}")
         actions = [agent.act("agent.register", {"position": [0, 0]})]
@@ -34,7 +34,7 @@ async def act(url: str, count: int = 1) -> list[str]:
 async def verify(url: str, *, up_to: int | None = None) -> VerificationReport:
     """Replay the world from the genesis into a temporary store, up to ``up_to`` or the head."""
     with tempfile.TemporaryDirectory() as folder:
-        async with GatewayClient(url, patience=PATIENCE_SECONDS) as client:
+        async with GatewayClient(url, patience=TIMEOUT_SECONDS) as client:
             store, sandbox = BundleStore(Path(folder)), WasmSandbox()
             verifier = Verifier(await client.genesis(), replay=True, store=store, sandbox=sandbox)
             return await verifier.verify(client, up_to=up_to)
@@ -54,7 +54,7 @@ def shown_height(running: RunningWorld) -> int:
     return int(running.status.get("head", {}).get("height", 0))
 
 
-def test_a_short_manifest_becomes_a_world_that_verifies_from_outside(aurora: RunningWorld) -> None:
+def test_minimal_manifest_yields_a_ready_world_that_a_client_can_verify(aurora: RunningWorld) -> None:
     namespace = aurora.namespace
     with aurora.gateway() as url:
         asyncio.run(act(url, 50))
@@ -74,7 +74,7 @@ def test_a_short_manifest_becomes_a_world_that_verifies_from_outside(aurora: Run
     )
 
 
-def test_a_killed_writer_is_replaced_and_terms_only_grow(
+def test_commits_resume_in_a_higher_term_after_the_sequencer_is_killed(
     aurora: RunningWorld, capsys: pytest.CaptureFixture[str]
 ) -> None:
     url, (writer, term) = aurora.gateway_url(), aurora.writer()
@@ -94,7 +94,7 @@ def test_a_killed_writer_is_replaced_and_terms_only_grow(
 
 @pytest.mark.long
 @pytest.mark.parametrize("which", ["a follower", "the writer"])
-def test_a_deleted_validator_pod_comes_back_and_nothing_is_lost(
+def test_deleted_validator_pod_is_recreated_and_no_action_is_lost(
     aurora: RunningWorld, which: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     url = aurora.gateway_url()
@@ -118,16 +118,16 @@ def test_a_deleted_validator_pod_comes_back_and_nothing_is_lost(
     assert_each_once(url, traffic.committed)
 
 
-def test_all_pods_deleted_at_once_come_back_with_the_same_head(aurora: RunningWorld) -> None:
+def test_world_recovers_its_head_after_all_pods_are_deleted_at_once(aurora: RunningWorld) -> None:
     url = aurora.gateway_url()
-    promised = asyncio.run(act(url, 30))
+    acknowledged = asyncio.run(act(url, 30))
     before = asyncio.run(verify(url))
     gone = {uid for uid, _ in aurora.pod_identities().values()}
     aurora.namespace.kubectl("delete", "pods", "--all", "--grace-period=0", "--force", "--wait=false")
 
     def all_new() -> bool:
-        found = {uid for uid, _ in aurora.pod_identities().values()}
-        return len(found) == len(gone) and not found & gone
+        current = {uid for uid, _ in aurora.pod_identities().values()}
+        return len(current) == len(gone) and not current & gone
 
     aurora.wait("all pods are made again", all_new)
     aurora.wait_ready()
@@ -135,18 +135,18 @@ def test_all_pods_deleted_at_once_come_back_with_the_same_head(aurora: RunningWo
     aurora.wait("the gateway has the head", lambda: asyncio.run(height_at(url)) >= before.height)
     after = asyncio.run(verify(url, up_to=before.height))
     assert (after.height, after.state_root) == (before.height, before.state_root)
-    assert_each_once(url, promised)
+    assert_each_once(url, acknowledged)
     asyncio.run(act(url))
 
 
 async def height_at(url: str) -> int:
     """Return the height of a gateway's head block, or 0 if it has no block."""
-    async with GatewayClient(url, patience=PATIENCE_SECONDS) as client:
+    async with GatewayClient(url, patience=TIMEOUT_SECONDS) as client:
         head = await client.head()
     return 0 if head is None else head.height
 
 
-def test_scaling_adds_a_validator_that_syncs_first_and_votes_later(aurora: RunningWorld) -> None:
+def test_scaling_up_adds_a_voting_validator_and_scaling_down_removes_it(aurora: RunningWorld) -> None:
     namespace = aurora.namespace
     epoch = aurora.status["directory"]["epoch"]
     namespace.kubectl("scale", "aw/aurora", "--replicas=5")
@@ -163,20 +163,20 @@ def test_scaling_adds_a_validator_that_syncs_first_and_votes_later(aurora: Runni
     aurora.wait_reasons("ValidatorJoined", "ValidatorLeft")
 
 
-def test_a_deleted_world_goes_on_when_asked_and_leaves_nothing_when_it_says_so(namespace: Namespace) -> None:
+def test_deleted_world_can_be_adopted_and_deletion_policy_delete_removes_its_data(namespace: Namespace) -> None:
     manifest = world("brief", validators={"replicas": 1})
     namespace.apply(manifest)
     brief = RunningWorld(namespace, "brief")
     brief.wait_ready()
     brief.wait_reasons("WorldInitialized")  # checked on a new world, because Events expire after an hour
-    promised = asyncio.run(act(brief.gateway_url(), 5))
+    acknowledged = asyncio.run(act(brief.gateway_url(), 5))
     genesis = brief.status["genesisHash"]
-    namespace.kubectl("delete", "aw", "brief", f"--timeout={PATIENCE_SECONDS}s")
+    namespace.kubectl("delete", "aw", "brief", f"--timeout={TIMEOUT_SECONDS}s")
     kinds = "aw,awv,awk,pods,services,deployments,leases,roles,rolebindings,serviceaccounts,pdb,netpol"
 
     def left() -> list[str]:
-        found = [f"{item['kind']}/{item['metadata']['name']}" for item in namespace.find(kinds)]
-        return [name for name in found if name not in ("ServiceAccount/default", "Lease/operator.agentworld.dev")]
+        names = [f"{item['kind']}/{item['metadata']['name']}" for item in namespace.find(kinds)]
+        return [name for name in names if name not in ("ServiceAccount/default", "Lease/operator.agentworld.dev")]
 
     wait_until("all else is gone", lambda: not left(), explain=lambda: f"left: {left()}")
     namespace.apply(manifest)
@@ -189,11 +189,11 @@ def test_a_deleted_world_goes_on_when_asked_and_leaves_nothing_when_it_says_so(n
     brief.wait_ready()
     assert brief.status["genesisHash"] == genesis
     url = brief.gateway_url()
-    assert_each_once(url, promised)
+    assert_each_once(url, acknowledged)
     asyncio.run(act(url))
 
     namespace.patch("aw", "brief", {"deletionPolicy": "Delete"})
-    namespace.kubectl("delete", "aw", "brief", f"--timeout={PATIENCE_SECONDS}s")
+    namespace.kubectl("delete", "aw", "brief", f"--timeout={TIMEOUT_SECONDS}s")
     wait_until("volumes and keys are gone", lambda: not namespace.find("pvc,secrets"), explain=namespace.explain)
 
 
@@ -205,14 +205,16 @@ def test_a_deleted_world_goes_on_when_asked_and_leaves_nothing_when_it_says_so(n
         ({"validators": {"replicas": 1}, "revocation": {"delivery": {"sinks": [{"pager": {}}]}}}, "sink"),
     ],
 )
-def test_an_invalid_world_is_refused_with_the_field(cluster: Cluster, spec: dict[str, object], says: str) -> None:
-    with pytest.raises(Refused, match=says):
-        cluster.kubectl("apply", "--dry-run=server", "-f", "-", given=world("wrong", **spec))
+def test_api_server_rejects_an_invalid_world_and_names_the_field(
+    cluster: Cluster, spec: dict[str, object], says: str
+) -> None:
+    with pytest.raises(CommandFailed, match=says):
+        cluster.kubectl("apply", "--dry-run=server", "-f", "-", stdin=world("wrong", **spec))
 
 
-def test_what_cannot_start_says_why_and_does_not_harm(aurora: RunningWorld) -> None:
+def test_worlds_that_cannot_start_report_the_cause_and_do_not_affect_others(aurora: RunningWorld) -> None:
     namespace = aurora.namespace
-    with pytest.raises(Refused, match="cannot be changed"):
+    with pytest.raises(CommandFailed, match="cannot be changed"):
         namespace.patch("aw", "aurora", {"worldId": "borealis"})
     namespace.apply(world("empty", validators={"replicas": 0}))
     wait_until(
@@ -228,11 +230,11 @@ def test_what_cannot_start_says_why_and_does_not_harm(aurora: RunningWorld) -> N
         explain=namespace.explain,
     )
     for name in ("empty", "imageless"):
-        namespace.kubectl("delete", "aw", name, f"--timeout={PATIENCE_SECONDS}s")
+        namespace.kubectl("delete", "aw", name, f"--timeout={TIMEOUT_SECONDS}s")
     aurora.wait_ready()
 
 
-def test_a_foreign_object_under_our_name_is_left_alone(namespace: Namespace) -> None:
+def test_foreign_object_with_a_conflicting_name_is_not_modified(namespace: Namespace) -> None:
     foreign = {
         "apiVersion": "coordination.k8s.io/v1",
         "kind": "Lease",

@@ -13,16 +13,16 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent, submit_all
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.messages import ActionEnvelope
-from tests.e2e.kube import PATIENCE_SECONDS
+from tests.e2e.kube import TIMEOUT_SECONDS
 
 PAUSE_SECONDS = 0.5
 BATCH = 5
-MOST_ROUNDS = 2000
+MAX_ROUNDS = 2000
 
 
 async def commit(client: GatewayClient, actions: Sequence[ActionEnvelope]) -> list[str]:
     """Submit actions, wait until they are committed, and return their ids. Fail if one is rejected."""
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         receipts = await submit_all(client, actions, wait=True)
         # A gateway responds after 30 seconds even if the actions are still pending. Resubmission is idempotent.
         while any(item.get("status") == "pooled" for item in receipts):
@@ -55,10 +55,10 @@ class Traffic:
         self._thread.join()
 
     async def _act(self) -> None:
-        async with GatewayClient(self._url, patience=PATIENCE_SECONDS) as client:
+        async with GatewayClient(self._url, patience=TIMEOUT_SECONDS) as client:
             agent = Agent(keys.generate(), world_id=(await client.genesis()).world_id, actor_id=_fresh_name())
             await self._submit(client, agent, "agent.register", {"position": [0, 0]}, 1)
-            for turn in range(MOST_ROUNDS):
+            for turn in range(MAX_ROUNDS):
                 if self._stop.is_set():
                     return
                 await self._submit(client, agent, "agent.move", {"to": [turn, turn]}, BATCH)
@@ -77,36 +77,36 @@ class Traffic:
 
 async def count_in_ledger(url: str) -> Counter[str]:
     """Return how often each action id occurs in the ledger that a gateway serves."""
-    found: Counter[str] = Counter()
-    async with GatewayClient(url, patience=PATIENCE_SECONDS) as client:
+    counts: Counter[str] = Counter()
+    async with GatewayClient(url, patience=TIMEOUT_SECONDS) as client:
         height = 1
         while bundles := await client.blocks(height):
             for bundle in bundles:
-                found.update(action.action_id for action in bundle.batch.actions)
+                counts.update(action.action_id for action in bundle.batch.actions)
             height += len(bundles)
-    return found
+    return counts
 
 
-async def silence_before(url: str, term: int) -> float:
+async def block_gap_before_term(url: str, term: int) -> float:
     """Return the seconds between the first block of ``term`` or later and its parent, by their timestamps."""
-    async with GatewayClient(url, patience=PATIENCE_SECONDS) as client:
-        height, before = 1, 0
+    async with GatewayClient(url, patience=TIMEOUT_SECONDS) as client:
+        height, parent_time_ms = 1, 0
         while bundles := await client.blocks(height):
             for block in (bundle.block for bundle in bundles):
                 if block.term >= term:
-                    return (block.timestamp_ms - before) / 1000
-                before = block.timestamp_ms
+                    return (block.timestamp_ms - parent_time_ms) / 1000
+                parent_time_ms = block.timestamp_ms
             height += len(bundles)
     raise AssertionError(f"no block has term {term} or a higher one")
 
 
-def assert_each_once(url: str, promised: list[str]) -> None:
+def assert_each_once(url: str, acknowledged: list[str]) -> None:
     """Assert that every acknowledged action is in the ledger, and that no action is in it twice."""
     counts = asyncio.run(count_in_ledger(url))
-    missing = [action_id for action_id in promised if counts[action_id] == 0]
-    assert not missing, f"{len(missing)} of {len(promised)} committed actions are not in the ledger: {missing[:3]}"
-    twice = [action_id for action_id, count in counts.items() if count > 1]
-    assert not twice, f"in the ledger more than once: {twice[:3]}"
+    missing = [action_id for action_id in acknowledged if counts[action_id] == 0]
+    assert not missing, f"{len(missing)} of {len(acknowledged)} committed actions are not in the ledger: {missing[:3]}"
+    duplicates = [action_id for action_id, count in counts.items() if count > 1]
+    assert not duplicates, f"in the ledger more than once: {duplicates[:3]}"
 
 
 def _fresh_name() -> str:
