@@ -98,10 +98,6 @@ class Example:
         assert len(emits) <= self.manifest["limits"]["max_emits"]
         return emits
 
-    def try_to(self, kind: str, payload: Any, actor: str) -> None:
-        """Run an action and store the new state, unless the module refuses the action."""
-        self.state = self.call(self.input(kind, payload, actor)).get("new_state", self.state)
-
     def refusal(self, kind: str, payload: Any, actor: str = "alice") -> str:
         """Return the reason for which the module refuses an action."""
         output = self.call(self.input(kind, payload, actor))

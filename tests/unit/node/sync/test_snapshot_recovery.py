@@ -12,7 +12,6 @@ from agentworld_node.network.interface import Network
 from agentworld_node.storage.errors import HistoryMissing
 from agentworld_node.sync.snapshot_recovery import recover_snapshot
 from tests.unit.node.ledger.test_retention import is_stored_elsewhere
-from tests.unit.node.maintenance.data_dirs import files_below
 from tests.unit.node.material import registrations
 from tests.unit.node.running import MemoryWorld, eventually
 from tests.unit.node.storage.damage import flip_blob, lose_blob
@@ -49,9 +48,10 @@ async def test_a_node_refetches_its_snapshot_or_restarts_from_a_newer_one(
     while alone.nodes["v0"].height < grown:
         await alone.commit("v0", [someone.act("agent.move", {"to": [1, alone.nodes["v0"].height]})])
     config = alone.material.config("g0", roles=("gateway",))
-    votes = files_below(Path(config.data_folder) / "votes")
+    votes_file = Path(config.data_folder) / "votes.sqlite"
+    votes = votes_file.read_bytes()
     await recover_snapshot(config, lost, network=alone.network("g0"))
-    assert files_below(Path(config.data_folder) / "votes") == votes
+    assert votes_file.read_bytes() == votes
     (late,) = await alone.start("g0", roles=("gateway",))
     first = alone.nodes["v0"].node.ledger
     await eventually(lambda: late.height == first.height, what="the gateway")
