@@ -70,7 +70,10 @@ class Backend(HasSigners, Protocol):
         ...
 
     async def write_key_folder(self, node: NodePlan, signers: Mapping[int, Ed25519Signer], active_key_id: str) -> None:
-        """Write these private keys to a validator's key directory, and mark the one that the validator signs with."""
+        """Write private keys, given by generation number, to the folder from which a validator loads its keys.
+
+        The key ``active_key_id`` is marked as the one that the validator signs with.
+        """
         ...
 
     async def destroy_keys(self, key: str, key_ids: Collection[str]) -> None:

@@ -56,10 +56,10 @@ _WAIT_REASONS = {
 
 @dataclass(frozen=True, kw_only=True)
 class Deadlines:
-    """The result of checking a World's progress deadlines.
+    """The result of checking whether the changes that a World waits for, such as a rollout, have stalled.
 
-    ``waits`` are the rows to store in the status for the next reconcile. ``overdue`` holds one Degraded finding if any
-    deadline has passed, and is empty otherwise.
+    ``waits`` has the ID and deadline of each awaited change, and is stored in the status for the next reconcile.
+    ``overdue`` holds one Degraded condition if any deadline has passed, and is empty otherwise.
     """
 
     waits: tuple[dict[str, str], ...]
@@ -80,10 +80,11 @@ def check_deadlines(
     *,
     other_waits: Sequence[Condition] = (),
 ) -> Deadlines:
-    """Assign a deadline to each finding that describes a wait, and report the waits whose deadline has passed.
+    """Give a deadline to each change that a World waits for, such as a key rotation, and report the overdue ones.
 
-    ``stored`` are the rows from the previous reconcile; a wait that has made no progress keeps its deadline from there.
-    ``other_waits`` always get a deadline. They are waits that no condition shows until they are overdue.
+    The waits are selected from ``findings``, the candidate conditions that the health checks have produced. ``stored``
+    has the deadlines from the previous reconcile, which a wait keeps until it makes progress. ``other_waits`` always
+    get a deadline, but appear in no condition until they are overdue.
     """
     stored_deadlines = {row.get("id"): row.get("deadline") for row in stored}
     waits = {_wait_id(observed, finding): finding for finding in (*_select_waits(observed, findings), *other_waits)}
@@ -103,7 +104,10 @@ def check_deadlines(
 
 
 def _select_waits(observed: ObservedWorld, findings: Sequence[Condition]) -> list[Condition]:
-    """Return the findings that describe a wait that should end automatically, and therefore need a deadline."""
+    """Return the candidate conditions that need a deadline, because they report a state that should end by itself.
+
+    Examples are starting validators and a key rotation. A state that only a user can end gets no deadline.
+    """
     spec = observed.topology.world.spec
     faults = {finding.reason for finding in findings if finding.type == reasons.DEGRADED}
     quorum_reasons = {finding.reason for finding in findings if finding.type == reasons.QUORUM_AVAILABLE}
@@ -134,7 +138,10 @@ def _select_waits(observed: ObservedWorld, findings: Sequence[Condition]) -> lis
 
 
 def _wait_id(observed: ObservedWorld, wait: Condition) -> str:
-    """Return an ID for a wait that stays the same for as long as the wait makes no progress."""
+    """Return the ID under which the deadline of a temporary condition, such as a running rollout, is stored.
+
+    The ID changes whenever the awaited change makes progress, which restarts the deadline.
+    """
     if wait.type == reasons.MOVING:
         state = ""  # reason and message change from one failed round to the next
     elif wait.reason == reasons.ROLLING:

@@ -98,7 +98,7 @@ _DEGRADED_ORDER = (
 
 
 def _degraded_rank(finding: Condition) -> int:
-    """Return the sort key of a Degraded finding, which is lowest for the most urgent one.
+    """Return the sort key of one cause of the Degraded condition. The most urgent cause has the lowest key.
 
     An invalid spec comes first, because it may be the cause of all other faults.
     """
@@ -149,7 +149,11 @@ def evaluate_health(
 
 
 def _escalate_to_degraded(world: ObservedWorld, findings: Sequence[Condition]) -> list[Condition]:
-    """Return a Degraded finding for each reason among the findings that only the user can resolve."""
+    """Repeat the problems that only the user can resolve as causes of the Degraded condition.
+
+    ``findings`` are the candidate conditions from the health checks. The result has one Degraded condition for each
+    such problem among them, for example an invalid spec.
+    """
     first_messages = {item.reason: item.message for item in reversed(findings)}
     if world.topology.party and world.genesis is not None:
         # In a shared world any party may propose a change and no other party has to sign it, so this is not a fault.

@@ -119,8 +119,15 @@ def check_genesis(observed: ObservedWorld, findings: Sequence[Condition]) -> Ite
 def find_faults(observed: ObservedWorld) -> Iterator[tuple[str, str]]:
     """Yield the reason and message of each fault that makes the world Degraded.
 
-    The faults are a genesis mismatch, lost blocks, invalid keys, a postponed beat (timer event), a nearly full state, a
-    refused change of members, and a validator that has signed conflicting votes.
+    The faults are:
+
+    - nodes with different geneses;
+    - lost blocks;
+    - missing or invalid keys;
+    - a postponed beat (the periodic event that advances the world's time);
+    - a world state that is close to its size limit;
+    - a refused change of members;
+    - a validator that has signed conflicting votes.
     """
     if mismatch := describe_mismatch(observed.statuses.values(), is_party=bool(observed.topology.party)):
         yield reasons.GENESIS_MISMATCH, mismatch
@@ -157,9 +164,10 @@ def find_faults(observed: ObservedWorld) -> Iterator[tuple[str, str]]:
 
 
 def _can_continue_without(observed: ObservedWorld, refusal: RefusedChange) -> bool:
-    """Return whether it is safe to force a removal that was refused because too many members would leave at once.
+    """Return whether the user could safely force a removal of validators that was refused for being too large.
 
-    It is safe if the remaining members form a quorum that can vote now, and one of them stores all blocks.
+    It is safe if the remaining members form a quorum that can vote now, and one of them stores all blocks. The result
+    is False if ``refusal`` has any other reason.
     """
     if observed.directory is None or refusal.reason != TOO_MANY_LEAVING:
         return False
@@ -439,7 +447,11 @@ def check_progressing(observed: ObservedWorld) -> Iterator[Condition]:
 
 
 def check_moving(observed: ObservedWorld) -> Iterator[Condition]:
-    """Yield Moving as False if the world is stalled or hibernated, or as Unknown if no validator can tell."""
+    """Yield the condition Moving, which reports whether consensus makes progress, unless it is healthy.
+
+    It is False if consensus has stalled or the World is hibernated (all nodes are stopped on purpose). It is Unknown if
+    no validator responds or has caught up.
+    """
     kind = reasons.MOVING
     progress = progress_of(observed.statuses.values(), observed.directory)
     if observed.topology.world.spec.hibernated:
@@ -523,7 +535,10 @@ def check_revocations(observed: ObservedWorld, before: StoredConditions) -> Iter
 
 
 def _check_unsigned_revocations(observed: ObservedWorld) -> Iterator[Condition]:
-    """Yield a finding for the entries of ``spec.revoked`` that are not signed yet, and so have reached no node."""
+    """Yield RevocationsConverged as False if a key in ``spec.revoked`` has no signed revocation yet.
+
+    The nodes learn of a revocation only after the governance keys have signed it.
+    """
     plan, spec = observed.membership.revocations, observed.topology.world.spec
     listed = [entry.key_id for entry in observed.directory.revoked] if observed.directory else []
     handled = {*observed.membership.statements, *listed, *plan.refused, *plan.replace_first, *plan.unknown}
@@ -549,7 +564,12 @@ def describe_unknown_keys(key_ids: Sequence[str]) -> str:
 
 
 def check_alerts(observed: ObservedWorld, before: StoredConditions) -> Iterator[Condition]:
-    """Yield AlertsDelivered as False if a sink's secret is missing or alerts have become dead letters."""
+    """Yield AlertsDelivered as False if the validators cannot deliver alerts to a receiver, such as a webhook.
+
+    Either a secret that the receiver needs is missing, or deliveries have failed and the alerts are kept as dead
+    letters. ``before`` has the last written conditions, so that the condition stays False until a redelivery has
+    succeeded.
+    """
     if observed.missing_secrets:
         message = f"{_joined(observed.missing_secrets)}. The alerts wait, and go out once it is there"
         yield false(reasons.ALERTS_DELIVERED, reasons.SINK_SECRET_MISSING, message)

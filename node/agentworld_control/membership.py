@@ -272,7 +272,11 @@ class _MembershipReconciler:
         *,
         acting: bool,
     ) -> MembershipResult:
-        """Perform steps 2 to 6, which need the active directory ``current``, and return the completed result."""
+        """Revoke and rotate keys, and add and remove members, given the active membership directory ``current``.
+
+        These are steps 2 to 6 of the module docstring. Return ``result`` with their outcome added. ``before`` is the
+        result of the previous reconcile. If ``acting`` is False, only plan the changes.
+        """
         # Step 2: revoke keys.
         statements = {**signed.revocations, **await self._fetch_unknown_revocations(current, signed.revocations)}
         collector = self._create_collector(current, before, acting=acting)
@@ -406,14 +410,15 @@ class _MembershipReconciler:
         return {name: keys for name, keys in newest_first.items() if keys}
 
     def _find_lost_governance_keys(self, current: Directory, revoked: Collection[str]) -> dict[str, list[KeyEntry]]:
-        """Return the lost governance keys, as the candidate public keys for each MembershipKey name.
+        """Return the names of the governance MembershipKeys that are lost, each with the public keys that it may have
+        had.
 
-        The result is empty while the remaining keys reach the threshold, because they can sign in replacements. In a
-        shared world only this party's key is checked.
+        A loss is not reported while enough keys remain to reach the signature threshold, because these can authorize
+        replacements. In a shared world only this party's key is checked.
 
-        A directory does not record which MembershipKey a governance key belongs to. A lost key is attributed to the
-        MembershipKey that last signed with it. If there is none, it is a candidate for every MembershipKey without a
-        key.
+        The membership directory does not record which MembershipKey a governance key belongs to. A lost key is
+        attributed to the MembershipKey that last signed with it. If there is none, it is a candidate for every
+        MembershipKey without a key.
         """
         names, _ = governance_names(self._backend, self._topology)
         trusted = [key for key in current.governance if key.key_id not in revoked]
@@ -552,9 +557,10 @@ class _MembershipReconciler:
     async def _revoke(
         self, current: Directory, result: MembershipResult, signed: SignedDocuments, collector: SignatureCollector
     ) -> MembershipResult:
-        """Sign and store the planned revocations, send unconfirmed ones to the nodes, and return the updated result.
+        """Sign and store the planned key revocations, and send each node the revocations that it lacks.
 
-        A revocation that still needs signatures from other key holders becomes a draft in the result's ``unsigned``.
+        Return the updated result. A revocation that still needs signatures from other key holders is added to the
+        result's ``unsigned`` as a draft.
         """
         statements = dict(result.statements)
         key_errors = list(result.wrong_keys)

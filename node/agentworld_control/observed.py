@@ -75,9 +75,10 @@ class ObservedWorld(Observation):
 
     @property
     def available(self) -> list[str]:
-        """The IDs of the members to show as available: ``present``, plus the members that only wait for a quorum.
+        """The IDs of the members to show as available: they can vote, or would be able to if there were a quorum.
 
-        Without a quorum the remaining nodes are not in sync either, so ``present`` alone would count them as failed.
+        Without a quorum, even healthy nodes report that they are not in sync. Counting only the members that can vote
+        would then show all of them as failed.
         """
         statuses = [self.statuses.get(node.name) for node in self.validators if self.is_member(node)]
         waiting = [status for status in statuses if status is not None and status.awaits_quorum]
@@ -106,7 +107,10 @@ class ObservedWorld(Observation):
         return self.can_vote(node)
 
     def is_away_by_plan(self, name: str) -> bool:
-        """Return whether a validator is being restarted on purpose, or only lacks a quorum while another one is."""
+        """Return whether a planned restart explains why a validator cannot vote, so that this is not a fault.
+
+        That is the case if the validator itself is restarting, or if it waits for a quorum while another one restarts.
+        """
         status = self.statuses.get(name)
         return name in self.restarting or (bool(self.restarting) and status is not None and status.awaits_quorum)
 
@@ -123,7 +127,11 @@ class ObservedWorld(Observation):
         return skew.describe()
 
     def how_to_govern(self, step: str, proposal: int) -> str:
-        """Return the command that performs a step (``shadow``, ``approve`` or ``apply``) on a governance proposal."""
+        """Return the command that a user runs for the next step of a governance proposal, for use in a message.
+
+        ``step`` is ``shadow`` (try the proposal without changing anything), ``approve`` or ``apply``. ``proposal`` is
+        the proposal's number.
+        """
         return f"agentworld proposal {step} {proposal}"
 
     def how_to_sign(self, draft: Draft) -> str:
@@ -206,19 +214,20 @@ class ObservedWorld(Observation):
 
     @property
     def comparison(self) -> NodeStatus | None:
-        """The status of the validator that is elected to compare the revoked keys of all members.
+        """The node status that holds the latest check of whether all members know the same revoked keys.
 
-        It is None until that validator reports a comparison. Comparisons from other nodes are ignored even if they
-        claim to be newer, because a node can report any timestamp.
+        One elected validator runs this check, and the value is None until it reports a result. Results from other nodes
+        are ignored even if they claim to be newer, because a node can report any timestamp.
         """
         statuses = [self.statuses[node.name] for node in self.validators if node.name in self.statuses]
         compared = [status for status in statuses if status.reconciliation.compared_ms]
         return next((status for status in compared if status.node_id == self.comparer), None)
 
     def differing(self) -> dict[str, MemberRevocations]:
-        """Return the local validators whose revoked keys did not match in the latest ``comparison``, by name.
+        """Return the local validators, by name, that failed the latest check of whether all members know the same
+        revoked keys.
 
-        This includes validators that did not respond to the comparison.
+        This includes validators that did not respond to the check. It excludes validators that have caught up since.
         """
         latest = self.comparison
         if latest is None:

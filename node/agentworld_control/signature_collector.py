@@ -41,7 +41,10 @@ class SignatureCollector:
     """
 
     binds = True
-    """Whether an incompletely signed directory prevents this backend from signing another one for the same epoch."""
+    """Whether a proposed membership directory is final for its epoch even while it still lacks signatures.
+
+    If so, it is stored as pending, and this backend signs no other directory for that epoch.
+    """
 
     def __init__(self, home: Backend, topology: Topology, current: Directory, earlier: Sequence[Draft]):
         self._backend = home
@@ -51,10 +54,11 @@ class SignatureCollector:
         self._known_drafts = [*earlier, *self._stored_drafts]
 
     async def of_others(self, revoked: Collection[str]) -> list[Draft]:
-        """Return the stored drafts that still apply to the active directory and have at least one valid signature.
+        """Return the stored drafts (documents that are being signed) that are still applicable and have a valid
+        signature.
 
-        This picks up documents that key holders have prepared themselves. The signatures from all copies of a document
-        are merged.
+        This picks up revocations and membership directories that holders of governance keys have prepared themselves.
+        The signatures from all copies of a document are merged. ``revoked`` holds the IDs of the revoked keys.
         """
         drafts: dict[str, Draft] = {}
         names, _ = governance_names(self._backend, self._topology)
@@ -168,9 +172,10 @@ class PartySignatureCollector(SignatureCollector):
         self._external_drafts: list[Draft] = []
 
     async def of_others(self, revoked: Collection[str]) -> list[Draft]:
-        """Return the drafts that any party has gossiped or that a local key holder has signed.
+        """Fetch the drafts (documents that are being signed) that any party has gossiped, and return them.
 
-        Drafts that this party approves automatically are returned with its signature added.
+        The result also has the drafts that a holder of this party's governance key has signed. If this party approves a
+        draft automatically, its signature is added. ``revoked`` holds the IDs of the revoked keys.
         """
         # If no node responds, keep the known drafts, because a user may be about to sign one of them.
         offered = [draft.document for draft in self._known_drafts if not isinstance(draft.document, Genesis)]
@@ -197,10 +202,11 @@ class PartySignatureCollector(SignatureCollector):
         return cast("Directory", self._cosigner_with(revoked).propose(unsigned, self._known_drafts).document)
 
     async def keep(self, waiting: Sequence[Draft], statements: Mapping[str, Revocation]) -> None:
-        """Store the drafts for the local key holders, and gossip the ones that this party has signed.
+        """Store the drafts that are ``waiting`` for signatures, and gossip the ones that this party has signed.
 
-        Changes of members that a local key holder has approved stay stored too, because they may have to be signed
-        again on top of a later epoch. ``statements`` are the fully signed revocations, by key ID.
+        The holders of this party's governance key sign the stored drafts. A change of members that they have approved
+        stays stored too, because it may have to be signed again on top of a later membership directory. ``statements``
+        are the fully signed revocations, by key ID.
         """
         cosigner = self._cosigner_with(statements)
         await super().keep(
@@ -230,7 +236,9 @@ class PartySignatureCollector(SignatureCollector):
         return next(filter(self._cosigner_with(revoked).is_acceptable, own_drafts), unsigned).revoked_at_ms
 
     def _cosigner_with(self, revoked: Collection[str]) -> Cosigner:
-        """Return a copy of the cosigner that also treats the given key IDs as revoked."""
+        """Return a copy of the policy that decides which drafts this party signs, with these key IDs marked as revoked
+        too.
+        """
         return replace(self._cosigner, revoked={*revoked, *self._cosigner.revoked})
 
 

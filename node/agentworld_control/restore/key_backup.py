@@ -37,9 +37,10 @@ class BackedUpKey:
     signers: Mapping[int, Ed25519Signer]
 
     def with_signer(self, entry: KeyEntry, asked: int, signer: Ed25519Signer) -> BackedUpKey:
-        """Return a copy with the given generation and its private key added, replacing a generation of the same number.
+        """Return a copy with one more key pair: the public ``entry`` and its private key ``signer``.
 
-        ``asked`` is the ``spec.generation`` for which the key was created.
+        An existing key with the same generation number is replaced. ``asked`` is the value that the MembershipKey's
+        ``spec.generation`` had when the key was created.
         """
         others = [item for item in self.ring.generations if item.generation != entry.generation]
         ring = dataclasses.replace(
@@ -115,10 +116,13 @@ class KeyBackup:
         }
 
     def completed(self, others: Sequence[KeyBackup], directory: Directory) -> KeyBackup:
-        """Return a copy with the private keys and identities from ``others`` that the membership directory trusts.
+        """Return a copy of this backup, with missing private keys and network identities filled in from other backups.
 
-        The newest backup may have been created after a key was lost, and a restore to an older block needs the keys of
-        that time. Each MembershipKey in the result signs with a trusted key, if it has one.
+        Only the keys and identities that the membership ``directory`` trusts are taken. Each MembershipKey in the
+        result signs with a trusted key, if it has one.
+
+        One backup may not be enough: the newest may have been created after a key was lost, and a restore to an older
+        block needs the keys of that time.
         """
         trusted, keys = trusted_key_ids(directory), dict(self.keys)
         for name, other in [(name, key) for backup in others for name, key in backup.keys.items()]:

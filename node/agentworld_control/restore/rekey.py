@@ -43,12 +43,15 @@ async def prepare_restore_keys(
     now_ms: int,
     others: Sequence[Ed25519Signer] = (),
 ) -> tuple[KeyBackup, Draft | None]:
-    """Return the keys with which a restored world resumes, and the draft of a rekey directory if one is needed.
+    """Return the keys with which a restored world resumes, and a draft that replaces its validator keys if necessary.
 
-    ``others`` are private keys that the user provides in addition to the backup. If the available validator keys do not
-    form a quorum and ``new_keys`` is set, new keys are generated, and the draft is the membership directory that
-    installs them. Otherwise the draft is None. A party of a shared world never rekeys. Raise InvalidField if the world
-    could never commit a block with the available keys.
+    The keys come from the backups in the restore point ``copy``. ``others`` are further private keys from the user.
+
+    If too few validator keys remain for a quorum and ``new_keys`` is set, new keys are generated. The draft is then the
+    membership directory that installs them, which may still need signatures. Otherwise it is None. A party of a shared
+    world never gets new keys this way.
+
+    Raise InvalidField if the world could never commit a block with the available keys.
     """
     own_point = _restrict_to_party(copy, topology.party) if topology.party else copy
     backup = own_point.keys(topology) or KeyBackup(manifests=(), keys={}, identities={})

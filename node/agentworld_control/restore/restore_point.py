@@ -46,8 +46,9 @@ class RestorePoint:
     def keys(self, topology: Topology) -> KeyBackup | None:
         """Return the keys and manifests for resuming the world with this topology, or None if no backup was decrypted.
 
-        The signed backup is supplemented with listed keys from all other backups. The newest backup may have been
-        created after a key was lost, and a restore to an older block needs the keys of that time.
+        The result is the newest signed backup, plus the keys from all other backups that the membership directory
+        lists. The other backups matter because the newest may have been created after a key was lost, and a restore to
+        an older block needs the keys of that time.
         """
         if not self.opened:
             return self.kept
@@ -176,7 +177,11 @@ async def _read_key_backups(
 
 
 async def last_directory(source: BucketSource, copy: RestorePoint) -> Directory:
-    """Return the latest membership directory that a block up to the restore point announces, even if not yet active."""
+    """Return the newest membership directory that is committed in the blocks up to the restore point ``copy``.
+
+    A directory becomes active only some blocks after it is committed. The result is therefore either the directory that
+    is active at the restore point, or its successor.
+    """
     for directory in (await source.directories())[copy.directory.epoch : copy.directory.epoch + 1]:
         for height in range(max(1, copy.height + 1 - directory.activation_delay), copy.height + 1):
             change = (await source.header(height)).directory_change

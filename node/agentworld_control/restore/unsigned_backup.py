@@ -43,7 +43,11 @@ def select_listed_keys(copies: Sequence[KeyBackup], directory: Directory, topolo
 
 
 def _with_private_keys(entries: Sequence[KeyEntry], signers: Mapping[str, Ed25519Signer], *, asked: int) -> BackedUpKey:
-    """Build a key from public entries and the matching private keys in ``signers``. The newest generation is active."""
+    """Build the backup of one MembershipKey from its public keys (``entries``) and the matching private keys.
+
+    ``signers`` has private keys by key ID. The newest generation becomes the signing key. ``asked`` is recorded as the
+    ``spec.generation`` for which the keys were created.
+    """
     ordered = tuple(sorted(entries, key=lambda entry: entry.generation))
     ring = KeyRing(
         generations=ordered,
