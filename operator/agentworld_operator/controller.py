@@ -80,7 +80,7 @@ class Scope:
         self.error = ""
         """Why the last list failed; empty if it succeeded."""
         self.checked_at: float | None = None
-        """When the watches were last compared with a list."""
+        """The time at which the watches were last checked for missed events, by comparing them with a fresh list."""
 
     def __str__(self) -> str:
         return f"namespace {self.namespace}" if self.namespace else "all namespaces"
@@ -141,7 +141,10 @@ class Controller:
             await self.leadership.release()
 
     def has_worlds(self, namespace: str) -> bool:
-        """Return whether the namespace has, or may have, a World."""
+        """Return whether a World of this namespace has been queued and is not known to be deleted.
+
+        Leader election uses this to decide whether the namespace needs a Lease.
+        """
         return any(key.namespace == namespace for key in self._known_keys)
 
     def on_lease_acquired(self, namespace: str) -> None:
@@ -192,7 +195,7 @@ class Controller:
 
     @property
     def deaf_kinds(self) -> set[str]:
-        """The kinds whose watch has missed changes in some namespace."""
+        """The resource kinds whose Kubernetes watch has failed to deliver a change in at least one namespace."""
         return {kind for scope in self.scopes.values() for kind in scope.watches.deaf}
 
     @property
@@ -279,7 +282,10 @@ class Controller:
         return [key for key in self._known_keys if scope.namespace in (None, key.namespace)]
 
     def _check_watches(self, scope: Scope, listed: Mapping[str, list[Object]]) -> None:
-        """Restart the watches of a scope if they have missed changes."""
+        """Restart the watches of a namespace (or of the whole cluster) if a fresh list shows that they missed changes.
+
+        ``listed`` has the listed objects by kind. The check runs at most once per relist interval.
+        """
         now = self._clock()
         if scope.checked_at is not None and now - scope.checked_at < self._settings.relist_seconds:
             return  # A retry follows within seconds, when the events may still be in flight.

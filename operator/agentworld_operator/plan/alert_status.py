@@ -24,7 +24,11 @@ Row = Mapping[str, Any]
 
 
 def latest_replay(row: Row, state: AlertsState, *, now_ms: int) -> RedeliveryRecord:
-    """Return a node's latest replay, from its row in the World's status or from its own report, whichever is later."""
+    """Return the record of when a node last retried its undelivered alerts (a replay).
+
+    The record comes from the node's ``row`` in the World's status or from its own report ``state``, whichever is later.
+    A record that is dated in the future is ignored.
+    """
     stored = RedeliveryRecord(
         last_ms=milliseconds_of(row.get("lastReplayTime")),
         prefer_capacity_evicted=row.get("preferCapacityEvicted") is True,
@@ -43,9 +47,10 @@ def redelivery_rows(
     lease_holders: Mapping[str, str],
     now_ms: int,
 ) -> list[dict[str, Any]]:
-    """Build ``status.replay``, which has a row of alert counters for each validator that has ever had an alert.
+    """Build ``status.replay``, which has a row of alert delivery counters for each validator that has had an alert.
 
-    A validator that does not answer keeps its stored row. ``lease_holders`` has the holder of each node's replay Lease.
+    A validator that does not answer keeps its stored row. ``lease_holders`` maps each validator's name to the holder of
+    the Lease that guards the retries of its undelivered alerts.
     """
     stored_by_name = {str(row.get("targetNode")): row for row in stored_rows}
     rows = []
@@ -86,9 +91,9 @@ def _row(topology: Topology, name: str, state: AlertsState, record: RedeliveryRe
 
 
 def alert_totals(facts: WorldFacts, rows: Sequence[Row], stored: Mapping[str, Any]) -> dict[str, Any]:
-    """Build ``status.alerts``: the sums of the validators' counters, and the time when each alert was last raised.
+    """Build ``status.alerts``: the alert counters summed over all validators, and when each alert was last raised.
 
-    ``rows`` is the new ``status.replay``, and the last argument is the stored ``status.alerts``.
+    ``rows`` has the counters of each validator. ``stored`` is the previous value of ``status.alerts``.
     """
     if not rows:
         return {}

@@ -23,7 +23,11 @@ from agentworld_operator.resources import objects
 def world_conditions(
     facts: WorldFacts, stored: StoredConditions, *, waits: Sequence[Mapping[str, Any]]
 ) -> tuple[list[Condition], list[dict[str, str]]]:
-    """Return all conditions of a World and its new ``status.waits``, given the stored conditions and waits."""
+    """Return all conditions of a World, and the new value of ``status.waits``.
+
+    That field holds a deadline for each change that the World waits for, such as a rollout. ``stored`` and ``waits``
+    are the conditions and deadlines from the previous reconcile.
+    """
     rollout = [*_rollout_findings(facts)]
     # An active rollout takes precedence over the other causes of Progressing, and a rollout that is held comes last.
     active_rollout = [finding for finding in rollout if finding.status == TRUE]
@@ -33,7 +37,10 @@ def world_conditions(
 
 
 def _waits_for_cluster(facts: WorldFacts, findings: Sequence[Condition]) -> list[Condition]:
-    """Return the waits for load balancers, gateways and observers. The World can be Ready without them."""
+    """Return a Progressing condition for each pending load balancer and each unready gateway or observer Deployment.
+
+    The World can be Ready without them. These conditions only get a deadline, and are reported once it has passed.
+    """
     world = facts.topology.world
     if world.spec.paused or world.spec.hibernated:
         return []
@@ -102,7 +109,10 @@ def _cluster_faults(facts: WorldFacts) -> Iterator[tuple[str, str]]:
 
 
 def _rollout_findings(facts: WorldFacts) -> Iterator[Condition]:
-    """Yield the Progressing finding of a rollout: True while it is in progress, and False while it is held."""
+    """Yield the Progressing condition for a rolling update of the World's pods, if one is needed.
+
+    It is True while the update is in progress, and False while it is postponed, for example by ``spec.updateStrategy``.
+    """
     step, names = facts.rollout_step, listing(facts.outdated)
     if step is None:
         return

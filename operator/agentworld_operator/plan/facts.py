@@ -66,7 +66,11 @@ class WorldFacts(ObservedWorld):
 
     @property
     def storage(self) -> StorageSummary:
-        """The state of the copies of the blocks. For a hibernated World, it uses the height read from the bucket."""
+        """A summary of which nodes store all blocks, and of how complete the backup in the bucket is.
+
+        A hibernated World has no running nodes to report the backup's height, so the height that the operator has read
+        from the bucket is used.
+        """
         summary = super().storage
         if self.bucket_height is None:
             return summary

@@ -74,8 +74,8 @@ def _peer_address(topology: Topology, node: NodePlan, port: int) -> str:
 def follower_id(topology: Topology, kind: str) -> str:
     """Return the node id that all gateways, or all observers, share. It also names their configuration file.
 
-    The id is the name of their Deployment. If a Validator from an earlier release already uses that name, it is the
-    name of the first follower instead.
+    The id is normally the name of their Deployment. A Validator from an earlier release may already use that name. The
+    id is then the name of the first planned gateway or observer.
     """
     name = objects.follower_name(topology.world.name, kind)
     if not any(name in (item.name, item.spec.validator_id) for item in topology.validators):
@@ -197,10 +197,10 @@ def read_genesis(config_map: Object) -> Genesis:
 
 
 def rekey_config_map(world: Metadata, draft: Draft, *, after: int) -> Object:
-    """Build the ConfigMap for a restore with new validator keys.
+    """Build the ConfigMap that gives a restored world new validator keys, because the old ones are lost.
 
-    It holds the membership directory with these keys and its signatures so far, and the height ``after`` which it
-    applies.
+    ``draft`` is the membership directory that lists the new keys, with the signatures collected so far. It applies to
+    the blocks above the height ``after``.
     """
     documents = {REKEY_FILE: draft.encode(), "height": str(after).encode()}
     return documents_config_map(world, objects.rekey_config(world.name), documents)

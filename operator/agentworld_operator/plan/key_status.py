@@ -85,7 +85,11 @@ def _generation_row(
     rotation: Rotation | None,
     stored_row: Mapping[str, Any],
 ) -> dict[str, Any]:
-    """Build the entry of ``status.keys`` for one generation, including the nodes that have yet to confirm it."""
+    """Build the entry of a MembershipKey's ``status.keys`` for one generation (one key pair).
+
+    It also lists the nodes that have not yet confirmed the key's revocation or, if it is not revoked, the latest
+    membership directory.
+    """
     entry = generation.entry
     state = _key_state(facts, key, entry.key_id, rotation, stored_row)
     statement = facts.membership.statements.get(entry.key_id)
@@ -125,7 +129,10 @@ def _key_state(
 
 
 def _not_after(facts: WorldFacts, key: MembershipKey, state: KeyState, stored_row: Mapping[str, Any]) -> str:
-    """Return the time until which a generation is trusted. It is empty until the successor has started to sign."""
+    """Return the timestamp at which a replaced key stops being trusted, for ``notAfter`` in the status.
+
+    That is the end of the rotation's overlap period. The result is empty until the key's successor has started to sign.
+    """
     generations = facts.stored_keys.get(key.name)
     newest = generations.newest if generations else None
     if state is KeyState.RETIRING and newest is not None and newest.progress.signing_since_ms:
@@ -184,7 +191,10 @@ def _why_blocked(facts: WorldFacts) -> tuple[str, str] | None:
 
 
 def _is_rotation_requested(facts: WorldFacts, key: MembershipKey, generations: StoredKeys) -> bool:
-    """Return whether the spec, the schedule or a revocation requires a key that does not sign yet."""
+    """Return whether a MembershipKey has to switch to a new signing key.
+
+    That is the case if ``spec.generation`` was raised, a scheduled rotation is due, or the current key is revoked.
+    """
     ring = generations.ring(facts.membership.active.get(key.name, ""))
     if ring.active is None:
         return False
@@ -260,9 +270,10 @@ def _revocations_condition(facts: WorldFacts, key: MembershipKey, unknown_ids: S
 def _pending_wait(
     facts: WorldFacts, generations: StoredKeys, *, ready: Condition, rotating: Condition, revocations: Condition
 ) -> Condition | None:
-    """Return the condition whose wait needs a progress deadline, or None if the key is not waiting for anything.
+    """Return the condition of a MembershipKey that needs a deadline because it reports unfinished work, or None.
 
-    An unapplied revocation gets a deadline even in a paused World.
+    In order of precedence, the work is a revocation that not all nodes have applied, the creation of the first key, or
+    a rotation. Only a revocation gets a deadline in a paused or hibernated World.
     """
     if revocations.status == FALSE and revocations.reason != reasons.UNKNOWN_KEY:
         return revocations
@@ -287,7 +298,14 @@ _OVERDUE = {
 def _degraded_condition(
     facts: WorldFacts, key: MembershipKey, generations: StoredKeys, *, overdue: Condition | None, referenced_key_id: str
 ) -> Condition:
-    """Return the condition Degraded: the key is unusable, a wait is overdue, or its Secret holds an unused key."""
+    """Return the condition Degraded of a MembershipKey.
+
+    It is True in three cases:
+
+    - The key is unusable.
+    - Its creation, rotation or revocation has missed its deadline. ``overdue`` is the condition that reports that work.
+    - The user has put another key (``referenced_key_id``) into its Secret without requesting a rotation.
+    """
     kind = reasons.DEGRADED
     if problem := facts.wrong_keys.get(f"MembershipKey {key.name}"):
         return true(kind, reasons.INVALID_KEY, str(problem))

@@ -64,7 +64,11 @@ class StoredKeys:
         return next((key for key in self.keys if key.entry.key_id == key_id), None)
 
     def ring(self, active_key_id: str) -> KeyRing:
-        """Return the generations as a ``KeyRing``, which is the form that the planning of rotations takes."""
+        """Return the public keys and the rotation progress as a ``KeyRing``, which is the input for planning a
+        rotation.
+
+        ``active_key_id`` identifies the key that currently signs.
+        """
         return KeyRing(
             generations=tuple(key.entry for key in self.keys),
             asked={key.entry.generation: key.spec_generation for key in self.keys},
@@ -162,7 +166,10 @@ def format_progress(progress: RotationProgress) -> str:
 
 
 def _parse_progress(text: str) -> RotationProgress:
-    """Parse the annotation with a rotation's progress. If it is unreadable, the rotation's waits start again."""
+    """Parse the JSON annotation that records when the phases of a key rotation began.
+
+    If it is unreadable, return empty progress, so that the rotation's waiting periods start again.
+    """
     try:
         data = json.loads(text)
         return RotationProgress(**data) if isinstance(data, dict) else RotationProgress()

@@ -31,10 +31,15 @@ class NodeObservation:
     startups: Mapping[str, str]
     """The progress of the nodes that are loading their data directories, by pod name."""
     stale_pods: tuple[str, ...]
-    """The members' pods whose answers were discarded, usually because they run with a replaced network identity."""
+    """The validator pods whose status reports were discarded, usually because they still use an old network identity
+    key.
+    """
     membership: MembershipResult
     reached: int
-    """The greatest height that the world is known to have had, or the lower one that the user has accepted."""
+    """The greatest block height that the world is known to have reached.
+
+    If blocks were lost and the user has accepted that with the continue-at annotation, it is the height that remains.
+    """
 
     @property
     def present_elsewhere(self) -> list[str]:
@@ -49,7 +54,10 @@ class NodeObservation:
         return any("storage" in member.roles and member.member_id in present for member in members)
 
     def can_continue_with(self, statuses: Sequence[NodeStatus]) -> bool:
-        """Return whether these nodes and those of other parties form a quorum, and one of them has all blocks."""
+        """Return whether the world could keep running if the nodes in ``statuses`` were the only local ones.
+
+        Together with the nodes of other parties, they must form a quorum, and one of them must store all blocks.
+        """
         directory = self.membership.in_force
         if directory is not None and self.is_stored_elsewhere:
             own_voters = [status.node_id for status in statuses if status.in_sync and status.voting]

@@ -118,7 +118,10 @@ def peer_port(pod: Mapping[str, Any]) -> int | None:
 
 
 def is_rolling(deployment: Mapping[str, Any]) -> bool:
-    """Return whether a Deployment is replacing old pods. One that is stuck because new pods are refused is not."""
+    """Return whether a Deployment is replacing old pods.
+
+    Return False if its rollout is stuck because the API server refuses to create the new pods.
+    """
     status = deployment.get("status") or {}
     is_stuck = replica_failure_of(deployment) and not replaces_in_place(deployment)
     return status.get("replicas", 0) > status.get("updatedReplicas", 0) and not is_stuck

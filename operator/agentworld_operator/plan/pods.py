@@ -214,7 +214,10 @@ def template_hash(topology: Topology, node: NodePlan, image: Image) -> str:
 
 
 def follower_hash(topology: Topology, kind: str, image: Image) -> str:
-    """Return the equivalent of ``template_hash`` for the gateways or the observers."""
+    """Return the hash that tells whether the pods of the gateways or observers (``kind``) are outdated.
+
+    It covers the image, the pod template, the nodes' configuration and restart requests.
+    """
     configs = [files.config_file(files.follower_config(topology, node)) for node in topology.followers(kind)[:1]]
     return _hash(topology, image, follower_spec(topology.world, kind).template, "".join(configs))
 

@@ -121,7 +121,7 @@ def validator_services(topology: Topology) -> list[Object]:
 
 
 def with_addresses(topology: Topology, live: Mapping[str, Object]) -> Topology:
-    """Return the topology with its load balancer's address for each validator that has no configured address.
+    """Return a copy of the topology in which validators without a configured address get that of their load balancer.
 
     ``live`` has the World's existing Services by name.
     """
@@ -367,10 +367,13 @@ def _has_event_sink(topology: Topology) -> bool:
 
 
 def _lease_names(topology: Topology, *nodes: NodePlan) -> list[str]:
-    """Return the names of the Leases that a World's validators share, and of the replay Leases of ``nodes``.
+    """Return the names of the Leases that the given validators need access to.
 
-    The validators of a party hold no Lease. If they create Events, they read the sequencer's Lease to learn which World
-    the Events are about.
+    These are the sequencer's Lease, the Lease that elects the validator that compares revoked keys, and each
+    validator's own Lease for retrying undelivered alerts.
+
+    The validators of a party in a shared world hold no Lease. If they post alerts as Events, they only read the
+    sequencer's Lease, to learn which World the Events are about.
     """
     name = topology.world.name
     if topology.party:
@@ -380,10 +383,10 @@ def _lease_names(topology: Topology, *nodes: NodePlan) -> list[str]:
 
 
 def leases(topology: Topology, *, last_term: int) -> list[Object]:
-    """Build the Leases that a World's validators renew, without a holder. They are created once and never applied.
+    """Build the Leases that a World's validators use, without a holder. The operator only creates these objects.
 
-    The term of a Lease is its ``leaseTransitions`` + 1. The sequencer's Lease starts at ``last_term``, which is 0 if it
-    has never been held.
+    A Lease's term (the number of its leadership period) is its ``leaseTransitions`` + 1. The sequencer's Lease starts
+    at ``last_term``, which is 0 if it has never been held.
     """
     world = topology.world.metadata
     sequencer = _lease(metadata(world, objects.sequencer_lease(world.name), component="sequencer"))

@@ -112,9 +112,10 @@ def failed_status(world: Object, message: str, *, now_ms: int) -> dict[str, Any]
 def outdated_status(
     member: Object, reason: str, message: str, *, now_ms: int, known: Sequence[Condition] = ()
 ) -> dict[str, Any]:
-    """Return the status of a Validator or MembershipKey that the operator cannot check at the moment.
+    """Return the status of a Validator or MembershipKey whose actual state the operator cannot check at the moment.
 
-    It has no phase, and all its conditions are Unknown, except for ``known`` and a Degraded that is True.
+    The phase is removed, and the stored conditions become Unknown with this reason and message. A Degraded condition
+    that is True is preserved. The conditions in ``known`` are set as given.
     """
     stored = conditions_of(member)
     kinds = [kind for kind, row in stored.items() if (kind, row.get("status")) != (reasons.DEGRADED, TRUE)]
@@ -280,7 +281,10 @@ def _revocation_rows(facts: WorldFacts) -> list[dict[str, Any]]:
 
 
 def _comparison_status(facts: WorldFacts, before: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Build ``status.reconcile`` from the latest comparison of all members' revocations, or keep the stored one."""
+    """Build ``status.reconcile``, the result of the latest check of whether all members know the same revoked keys.
+
+    If no result is reported, return ``before``, the stored value.
+    """
     latest = facts.comparison
     if latest is None:
         return before
@@ -425,7 +429,10 @@ def _degraded_condition(facts: WorldFacts, node: NodePlan) -> Condition:
 
 
 def _sync_blocker(status: NodeStatus) -> str:
-    """Return the node's own reason for not being in sync, or ``""`` if that reason would change with every block."""
+    """Return the reason that a node gives for not being in sync, for use in a condition message.
+
+    Return ``""`` if the reason would change with every block, because each change would cause a status write.
+    """
     if status.sync_reason.startswith(VOTE_RECORD_LOST):
         return status.sync_reason
     if status.sync_state == SYNCING and status.sync_reason:

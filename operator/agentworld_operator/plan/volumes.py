@@ -75,9 +75,9 @@ def with_recovery_advice(pod: PodState, topology: Topology, nodes: NodeObservati
 
 
 def _recovery_advice(pod: PodState, topology: Topology, nodes: NodeObservation) -> str:
-    """Return advice on the alternatives to bringing back a pod's unreachable volume.
+    """Return a message that tells the user whether a validator with an unreachable volume can start on an empty one.
 
-    The advice includes a command that deletes the claim only if another validator answers and has all blocks.
+    It includes a command that deletes the volume's claim only if another validator answers and has all blocks.
     """
     other_names = [node.name for node in topology.nodes if node.kind == "validator" and node.name != pod.name]
     others = {name: nodes.statuses[name] for name in other_names if name in nodes.statuses}

@@ -100,7 +100,12 @@ async def adopt_orphaned_objects(scope: WorldScope) -> AdoptionResult:
 def _find_blocker(
     scope: WorldScope, orphans_by_uid: dict[str, list[Object]], requested_uid: str
 ) -> tuple[str, str] | None:
-    """Return the reason and message if a new World can neither adopt orphaned objects nor start afresh, or None."""
+    """Return the reason and message if objects of a deleted World of the same name block a new World, or else None.
+
+    ``orphans_by_uid`` has these objects by the uid of their World. ``requested_uid`` is the uid that the user has asked
+    to adopt, or empty. The World may proceed if the requested objects are usable, or if there are neither objects nor a
+    request.
+    """
     world = scope.world
     # An object that still has its old owner is about to be deleted by the garbage collector.
     orphans = [obj for objects in orphans_by_uid.values() for obj in objects]
@@ -142,7 +147,11 @@ def _find_config_map(objects: Iterable[Object], name: str) -> Object | None:
 
 
 def _explain_blocker(objects: list[Object], world: World) -> str:
-    """Return why the World cannot continue with these orphaned objects, or an empty string if it can."""
+    """Return why a World cannot resume from the objects that a deleted World has left, or ``""`` if it can.
+
+    It needs a genesis with the same world id, at least one volume, and enough keys for a quorum. A party of a shared
+    world needs none of these, because the other parties keep the world running.
+    """
     name = names.genesis_config(world.name)
     genesis_config_map = _find_config_map(objects, name)
     if world.spec.join is not None:

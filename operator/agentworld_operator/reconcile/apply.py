@@ -139,7 +139,10 @@ class Applier:
         return await self._write(with_owner(desired, self._world, retain=self._retain), create=True)
 
     async def is_taken(self, kind: str, name: str) -> bool:
-        """Return whether a foreign object has this name, and if so add it to ``foreign``."""
+        """Return whether an object that does not belong to this World already has this name.
+
+        Such an object is added to ``foreign``, the list of name conflicts that the status reports.
+        """
         live = self.get(kind, name) or await self._kube.get(kind, self._world.namespace, name)
         if live is None or self._is_owned(live):
             return False

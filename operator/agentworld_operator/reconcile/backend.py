@@ -118,7 +118,11 @@ class KubernetesBackend:
             raise await self._lost_key_error(key, trusted[0])
 
     async def _find_copies(self, key: MembershipKey) -> Mapping[str, Ed25519Signer | bytes]:
-        """Return the copies of a MembershipKey's keys that exist outside its own Secrets, by key id."""
+        """Return the keys, by key id, from which a lost Secret of a MembershipKey could be recreated.
+
+        The source is ``spec.publicKey`` (a public key only), or else the user's Secret in ``spec.secretRef``, or else
+        the Secret of keys that the validator's pod mounts.
+        """
         if key.spec.public_key:
             public_key = bytes.fromhex(key.spec.public_key)
             return {key_id_of(public_key): public_key}
@@ -218,10 +222,12 @@ class KubernetesBackend:
     # Network identities
 
     async def ensure_identity(self, validator: Validator, *, lost: str = "") -> None:
-        """Load a validator's network identity into ``identities`` and ``peer_ids``, and create its Secret if necessary.
+        """Load the key that identifies a validator to its peers, and create its Secret if necessary.
 
-        ``lost`` is the peer id of a missing identity that must not be replaced. If it is given, raise InvalidField
-        unless the user has restored that identity.
+        The key is stored in ``identities``, and its peer id in ``peer_ids``.
+
+        The caller sets ``lost`` to the validator's old peer id if its key is missing and must not be replaced by a new
+        one. In that case, raise InvalidField unless the user has restored the old key.
         """
         reference = validator.spec.identity.secret_ref
         name = objects.identity_secret(validator.name) if reference is None else reference.name
@@ -311,7 +317,7 @@ def key_dir_revision(secret: Object | None) -> str:
 
 
 def _labels_and_annotations(desired: Object) -> Object:
-    """Return the metadata to patch into an object of the user so that the World owns it."""
+    """Return the labels and annotations of ``desired``. Patching them into a user's object marks it as the World's."""
     return {part: desired["metadata"][part] for part in ("labels", "annotations")}
 
 

@@ -97,10 +97,14 @@ class _RestorePointSearch:
         return self.topology.world
 
     async def run(self, user_keys: Mapping[str, Ed25519Signer]) -> RestoreHandoff:
-        """Return the restore point, and the location of its blocks if the World cannot simply continue in their bucket.
+        """Find the block height to restore, and return it with the world's genesis and keys.
 
-        If an earlier restore from the same point has continued in the World's own bucket, return the newest point of
-        that continuation instead.
+        The result also names the source bucket if the nodes must read the old blocks from there. That is the case
+        unless the world resumes at the newest block of its own bucket. ``user_keys`` are private keys that the user
+        provides in addition to the backup.
+
+        The World may have been restored from the same point before, and have written newer blocks to its own bucket. It
+        then resumes from the newest of these blocks instead.
         """
         restore, own_bucket = self.world.spec.restore or RestoreSpec(), self.world.spec.storage.object_store
         identity = None
@@ -155,7 +159,11 @@ class _RestorePointSearch:
 
 
 async def _boundary_block_ids(source: BucketSource, height: int) -> dict[int, str | None]:
-    """Return the ids of a bucket's blocks ``height`` and ``height + 1``, or of its last block if it ends earlier."""
+    """Return the ids, by height, of the blocks that show whether a bucket agrees with a restore to ``height``.
+
+    These are the blocks ``height`` and ``height + 1``. If the bucket has no block above ``height``, only its last block
+    is returned. The result is empty for an empty bucket.
+    """
     tip = await source.tip()
     if tip is None:
         return {}
@@ -164,9 +172,10 @@ async def _boundary_block_ids(source: BucketSource, height: int) -> dict[int, st
 
 
 def _has_own_continuation(own_ids: Mapping[int, str | None], source_ids: Mapping[int, str | None], height: int) -> bool:
-    """Return whether the World's own bucket continues after block ``height`` on a different branch than the source.
+    """Return whether the World was restored to ``height`` before, and has since written new blocks to its own bucket.
 
-    The first two arguments are block ids by height, in the own bucket and in the bucket to restore from. Raise
+    ``own_ids`` and ``source_ids`` are block ids by height, in the World's own bucket and in the bucket to restore from.
+    The result is True if both have the same block at ``height``, and the own bucket has a different next block. Raise
     InvalidField if the own bucket has blocks that the restored world would contradict.
     """
     for number, own_id in own_ids.items():

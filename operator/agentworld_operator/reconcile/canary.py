@@ -32,10 +32,11 @@ def explain_canary_failure(scope: WorldScope, node: NodePlan) -> str:
 
 
 async def run_canary(scope: WorldScope, node: NodePlan, pod: Object, *, needed: bool, data_format: int) -> str:
-    """Create or check a validator's canary. Return what its replacement waits for, or ``""`` if it may proceed.
+    """Create or check the canary, a short-lived pod that tests whether a validator's new pod would start.
 
-    If a quota leaves no room for a canary, the replacement proceeds without one, unless the validator is ``needed`` for
-    the quorum. ``data_format`` is the version of the data directory that the new image must be able to read.
+    Return ``""`` if the running ``pod`` may be replaced, and otherwise the reason for waiting. If a quota leaves no
+    room for a canary, the test is skipped, unless the validator is ``needed`` for the quorum. ``data_format`` is the
+    version of the data directory that the new image must be able to read.
     """
     applier, desired = scope.applier, _desired_pod(scope, node, pod)
     existing = applier.get_owned("Pod", canary.canary_name(node.name))

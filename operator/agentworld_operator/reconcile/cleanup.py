@@ -57,10 +57,11 @@ def orphaned_pods(scope: WorldScope) -> list[str]:
 
 
 def with_forced_removal(scope: WorldScope) -> Topology:
-    """Return the World's topology, with the force-remove annotation added if deleted Validators have asked for it.
+    """Return the World's topology, with the force-remove annotation carried over from deleted Validators.
 
-    The annotation of a deleted Validator survives on its pod. It takes effect only if all leaving validators were
-    deleted with it.
+    That annotation lets validators leave even if this endangers the quorum. After a Validator is deleted, the
+    annotation survives on its pod. It is added to the World in the result only if all leaving validators were deleted
+    with it.
     """
     topology, world = scope.topology, scope.world
     existing = [validator.name for validator in topology.validators]
@@ -107,9 +108,14 @@ async def delete_departed_validators(scope: WorldScope, directory: Directory) ->
 
 
 async def clear_force_annotations(scope: WorldScope, nodes: NodeObservation, departed: Sequence[str]) -> None:
-    """Remove the continue-at, force-remove and force-revoke annotations once their requests have been carried out.
+    """Remove the annotations that override a safety check, once the operation that they allowed has finished.
 
-    If an annotation stayed, it would also force the next operation of its kind.
+    - continue-at accepts the loss of the latest blocks.
+    - force-remove lets validators leave even if that endangers the quorum.
+    - force-revoke revokes keys even if the world may halt.
+
+    If an annotation stayed, it would also force the next operation of its kind. ``departed`` names the validator pods
+    that were just deleted because they have left.
     """
     applier, raw_world, directory = scope.applier, scope.snapshot.raw_world, nodes.membership.in_force
     max_height = max((status.head.height for status in nodes.statuses.values()), default=0)
@@ -172,7 +178,10 @@ async def delete_unused_resources(scope: WorldScope, directory: Directory | None
 
 
 async def release_orphaned_resources(context: Context, namespace: str, world: str) -> None:
-    """Mark the Validators and MembershipKeys of a deleted World as WorldMissing, and remove the old finalizer."""
+    """Set the reason WorldMissing in the status of the Validators and MembershipKeys of a deleted World.
+
+    Also remove the finalizer that earlier releases of the operator set, which would block their deletion.
+    """
     for kind in ("Validator", "MembershipKey"):
         for raw in resources_of(world, await context.kube.find(kind, namespace)):
             await _drop_finalizer(context, raw)

@@ -55,7 +55,8 @@ class StatusCache:
 class StatusThrottle:
     """A rate limit for the status writes of one World that report nothing but new blocks: one every ten seconds.
 
-    Every other write goes to the World. The remaining writes go to the resource that has waited longest.
+    The World and its other resources share this limit. The World gets every second write, and each of the remaining
+    writes goes to the resource that has waited longest.
     """
 
     def __init__(self) -> None:
@@ -118,13 +119,17 @@ class Context:
     status_cache: StatusCache = dataclasses.field(default_factory=StatusCache)
     throttle: StatusThrottle = dataclasses.field(default_factory=StatusThrottle)
     membership: dict[str, MembershipResult] = dataclasses.field(default_factory=dict)
-    """The last result of the membership step that knew the membership directory, by genesis hash."""
+    """The last membership reconcile result in which the active membership directory was known, by genesis hash."""
     evidence: dict[str, Equivocation | None] = dataclasses.field(default_factory=dict)
     """The equivocation proofs that have been verified, by content id. The value is None for an invalid proof."""
     redeliveries: dict[tuple[str, str], int] = dataclasses.field(default_factory=dict)
     """When each validator was last told to replay its dead letters, by World uid and validator name."""
     awaiting_pod: set[str] = dataclasses.field(default_factory=set)
-    """The validators that lacked a pod in the last reconcile. The reached height has already been recorded for them."""
+    """The validators that lacked a pod in the last reconcile.
+
+    The world's block height is recorded in an annotation before a pod is created. This set avoids another write for
+    each failed attempt to create the pod.
+    """
     signing_pods: set[str] = dataclasses.field(default_factory=set)
     """The uids of the pods that have sent a signed status. An unsigned status from one of them is rejected."""
     startups: dict[str, str] = dataclasses.field(default_factory=dict)
@@ -134,7 +139,7 @@ class Context:
     event_counts: Counter[str] = dataclasses.field(default_factory=Counter)
     """The number of events that were posted on Worlds, by reason, for the metrics."""
     turns: RolloutTurns = dataclasses.field(default_factory=RolloutTurns)
-    """The limit on how many Worlds roll out a new default image at the same time."""
+    """Limits how many Worlds may update their pods to a new default node image at the same time."""
     pending_cleanups: set[tuple[str, str]] = dataclasses.field(default_factory=set)
     """The namespace and uid of each World that was deleted with deletionPolicy Delete and has yet to be cleaned up."""
 

@@ -22,7 +22,7 @@ from agentworld_operator.resources.objects import MOUNTS_REVISION, TEMPLATE_HASH
 
 
 class TemplateChange(enum.Enum):
-    """How a reconcile has handled the pod template of a Deployment."""
+    """Whether a reconcile has applied or postponed a new pod template for a gateway or observer Deployment."""
 
     NONE = enum.auto()
     """The template needs no rollout."""
@@ -31,7 +31,7 @@ class TemplateChange(enum.Enum):
     EDIT_DEFERRED = enum.auto()
     """An edit of the World waits until ``spec.updateStrategy`` allows it."""
     IMAGE_DEFERRED = enum.auto()
-    """A new default image waits for the World's turn, or until ``spec.updateStrategy`` allows it."""
+    """A new default image is postponed by ``spec.updateStrategy``, or because too many other Worlds are updating."""
 
 
 async def ensure_followers(scope: WorldScope, config_revision: str) -> dict[str, TemplateChange]:

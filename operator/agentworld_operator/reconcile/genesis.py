@@ -121,9 +121,10 @@ async def ensure_genesis(scope: WorldScope, *, acting: bool) -> GenesisResult:
 
 
 async def _collect_rekey_signatures(scope: WorldScope) -> Draft | None:
-    """Collect the signatures for the membership directory of a restore with new keys, and store it once it is complete.
+    """Collect the governance signatures that a restored world needs to replace its lost validator keys.
 
-    Return the draft while it lacks signatures, because the world cannot continue until then. Otherwise return None.
+    The signed document is a membership directory with the new keys, and is stored once it has enough signatures. Until
+    then the world cannot resume, and the partly signed draft is returned. Otherwise return None.
     """
     stored = files.read_rekey(scope.applier.get_owned("ConfigMap", objects.rekey_config(scope.world.name)))
     if stored is None:

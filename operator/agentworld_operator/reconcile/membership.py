@@ -124,7 +124,11 @@ async def repair_identities(scope: WorldScope, nodes: NodeObservation) -> dict[s
 
 
 def _members_with_listed_identity(scope: WorldScope, nodes: NodeObservation, directory: Directory) -> list[str]:
-    """Return the ids of our members that use the identity in the directory, and of other parties' present members."""
+    """Return the ids of the members whose messages their peers accept, and that can therefore contribute to a quorum.
+
+    A local member counts if it uses the network identity (peer id) that the membership directory lists for it. A member
+    of another party counts if it can vote now.
+    """
     # A running node keeps the identity that it started with, even if its Secret has changed.
     by_name = {**scope.backend.peer_ids, **{name: status.peer_id for name, status in nodes.statuses.items()}}
     by_id = {node.node_id: by_name.get(node.name) for node in scope.topology.nodes}

@@ -88,7 +88,10 @@ def _observe_followers(scope: WorldScope, kind: str) -> dict[str, PodState]:
 
 
 def _find_comparer(scope: WorldScope, leases: Mapping[str, Object]) -> str:
-    """Return the id of the validator whose comparison of the members' revocations goes into the status."""
+    """Return the id of the validator that is elected to check whether all members know the same revoked keys.
+
+    The World's status shows the result of this validator's check.
+    """
     if scope.topology.party and scope.topology.members:
         # The validators of a party hold no Lease. Each of them compares, so the first one will do.
         return scope.topology.members[0].node_id

@@ -34,7 +34,9 @@ class NodeReports:
     startups: Mapping[str, str]
     """The progress of the nodes that are loading their data directories, by pod name."""
     stale_pods: tuple[str, ...]
-    """The members' pods whose answers were discarded, usually because they run with a replaced network identity."""
+    """The validator pods whose status reports were discarded, usually because they still use an old network identity
+    key.
+    """
 
 
 async def poll_nodes(scope: WorldScope, genesis_hash: str) -> NodeReports:
@@ -117,11 +119,11 @@ def select_authentic(
     validators: Mapping[str, str],
     identities: Mapping[str, Collection[str]],
 ) -> dict[str, NodeStatus]:
-    """Return the answers that come from the node that was polled, and from a node with this genesis.
+    """Return the status reports, by pod name, that come from the expected node and match this genesis.
 
-    The check is needed because another pod may have taken over an IP address. ``validators`` has the expected node id
-    for each validator's pod; any other pod may report any other id. ``identities`` has the allowed peer ids for each
-    member's pod.
+    The check is needed because another pod may have taken over an IP address. ``validators`` maps each validator's pod
+    to the node id that it must report. Any other pod must report an id that is not a validator's. ``identities`` maps
+    pods to the peer ids that they may report.
     """
 
     def is_authentic(name: str, status: NodeStatus) -> bool:
@@ -191,7 +193,10 @@ def fingerprint(statuses: Mapping[str, NodeStatus]) -> Fingerprint:
 
 
 async def has_drafts(context: Context, pods: Iterable[PodState]) -> bool:
-    """Return whether the first of these pods that answers knows of a draft that waits for signatures."""
+    """Return whether the nodes know of a governance document that still needs signatures.
+
+    The pods are asked in order, and the first answer decides. Return False if none answers.
+    """
     for pod in pods:
         try:
             return bool(await context.nodes(pod.address).drafts())

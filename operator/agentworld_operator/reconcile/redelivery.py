@@ -103,10 +103,11 @@ async def _replay_if_due(scope: WorldScope, node: NodePlan, status: NodeStatus) 
 async def _send_replay_command(
     scope: WorldScope, node: NodePlan, status: NodeStatus, term: int = 0
 ) -> NodeStatus | None:
-    """Send a node a signed command to replay its dead letters. With ``term`` 0, the node ignores its schedule.
+    """Send a node a signed command to retry its undelivered alerts (dead letters).
 
-    Return its status with the new alert counters. Return None if the command fails, or if we lack the node's key to
-    sign it.
+    ``term`` is the term of the Lease that the operator has taken for a scheduled retry. With 0, the node retries
+    regardless of its schedule. Return the node's status with the new alert counters. Return None if the command fails,
+    or if the operator lacks the node's private key to sign it.
     """
     signers = {signer.key_id: signer for signer in scope.backend.signers(node.key).values()}
     signer, record = signers.get(status.active_key_id), _last_replay(scope, node, status.alerts)

@@ -138,7 +138,10 @@ async def _key_updates(scope: WorldScope, facts: WorldFacts) -> list[_StatusUpda
 
 
 async def _write_throttled(scope: WorldScope, updates: Sequence[_StatusUpdate]) -> int | None:
-    """Write one throttled status if that is due. Return when the next may be written, or None if none is left."""
+    """Write at most one of the status updates that report only new blocks, if their rate limit allows it.
+
+    Return when the next one may be written, in Unix milliseconds, or None if no update is left.
+    """
     context = scope.context
     chosen = context.throttle.pick_next([update.stored for update in updates], now_ms=scope.now_ms)
     for update in updates:
@@ -151,9 +154,10 @@ async def _write_throttled(scope: WorldScope, updates: Sequence[_StatusUpdate]) 
 
 
 def _has_failed(world: Object) -> bool:
-    """Return whether a World reports ReconcileFailed. Its status must then be the last write of a reconcile.
+    """Return whether a World's stored status has the Degraded reason ReconcileFailed.
 
-    If a later write kept failing, each retry would show the World as healthy, and then report the failure again.
+    Such a World's new status must be written after those of its Validators and MembershipKeys. Otherwise, if one of
+    their writes kept failing, each retry would first show the World as healthy and then as failed again.
     """
     return degraded_reason_of(world.get("status") or {}) == reasons.RECONCILE_FAILED
 

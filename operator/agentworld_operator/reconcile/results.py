@@ -42,13 +42,16 @@ class StepResults:
 
     adoption: AdoptionResult
     overruled_fields: tuple[str, ...] | None
-    """The fields that a user has set on implied Validators, although the World's template decides them."""
+    """The fields that a user has edited on Validators generated from the World. These edits have no effect."""
     key_errors: Mapping[str, InvalidField]
     """The keys and identities that cannot be read or created, by resource, such as ``MembershipKey root``."""
     sinks: Sinks
     genesis: GenesisResult
     card: str | None
-    """The signed card of a party. None if the World is not a party, or if its card cannot be built yet."""
+    """The signed list of a party's public keys and validators, which the other parties need to admit it.
+
+    It is None if the World is not a party of a shared world, or if the list cannot be built yet.
+    """
     changes: AppliedChanges | None
     evidence: Mapping[str, Equivocation] | None
     """The verified proofs that a validator voted twice, by content id."""

@@ -111,7 +111,8 @@ class _Rollout:
     def _plan_step(self) -> RolloutStep | None:
         """Return the next validator to replace or the reason for waiting, or None if there is nothing to roll out.
 
-        As a side effect, this takes the World's rollout turn when it needs one, and gives it back afterwards.
+        Only a few Worlds may roll out a new default image at a time. As a side effect, this method takes one of these
+        slots (a "turn") when the World needs it, and releases it afterwards.
         """
         scope = self._scope
         strategy, hold = scope.world.spec.update_strategy, scope.rollout_hold
@@ -157,7 +158,11 @@ class _Rollout:
         return step if step.replace else dataclasses.replace(step, until_ms=scope.now_ms + RECHECK_MS)
 
     async def _replace(self, node: NodePlan, pod: Object) -> RolloutStep | None:
-        """Delete a validator's pod and return None, or return the wait for the first check that does not pass yet."""
+        """Delete a validator's outdated pod and return None, or return a step that says why the deletion must wait.
+
+        It waits until a test pod (the canary) has shown that the new pod can start. It may also wait for the other
+        parties of a shared world, or for other Worlds that are rolling out a new default image.
+        """
         scope, status = self._scope, self._nodes.statuses.get(node.name)
         data_format = status.data_format if status is not None else 0
         canary_wait = await run_canary(scope, node, pod, needed=self._quorum_needs(node), data_format=data_format)
@@ -172,7 +177,11 @@ class _Rollout:
         return None
 
     def _wait_for_other_parties(self, node: NodePlan) -> RolloutStep | None:
-        """Return a wait if a party's voting validator may not restart now: it is needed, or it is not our turn."""
+        """Return a step that says why a validator of a shared world must not restart now, or None if it may.
+
+        The parties take turns to restart their validators. A validator also waits while the quorum depends on it
+        because other members are down.
+        """
         directory = self._membership.directory
         if not self._scope.topology.party or directory is None or not self._can_vote(node):
             return None
@@ -215,7 +224,10 @@ class _Rollout:
         return live_hash == template_hash(scope.topology, node, Image(reference=image_of(pod)))
 
     def _take_turn(self, candidates: Sequence[RolloutNode]) -> str:
-        """Ask for a turn to roll out a new default image. Return the reason for waiting, or an empty string."""
+        """Try to take one of the few slots that limit how many Worlds roll out a new default image at a time.
+
+        Return an empty string if the World has a slot, and otherwise the reason for waiting.
+        """
         world = self._scope.qualified_name
         # A World that cannot start its rollout anyway must not occupy a turn.
         unready = next((node for node in candidates if node.problem and not node.outdated), None)
@@ -263,7 +275,9 @@ class _Rollout:
     # The state of one validator
 
     def _describe(self, node: NodePlan) -> RolloutNode:
-        """Return the state of a validator in the form that ``next_step`` takes."""
+        """Summarize a validator for the rollout planner: whether it is outdated, healthy, voting and safe to
+        restart.
+        """
         return RolloutNode(
             name=node.name,
             outdated=self._cluster.pod(node.name).exists and node.name in self._outdated_pods and not node.leaving,
@@ -328,7 +342,10 @@ class _Rollout:
         return ""
 
     def _unconnected_peers(self, node: NodePlan) -> tuple[str, ...]:
-        """Return the voting validators that have no connection to this one, although both have other connections."""
+        """Return the names of the voting validators that have no network connection to this one.
+
+        A pair counts only if both nodes are connected to some other peer, which excludes nodes that are still starting.
+        """
         status = self._nodes.statuses.get(node.name)
         if status is None or not node.votes or not status.connected_peers:
             return ()

@@ -59,7 +59,10 @@ class WorldScope:
 
     @property
     def rollout_hold(self) -> RolloutStep | None:
-        """The wait that a pause or a closed window in ``spec.updateStrategy`` imposes on rollouts now, or None."""
+        """The reason why ``spec.updateStrategy`` forbids rollouts now, or None if it allows them.
+
+        Rollouts are forbidden while they are paused, and outside the configured time window.
+        """
         return rollout_hold(self.world.spec.update_strategy, now_ms=self.now_ms)
 
     @property

@@ -145,9 +145,10 @@ async def _delete_pod_and_claim(scope: WorldScope, node: NodePlan, claim: Object
 
 
 async def _grow(scope: WorldScope, node: NodePlan, claim: Object, status: NodeStatus | None) -> Growth:
-    """Expand a claim if the template asks for more, or if it is nearly full and may grow. Return the growth decision.
+    """Expand a validator's volume claim if its spec asks for more, or if the volume is nearly full and may grow.
 
-    The API server rejects the patch if the storage class does not allow expansion.
+    For a nearly full volume, return the new size or the reason why it cannot grow. Otherwise the result is empty. The
+    API server rejects an expansion if the storage class does not allow it.
     """
     storage = scope.topology.validator(node.name).spec.storage
     if bytes_of(storage.size) > bytes_of(requested_storage(claim) or storage.size):
@@ -185,7 +186,10 @@ def _find_growth_problem(node: NodePlan, claim: Object, growth: Growth, *, is_ov
 
 
 def _check_deletion(scope: WorldScope, node: NodePlan, claim: Object) -> VolumeResult:
-    """Return the result for a claim that is being deleted, which reports a problem once the deletion is overdue."""
+    """Check whether a volume claim that is being deleted is stuck in Terminating.
+
+    The result reports a problem once the deletion has taken too long. Until then it holds the time to check again.
+    """
     deadline_ms = milliseconds_of(claim["metadata"].get("deletionTimestamp")) + STALLED_MS
     if scope.now_ms < deadline_ms:
         return VolumeResult(due_ms=(deadline_ms,))
@@ -217,7 +221,10 @@ async def _sync_metadata(scope: WorldScope, node: NodePlan, claim: Object) -> No
 
 
 def _abandon_deadline(scope: WorldScope, node: NodePlan) -> int | None:
-    """Return when to abandon a validator's volume, or None unless its pod is unschedulable because of that volume."""
+    """Return when to give up a validator's unreachable volume and delete its claim, in Unix milliseconds.
+
+    Return None unless the validator's pod is unschedulable because of that volume.
+    """
     pod = scope.applier.get_owned("Pod", node.name)
     since_ms = None if pod is None else stranded_since_ms(pod)
     return None if since_ms is None else since_ms + ABANDON_AFTER_MS

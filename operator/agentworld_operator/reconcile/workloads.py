@@ -62,7 +62,7 @@ class WorkloadResult:
     outdated_pods: tuple[str, ...]
     """The validators whose pods run with an older template or network identity. The rollout replaces them."""
     template_changes: Mapping[str, TemplateChange]
-    """How the pod template of each Deployment was handled, by name."""
+    """Whether a new pod template was applied or postponed, by the name of the gateway or observer Deployment."""
     volume_problems: Mapping[str, tuple[str, str]]
     """The reason and message for each validator whose volume is nearly full or stuck."""
     due_ms: tuple[int, ...]
@@ -70,10 +70,12 @@ class WorkloadResult:
 
 
 async def ensure_implied_resources(scope: WorldScope) -> tuple[str, ...]:
-    """Apply the Validators and MembershipKeys that the World implies. Return the user's edits that have no effect.
+    """Apply the Validators and MembershipKeys that are generated from the World's spec, such as from its replica count.
 
-    Each returned entry names a field that the user has set on an implied Validator, although the World's template
-    decides it. A recreated MembershipKey gets the generation of its stored keys, so that raising it by one starts a
+    Return the fields that a user has edited on these Validators. Such edits have no effect, because the World's
+    template decides the values.
+
+    A recreated MembershipKey gets the ``spec.generation`` of its stored keys, so that raising it by one starts a
     rotation.
     """
     overruled: list[str] = []
@@ -207,7 +209,10 @@ def _peers_of_other_parties(topology: Topology, nodes: NodeObservation, peers_js
 
 
 async def _ensure_leases(scope: WorldScope, nodes: NodeObservation, *, keep: list[Object]) -> None:
-    """Create the missing Leases, and delete the shared objects that are neither such a Lease nor in ``keep``.
+    """Create a World's missing Leases, and delete its supporting objects that are not needed any more.
+
+    The deletion covers Services, RBAC objects, Leases, PodDisruptionBudgets and NetworkPolicies. It spares the needed
+    Leases, the objects in ``keep``, and the objects of validators that are still leaving.
 
     If the sequencer's Lease was deleted, it is recreated with the last known term, so that terms never decrease.
     """
