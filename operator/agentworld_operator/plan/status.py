@@ -130,8 +130,8 @@ def orphaned_status(member: Object, world: str, *, now_ms: int) -> dict[str, Any
     """
     message = f"there is no World {world} in this namespace: make it, or delete this {member['kind']}"
     ready = false(reasons.READY, reasons.WORLD_MISSING, message)
-    kept = {field: value for field, value in (member.get("status") or {}).items() if field != "phase"}
-    return {**kept, **base_status(member, [ready], now_ms=now_ms)}
+    preserved = {field: value for field, value in (member.get("status") or {}).items() if field != "phase"}
+    return {**preserved, **base_status(member, [ready], now_ms=now_ms)}
 
 
 def _with_conditions(stored: Object, conditions: Sequence[Condition], *, now_ms: int) -> dict[str, Any]:
