@@ -1,1 +1,1 @@
-"""Alerting logic: when alerts are raised, repeated and resolved, and when dead letters are redelivered."""
+"""Alerting logic: when alerts are raised, repeated and resolved, and when undelivered ones are sent again."""

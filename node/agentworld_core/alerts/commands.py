@@ -1,4 +1,4 @@
-"""Signed commands that make a node redeliver or drop its dead letters, or test its alert sinks.
+"""Signed commands that make a node resend or drop undelivered alerts (dead letters), or test its alert sinks.
 
 A command must be signed with one of the target node's own keys. It can therefore come from the operator, the
 supervisor, or a user with read access to the node's key directory.
@@ -50,8 +50,9 @@ def check_command(
 ) -> None:
     """Verify that a command is addressed to this node, signed with one of its valid keys, and not expired.
 
-    ``highest_term`` is the highest term of the replay lease that the node has seen. A command from an older term is
-    rejected. Raises an AgentWorldError if any check fails.
+    Only the holder of the node's *replay lease* may trigger scheduled redeliveries of alerts. ``highest_term`` is the
+    highest term of that lease that the node has seen. A command from an older term comes from a former holder, and is
+    rejected. Manual commands (term 0) are exempt. Raises an AgentWorldError if any check fails.
     """
     if command.world_id != directory.world_id:
         raise WrongWorld("is another world", field="world_id", value=command.world_id)

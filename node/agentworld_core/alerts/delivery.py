@@ -16,10 +16,11 @@ RETRY_LIMIT, CAPACITY = "retry_limit_exceeded", "capacity_evicted"
 
 @dataclass(frozen=True, kw_only=True)
 class Counters:
-    """Delivery statistics, counted in letters (one per alert and sink).
+    """Alert delivery statistics, counted in *letters*. A letter is one alert queued for one receiver.
 
-    The invariant is accepted = delivered + waiting + dead + dropped. ``failed`` counts failed attempts, and
-    ``suppressed`` counts repeated findings that raised no alert.
+    A letter is *dead* if it ran out of retries or was evicted from a full queue. The invariant is accepted = delivered
+    + waiting + dead + dropped. ``failed`` counts failed attempts. ``suppressed`` counts repeated detections of a
+    problem that raised no new alert.
     """
 
     accepted: int = 0
@@ -35,12 +36,12 @@ class Counters:
 
     @property
     def dead(self) -> int:
-        """The current number of dead letters."""
+        """The current number of dead letters: undelivered alerts that are stored for redelivery."""
         return self.retry_limit_exceeded + self.capacity_evicted
 
     @property
     def dropped(self) -> int:
-        """The number of letters that were deleted without being delivered."""
+        """The number of queued alerts that were deleted undelivered, on request or for lack of room."""
         return self.dropped_by_request + self.dropped_for_room
 
     @property
@@ -51,7 +52,7 @@ class Counters:
 
     @property
     def died(self) -> int:
-        """The total number of times that a letter became a dead letter, including those since replayed or dropped."""
+        """How often a queued alert has become a dead letter, including those since replayed or dropped."""
         return self.dead + self.replayed + self.dropped
 
     @property

@@ -1,7 +1,7 @@
-"""Redelivery of dead letters: when the next run is due, which letters it takes, and adaptive tuning of its size.
+"""Redelivery of dead letters (undelivered alerts): when to resend them, which ones, and how many.
 
-A dead letter has either exhausted its retries or was evicted from a full queue. Each run takes letters of both kinds,
-so that neither kind starves.
+A node resends its dead letters in periodic *runs*. A dead letter has either exhausted its retries or was evicted from a
+full queue. Each run takes letters of both kinds, so that neither kind starves.
 
 A record holds the time of a node's last run and which kind goes first in the next one. The node stores the record, and
 the World's status has a copy. If they differ, the later one wins, so that a lost, edited or restored status cannot
@@ -23,10 +23,11 @@ _T = TypeVar("_T")
 
 @dataclass(frozen=True, kw_only=True)
 class RedeliveryRecord:
-    """The redelivery state of one node.
+    """The state of a node's periodic runs that resend undelivered alerts (dead letters).
 
-    ``last_ms`` is the time of its last run, or 0 if there was none. ``prefer_capacity_evicted`` makes the next run
-    start with an evicted letter. ``term`` is the highest term of the replay lease that the node has seen.
+    ``last_ms`` is the time of the last run, or 0 if there was none. ``prefer_capacity_evicted`` makes the next run
+    start with a letter that was evicted from a full queue. ``term`` is the highest known term of the replay lease,
+    whose holder triggers the runs.
     """
 
     last_ms: int = 0
@@ -36,7 +37,7 @@ class RedeliveryRecord:
 
 @dataclass(frozen=True, kw_only=True)
 class RedeliveryPolicy:
-    """The limits of a redelivery run.
+    """The limits of one run that resends undelivered alerts (dead letters).
 
     A run takes at most ``max_per_run`` letters. After ``max_streak`` consecutive letters that exhausted their retries,
     it takes one that was evicted from a full queue.
@@ -47,7 +48,7 @@ class RedeliveryPolicy:
 
 
 def latest_record(first: RedeliveryRecord, second: RedeliveryRecord, *, now_ms: int) -> RedeliveryRecord:
-    """Return the record with the more recent run.
+    """Return whichever of two redelivery records shows the more recent run.
 
     A record dated in the future comes from a wrong clock, and is ignored so that it cannot block redelivery. If both
     records are ignored, the result is an empty record.
@@ -105,10 +106,10 @@ RUN_STEP, STREAK_STEP = 16, 1
 
 @dataclass(frozen=True, kw_only=True)
 class Advice:
-    """The state of the adaptive tuning of the redelivery policy.
+    """The state of the automatic tuning that adjusts how many undelivered alerts a redelivery run resends.
 
-    ``active`` is the policy in use, and ``stable`` the last one that worked well. ``seen`` holds the counters at the
-    previous evaluation. ``changed_ms`` and ``decision`` are the time and the explanation of the last change.
+    ``active`` is the policy in use, and ``stable`` the last one that worked well. ``seen`` holds the delivery counters
+    at the previous evaluation. ``changed_ms`` and ``decision`` are the time and the explanation of the last change.
     """
 
     active: RedeliveryPolicy
@@ -119,9 +120,11 @@ class Advice:
 
 
 def advise(advice: Advice, counters: Counters, *, limit: int, now_ms: int) -> Advice:
-    """Adapt the redelivery policy to the backlog and to the delivery results since the previous evaluation.
+    """Tune the policy for resending undelivered alerts, and return the new tuning state.
 
-    The policy changes at most once per ``COOLDOWN_MS``. ``limit`` caps the number of letters per run.
+    Runs grow while the backlog is large, and shrink while it is small and deliveries succeed. If many deliveries have
+    failed since the previous call, the last policy that worked is restored. The policy changes at most once per
+    ``COOLDOWN_MS``. ``limit`` caps the number of alerts per run.
     """
     seen, run_size, streak = advice.seen, advice.active.max_per_run, advice.active.max_streak
     attempted = counters.attempted - seen.attempted

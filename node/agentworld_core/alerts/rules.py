@@ -1,7 +1,7 @@
-"""Alert rules: turn findings into alerts, with deduplication, repetition and resolution.
+"""Alert rules: turn the problems that a node observes (*findings*) into deduplicated alerts.
 
 A new finding raises an alert immediately. While the problem lasts, the alert repeats at doubling intervals. Once the
-finding has been absent for a whole window, a final alert reports that the problem is resolved.
+finding has been absent for the configured time window, a final alert reports that the problem is resolved.
 """
 
 from __future__ import annotations
@@ -74,9 +74,10 @@ class Alert:
 
 @dataclass(frozen=True, kw_only=True)
 class OpenAlert:
-    """The state of an unresolved problem: the last alert sent, and the number of detections suppressed since then.
+    """The state of an unresolved problem: the last alert sent, and how many detections since then raised no alert.
 
-    ``found_ms`` and ``quiet`` are copied from its findings. ``seen_ms`` is when it was last among the findings.
+    ``found_ms`` is when the problem was last detected, or 0 for a one-time event. ``seen_ms`` is when the node last
+    listed it among its current problems. ``quiet`` means that another node reports the problem.
     """
 
     alert: Alert
@@ -169,11 +170,12 @@ def comparison_findings(
     diverged: Sequence[str],
     silent: Sequence[str] = (),
 ) -> list[Finding]:
-    """Return the findings from a node's comparison of its revoked keys with those of other members.
+    """Return the problems that a node found when it compared its revoked keys with those of other members.
 
-    ``rejected`` are the members whose checkpoints had invalid signatures, ``diverged`` those with a different set of
-    revoked keys, and ``silent`` those that did not respond. The first two are reported only if their number reaches the
-    threshold in ``spec``.
+    Members exchange *checkpoints*, which are signed summaries of the revoked keys that they know. ``rejected`` are the
+    members whose checkpoints had invalid signatures. ``diverged`` members know a different set of revoked keys, and
+    ``silent`` ones did not respond. The first two groups are reported only if their size reaches its threshold in
+    ``spec``.
     """
     groups = []
     if len(rejected) >= spec.critical_rejected:

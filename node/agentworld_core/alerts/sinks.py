@@ -1,6 +1,6 @@
-"""Stable names for alert sinks.
+"""Stable names for alert sinks (the receivers of alerts, such as webhooks).
 
-Letters are queued under the name of their sink. Stable names ensure that they still reach the right receiver after the
+Alerts are queued under the name of their sink. Stable names ensure that they still reach the right receiver after the
 World's list of sinks has been reordered or edited.
 """
 
