@@ -19,7 +19,10 @@ from agentworld_core.messages import Proposal, ProposalBody, WorldBlock
 MAX_FULL_PROPOSAL_BYTES = 128 * 1024
 """Larger proposals are gossiped in compact form. Below this size, an offer and a request would cost more."""
 MAX_OFFER_BYTES = 128 * 1024
-"""The largest compact proposal. If the block alone is larger (thousands of segments), the full proposal is sent."""
+"""The size limit of a proposal that is gossiped without its batch of actions.
+
+A block that refers to thousands of event segments can exceed it. The full proposal is then sent instead.
+"""
 # Nodes of earlier releases fetch a batch in parts of this size.
 PART_BYTES = 64 * 1024
 MAX_PARTS = 16
@@ -64,7 +67,7 @@ class BatchFetch:
 
 
 FETCHES_PER_PEER = 2
-"""The most downloads that one peer's offers can keep open. A further offer replaces that peer's oldest one."""
+"""The most batch downloads that one peer's compact proposals can keep open. A further one replaces its oldest."""
 SERVED_PER_PROPOSER = 2
 """The number of batches of each proposer that this node serves. The newest ones are retained."""
 
@@ -97,7 +100,7 @@ class OfferedBatches:
         return batch
 
     def add_offer(self, peer_id: str, offer: ProposalOffer, *, members: Iterable[str]) -> BatchFetch | None:
-        """Record a peer's verified offer of a batch that this node does not have.
+        """Record that a peer has sent a verified compact proposal (``offer``) whose batch this node does not have.
 
         ``members`` are the currently connected members, which may be asked for the batch. Return the download that the
         caller must start, or None if it is already in progress.
@@ -137,7 +140,10 @@ class OfferedBatches:
         self.served = {root: batch for root, batch in self.served.items() if batch.block.height >= height}
 
     def _make_room(self, peer_id: str) -> None:
-        """Drop a peer's oldest offers to make room for a new one. A download without any offer is canceled."""
+        """Drop a peer's oldest compact proposals, so that one more stays within the limit per peer.
+
+        The download of a batch is canceled if this leaves no compact proposal that announces it.
+        """
         offered_roots = [root for root, fetch in self._fetches.items() if peer_id in fetch.offers]
         for root in offered_roots[: len(offered_roots) - FETCHES_PER_PEER + 1]:
             del self._fetches[root].offers[peer_id]

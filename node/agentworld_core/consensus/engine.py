@@ -69,10 +69,12 @@ from agentworld_core.messages import (
 class ConsensusEngine:
     """The consensus state machine of one node, which either votes as a validator or only follows the votes.
 
-    Safety does not depend on the network, the timers or the sequencer lease. It requires that ``durable`` contains
-    everything that was reported durable before the restart, or that a ``record`` is given, in which case the engine
-    first recovers lost votes from its peers. Liveness requires a quorum of validators that can reach each other within
-    the timeouts.
+    Safety does not depend on the network, the timers or the sequencer lease. It does require that a validator remembers
+    its own votes across restarts. Either ``durable`` must contain every message that the validator had stored, or
+    ``record`` (a summary of the votes on its disk) must be given. With a ``record``, the engine asks its peers for lost
+    votes before it signs anything.
+
+    Liveness requires a quorum of validators that can reach each other within the timeouts.
     """
 
     def __init__(self, settings: ConsensusSettings, durable: DurableVotes, record: VoteRecord | None = None):
@@ -178,17 +180,21 @@ class ConsensusEngine:
 
     @property
     def recovery_state(self) -> RecoveryState:
-        """The state of vote recovery. It is DONE for a node that needs no recovery."""
+        """Whether this validator may sign, or must wait because its disk may have lost votes before the restart.
+
+        It is DONE for a node that needs no recovery.
+        """
         return RecoveryState.DONE if self.recovery is None else self.recovery.state
 
     def vote_report(
         self, validator_id: str, head: CommitCertificate | None, early: Sequence[Vote | Proposal] = ()
     ) -> VoteReport | None:
-        """Return the votes and proposals of a validator that this node holds, for that validator's vote recovery.
+        """Return the votes and proposals that this node holds of a validator that checks its disk for lost votes.
 
-        ``head`` is the commit certificate of the last block. After a restart, it is the only proof that the validator's
-        vote record is outdated. ``early`` are verified messages that the caller is holding back until the next height.
-        Return None before the first HeightStarted event.
+        ``head`` is the commit certificate of the last block, and the validator's precommit in it is reported too. If
+        this node has restarted, no other vote is left to show that the validator's disk is outdated. ``early`` are
+        verified messages that the caller is holding back until the next height. Return None before the first
+        HeightStarted event.
         """
         voting = self._voting
         if voting is None:
@@ -251,9 +257,9 @@ class ConsensusEngine:
         return effects
 
     def _recover(self, event: Event) -> list[Effect]:
-        """Pass the event to vote recovery.
+        """Pass the event to vote recovery, which checks after a start whether the disk has lost this validator's votes.
 
-        This must happen before the voting rules see the event, because it may reveal a vote that the disk has lost.
+        This must happen before the voting rules see the event, because it may reveal such a lost vote.
         """
         recovery = self.recovery
         if recovery is None:
@@ -270,7 +276,11 @@ class ConsensusEngine:
         return effects
 
     def _inform_recovery(self, recovery: VoteRecovery, event: Event) -> list[Effect]:
-        """Record an event that is relevant to vote recovery. Return OwnVoteHeard for an unexpected own vote."""
+        """Update vote recovery (the check for votes lost from disk) with an event, such as a peer's report.
+
+        Return an OwnVoteHeard effect if the event is an own vote that is missing from a disk that was believed
+        complete.
+        """
         match event:
             case VoteReportReceived():
                 recovery.note_report(event)
@@ -291,9 +301,10 @@ class ConsensusEngine:
         return []
 
     def _apply_recovery(self, voting: HeightVoting) -> list[Effect]:
-        """Update the recovery state, and pass the permission to sign and the lost messages on to the voting.
+        """Tell ``voting`` whether this validator may sign, and which own messages its disk has lost at this height.
 
-        Return a MarkVoteRecord effect if the completeness marker on disk must be written.
+        A flag on disk records whether the stored votes are complete. Return a MarkVoteRecord effect if that flag must
+        be written.
         """
         recovery = self.recovery
         if recovery is None or recovery.state is RecoveryState.DONE:
@@ -518,10 +529,11 @@ class NextHeightBuffer:
     def note_height(
         self, directory: Directory, event: VoteReceived | ProposalReceived, *, current_height: int
     ) -> int | None:
-        """Record the height of a peer's message, and return a decided height that this node should sync up to.
+        """Record the height of a peer's message, and return a height to sync up to if this node has fallen behind.
 
-        If validators with f + 1 weight are voting above a height, an honest validator has decided that height. Each
-        such height is returned only once. Return None if there is no new one at or above ``current_height``.
+        A height counts as decided once so much voting weight is above it that an honest validator must be included (f +
+        1). Each decided height is returned only once. Return None if there is no new one at or above
+        ``current_height``.
         """
         if isinstance(event, VoteReceived):
             sender, height = event.vote.validator_id, event.vote.height

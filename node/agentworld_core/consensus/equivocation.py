@@ -138,13 +138,19 @@ class EvidenceSet:
         return len(self._items)
 
     def would_add(self, evidence: Equivocation) -> bool:
-        """Return whether ``add`` would store the proof: its slot has no proof yet, and the set has room for it."""
+        """Return whether ``add`` would store a proof of double signing.
+
+        The set must have room for it, and must have no proof yet for the same validator, height, round and phase.
+        """
         slots = self._slots_by_validator.get(offender_of(evidence), {})
         has_room = len(slots) < MAX_PROOFS_PER_VALIDATOR and len(self._items) < MAX_EVIDENCE
         return has_room and slot_of(evidence.first) not in slots
 
     def add(self, evidence: Equivocation) -> bool:
-        """Add a verified proof. Return False if its slot already has a proof or the set has no room for it."""
+        """Add a verified proof of double signing, and return whether it was stored.
+
+        It is not stored if the set has no room for it, or has a proof for the same validator, height, round and phase.
+        """
         if not self.would_add(evidence):
             return False
         self._items[evidence_id(evidence)] = evidence

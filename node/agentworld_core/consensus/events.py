@@ -106,11 +106,11 @@ class DurableVotes:
 
 @dataclass(frozen=True, kw_only=True)
 class VoteRecord:
-    """A summary of the votes and proposals on a validator's disk, which vote recovery uses at startup.
+    """A summary of the votes and proposals on a validator's disk, used at startup to detect lost votes.
 
-    ``first_height`` and ``last_height`` are 0 if the record holds no signed message. ``is_complete`` is False for a new
-    record, and for one that has turned out to be outdated. ``recovered_at`` is the height of the last MarkVoteRecord
-    effect: messages below that height no longer matter, even if the record does not have them.
+    ``first_height`` and ``last_height`` are the range of the stored messages, or 0 if there are none. ``is_complete``
+    is False for a new record, and for one that has turned out to be outdated. ``recovered_at`` is the height at which
+    ``is_complete`` was last written. Messages below that height no longer matter, even if they are missing.
     """
 
     is_complete: bool = False
@@ -236,12 +236,19 @@ class VoteReportReceived:
 
 @dataclass(frozen=True)
 class PeersAsked:
-    """Event: every connected peer has sent its report for vote recovery, or has had enough time to do so."""
+    """Event: every connected peer has reported which of this validator's votes it holds, or has had time to.
+
+    A starting validator asks for these reports to find out whether its disk has lost votes.
+    """
 
 
 @dataclass(frozen=True)
 class MissingReportsWaived:
-    """Event: an administrator allows this validator to resume voting with reports from a quorum, not all members."""
+    """Event: an administrator lets a validator whose disk has lost votes resume voting without hearing from everyone.
+
+    Normally every member must first report which of the validator's votes it holds. After this event, the reports of a
+    quorum are enough.
+    """
 
 
 Event = (
@@ -354,7 +361,10 @@ class OwnVoteHeard:
 
 @dataclass(frozen=True)
 class MarkVoteRecord:
-    """Effect: persist whether this validator's vote record is complete, for the ``VoteRecord`` of the next start."""
+    """Effect: store on disk whether this validator's stored votes are complete as of ``height``, or some were lost.
+
+    The next start reads this flag to decide how many peers it must ask for lost votes.
+    """
 
     is_complete: bool
     height: int

@@ -178,8 +178,8 @@ class HeightVoting:
     def on_proposal(self, event: ProposalReceived) -> None:
         """Handle a verified proposal for this height.
 
-        It is accepted if it comes from the proposer of the current round. It waits if its round is in the future or its
-        proposer is not yet confirmed.
+        It is accepted for voting if it comes from the proposer of the current round. It is held for later if its round
+        is in the future, or if this node cannot tell yet whether its signer is that round's proposer.
         """
         body, proposal = event.body, event.body.proposal
         round_, block_hash = round_of(proposal), proposal.block_hash
@@ -198,7 +198,11 @@ class HeightVoting:
             self.proposals.add_waiting(body)
 
     def on_vote(self, event: VoteReceived) -> None:
-        """Count a verified vote for this height, and report it if it is an equivocation or an unknown own vote."""
+        """Count a verified vote for this height.
+
+        Emit evidence if it conflicts with an earlier vote of its validator. Emit OwnVoteHeard if it is signed with this
+        validator's key, but this validator has no record of it.
+        """
         vote = event.vote
         if not self._in_scope(vote) or not self.book.is_eligible(vote):
             return
@@ -457,11 +461,15 @@ class HeightVoting:
         return polka_round is not None and self.locked.round <= polka_round
 
     def _forgotten_lock_allows(self, block_hash: str, polka_round: Round | None) -> bool:
-        """Return whether the lock implied by a lost precommit allows this validator to prevote the block.
+        """Return whether this validator may prevote the block, given the precommits that its disk has lost.
 
-        The prevotes that would prove this lock to other validators were lost with the disk. If no other node has them,
-        the lock would halt the world. It is therefore released when other validators with f + 1 weight prevote a
-        different block: they overlap every quorum and are not locked, so the locked block was not decided.
+        A precommit for a block locks the validator on that block, even if only peers remember the precommit. However,
+        the prevotes that would prove the lock to other validators were lost too. If no other node has them, the lock
+        would halt the world.
+
+        The lock is therefore released when other validators with f + 1 weight prevote a different block. They overlap
+        every quorum and are not locked, so the locked block was not decided. ``polka_round`` is the earlier round in
+        which a quorum prevoted the block, or None.
         """
         precommit = self.forgotten.last_block_precommit()
         if precommit is None or precommit.block_hash == block_hash or self.round <= round_of(precommit):
@@ -506,7 +514,10 @@ class HeightVoting:
         self.proposals.accept(body)
 
     def _in_scope(self, message: Vote | Proposal) -> bool:
-        """Return whether a message belongs to this world and epoch, and to a term that is not fenced off."""
+        """Return whether a message belongs to this world and epoch, and its lease term is not outdated.
+
+        A term is outdated if it is lower than the term of the parent block. A world without a lease has only term 0.
+        """
         if message.world_id != self.settings.world_id or message.directory_epoch != self.directory.epoch:
             return False
         if self.settings.leaseless:
@@ -675,10 +686,11 @@ def draft_proposal(
 # been lost or edited. Without catch-up, its vote would be missing until the lease reaches that term.
 
 MAX_TERM_JUMP = 1024
-"""The most terms by which catch-up may exceed the highest term of an honest peer, or the height's initial term.
+"""The most lease terms that a validator skips when it joins other members in a higher term.
 
-Without this limit, a faulty validator could lure a partitioned one to terms that the others never reach, and exhaust
-the range of terms, which has 31 bits in a Kubernetes Lease.
+The count starts at the highest term that an honest peer has reached, or at the height's initial term if that is higher.
+Without this limit, a faulty validator could lure a partitioned one to terms that the others never reach. It could also
+exhaust the range of terms, which has 31 bits in a Kubernetes Lease.
 """
 
 
@@ -719,11 +731,11 @@ class TermCatchUp:
 
 
 def rebroadcast_effects(voting: HeightVoting, previous_rebroadcasts: int) -> list[Effect]:
-    """Return the effects that resend the proposals and votes of an undecided height.
+    """Return the effects that resend the proposals and votes of an undecided height, because gossip may lose them.
 
-    They cover the current round, the last finished round, and the valid value with its polka. Of those two rounds, the
-    first rebroadcast resends only this validator's own messages. Later ones also relay the messages of other
-    validators.
+    They cover the current round and the last finished round. The first rebroadcast resends only this validator's own
+    messages of those rounds, and later ones also relay the messages of other validators. The latest block that a quorum
+    has prevoted (Tendermint's *valid value*) is always resent, together with those prevotes.
     """
     finished_round = voting.book.last_finished_round(voting.round)
     rounds = [voting.round] if finished_round is None else [finished_round, voting.round]

@@ -21,10 +21,16 @@ from agentworld_core.membership.directory import f_plus_1_weight, find_member, q
 from agentworld_core.messages import Directory, Member, Proposal, Vote
 
 VOTE_RECORD_LOST = "its vote record is missing or outdated"
-"""The prefix of a node's ``sync.reason`` while recovery waits for unreachable members. The operator matches on it."""
+"""The status text of a validator that may have lost votes, and waits for unreachable members to report them.
+
+It is the prefix of the node's ``sync.reason``. The operator matches on it.
+"""
 
 MAX_FORGOTTEN = 1024
-"""The most lost messages that are held in memory. Only a thief with the validator's key could sign this many."""
+"""The most own votes and proposals, lost from disk and reported by peers, that are held in memory.
+
+Only a thief with the validator's key could sign this many.
+"""
 
 
 class RecoveryState(enum.Enum):
@@ -35,7 +41,10 @@ class RecoveryState(enum.Enum):
     STANDBY = "standby"
     """The validator may have signed at this height before. It abstains unless the others cannot decide without it."""
     REPLAYING = "replaying"
-    """The others need the validator at such a height. It repeats its reported votes and never contradicts them."""
+    """The validator may have signed at this height before, but the others cannot decide without it.
+
+    It repeats the votes that peers have reported, and never contradicts them.
+    """
     DONE = "done"
 
 
@@ -63,10 +72,13 @@ class VoteRecovery:
         self.is_needed = False  # the other validators have not decided the height within the standby timeout
         self.state = RecoveryState.WAITING
         self.missing: tuple[str, ...] = ()
-        """The ids of the members that have not sent a usable report for the current height."""
+        """The ids of the members that have not yet reported which of this validator's votes they hold.
+
+        A report from above the current height does not count.
+        """
 
     def has_voted_before(self, height: int) -> bool:
-        """Return whether this validator's vote record holds a message from below the given height."""
+        """Return whether this validator's disk holds a vote or proposal that it signed below the given height."""
         return 0 < self._first_height < height
 
     def note_stored(self, signed: Vote | Proposal) -> None:
@@ -129,7 +141,11 @@ class VoteRecovery:
     def _may_skip_missing(
         self, height: int, directory: Directory, answered: list[Member], others: list[Member]
     ) -> bool:
-        """Return whether a validator with an incomplete vote record may proceed without the missing reports."""
+        """Return whether a validator whose disk may have lost votes can resume before all members have reported them.
+
+        It can if an administrator has allowed it, if it is not a member, or if no quorum has voted before. It also can
+        if the reports prove that it cannot have signed at this height yet.
+        """
         if self.is_waived or find_member(directory, self._own_id) is None:
             return True
         reports = [self._reports[member.peer_id].report for member in answered]
@@ -143,9 +159,10 @@ class VoteRecovery:
         return overlaps and _is_quorum_with(behind, others, directory)
 
     def _last_doubtful_height(self) -> int:
-        """Return the greatest height at which this validator may have lost a message, or 0.
+        """Return the greatest height at which this validator may have signed a message that its disk has lost, or 0.
 
-        This covers the lost messages that peers have reported, and the heights for which older peers cannot report.
+        This covers the lost messages that peers have reported. A peer with an older release cannot report votes, so
+        every height up to the one after that peer's counts too.
         """
         heights = [slot[0] for slot in self._forgotten]
         heights += [answer.report.height + 1 for answer in self._unsupported_answers()]
@@ -164,11 +181,14 @@ class VoteRecovery:
 
 
 def _slot_before(height: int) -> Slot:
-    """Return a slot that sorts after all messages of lower heights and before all messages of this height."""
+    """Return a (height, term, attempt, phase) key that sorts just before all votes and proposals of this height."""
     return (height, -1, 0, 0)
 
 
 def _is_quorum_with(chosen: list[Member], others: list[Member], directory: Directory) -> bool:
-    """Return whether the directory still has a quorum after removing all of ``others`` that are not in ``chosen``."""
+    """Return whether a quorum remains if, of the members in ``others``, only the ``chosen`` ones count.
+
+    Members of the directory that are not in ``others``, such as this validator, always count.
+    """
     excluded_weight = sum(member.weight for member in others if member not in chosen)
     return total_weight(directory) - excluded_weight >= quorum_weight(directory)

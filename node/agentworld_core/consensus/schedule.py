@@ -68,8 +68,9 @@ class ProposerSchedule:
     def first_round(self, parent: Round) -> Round:
         """Return the lowest round of a height, given the round in which its parent block was built.
 
-        Terms below the parent's are fenced off. If the parent was proposed round-robin, the sequencer of that term has
-        failed, so the following heights skip its attempts.
+        A height starts in its parent's lease term, so that an earlier sequencer cannot propose. The first attempts of a
+        term normally belong to the sequencer, and later ones rotate among the members. If the parent came from that
+        rotation, the sequencer has failed, so its attempts are skipped.
         """
         if self.leaseless:
             return Round(0, 0)

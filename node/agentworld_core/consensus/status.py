@@ -114,7 +114,10 @@ def view_of(voting: HeightVoting) -> HeightView:
 
 
 def _is_active(voting: HeightVoting) -> bool:
-    """Return whether the height needs a decision. Unlike ``in_progress``, this also works on non-validators."""
+    """Return whether the height is undecided, and actions are pending or voting has started.
+
+    Unlike ``HeightVoting.in_progress``, this can also be True on a node that does not vote.
+    """
     voting_started = voting.proposals.seen or voting.book.others_weight() >= voting.book.f_plus_1
     return not voting.decided and (voting.in_progress or voting.work_pending or voting_started)
 
@@ -269,7 +272,10 @@ def world_verdict(reports: Iterable[tuple[int, str, ProgressVerdict]]) -> Progre
 
 
 def _diagnose(snapshot: ConsensusSnapshot) -> tuple[str, str]:
-    """Return the state and the message of the most important cause. Each ``_diagnose_*`` step may return None."""
+    """Return a state constant and a message that explain why the world is or is not committing blocks.
+
+    The possible causes are checked in order of importance, and the first one that applies wins.
+    """
     view = snapshot.view
     if snapshot.failure is not None:
         return NODE_FAILED, f"this node cannot go on until it is started again: {snapshot.failure}"

@@ -51,7 +51,11 @@ class VoteBook:
         return self.tally(round_of(vote), vote.phase).has(vote.block_hash, vote.validator_id)
 
     def proves_equivocation(self, vote: Vote) -> bool:
-        """Return whether the vote conflicts with a counted vote of a validator that has not been reported yet."""
+        """Return whether the vote is new proof of double signing.
+
+        It must conflict with a counted vote of the same validator, and no evidence against that validator may have been
+        produced at this height yet.
+        """
         first = self.tally(round_of(vote), vote.phase).first_of(vote.validator_id)
         return first is not None and first.block_hash != vote.block_hash and vote.validator_id not in self._reported
 
@@ -146,7 +150,11 @@ class VoteBook:
         return max(rounds, default=None)
 
     def prune(self, current: Round) -> None:
-        """Drop the votes of rounds before ``current``, except the latest few and the latest few with a block quorum."""
+        """Drop the votes of old rounds to bound memory.
+
+        Of the rounds before ``current``, the latest few are retained. So are the latest few in which a quorum voted for
+        one block.
+        """
         past = sorted({round_ for round_, _ in self._tallies if round_ < current}, reverse=True)
         quorum_rounds = [
             round_
