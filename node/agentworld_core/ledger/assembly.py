@@ -54,9 +54,10 @@ _NOT_STARTED, _BEFORE_ACTIONS = -2, -1
 
 @dataclass(frozen=True, kw_only=True)
 class Failure:
-    """An action that the proposer could not execute while building a block, or the beat if ``action`` is None.
+    """An action that the proposer could not execute while building a block.
 
-    ``module_id`` names the module that was called last, and is empty if none was called.
+    If ``action`` is None, the failure was in the *beat*, the world's periodic timer event. ``module_id`` names the
+    module that was called last, and is empty if none was called.
     """
 
     action: ActionEnvelope | None
@@ -71,7 +72,10 @@ class Failure:
 
 @dataclass(frozen=True, kw_only=True)
 class Assembly:
-    """A signed block with its batch and execution, and the measurements that size the next block."""
+    """A block that the proposer has built and signed, with its batch and execution result.
+
+    It also holds the failures and timings of the build, from which the proposer chooses the size of its next block.
+    """
 
     block: WorldBlock
     batch: ActionBatch
@@ -163,7 +167,10 @@ def assemble_block(
 
 
 def count_fitting(actions: Sequence[ActionEnvelope]) -> int:
-    """Return how many leading actions fit in a proposal by size (at least 1), so that no trial is wasted on that."""
+    """Return how many leading actions fit in the byte limit of a proposal, but at least 1.
+
+    Checking this first avoids executing a batch that is too large to send.
+    """
     sizes = list(accumulate(map(len, map(encode, actions))))
     return max(1, bisect_right(sizes, PROPOSAL_BYTES - _PROPOSAL_OVERHEAD_BYTES))
 
@@ -177,9 +184,10 @@ class _Cut(Exception):
 
 
 class _Trial:
-    """Monitors one trial execution of a block: tracks the kernel's progress, and enforces the time and fuel limits.
+    """Monitors a proposer's trial execution of a block, and aborts it at the time and fuel limits.
 
-    It implements the kernel's StepMonitor protocol. ``done`` is the number of executed actions.
+    The kernel, which executes the block, reports its progress to this object through the StepMonitor protocol. ``done``
+    is the number of executed actions.
     """
 
     def __init__(
@@ -207,7 +215,7 @@ class _Trial:
 
     @property
     def last_module_id(self) -> str:
-        """The id of the module that the current beat or action called last, or an empty string if it called none."""
+        """The id of the module that the current action or timer event called last, or "" if it called none."""
         table = open_table(self._chain.tree)
         if table is None or self._sandbox is None:
             return ""

@@ -58,7 +58,10 @@ class ChainLinks:
 
     @property
     def term(self) -> int:
-        """The lease term of the head. Blocks and votes of lower terms are fenced off."""
+        """The sequencer lease term in which the latest block was built.
+
+        Blocks and votes of lower terms are rejected.
+        """
         return self.round.term
 
     @property
@@ -81,7 +84,8 @@ class ChainLinks:
     def carried(self) -> tuple[ScheduledDirectory, ...]:
         """The membership directories that the genesis and the committed blocks contain.
 
-        This excludes a rekey (``renewal``) that still waits for its block, and that may not be stored on any node yet.
+        This excludes an emergency replacement of lost validator keys (``renewal``) whose block is not committed yet.
+        That directory may not be stored on any node yet.
         """
         return self.directories if self.renewal is None else self.directories[:-1]
 

@@ -23,10 +23,12 @@ BLOCK_AND_EXECUTION = ("the block says", "execution gives")
 class Difference:
     """The first event or receipt in which two results of a block differ, down to the first differing field.
 
-    ``what`` is "event" or "receipt", and ``number`` is the event id or the position of the receipt. ``position`` is the
-    index of the responsible action in its batch. For an event without an action, such as the start of a step,
-    ``action_id`` is empty and ``position`` is -1. ``stated`` and ``executed`` are the field's values in the first and
-    the second result, or "nothing" if the entry is missing there. ``sides`` labels the two results in the message.
+    - ``what`` is "event" or "receipt", and ``number`` is the event id or the position of the receipt.
+    - ``action_id`` and ``position`` identify the responsible action and its index in the batch. They are empty and -1
+      for an event that no action caused, such as the start of the block's execution.
+    - ``stated`` and ``executed`` are the field's values in the first and the second result, or "nothing" if the entry
+      is missing there.
+    - ``sides`` labels the two results in the message.
     """
 
     what: str
@@ -102,9 +104,10 @@ def earlier_difference(
 def differing_segment(
     first_segments: Sequence[JournalSegmentRef], second_segments: Sequence[JournalSegmentRef]
 ) -> int | None:
-    """Return the index of the first segment in which two journals differ, or None if they are equal.
+    """Return the index of the first segment in which two blocks' events differ, or None if they are equal.
 
-    That segment contains the first differing event.
+    A block stores its events in consecutive, content-addressed segments, so this one contains the first differing
+    event.
     """
     for index, (first, second) in enumerate(zip_longest(first_segments, second_segments)):
         if first != second:

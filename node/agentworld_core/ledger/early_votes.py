@@ -1,4 +1,4 @@
-"""Verify which founding validators have voted in the first blocks, for a party that has only the genesis."""
+"""Find out which founding validators have voted for a chain's first blocks, trusting nothing but the genesis."""
 
 from __future__ import annotations
 

@@ -158,10 +158,10 @@ def _without_governance_agents(tree: Tree, state: FirstState) -> Tree:
 
 
 def _rebase_capabilities(tree: Tree) -> _Changes:
-    """Return the state changes that carry the modules' capabilities over to a fork.
+    """Return the state changes that carry capabilities over to a fork, whose heights start again at 0.
 
-    Each capability keeps its remaining lifetime in blocks, and expired ones are deleted. The list of keys that may sign
-    its effect receipts is cleared.
+    A capability permits a module to request effects outside the world. Each one keeps its remaining lifetime in blocks,
+    and expired ones are deleted. Its list of keys that may sign the results of those effects is cleared.
     """
     height, changes = read_meta(tree).tick, _Changes()
     for key, data in tree.items(b"capability/"):
@@ -175,7 +175,8 @@ def _rebase_capabilities(tree: Tree) -> _Changes:
 def _expire_effects(tree: Tree) -> _Changes:
     """Return the state changes that make all pending effects expire in block 2 of a fork.
 
-    The parent world is responsible for performing them. Expiring them, instead of deleting them, notifies the modules.
+    An effect is a module's request for work outside the world, and the parent world remains responsible for it. We
+    expire the effects instead of deleting them, so that the modules are notified.
     """
     changes: _Changes = dict.fromkeys([key for key, _ in tree.items(b"effect-due/")])
     for key, data in tree.items(b"effect/"):

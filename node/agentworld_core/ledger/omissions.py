@@ -1,7 +1,8 @@
-"""Omissions: the actions and beats that a proposer could not execute, and the notice that reports them.
+"""Omissions: the notice with which a proposer reports work that it could not execute and left out of its block.
 
-A notice is not part of the ledger and changes no result. It lets gateways answer the sender, and it lets the other
-validators stop waiting for a block that will not come.
+That work is an action or a *beat*, the world's periodic timer event. A notice is not part of the ledger and changes no
+result. It lets gateways answer the action's sender, and it lets the other validators stop waiting for a block that will
+not come.
 """
 
 from __future__ import annotations
@@ -17,12 +18,12 @@ MAX_OMISSIONS = 64
 SET_ASIDE_MS = 60_000
 """How long a proposer refuses to retry an action that it could not execute and has set aside."""
 BEAT_RETRY_MS = 10_000
-"""The delay before a postponed beat is tried again."""
+"""The delay before a proposer retries a beat (the world's periodic timer event) that it could not execute."""
 
 
 @message(79, "omission")
 class Omission:
-    """An action or a beat that a proposer has left out of its block, because it could not execute it."""
+    """An action or a periodic timer event (beat) that a proposer could not execute and has left out of its block."""
 
     action_id: Hash | None  #: the action that was set aside; null: the beat was postponed
     module_id: Id | None  #: the module that was called last; null: no module was called
@@ -31,25 +32,31 @@ class Omission:
 
 @message(80, "omissions")
 class Omissions:
-    """The omissions of one block. They take effect only if the block of the message's author is committed."""
+    """A proposer's notice of the actions and timer events that it could not execute and has left out of one block.
+
+    The notice takes effect only if that proposer's block is committed.
+    """
 
     height: U64  #: the height of that block
     omissions: Annotated[tuple[Omission, ...], items_up_to(MAX_OMISSIONS)]
 
 
 def omission_of(failure: Failure) -> Omission:
-    """Convert a proposer's failure to execute an action or beat into the wire message that reports it to peers."""
+    """Convert a proposer's failure to execute an action or timer event into the message that reports it to peers."""
     action_id = None if failure.action is None else failure.action.action_id
     return Omission(action_id, failure.module_id or None, failure.timed_out)
 
 
 def cause_of(omission: Omission) -> str:
-    """Return ``timeout`` or ``error``: the stable label for an omission's cause in error responses and metrics."""
+    """Return why a proposer left work out of its block, as a stable label for errors and metrics.
+
+    The label is ``timeout`` or ``error``.
+    """
     return "timeout" if omission.timed_out else "error"
 
 
 def describe_omission(omission: Omission, proposer_id: str) -> str:
-    """Return a message that explains why a proposer left out an action or beat, naming the module and validator."""
+    """Return a message that explains why a proposer left out an action or timer event, naming module and validator."""
     subject = "the beat is postponed" if omission.action_id is None else "the action was set aside"
     cause = f"took longer than {TIMEOUT_MS // 1000} s" if omission.timed_out else "raised an internal error"
     location = "" if omission.module_id is None else f" in module {omission.module_id}"
@@ -57,7 +64,7 @@ def describe_omission(omission: Omission, proposer_id: str) -> str:
 
 
 def remedy_for(omission: Omission, proposer_id: str) -> str:
-    """Return advice for the world's administrator on how to fix the cause of an omitted action or beat."""
+    """Return advice for the world's administrator on an action or timer event that a proposer could not execute."""
     if omission.timed_out:
         return "make the rules do less work at once, or give the validators more CPU"
     return f"see the traceback in the log of {proposer_id}"

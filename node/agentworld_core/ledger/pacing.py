@@ -10,15 +10,20 @@ from agentworld_core.ledger.deadline import TARGET_MS
 from agentworld_core.world.modules.sandbox import SandboxFault
 
 FUEL_PERCENT = 95
-"""The share of a step's fuel that a block is sized for. The rest absorbs differences between actions."""
+"""The proposer sizes blocks to use this share of a block's fuel (its WebAssembly execution budget).
+
+The rest absorbs differences between actions.
+"""
 
 
 class BlockSizer:
     """Estimates how many actions the proposer should try to execute in its next block.
 
-    If a trial execution exceeds a limit, it must be repeated with fewer actions. Without an estimate, a busy proposer
-    would execute every block twice. Time and fuel are measured in each block. The other limits of a step are rarely
-    reached, so the sizer learns them only from an overflow.
+    If the execution exceeds a limit, the proposer must repeat it with fewer actions. Without an estimate, a busy
+    proposer would execute every block twice.
+
+    Time and fuel (the WebAssembly execution budget) are measured in each block. The limits on a block's module calls
+    and bytes are rarely reached, so the sizer adapts to them only after a block has exceeded one.
     """
 
     def __init__(self) -> None:
@@ -61,7 +66,10 @@ class BlockSizer:
 
 SLOW_BUILD_MS = 300
 MIN_CPU_PERCENT = 20
-"""A build of at least ``SLOW_BUILD_MS`` is slow if the process got less than this share of one CPU core."""
+"""Building a block counts as starved of CPU if the process got less than this share of one core.
+
+Builds shorter than ``SLOW_BUILD_MS`` never count.
+"""
 # A sequencer steps down after this many slow builds within SLOW_WINDOW_MS, if they span at least SLOW_FOR_MS.
 SLOW_BUILDS = 5
 SLOW_FOR_MS = 20_000
@@ -78,9 +86,12 @@ def is_starved(*, wall_ms: int, cpu_ms: int) -> bool:
 class SlowLeaderDetector:
     """Decides when the sequencer should hand over its lease, because another validator may build blocks faster.
 
-    A build counts as slow if it left out an action or the beat, or if the process was starved of CPU. A long build
-    alone does not count: expensive actions take as long on every validator. After a fault of its sandbox the sequencer
-    steps down immediately, because it would otherwise set aside action after action that other validators can execute.
+    The sequencer steps down after repeated slow builds. A build counts as slow if an action or timer event could not be
+    executed, or if the process was starved of CPU. A long build alone does not count: expensive actions take as long on
+    every validator.
+
+    If its WebAssembly sandbox is faulty, the sequencer steps down immediately. It would otherwise keep dropping actions
+    that other validators can execute.
     """
 
     def __init__(self) -> None:

@@ -37,7 +37,7 @@ class BlockPreview:
 
 @dataclass(eq=False)
 class PreviewOutcome:
-    """Whether a previewed block has been proposed or dropped.
+    """Whether a block that its proposer announced in advance has since been proposed or dropped.
 
     Another thread sets these flags while the block is being executed speculatively.
     """
@@ -60,11 +60,13 @@ def execute_early(
     clock: Clock,
     outcome: PreviewOutcome,
 ) -> EarlyExecution | None:
-    """Verify and speculatively execute the actions of a block preview. Return None if the execution was abandoned.
+    """Verify and speculatively execute the actions that a proposer has announced for its next block.
 
-    It is abandoned when ``outcome`` is canceled. Until the block is proposed, it is also abandoned where the proposer
-    would cut the block: at a limit of the step, or after ``DEADLINE_MS`` of CPU time. Raises the errors of
-    ``check_block`` for invalid actions or an invalid time.
+    Return None if the execution was abandoned, which happens when ``outcome`` is canceled. It also happens when the
+    actions exceed a block's resource limits (such as fuel) or ``DEADLINE_MS`` of CPU time, because the proposer would
+    then shorten the block. Once the block has been proposed, the execution runs to its end.
+
+    Raises the errors of ``check_block`` for invalid actions or an invalid time.
     """
     # The proposer and the round are not inputs to the kernel. ``EarlyExecution`` takes them from the proposed block.
     header = HeaderInput(
@@ -91,7 +93,10 @@ class _Abandoned(Exception):
 
 
 class _Monitor:
-    """A StepMonitor that aborts a speculative execution if it is canceled or exceeds a limit before it is proposed."""
+    """Aborts the speculative execution of a block if it is canceled, or exceeds a block's time or resource limits.
+
+    Once the block has been proposed, the execution is left to finish.
+    """
 
     def __init__(self, clock: Clock, outcome: PreviewOutcome):
         # The limit is in CPU time, because a validator that is short of CPU can least afford to execute a block twice.

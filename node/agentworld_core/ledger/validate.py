@@ -136,8 +136,8 @@ def check_links(chain: ChainLinks, bundle: BlockBundle) -> ChainLinks:
 def check_standalone(bundle: BlockBundle, directory: Directory) -> None:
     """Verify that a quorum of the directory committed a block and its batch, without needing any earlier block.
 
-    That this membership directory was active at the block's height is taken from the block itself, which the quorum has
-    signed. Raises an AgentWorldError if verification fails.
+    The block must name this membership directory. Without the chain we cannot check that the directory was active at
+    the block's height, so we trust the quorum that signed the block. Raises an AgentWorldError if verification fails.
     """
     block = bundle.block
     for field, stated, expected in (
