@@ -17,12 +17,16 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.messages import ActionEnvelope
 
 BUSY_ACTIONS = 16
-"""Deferring starts with a block or a burst of at least this many actions. A quiet world has no CPU time to save."""
-STALL_MS = 1500
-"""Deferring ends this long after it started, unless a block is executed or committed meanwhile.
+"""A follower starts to postpone verifying gossiped actions after a block or a burst of at least this many.
 
-Deferred actions count as pending work, so that a follower starts its timeout against an unresponsive sequencer as early
-as it would otherwise. This time is well below that timeout, so invalid gossip is discarded before it can cost a round.
+A quiet world has no CPU time to save.
+"""
+STALL_MS = 1500
+"""A follower stops postponing the verification of gossiped actions after this long without progress.
+
+Progress means that a block is executed or committed. Postponed actions count as pending work, so they start the timeout
+against an unresponsive sequencer as early as verified ones would. This time is well below that timeout, so invalid
+gossip is discarded before it can cost a consensus round.
 """
 MAX_AGE_MS = 10_000
 MAX_ACTIONS = 8192
@@ -104,7 +108,10 @@ class DeferredActions:
         return self.remove(action_ids)
 
     def note_execution(self, now_ms: int) -> None:
-        """Extend the busy period, because the next block is being executed. A slow execution is not a stall."""
+        """Keep postponing verification for longer, because the next block is being executed.
+
+        Otherwise a slow execution would look like a stalled world. This has no effect unless the world is busy.
+        """
         if self._is_busy(now_ms):
             self._busy_until_ms = now_ms + STALL_MS
 
@@ -117,9 +124,10 @@ class DeferredActions:
         return oldest is not None and (not self._is_busy(now_ms) or now_ms - oldest.since_ms >= MAX_AGE_MS)
 
     def oldest(self, count: int, *, last_message: int) -> list[GossipedAction]:
-        """Return about ``count`` of the oldest entries without removing them, up to gossip message ``last_message``.
+        """Return about ``count`` of the oldest unverified actions, without removing them.
 
-        The result never ends in the middle of a message, so it may exceed ``count``. The actions of a message must be
+        Gossip messages are numbered on arrival, and actions from messages after ``last_message`` are left out. The
+        result never ends in the middle of a message, so it may exceed ``count``. The actions of a message must be
         verified together, so that none is admitted after an earlier action of its agent was refused.
         """
         entries: list[GossipedAction] = []

@@ -35,15 +35,22 @@ from agentworld_core.ordering.turns import Queue
 from agentworld_core.world.actions import envelope_id
 
 SMALL_GAP_WAIT_MS = 500
-"""How long an action is held after a small nonce gap. The gap may never close if a node refused the missing actions."""
-LARGE_GAP_WAIT_MS = 50
-"""How long an action is held after a large nonce gap, and how long any gap holds back other agents' later actions.
+"""How long an action waits for its agent's missing lower nonces, if few enough are missing to be in transit.
 
-A large gap typically means that a program has just started, and it may be sending several actions at once.
+The wait is limited, because the missing actions never arrive if a node has refused them.
+"""
+LARGE_GAP_WAIT_MS = 50
+"""How long an action waits for its agent's missing lower nonces, if too many are missing to be in transit.
+
+Such a gap typically means that a program has just started, and it may be sending several actions at once. This is also
+how long a gap of any size holds back the later actions of other agents.
 """
 
 FORWARDED_LIMIT_FACTOR = 4
-"""For actions that a peer forwards, the per-actor limit is multiplied by this number of gateways."""
+"""The factor by which the limit on one actor's pending actions is raised for actions that a peer forwards.
+
+Each gateway applies the limit itself, so this leaves room for an actor that uses several gateways.
+"""
 
 RETRY_AFTER_MS = 1000
 """The retry delay for a refused sender. By default a world commits a block every second, which frees room."""
@@ -123,10 +130,11 @@ class _Actor:
 
 @dataclass(slots=True)
 class _Key:
-    """The scheduling state of a signing key that has pending actions.
+    """The round-robin scheduling state of a signing key that has pending actions.
 
-    It holds the queues of the key's client and sender, the sender's number, and how many actors have pending actions
-    under the key.
+    ``queue`` belongs to the key's *sender*: the group of keys that share their turns, identified by the number
+    ``sender``. ``client`` is the parent queue, which belongs to the submitting client. ``actors`` counts the actors
+    with pending actions under the key.
     """
 
     client: Queue
@@ -265,9 +273,10 @@ class Mempool:
         return entry
 
     def _new_sender(self, public_key: bytes, *, source: str, client: int) -> int:
-        """Return an unused sender number.
+        """Return a number for a new sender (a group of keys that share their turns) that this client is not using.
 
-        It is derived from the key, so peers rarely need a new origin announcement.
+        Gateways announce these numbers to their peers. The number is derived from the key, so that it rarely changes
+        and rarely has to be announced again.
         """
         number = int.from_bytes(public_key[:7]) + 1
         # Other keys of an earlier request may still have pending actions under this number, and this key must not queue
@@ -300,7 +309,11 @@ class Mempool:
         return key is not None and key.queue.count >= limits.max_per_source
 
     def _check_room(self, entry: PendingAction, size: int, *, forwarded: bool) -> None:
-        """Raise Busy if the action would exceed a limit, or use room that is reserved for lighter senders."""
+        """Raise Busy if the action would exceed a mempool limit.
+
+        The last part of each limit is reserved for senders with few pending actions, so other senders are refused
+        earlier.
+        """
         limits = self.limits
         sender, client = self._find_queues(entry)
         if entry.action.public_key in self.governance_keys and sender.count < GOVERNANCE_ACTIONS:
@@ -353,7 +366,7 @@ class Mempool:
     def remove(self, action_ids: Iterable[str]) -> None:
         """Remove the actions with these ids, ignoring unknown ids.
 
-        Each removal uses up a turn of the action's sender.
+        Each removal counts as a turn of the action's sender in the round-robin schedule.
         """
         for action_id in action_ids:
             entry = self._arrivals.pop(action_id, None)
@@ -361,7 +374,10 @@ class Mempool:
                 self._remove_from_indexes(entry.action, entry.source)
 
     def remove_block(self, action_ids: Iterable[str]) -> None:
-        """Remove the actions of a committed block, and count the block as missed by all remaining actions."""
+        """Remove the actions of a committed block, and count that block.
+
+        The count shows how many blocks the remaining actions have waited for, which helps to detect a backlog.
+        """
         self.remove(action_ids)
         self._block_count += 1
 
@@ -439,10 +455,10 @@ class Mempool:
     def _ready(self, action_ids: Iterable[str], now_ms: int) -> Iterator[tuple[ActionEnvelope, int]]:
         """Yield the actions of a queue that may be executed now, in order and with their encoded sizes.
 
-        A position in the queue belongs to the actor, not to the action: at each of its positions, the actor's lowest
-        remaining nonce is yielded. If that action is held by a nonce gap, later actions of other actors are held too,
-        because one program may control several agents that depend on each other. They are held only for
-        ``LARGE_GAP_WAIT_MS``, so that one actor cannot stall the world.
+        Each actor's actions are yielded in nonce order, in the queue positions that its actions occupy. An action waits
+        if a lower nonce of its actor is still missing. Later actions of other actors then wait too, because one program
+        may control several agents that depend on each other. They wait only for ``LARGE_GAP_WAIT_MS``, so that one
+        actor cannot stall the world.
         """
         taken: dict[_Actor, int] = {}
         for action_id in action_ids:
@@ -491,7 +507,11 @@ _EMPTY = Queue()
 
 
 def _usable_limit(limit: int, *, light_sender: bool, light_client: bool) -> int:
-    """Return the part of a limit that a sender may fill, after subtracting the reserves that it may not use."""
+    """Return how much of a mempool limit a sender may fill.
+
+    A sender or client is *light* if it has few pending actions. One small share of the limit is reserved for light
+    senders, and a second one for light senders whose client is light too.
+    """
     reserve = limit // RESERVE_DIVISOR
     if not light_sender:
         return limit - 2 * reserve

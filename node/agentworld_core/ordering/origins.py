@@ -58,7 +58,10 @@ class OriginAnnouncer:
     def announce(
         self, keys: Iterable[tuple[bytes, str, int]], *, now_ms: int, again: bool = False
     ) -> list[ActionOrigins]:
-        """Return the messages that announce the origins of ``keys``, which are (public key, source, sender) tuples.
+        """Return the messages that tell peers which client each signing key belongs to, for fair scheduling.
+
+        ``keys`` has (public key, source, sender) tuples. The source is the client's address, which is replaced by an
+        anonymous number. The sender numbers a group of keys that share their turns.
 
         Keys that were announced recently are left out, unless ``again`` is set. A steady client thus causes almost no
         extra messages.
@@ -85,7 +88,10 @@ class OriginAnnouncer:
 
 
 class PeerOrigins:
-    """The client and sender numbers that peers have announced for signing keys. The oldest entries are evicted."""
+    """Remembers the client and sender behind each signing key, as announced by the gateways that gossip its actions.
+
+    The mempool uses this to schedule a gateway's clients fairly. The oldest entries are evicted.
+    """
 
     def __init__(self) -> None:
         self._origins: OrderedDict[tuple[str, bytes], Origin] = OrderedDict()

@@ -62,7 +62,7 @@ class Queue:
         self.bytes += size
 
     def remove(self, leaf: Queue, action_id: str, size: int) -> None:
-        """Remove an action from a leaf of this queue, which uses up the turn of the leaf and of its ancestors.
+        """Remove an action from a leaf of this queue, and move the leaf and its ancestors to the back of the rotation.
 
         Queues that become empty are deleted, so the tree is bounded by the number of waiting actions.
         """
