@@ -257,14 +257,17 @@ class Expired(TimedOut):
 
 
 class NonceUsed(AgentWorldError):
-    """The actor has already used this nonce for another action, or the nonce is older than the nonce window."""
+    """The actor has already used this nonce for another action, or the nonce is too old to be tracked."""
 
     code = "nonce_used"
     http_status = 409
 
 
 class ReceiptPruned(NonceUsed):
-    """The nonce was used, possibly by this same action in a pruned block. Re-sign only if it was never sent."""
+    """The action's nonce is used, but the receipt that would show by which action has been pruned.
+
+    This same action may have been committed. Sign it again with a new nonce only if it was never sent before.
+    """
 
     code = "receipt_pruned"
 

@@ -546,7 +546,10 @@ _STATE_PIECE_MANIFEST = encode_value({"module_id": "first-state", "version": "0"
 
 
 def pieces_of(state: bytes) -> tuple[GenesisModule, ...]:
-    """Split an encoded initial state into the pseudo-modules that carry it in a genesis."""
+    """Split a fork's encoded initial state into pieces that its genesis stores as if they were modules.
+
+    This form lets older releases decode the genesis, and report that it needs a newer protocol version.
+    """
     size = MAX_GENESIS_MODULE_BYTES
     return tuple(
         [GenesisModule(_STATE_PIECE_MANIFEST, state[start : start + size]) for start in range(0, len(state), size)]
@@ -554,6 +557,9 @@ def pieces_of(state: bytes) -> tuple[GenesisModule, ...]:
 
 
 def split_modules(entries: Sequence[GenesisModule]) -> tuple[tuple[GenesisModule, ...], bytes]:
-    """Separate the entries of a genesis into the real modules and the encoded initial state (empty if none)."""
+    """Separate the module entries of a genesis into the real modules and the encoded initial state of a fork.
+
+    That state is stored in pieces that are disguised as modules. It is empty if the genesis has none.
+    """
     modules = tuple([item for item in entries if item.manifest_cbor != _STATE_PIECE_MANIFEST])
     return modules, b"".join([item.code for item in entries if item.manifest_cbor == _STATE_PIECE_MANIFEST])

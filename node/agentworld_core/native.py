@@ -33,7 +33,11 @@ class TreeNode(Protocol):
         ...
 
     def page(self, start: bytes, end: bytes, reverse: bool, room: int) -> tuple[bytes, int] | None:
-        """Return the encoded result page of a module's scan and its number of entries, or None if a key is not text."""
+        """Return one encoded page of the entries between the keys ``start`` and ``end``, and the number of its entries.
+
+        This serves a module's range scan of the state. ``room`` limits the page's size in bytes, but the first entry is
+        always included. Return None if a key is not valid UTF-8.
+        """
         ...
 
 
@@ -116,8 +120,10 @@ def call_module(engine: int, linked: int, call: object, ticks: int) -> tuple[byt
     """Call a WebAssembly module from Rust, and return its output and the fuel that it used.
 
     ``engine`` and ``linked`` are the addresses of the wasmtime engine and the linked module. ``ticks`` is the time
-    limit. If the caller must repeat the call in Python, the result is None and the number of ticks that the repetition
-    may take, which is 0 if the time is up. An exception raised by a state read propagates.
+    limit, in ticks of wasmtime's epoch counter.
+
+    If Rust cannot complete the call, the caller must repeat it in Python. The result is then None and the time limit
+    for that repetition, which is 0 if the time is up. An exception raised by a state read propagates.
     """
     if library is None:
         return None, ticks
@@ -136,10 +142,11 @@ def call_in_a_row(
     state: bytes,
     inputs: Sequence[tuple[bytes, bytes]],
 ) -> list[tuple[bytes, bytes, int, ReadSet | None]]:
-    """Run a speculative batch of module calls in Rust, each on the state and rows left by the previous call.
+    """Run several calls of a WebAssembly module speculatively in Rust. Each call sees the writes of the previous ones.
 
-    Each input is a pair of the bytes before and after the module's state. ``rows`` is the key prefix of the module's
-    rows. Reads are served from the state tree ``root``; if that is None, calls cannot read.
+    ``state`` is the module's encoded state before the first call. A call's input is the current state, placed between
+    the two byte strings of its entry in ``inputs``. ``rows`` is the key prefix of the module's table rows in the state
+    tree ``root``. If ``root`` is None, the calls cannot read from the tree.
 
     Returns the input state, output, fuel usage and read set of each call. The list ends before the first call that must
     be run in Python.

@@ -51,7 +51,7 @@ DEFAULT_LATENCY = Latency(200, 200)
 
 @dataclass(slots=True)
 class PeerScore:
-    """The record of one peer: its request backoff, and its bans and latency estimates by subject."""
+    """The record of one peer: its request backoff, and its bans and latencies by gossip topic or request type."""
 
     bans: dict[str, Penalty] = dataclasses.field(default_factory=dict)
     backoff: Penalty | None = None
@@ -71,7 +71,10 @@ class PeerScores:
         return self._peers.get(peer_id) or PeerScore()
 
     def ban(self, peer_id: str, subject: str, now_ms: int, *, why: str) -> None:
-        """Ban a peer for one subject, after a message or response that no honest peer of this version would send."""
+        """Ban a peer for one ``subject`` (a gossip topic or request type).
+
+        Call this after a message or response that no honest peer of this version would send.
+        """
         score = self._touch(peer_id)
         score.bans[subject] = _next_penalty(score.bans.get(subject), now_ms, why, BAN_MS)
 
@@ -98,7 +101,9 @@ class PeerScores:
         score.backoff = None
 
     def is_banned(self, peer_id: str, subject: str, now_ms: int) -> bool:
-        """Return whether the peer is banned for this subject, so that its messages must be dropped unread."""
+        """Return whether the peer is banned for a gossip topic or request type, so that such messages must be
+        dropped.
+        """
         ban = self.score(peer_id).bans.get(subject)
         return ban is not None and ban.until_ms > now_ms
 

@@ -204,7 +204,10 @@ COFACTORED = (
     ),
     b"cofactor",
 )
-"""A test vector (public key, signature, data) that passes only cofactored verification."""
+"""A test vector (public key, signature, data) that OpenSSL rejects, but lenient Ed25519 verifiers accept.
+
+It passes only the cofactored verification equation.
+"""
 
 
 def openssl_accepts(public_key: bytes, signature: bytes, data: bytes) -> bool:
@@ -235,7 +238,11 @@ def _libsodium_verifier() -> Accepts | None:
 
 
 def strict(accepts: Accepts | None) -> Accepts | None:
-    """Return the verifier if it is as strict as OpenSSL, or None if it is missing or accepts ``COFACTORED``."""
+    """Return an Ed25519 verifier if it is as strict as OpenSSL, or None if it is missing or more lenient.
+
+    The test is one crafted signature that OpenSSL rejects. With a lenient verifier, nodes could disagree on which
+    signatures are valid.
+    """
     return None if accepts is None or accepts(*COFACTORED) else accepts
 
 
