@@ -70,9 +70,10 @@ class MemoryChain:
         return None
 
     def commit(self, actions: Sequence[ActionEnvelope], *, time_ms: int) -> tuple[Receipt, ...]:
-        """Commit the actions in as many blocks as a validator would need, and return their receipts.
+        """Commit the actions, split over several blocks if they exceed a block's limits, and return their receipts.
 
-        Failed rules are reported after the last block, so the chain is consistent if the report raises an error.
+        A rule that fails causes a warning, or an error in a strict world. That happens only after the last block, so an
+        error never leaves the actions partly committed.
         """
         for action in actions:
             if action.world_id != self.state.world_id:

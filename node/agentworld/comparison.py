@@ -77,7 +77,11 @@ class _LoadedScript:
         return all(file.is_file() and file.read_bytes() == content for file, content in self._contents.items())
 
     def selector_of(self, rule: Callable[..., Any], call_input: dict[str, Any]) -> int | dict[str, int] | None:
-        """Return the value of ``rule`` in a call's context that selects this function, or None if there is none."""
+        """Return the value for ``call_input["ctx"]["rule"]`` that makes the script run only the function ``rule``.
+
+        This is normally its index among the rules for the action or event kind. Returns None if the loaded script does
+        not have the function.
+        """
         if "rule" in call_input["ctx"]:  # a migration, which the caller selects by marking all others as finished
             migrations = self._native.script.migrations
             declared = [_identify(migration.function) for migration in migrations.declared] if migrations else []

@@ -33,9 +33,10 @@ _collected: ContextVar[list[Warning] | None] = ContextVar("collected_warnings", 
 
 
 class Reporter:
-    """Warns about the mistakes in one world, or raises errors if it is ``strict``.
+    """Reports likely mistakes in an in-process world, such as a rule that fails or a mistyped name.
 
-    ``scripts`` maps the ids of Python modules to their paths and sources.
+    They cause warnings by default, and errors with ``strict``. ``scripts`` maps the ids of Python modules to their
+    paths and sources, so that a report can name the rule.
     """
 
     def __init__(self, *, strict: bool = False, scripts: Mapping[str, tuple[Path, bytes]] | None = None):
@@ -61,7 +62,10 @@ class Reporter:
         warn(RuleFailedWarning(text, failures, receipts), self._registry)
 
     def report_undelivered(self, undelivered: Sequence[tuple[str, str]]) -> None:
-        """Warn about events that were dropped at the cascade limit, given as pairs of kind and subscribed module."""
+        """Warn about events that a module did not receive, because a chain of events causing events grew too long.
+
+        Each entry of ``undelivered`` is the kind of the event and the id of the module. Only the first is named.
+        """
         if undelivered:
             kind, module_id = undelivered[0]
             self.report_warning(

@@ -151,7 +151,11 @@ class MemoryGateway(GatewayClient):
 
 
 def _assign_report(report: RuleFailed | RuleFailedWarning) -> list[_Outcome]:
-    """Return an outcome for each action of a block: the failure report if it caused a failure, or else its receipt."""
+    """Return what the submitter of each action gets after a rule has failed in their block.
+
+    That is the exception ``report`` if the action caused the failure, and otherwise the action's receipt. A failure
+    that no action caused, as in a timer rule, goes to all submitters.
+    """
     causes = {failure.action_id for failure in report.failures}
     outcomes: list[_Outcome] = []
     for receipt in report.receipts:

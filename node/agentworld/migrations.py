@@ -52,10 +52,13 @@ class Migrations:
         return None
 
     def advance(self, migration: Migration, state: Any, *, may_migrate_rows: bool) -> bool:
-        """Run one step of a migration, and return whether the next step may follow in the same call.
+        """Run one step of a migration, and return whether another migration may start in the same module call.
 
-        A batch of rows may need most of a call's fuel, so nothing follows it. A migration of an empty table finishes
-        even without ``may_migrate_rows``, so that a new world accepts actions before its first beat.
+        A step is one call of the migration's function, or one batch of rows for a table. A batch may need most of the
+        call's fuel (its computation budget), so nothing may follow it.
+
+        Rows are converted only if ``may_migrate_rows`` is true, which it is for timer events. A migration of an empty
+        table finishes regardless, so that a new world accepts actions immediately.
         """
         progress, table = self._progress(), migration.table
         if table is None:

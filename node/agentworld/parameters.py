@@ -165,7 +165,11 @@ def _convert_value(
 
 
 def _has_type(value: object, default: object, types: Sequence[type]) -> bool:
-    """Return whether a value has one of these types or that of the default. ``NAME = None`` alone takes any value."""
+    """Return whether a new value for a script parameter has an acceptable type.
+
+    Acceptable are the ``types`` of the parameter's annotation and the type of its ``default``. A parameter whose
+    default is None and that has no such types accepts any value.
+    """
     if not types and default is None:
         return True
     return type(value) in (*types, type(default)) or (type(value) is int and float in types)

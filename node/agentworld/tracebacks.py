@@ -25,10 +25,11 @@ def format_place(frame: Frame) -> str:
 
 
 def format_failure(frames: list[Frame], error: str, row: str) -> str:
-    """Return a failure as one line of at most 256 characters.
+    """Format the failure of a rule as one line of at most 256 characters.
 
-    ``frames`` is the call stack within the script, innermost first. ``row`` is a note about the data, or empty. If the
-    text is too long, callers are left out from the middle of the stack, and then the error is shortened.
+    ``frames`` is the call stack within the script, innermost first. ``row`` names the table row that the rule was
+    working on, or is empty. If the text is too long, callers are left out from the middle of the stack, and then the
+    error is shortened.
     """
     frames = _merge_comprehensions(frames)
     place = format_place(frames[0]) + ": " if frames else ""
