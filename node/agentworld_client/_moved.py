@@ -241,7 +241,11 @@ class MovedModules:
         """Let the import system create the placeholder that ``exec_module`` replaces."""
 
     def exec_module(self, module: ModuleType) -> None:
-        """Put the moved module, with its old names added, in the place of the placeholder."""
+        """Import a moved module from its new path, and register it in ``sys.modules`` under its old path.
+
+        ``module`` is the empty placeholder that the import system has created for the old path. Old names of the
+        module's members are added to the real module.
+        """
         old_path = module.__name__
         moved_module = importlib.import_module(ALIASES[old_path])
         # The names are set now rather than on first use, because "from old_path import *" must find them too.
@@ -254,9 +258,10 @@ class MovedModules:
 
 
 def keep_old_names(module_path: str) -> None:
-    """Make a module that has not moved resolve its entries in ``ALIASES``. The module calls this with ``__name__``.
+    """Keep the old names of a module's renamed or relocated members working, by giving it a ``__getattr__``.
 
-    Each name is resolved on first use, because its new module may import the calling module.
+    A module that is still at its released path calls this with ``__name__``. The old names are listed in ``ALIASES``.
+    Each is resolved on first use, because its new module may import the calling module.
     """
 
     def resolve(name: str) -> object:

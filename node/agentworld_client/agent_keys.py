@@ -32,7 +32,11 @@ def kept(agent: str, genesis: Genesis) -> Ed25519Signer:
 
 
 def _find_inherited_key(agent: str, genesis: Genesis) -> Ed25519Signer | None:
-    """Return the key of an agent that the genesis already contains, if it is stored for another world, or None."""
+    """Return the key that an agent had in the parent world, if this world is a fork that inherited the agent.
+
+    The user's stored keys are searched for the public key that the genesis records for the agent. Returns None if the
+    genesis does not have the agent, or if no stored key matches.
+    """
     state = None if embedded_state(genesis) is None else genesis_state(genesis)
     if state is None or (record := AgentRecord.read(state, agent) or LeftRecord.read(state, agent)) is None:
         return None

@@ -31,7 +31,7 @@ class ClockSkew:
         return f"{subject} is {describe_offset(self.ahead_ms)}{preposition} {listing(self.others)}"
 
     def describe_at(self, node_id: str) -> str:
-        """Return a sentence that describes the skew from the viewpoint of ``node_id``, whose clock is "this node"."""
+        """Return a sentence about the skew for the node ``node_id`` to report. It calls its own clock "this node"."""
         return self.describe(f"the clock of this node ({node_id})" if node_id == self.node_id else "")
 
 
@@ -52,7 +52,10 @@ def find_skews(node_id: str, offsets_ms: Mapping[str, int]) -> list[ClockSkew]:
 
 
 def describe_offset(ahead_ms: int) -> str:
-    """Return an offset such as "10 minutes ahead". It is rounded, so that a condition does not change with jitter."""
+    """Format a clock offset, as in "10 minutes ahead".
+
+    The offset is rounded, so that the message of a Kubernetes condition does not change with every measurement.
+    """
     seconds = abs(ahead_ms) / 1000
     direction = "ahead" if ahead_ms > 0 else "behind"
     for unit, unit_seconds in (("days", 86_400), ("hours", 3600), ("minutes", 60)):

@@ -36,9 +36,10 @@ def description_of(tree: Tree) -> dict[str, Any]:
 
 
 def described_by(modules: Iterable[tuple[ModuleManifest, bytes]], rules: int = 3) -> dict[str, Any]:
-    """Return the description of a world that has these modules, each with its code.
+    """Return the description of a world's actions and events, given the manifest and the code of each module.
 
-    ``rules`` is its protocol version. The default stays as released, so pass ``MAX_PROTOCOL_VERSION`` for the newest.
+    ``rules`` is the world's protocol version, which determines the built-in actions. It defaults to 3 for backward
+    compatibility; pass ``MAX_PROTOCOL_VERSION`` for the newest.
     """
     return {
         "actions": payload_schemas_for(rules),
@@ -79,9 +80,10 @@ def _schemas(declared: Value) -> dict[str, dict[str, Any]]:
 
 
 def find_undeclared_tables(module: Mapping[str, Any], tables: Iterable[str]) -> list[str]:
-    """Return the ``tables`` that a module's description does not list.
+    """Return the names in ``tables`` that a module does not have, according to its description ``module``.
 
-    The result is empty if the description's list may be incomplete.
+    The result is empty if the description has no complete list of tables, as when a script computes table names at run
+    time.
     """
     declared = module.get("rows")
     if not isinstance(declared, list) or module.get("more_rows"):

@@ -88,7 +88,11 @@ class EventStreams:
                 self._transport.fail_over()
 
     def _reconnect_timeout(self, patience: float | None) -> float:
-        """Return for how many seconds a stream tries to reconnect. A client without retries does not try by default."""
+        """Return for how many seconds a stream tries to reconnect.
+
+        This is ``patience`` if the caller has given it. Otherwise it is the client's retry timeout, but at least five
+        minutes, or 0 if the client has retries disabled.
+        """
         if patience is not None:
             return patience
         if not self._transport.patience:
@@ -105,10 +109,11 @@ class EventStreams:
     async def _stream(
         self, url: str, height: int, to: int | None, wanted: EventFilter
     ) -> AsyncGenerator[dict[str, Any] | int | None]:
-        """Yield the items of one connection, as ``_parse_events`` returns them.
+        """Open one event stream from ``height``, and yield its items.
 
-        Raises GatewayUnreachable when the connection ends. A caller that has all its blocks stops iterating before
-        that.
+        An item is a block (a dict), a height up to which nothing matched the filter (an int), or a keep-alive (None).
+        The end of the connection always raises GatewayUnreachable, so the caller must stop iterating once it has
+        reached ``to``.
         """
         query = ("" if to is None else f"&to={to}") + filter_query(wanted)
         try:

@@ -86,7 +86,10 @@ def row_parts_of(block: Mapping[str, Any], kinds: Collection[str]) -> list[RowPa
 
 
 def build_table(parts: Iterable[RowParts]) -> list[dict[str, Any]]:
-    """Return one flat row for each event. If a field hides a column, that is added with the prefix ``world_``."""
+    """Return one flat row for each event, with the built-in columns and the event's fields.
+
+    If a field such as ``height`` overwrites a built-in column, the built-in value is kept as ``world_height``.
+    """
     return merge_columns(parts, prefix="world_")
 
 

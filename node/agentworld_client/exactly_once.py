@@ -31,19 +31,19 @@ from agentworld_core.signing import key_id_of
 from agentworld_core.world.state import ORDERED_NONCES, NonceWindow, RulesRecord
 
 MAX_SIGNING_ROUNDS = 20
-"""How many times one submission may sign actions again, if other programs keep using the nonces first."""
+"""The maximum number of times that a submission signs actions again because other programs have used their nonces."""
 
 
 SignAgain = Callable[[ActionEnvelope, NonceWindow], ActionEnvelope]
-"""A function that returns a copy of an action, signed with a nonce that is free in the given window."""
+"""A function that signs a copy of an action with a new nonce, given the nonces that the agent has already used."""
 
 
 class Turns:
-    """Starts the submissions of one agent in order, with at most ``MAX_PARALLEL_DOWNLOADS`` in flight.
+    """Starts the submissions of one agent in order, with at most ``AT_ONCE`` in flight.
 
-    A node waits only briefly for a missing earlier nonce. An earlier action must therefore not be queued for a free
-    connection while later ones are sent, even through a different client. ``first`` and ``last`` bound the current run
-    of consecutive nonces that this program has signed.
+    A node expects an agent's nonces in order, and waits only briefly for a missing one. An earlier action must
+    therefore not wait for a free connection while later ones are sent, even through a different client. ``first`` and
+    ``last`` bound the current run of consecutive nonces that this program has signed.
     """
 
     AT_ONCE = 64
@@ -64,18 +64,22 @@ class Turns:
         return self._loop_and_semaphore[1]
 
     def overtaken(self, nonce: int, used: NonceWindow) -> bool:
-        """Return whether the highest used nonce is above ``nonce`` and was signed by this program."""
+        """Return whether a later action of this program has been committed ahead of the action with ``nonce``.
+
+        ``used`` has the agent's used nonces. An overtaken action must not be signed again, because the two actions
+        would then run in reverse order.
+        """
         highest_used = used.next_free - 1
         return nonce < highest_used and self.first <= highest_used <= self.last
 
 
 def may_be_committed(action: ActionEnvelope) -> bool:
-    """Return whether an earlier request may have brought this action into a block."""
+    """Return whether this action may already be committed, because an earlier request may have delivered it."""
     return getattr(action, "_may_be_committed", False)
 
 
 def was_turned_away(result: dict[str, Any]) -> bool:
-    """Return whether the gateway refused an action without adding it to its mempool."""
+    """Return whether the gateway refused an action because its nonce was used. It then never entered the mempool."""
     return _refusal(result).get("code") in (NonceUsed.code, ReceiptPruned.code)
 
 

@@ -138,7 +138,10 @@ class Governor:
         return await self._enact_changes(changes, approver, uploads)
 
     async def deactivate(self, module_id: str, *, reason: str, approver: Agent) -> int:
-        """Deactivate a module immediately, in the same way as ``enact``. Its state and rows stay in the world."""
+        """Propose, approve and apply the deactivation of a module, and return the height of the last step.
+
+        ``approver`` signs the approval, as in ``enact``. The module's state and tables stay in the world.
+        """
         return await self._enact_changes({"deactivate": [{"module_id": module_id, "reason": reason}]}, approver, [])
 
     async def _enact_changes(self, changes: dict[str, Value], approver: Agent, uploads: list[ActionEnvelope]) -> int:
@@ -159,7 +162,10 @@ class Governor:
             raise
 
     async def propose(self, changes: Mapping[str, Value]) -> int:
-        """Create a proposal for a change set, based on the world's current manifest, and return its number."""
+        """Create a governance proposal for a set of changes, such as a module upgrade, and return its number.
+
+        The proposal records the hash of the world's current configuration (its manifest) as the base of the changes.
+        """
         await commit(self._client, await self._sign_creation(dict(changes)))
         return await self._latest_own_proposal()
 
@@ -250,8 +256,9 @@ def new_manifests(changes: dict[str, Value]) -> list[dict[str, Value]]:
 def subscription_warnings(manifests: Iterable[dict[str, Value]]) -> list[dict[str, str]]:
     """Return a warning, with ``path`` and ``message``, for each module subscription that is probably a mistake.
 
-    These are wildcard subscriptions to actions, and subscriptions to built-in events that do not exist. The dry run
-    cannot report them, because its report is part of the ledger and must never change.
+    These are wildcard subscriptions to actions, and subscriptions to built-in events that do not exist. The client
+    checks them because the world's own dry run of a proposal cannot: its report is stored in the ledger, so a new
+    warning in it would break the replay of old blocks.
     """
     documents = list(manifests)
     wildcard_warnings = [

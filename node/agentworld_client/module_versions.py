@@ -12,10 +12,13 @@ from agentworld_core.world.modules.state_records import ActiveRecord, RegistryRe
 
 
 async def choose_version(client: GatewayClient, manifest: Mapping[str, Value], *, is_placeholder: bool) -> str:
-    """Return the version to publish a module under: one that it already has in the world, or else a free one.
+    """Return the version number under which to publish a module.
 
-    The manifest's own version is used if it is free. ``is_placeholder`` means that the author did not choose that
-    version, as with Python rules, so it is used only for the first version of a module.
+    The version in ``manifest`` is used if it is free. Otherwise the result is the version of an identical module that
+    is already registered, or else the next free version.
+
+    ``is_placeholder`` means that the build chose the version and not the author, as for Python rules. Such a version is
+    used as it is only if the world has no version of the module yet.
     """
     module_id, version = str(manifest["module_id"]), str(manifest["version"])
     registered = await _read_manifests(client, module_id)

@@ -173,7 +173,7 @@ def _evidence(value: object) -> tuple[EvidenceSummary, ...]:
 
 @dataclass(frozen=True, kw_only=True)
 class MemberRevocations:
-    """The result of comparing revocations with one member.
+    """The result of comparing this node's list of revoked keys with that of one other member.
 
     ``state`` is ``in_sync``, ``diverged``, ``silent`` (unresponsive) or ``rejected``, and has held since ``since_ms``.
     """
@@ -215,7 +215,10 @@ class MemberSeen:
     connected: bool = _json_field(_flag)
     in_step: bool = _json_field(_flag)
     clock_offset_ms: int | None = _json_field(_offset)
-    """How far its clock is ahead of this node's; None if it is not connected, or runs version 0.1.0."""
+    """The milliseconds by which the member's clock is ahead of this node's.
+
+    None if the member is not connected, or runs version 0.1.0.
+    """
     other_genesis_hash: str = _json_field(_hash)
     """The genesis hash that it last reported, if that differs from this node's."""
 
@@ -276,7 +279,7 @@ class ReplayState:
     replayed: int = _json_field(_number)
     term: int = _json_field(_number)
     decision: str = _json_field(_sentence)
-    """The advisor's latest decision; empty if there is no advisor."""
+    """The latest decision of the advisor, which tunes the replay limits automatically; empty if it is not in use."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -327,7 +330,7 @@ class NodeStatus:
     revoked_set_hash: str = _json_field(_hash, "revocations.set_hash")
     revoked: tuple[str, ...] = _json_field(_key_ids, "revocations.key_ids")
     checkpoint_ms: int = _json_field(_number, "revocations.checkpoint_ms")
-    """The time when the node last signed a checkpoint of its revocations."""
+    """The time when the node last signed a summary (count and hash) of the revoked keys that it knows."""
     reconciliation: Reconciliation = _json_field(_parser_for(Reconciliation), "revocations.reconciliation")
     active_key_id: str = _json_field(_key_id, "signing.active_key_id", nullable=True)
     available_key_ids: tuple[str, ...] = _json_field(_key_ids, "signing.available_key_ids")
@@ -343,9 +346,12 @@ class NodeStatus:
     network_height: int = _json_field(_number, "sync.network_height")
     progress: ProgressVerdict | None = _json_field(_progress, "consensus")
     beat_problem: str = _json_field(_sentence, "proposer.beat_problem")
-    """Why the next beat is postponed; empty if it is not."""
+    """The reason why the next beat (the periodic timer event) is postponed; empty if it is not."""
     action_problem: str = _json_field(_sentence, "proposer.action_problem")
-    """Why the sequencer set an action aside in the last five minutes; empty if it did not."""
+    """The reason why an action was left out of a block and dropped, such as a crash or timeout while executing it.
+
+    Empty if that has not happened in the last five minutes.
+    """
     mempool_actions: int = _json_field(_number, "mempool.actions")
     connected_peers: tuple[str, ...] = _json_field(_texts, "peers.connected")
     expected_peers: int = _json_field(_number, "peers.expected")
@@ -368,7 +374,7 @@ class NodeStatus:
     bucket_height: int = _json_field(_number, "storage.bucket_height")
     """The height up to which the bucket is complete."""
     bucket_late: str = _json_field(_sentence, "storage.bucket_late")
-    """Why the node's latest blocks are not in the bucket, although the bucket accepts uploads."""
+    """The reason why the node's latest blocks are not in the bucket, although the bucket accepts uploads."""
     state_bytes: int = _json_field(_number, "state.bytes")
     """The size of the world's state, as counted toward its limit."""
     state_limit_bytes: int = _json_field(_number, "state.limit_bytes")
@@ -511,7 +517,7 @@ def in_step(statuses: Iterable[NodeStatus], directory: Directory | None) -> list
 
 
 def have_all(directory: Directory | None, statuses: Sequence[NodeStatus]) -> bool:
-    """Return whether these nodes can carry the world alone, so that any other node can be lost safely.
+    """Return whether the nodes with these statuses can run the world alone, so that any other node may be lost.
 
     That is the case if the in-sync voting nodes form a quorum, and an in-sync node has a complete copy of the ledger.
     """
@@ -544,10 +550,12 @@ Its value is the height from which the world continues.
 def height_to_have(known: int, statuses: Iterable[NodeStatus], annotations: Mapping[str, str]) -> int:
     """Return the height that a validator must reach before it may vote.
 
-    This is normally ``known``, the highest height that the world is known to have reached. If the latest blocks are
-    lost, an administrator can set the annotation ``CONTINUE_AT`` to the highest remaining height, which is then
-    returned. The annotation must name exactly that height, so that a forgotten annotation cannot approve a later loss.
-    It is ignored while a node is restoring blocks from the bucket.
+    This is normally ``known``, the highest height that the world is known to have reached.
+
+    If the latest blocks are lost, an administrator can accept the loss with the World's annotation
+    ``agentworld.dev/continue-at``. The result is then the highest height that any node still has. The annotation must
+    name exactly that height, so that a forgotten annotation cannot approve a later loss. It is ignored while a node is
+    restoring blocks from the bucket.
     """
     all_statuses = list(statuses)
     highest_remaining = max((status.head.height for status in all_statuses), default=0)

@@ -129,7 +129,7 @@ async def _claimed_tip(source: WorldSource, height: int | None) -> Tip | None:
 
 
 class _Exporter:
-    """Writes each replayed block to the archive, and keeps the state at the snapshot height."""
+    """Writes replayed blocks to an archive, followed by a snapshot of the state after block ``snapshot_height``."""
 
     def __init__(self, writer: ArchiveWriter):
         self._writer = writer

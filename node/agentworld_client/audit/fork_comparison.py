@@ -197,9 +197,10 @@ async def _verify_fork_point(origin: FirstState, source: WorldSource, genesis: G
 
 
 def _check_keys(origin: FirstState, other: Tree, root: str) -> None:
-    """Raise VerificationFailed unless the fork's initial state equals ``other`` apart from the agents' keys.
+    """Raise VerificationFailed unless a fork's initial state equals another state apart from the agents' keys.
 
-    An in-process fork gives its agents different keys, which changes the state root.
+    An in-process fork gives its agents new keys, which changes the state root. The keys from the state ``other`` are
+    therefore put into the fork's state ``origin``, and the result must have the state root ``root``.
     """
     if with_agent_keys(origin, agent_keys_of(other)).state_root != root:
         message = f"the state root there is {root}, and the other world says that it goes on from {origin.state_root}"

@@ -87,7 +87,11 @@ def differing_parts(one: Tree, other: Tree, *, most: int) -> dict[str, Any]:
 
 
 def _visible_value(key: bytes, data: bytes | None) -> Any:
-    """Decode a state value and keep the fields that matter to users. A missing key or a helper agent is ``_ABSENT``."""
+    """Decode a state value, and keep only the fields that a comparison shows, such as an agent's position.
+
+    Returns the sentinel ``_ABSENT`` for a missing key, and for an agent that a tool has registered with a governance
+    key.
+    """
     if data is None:
         return _ABSENT
     if key.startswith(b"modstate/"):

@@ -180,10 +180,10 @@ class Verifier:
         self._observer = observer
 
     def resume(self, chain: ChainLinks, *, actions: int, certificate: CommitCertificate) -> None:
-        """Continue after the blocks that an earlier verifier has accepted. They are not checked again.
+        """Continue from the head of ``chain``, up to which an earlier verifier has already checked the blocks.
 
-        ``actions`` is the number of their actions, and ``certificate`` belongs to the last block. A replay needs a
-        ``ChainState``.
+        ``actions`` is the number of actions in those blocks, and ``certificate`` is the commit certificate of the last
+        one. If this verifier replays blocks, ``chain`` must be a ``ChainState``, which includes the world state.
         """
         self.chain, self._stored, self._actions = chain, chain.height, actions
         self._signers = tuple(vote.validator_id for vote in certificate.votes)

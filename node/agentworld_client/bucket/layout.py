@@ -43,7 +43,7 @@ def blob_name(blob_id: str) -> str:
 DAMAGED_OBJECT_REMEDY = (
     "take back its last version, if the bucket keeps them; else keep a copy elsewhere before you remove it"
 )
-"""The remedy for a damaged object. It is cautious, because the nodes that could recreate the object may be gone."""
+"""The advice in the error for a damaged object. It warns against deletion, as no node may have another copy."""
 
 
 def first_on_page(height: int) -> int:

@@ -43,7 +43,7 @@ MAX_RESULT_BYTES = 16 * 1024 * 1024
 BATCH_LIMIT = MAX_BATCH_BYTES + DEFAULT_LIMIT
 """The maximum size of a block's batch: its actions, plus a membership directory that it may carry."""
 MAX_DOCUMENTS_BYTES = 64 * 1024 * 1024
-"""The maximum total size that is read of each of: the membership directories, revocations and key backups."""
+"""The download limit for all membership directories together. Revocations and key backups each have the same."""
 
 
 async def find_genesis(store: ObjectStore, wanted: str | None = None) -> str:

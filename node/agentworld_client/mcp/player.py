@@ -42,9 +42,10 @@ VALUE_CHARACTERS = 120
 MESSAGE_CHARACTERS = 1100
 """The number of characters that are shown of a message. A whole message fits, unless it needs many escapes."""
 MAX_UNREAD_MESSAGES = 128
-"""The maximum number of unread messages per agent.
+"""The maximum number of unread messages that are buffered per agent. Beyond it, the oldest is dropped.
 
-This is half the size of a mailbox, so that the messages that a model has read are still there to be cleared.
+This is half the capacity of the agent's mailbox in the world. The other half leaves room for messages that the model
+has read and that have not been deleted yet.
 """
 MAX_AGENTS = 1_000_000
 
@@ -144,7 +145,11 @@ class WorldView:
             return False
 
     async def load(self) -> None:
-        """Load the agents, mailboxes and modules. ``follow`` may then see events that this state already includes."""
+        """Load the agents, their mailboxes and the modules from the gateway.
+
+        Blocks may be committed while this runs, so ``follow`` may later apply events that the loaded state already
+        includes.
+        """
         self.genesis_hash = genesis_hash(await self.client.genesis())
         self.rules = RulesRecord.from_value(await self.client.value(RulesRecord.KEY) or {"number": 0}).number
         tip = await self.client.tip()
@@ -207,7 +212,11 @@ class WorldView:
                 self.players[name].take(event, actor)
 
     def _record_position(self, name: str, fields: dict[str, Any]) -> None:
-        """Store an agent's position from its record or an event. Helper agents are hidden unless they are players."""
+        """Store an agent's position, taken from its state record or from an event.
+
+        An agent that a tool has registered with a governance key (a helper) is hidden from models, unless a model of
+        this process acts as it.
+        """
         if "helper" in fields and name not in self.players:
             self.helpers.add(name)
         if name not in self.helpers:
@@ -234,7 +243,7 @@ class Player:
     def __init__(self, me: ConnectedAgent, watch: WorldView):
         self.me, self._watch = me, watch
         self.is_stirred = False
-        """Whether another agent has done something that concerns this one since its last look."""
+        """Whether another agent has done something that concerns this one since the last call of the tool ``look``."""
         self._mail: dict[int, Event] = {}
         self._consumed = self._cleared = 0
         """The sequence numbers up to which messages have been consumed, and have been deleted from the mailbox."""
@@ -244,7 +253,10 @@ class Player:
         self._news, self._caused = deque[Event](maxlen=256), deque[Event](maxlen=256)
 
     def take(self, event: Event, actor: str | None) -> None:
-        """Queue an event that concerns this agent for its next look. ``actor`` is the agent that caused it."""
+        """Queue an event that concerns this agent, to be shown by its next call of the tool ``look``.
+
+        ``actor`` is the agent that caused the event.
+        """
         payload = event.payload
         if event.kind == AGENT_LEFT and payload["agent_id"] == self.me.id:  # leaving empties the mailbox
             self._cleared = max(self._cleared, self._consumed, *self._mail)
@@ -267,7 +279,9 @@ class Player:
                 self._pop_message(clear=self._watch.rules < MAILBOX_EVICTION)
 
     async def notify(self, notice: str) -> None:
-        """Add a line to the next look, and end a ``wait`` that is in progress."""
+        """Add a line to the next answer of the tool ``look``, and end a call of the tool ``wait`` that is in
+        progress.
+        """
         self._notices.append(notice)
         self.is_stirred = True
         await self._watch.wake()
@@ -309,10 +323,10 @@ class Player:
         return "\n".join(lines + self._consume_news())
 
     def _consume_news(self) -> list[str]:
-        """Return the lines about news since the last look, and mark them as read.
+        """Return the lines that tell the model what has happened since its last ``look``, and mark them as read.
 
-        Notices come first, then messages from the oldest, then the latest events that concern this agent or that
-        modules have emitted.
+        Notices from ``notify`` come first, and then unread messages, oldest first. The last lines are the latest events
+        that concern this agent or that modules have emitted.
         """
         lines = [*self._notices]
         self._notices.clear()
@@ -377,7 +391,11 @@ class Player:
             after, batch_size = entries[-1]["key"], 256  # a study may have thousands of consecutive seals
 
     def _is_hidden(self, entry: dict[str, Any]) -> bool:
-        """Return whether a state entry is hidden from models: a helper agent, or the seal of a transcript."""
+        """Return whether a state entry is tooling that models should not see.
+
+        This applies to agents that tools have registered with a governance key, and to the objects that store the
+        hashes of transcripts.
+        """
         table, _, name = entry["key"].partition("/")
         if table == "agent":
             return "helper" in entry["value"] and name not in self._watch.players
@@ -397,7 +415,7 @@ class Player:
         return "\n".join(lines)
 
     async def tidy(self) -> None:
-        """Delete the messages that have been consumed from the agent's mailbox in the world."""
+        """Delete the messages that the model has already been shown from the agent's mailbox in the world."""
         self.has_heard.clear()
         async with self._clear_lock:  # the world would refuse the second of two concurrent clears
             if (heard := self._consumed) > self._cleared:

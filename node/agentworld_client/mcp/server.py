@@ -97,7 +97,11 @@ def tools_of(watch: WorldView) -> dict[str, tuple[str, dict[str, Any]]]:
 
 
 class _Toolset:
-    """The tools for one version of the rules, as they are published to clients."""
+    """The MCP tools for the world's currently active modules.
+
+    Tool names and schemas have two forms. The declared form comes from the modules. The published form goes to clients,
+    and is adapted to the restrictions of model providers.
+    """
 
     def __init__(self, watch: WorldView):
         self.declared = tools_of(watch)
@@ -119,7 +123,11 @@ class _Toolset:
         ]
 
     def parse_call(self, tool: str, arguments: dict[str, Any]) -> tuple[str, dict[str, Any]]:
-        """Return the declared name of a tool and its decoded arguments. Clients of 0.1.0 send declared names."""
+        """Translate a tool call back to the tool name and the arguments that the world declares.
+
+        Published names can differ from these, because model providers restrict them. Both are accepted, because clients
+        of version 0.1.0 send the declared names. Raises ActionNotTaken for an unknown tool or invalid arguments.
+        """
         name = self._declared_names.get(tool, tool)
         if name not in self.declared:
             raise ActionNotTaken("unsupported", f"there is no tool {tool}; there are {', '.join(self._declared_names)}")
@@ -157,8 +165,9 @@ class WorldServer(Server[Any]):
     """An MCP server that offers a world's tools to one or more agents. Create it with ``serving``.
 
     Over HTTP, the bearer token selects the agent. Over any other transport, the client acts as the first agent.
-    ``joining`` is the task that registers the agents and seals their transcripts for the first time; actions wait for
-    it.
+
+    ``records`` has each agent's transcript, the log file of its tool calls. ``joining`` is the task that registers the
+    agents and writes the first hashes of their transcripts to the ledger. Actions wait for that task.
     """
 
     def __init__(
@@ -231,9 +240,11 @@ class WorldServer(Server[Any]):
         await self._joined()
 
     async def close(self) -> None:
-        """Seal the transcripts and clear the mailboxes, unless the world is paused; then stop the background tasks.
+        """Finish the pending writes to the world, and then stop the background tasks.
 
-        Raises RuleFailed if a rule of a strict world has failed during a tool call.
+        This sends the queued actions, writes the hash of each transcript (the log of tool calls) to the ledger, and
+        deletes the messages that have been read. These writes are abandoned if the world is paused. Raises RuleFailed
+        if a rule of a strict in-process world has failed during a tool call.
         """
         flushing = asyncio.create_task(self._flush())
         try:
@@ -245,7 +256,11 @@ class WorldServer(Server[Any]):
             raise self._rule_failure
 
     async def _flush(self) -> None:
-        """Wait for the registration and for queued actions, then seal the transcripts and delete consumed messages."""
+        """Finish the pending writes to the world before the server stops.
+
+        Wait for the agents' registration and their queued actions. Then write the hash of each transcript to the
+        ledger, and delete the messages that have been read.
+        """
         await self._joined()
         await _await_all([task for tasks in self._queued.values() for task in tasks])
         await _await_all(
@@ -274,7 +289,7 @@ class WorldServer(Server[Any]):
             return None
         if not hmac.compare_digest(token.encode(), expected.encode()):
             return None
-        subject = content_id(token.encode())  # so that a session also ends with the token that opened it
+        subject = content_id(token.encode())  # Tie the session to its token, so that it ends when the token is revoked.
         return AuthenticatedUser(AccessToken(token=token, client_id=player.me.id, subject=subject, scopes=[]))
 
     def _caller(self, ctx: Any) -> str:
@@ -425,9 +440,10 @@ def _explain(error: Exception) -> str:
 
 
 async def _wait_unless_paused(watch: WorldView, task: asyncio.Task[Any], *, once: bool = False) -> bool:
-    """Wait for a task and raise its error. Return False, and leave the task running, if the world is paused.
+    """Wait for a task, and return True once it has finished. If it has failed, raise its error.
 
-    With ``once``, give up after the first interval even if the world is not paused.
+    Every 1.5 seconds, check whether the world is paused. If so, return False and leave the task running. With ``once``,
+    do that after the first 1.5 seconds even if the world is not paused.
     """
     while not task.done():
         await asyncio.wait([task], timeout=_PAUSE_CHECK_SECONDS)

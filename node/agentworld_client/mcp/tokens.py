@@ -43,9 +43,11 @@ def renew_token(agent: ConnectedAgent) -> None:
 
 
 async def create_secret_if_new(agent: ConnectedAgent) -> None:
-    """Store a first secret for an agent that this world has never had, and whose key was created for this world.
+    """Create the random secret from which an agent's bearer token is derived, if the agent is new to the world.
 
-    Version 0.1.0 registered an agent before it printed a token, so no client can hold a token for such an agent.
+    The agent's key must have been created for this world. An agent that is or was registered gets no secret here,
+    because that would revoke a token that version 0.1.0 may have issued. That version always registered an agent before
+    it printed a token.
     """
     if _secret_path(agent).exists():
         return

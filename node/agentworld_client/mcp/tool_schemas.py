@@ -65,7 +65,11 @@ class PortableSchema:
         self.published: dict[str, Any] = {"type": "object", "properties": properties, "required": required}
 
     def decode(self, arguments: Mapping[str, Any]) -> dict[str, Any]:
-        """Return the payload for a call that uses published or declared names; raise ActionNotTaken for bad JSON."""
+        """Translate the arguments of a model's tool call into the action's payload.
+
+        A field may be passed under its own name, or under the name that was published for it, such as ``FIELD_json``.
+        Raises ActionNotTaken for invalid JSON, or for a field that is passed twice.
+        """
         payload: dict[str, Any] = {}
         for argument, value in _parse_json(json.dumps(arguments)).items():
             for name, decoded in self._decode_argument(argument, value).items():
@@ -75,9 +79,10 @@ class PortableSchema:
         return payload
 
     def _decode_argument(self, argument: str, value: Any) -> dict[str, Any]:
-        """Return the payload fields that one argument stands for.
+        """Return the payload fields that one argument of a tool call stands for.
 
-        In strict mode a model must send every argument. It leaves out an optional one with null or an empty string.
+        In a provider's strict mode, a model must send every argument. It marks an optional one as omitted with null, or
+        with an empty string if the argument holds JSON. The result is then empty.
         """
         if argument == self._extra_name:
             extra = {} if value in (None, "") else _decode_json_argument(argument, value, {"type": "object"})
@@ -223,6 +228,9 @@ def _parse_json(text: str) -> Any:
 
 
 def _parse_number(text: str) -> float:
-    """Return 3 for 3.0, which JSON Schema counts as an integer. Larger floats may have lost digits, and stay floats."""
+    """Parse a JSON float, and return it as an int if it is whole, because JSON Schema counts 3.0 as an integer.
+
+    A very large float stays a float, because it may have lost digits.
+    """
     number = float(text)
     return int(number) if number.is_integer() and abs(number) < _MAX_EXACT_INTEGER else number

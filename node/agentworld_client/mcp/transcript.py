@@ -38,14 +38,15 @@ StateReader = Callable[[str], Awaitable[Value]]
 
 
 def is_seal_id(object_id: object) -> bool:
-    """Return whether an object id is that of a transcript's seal."""
+    """Return whether an object id is that of a seal: the object in the world that stores a transcript's hash."""
     return isinstance(object_id, str) and object_id.startswith(_PREFIX)
 
 
 class Transcript:
-    """The append-only transcript file of one agent. An existing file is continued.
+    """An append-only file that logs the tool calls of one agent. An existing file is continued.
 
-    Call ``begin`` or ``resume`` before writing, and ``close`` at the end.
+    ``seal`` writes the file's hash to the ledger, which makes later changes detectable. Call ``begin`` or ``resume``
+    before writing, and ``close`` at the end.
     """
 
     def __init__(self, path: Path, me: ConnectedAgent):
@@ -66,15 +67,19 @@ class Transcript:
         self._seal_lock = asyncio.Lock()  # two concurrent seals would both try to create the object
 
     async def begin(self, **facts: Any) -> None:
-        """Start a run: write a header line with ``facts``, and seal the transcript.
+        """Start a run: write a header line with ``facts``, and then record the file's hash in the ledger.
 
-        Raises HashMismatch if an existing file does not match its seal.
+        Raises HashMismatch if an existing file does not match the hash that was recorded for it earlier.
         """
         await self.resume(**facts)
         await self.seal()
 
     async def resume(self, **facts: Any) -> None:
-        """Lock and check the file, and write the line that starts this run. This sends no action."""
+        """Start a run without writing to the ledger: lock the file, and append a header line with ``facts``.
+
+        An existing file is first verified against its hash in the ledger, and HashMismatch is raised if it differs.
+        Raises InvalidField if another program has locked the file, or if it belongs to another agent.
+        """
         try:
             fcntl.flock(self._file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -134,7 +139,7 @@ class Transcript:
                     raise
 
     def close(self) -> None:
-        """Close the file, which releases its lock. This does not seal it."""
+        """Close the file, which releases its lock. Call ``seal`` first to record its final hash in the ledger."""
         self._file.close()
 
 
@@ -152,10 +157,12 @@ async def state_reader(source: WorldSource) -> StateReader:
 
 
 async def check(path: Path, client: WorldSource, *, read_state: StateReader | None = None) -> dict[str, Any]:
-    """Verify a transcript against a gateway, an archive or a data directory, and return how much of it is sealed.
+    """Verify a transcript file against the hash that the ledger has for it, and return how much of it that covers.
 
-    Raises HashMismatch if a sealed line is changed or missing, or one of its actions is not in its block. To verify
-    several transcripts, pass one ``state_reader`` as ``read_state``, so that the state is rebuilt only once.
+    ``client`` reads the world from a gateway, an archive or a data directory. Raises HashMismatch if a covered line is
+    changed or missing, or if an action that it records is not in the block that it names.
+
+    To verify several transcripts, pass one ``state_reader`` as ``read_state``, so that the state is rebuilt only once.
     """
     header, sealed = await _verify_seal(path, client, read_state or await state_reader(client))
     if sealed is None:
@@ -190,9 +197,10 @@ async def _actions_in_block(claimed: Any, agent: str, client: WorldSource) -> li
 async def _verify_seal(
     path: Path, client: WorldSource, read_state: StateReader
 ) -> tuple[dict[str, Any], dict[str, Any] | None]:
-    """Verify a transcript against its seal, and return its first line and the seal, or None if it is not sealed.
+    """Verify a transcript file against its seal: the line count and hash that are stored in the world's state.
 
-    Raises HashMismatch if the sealed lines differ, and WrongWorld if the transcript belongs to another world.
+    Returns the parsed first line and the seal, which is None if none has been stored yet. Raises HashMismatch if the
+    lines differ, and WrongWorld if the transcript belongs to another world.
     """
     with path.open("rb") as file:
         header = _parse_line(line := file.readline(), path, 1)

@@ -12,8 +12,9 @@ RowParts = tuple[Mapping[str, Any], Mapping[str, Any]]
 def merge_columns(parts: Iterable[RowParts], *, prefix: str) -> list[dict[str, Any]]:
     """Merge the built-in columns and user-defined fields of each row into one dict, without losing a value.
 
-    A field keeps its name, because programs read it by that name. If it hides a different value of a built-in column in
-    any row, all rows also get that column with the prefix, so that one column has one meaning in the whole table.
+    A field may have the name of a built-in column, such as ``height``. The field then keeps that name, because programs
+    read it by it. If the two values differ in any row, the built-in value is added to all rows as
+    ``prefix + "height"``, so that this column is complete.
     """
     rows = list(parts)
     hidden = dict.fromkeys(
