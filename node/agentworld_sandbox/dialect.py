@@ -159,9 +159,10 @@ def _is_too_deep(lines: list[str]) -> bool | None:
 
 
 def find_longest_construct(name: str, text: bytes) -> tuple[int, InvalidField]:
-    """Return the length of a file's longest branch or loop, and an error that blames it for a bytecode overflow.
+    """Find the likely cause of MicroPython's "bytecode overflow" error: a file's longest branch or loop.
 
-    MicroPython limits the distance of a jump, and does not report which construct exceeded it.
+    MicroPython limits the distance of a jump, and does not report which construct exceeded it. Returns the length of
+    that construct in source bytes, and an error that names its line.
     """
     offsets, (_, tree) = _Edits(text), parse(name, text)
     jumps = (ast.If, ast.For, ast.While, ast.Try, ast.With, ast.IfExp, ast.BoolOp, ast.Compare)
@@ -262,9 +263,10 @@ def _check_bases(name: str, tree: ast.Module) -> None:
 
 
 def check_library(name: str, tree: ast.Module, library: Callable[[str], ast.Module | None]) -> None:
-    """Raise InvalidField if a script uses a standard library name or keyword argument that our subset lacks.
+    """Raise InvalidField if a script uses a standard library name or keyword argument that rules do not have.
 
-    ``library`` returns the syntax tree of our replacement for a module, or None if that module is not to be checked.
+    Rules run with our own reduced versions of the standard modules. ``library`` takes a module name and returns the
+    syntax tree of our version, or None to skip the check for that module. ``name`` is the file name for the error.
     """
     imported: dict[str, tuple[str, str]] = {}
     for node in ast.walk(tree):

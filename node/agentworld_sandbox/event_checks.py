@@ -92,10 +92,12 @@ def _is_valid_pattern(pattern: str) -> bool:
 
 
 def _find_kinds(tree: ast.Module, function: str) -> Iterator[tuple[ScriptCall, str]]:
-    """Yield each definite call of a rule API function whose kind is known well enough to check, with that kind.
+    """Yield each call of a rule API function such as ``emit``, with the action or event kind that it passes.
 
-    In an f-string whose first word is literal, each field is replaced by a letter. Other f-strings are skipped: a field
-    in the first word could contain a dot, which would make an underscore after it valid.
+    A call is skipped if the name may refer to another function, or if the kind is only known at run time.
+
+    In an f-string, each placeholder is replaced by a letter, so ``f"lake.{name}"`` gives ``lake.x``. This requires a
+    literal first word. A placeholder in that word could contain a dot, which changes the characters that may follow it.
     """
     for call in find_calls(tree, function):
         argument, kind = call.argument(0, "kind"), call.text(0, "kind")

@@ -11,10 +11,10 @@ from agentworld_core.dataclass import dataclass
 
 @dataclass(frozen=True)
 class ScriptCall:
-    """A call of a rule API function in a script, together with the string constants of its file.
+    """A call of a rule API function such as ``emit`` in a script's source, with the string constants of its file.
 
-    ``is_certain`` is false if the name may refer to another function, such as one of the script's own. The module's
-    description includes such a call, but a check must not reject it.
+    ``is_certain`` is false if the name may refer to another function, such as one of the script's own. Such a call
+    still counts when the build lists the script's events and tables, but must never make the build fail.
     """
 
     node: ast.Call

@@ -13,9 +13,9 @@ from collections.abc import Callable
 TICK_MS = 100
 NO_DEADLINE = 2**62
 _SPARE_TICKS = 20
-"""The thread outlives the last deadline by this many ticks.
+"""The number of extra ticks for which the watchdog thread keeps running after the last deadline.
 
-A batch of speculative calls shares one ``arm``, and starting a thread for every block would be wasteful.
+Several calls that run as one batch share a single ``arm``, and starting a new thread for every block would be wasteful.
 """
 
 

@@ -27,7 +27,11 @@ def wraps(_):
 
 
 def lru_cache(maxsize=128, typed=False):
-    """Cache without a size limit. Entries that a call of the module adds are discarded after that call anyway."""
+    """Memoize a function like ``functools.lru_cache``, but ignore ``maxsize`` and ``typed``.
+
+    No size limit is needed: the interpreter's memory is reset after each action or event, which discards the entries
+    that the rules have added.
+    """
     return cache(maxsize) if callable(maxsize) else cache
 
 

@@ -57,7 +57,10 @@ def merge(*iterables, key=None, reverse=False):
 
 
 def _add_head(heads, index, iterator, key):
-    """Insert an iterator's next item into ``heads`` at ``index``, unless the iterator is exhausted."""
+    """Insert an iterator's next item into ``heads`` at ``index``, unless the iterator is exhausted.
+
+    ``heads`` is the working list of ``merge``, with a ``(sort key, next item, iterator)`` for each unfinished input.
+    """
     for item in iterator:
         heads.insert(index, (item if key is None else key(item), item, iterator))
         return

@@ -164,7 +164,10 @@ def product(*iterables, repeat=1):
 
 
 def _choices(items, size, remaining):
-    """Yield all tuples of ``size`` items. ``remaining(items, index)`` returns the candidates after choosing an item."""
+    """Yield the tuples of ``size`` items for the combinatoric functions, such as ``permutations``.
+
+    ``remaining(items, index)`` returns the items that may follow once ``items[index]`` has been chosen.
+    """
     if size == 0:
         yield ()
         return

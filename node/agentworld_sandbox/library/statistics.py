@@ -132,7 +132,11 @@ def _as_integers(data):
 
 
 def _variance(data, center, divisor):
-    """Return the sum of the squared deviations, divided by ``divisor``, as numerator and denominator."""
+    """Return a variance as an exact fraction ``(numerator, denominator)``.
+
+    It is the sum of the squared deviations from ``center``, divided by ``divisor``. A ``center`` of None stands for the
+    mean.
+    """
     if center is not None:
         squares, scale = _as_integers([(value - center) * (value - center) for value in data])
         return sum(squares), scale * divisor
