@@ -264,9 +264,9 @@ class NonceUsed(AgentWorldError):
 
 
 class ReceiptPruned(NonceUsed):
-    """The action's nonce is used, but the receipt that would show by which action has been pruned.
+    """The nonce is used, possibly by this same action. Sign the action again only if it was never sent before.
 
-    This same action may have been committed. Sign it again with a new nonce only if it was never sent before.
+    The receipt that would show which action used the nonce has been pruned.
     """
 
     code = "receipt_pruned"
