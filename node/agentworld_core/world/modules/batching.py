@@ -23,10 +23,13 @@ _HEADER_BYTES = 5  # the longest CBOR header of a byte string below 4 GiB
 
 
 class BatchWindow:
-    """The unused outputs of a module's last batch call at one stage of a step, and the size of its next batch.
+    """The batching state of one module at one stage (such as ``pre_action``) while a block is executed.
+
+    A batch call handles several triggers (actions or events) at once. This class stores the outputs until the kernel
+    reaches their triggers, and chooses the size of the next batch.
 
     If all outputs of a batch were used, the batch size doubles. Otherwise it shrinks to the number of used outputs, so
-    that at most about half of the work is wasted. A failed batch call disables batching for the rest of the step,
+    that at most about half of the work is wasted. A failed batch call disables batching for the rest of the block,
     because the trigger that caused the failure would probably be in the next batch too.
     """
 
@@ -41,9 +44,11 @@ class BatchWindow:
         self._state: bytes | None = None
 
     def take_output(self, trigger: Trigger, state: bytes) -> bytes | None:
-        """Return the stored output for a trigger and module state, or None. A mismatch discards all stored outputs.
+        """Return the output that an earlier batch call computed for this action or event, or None if there is none.
 
-        The caller must then pass the resulting module state to ``advance``, or a reducer's next output is discarded.
+        ``state`` is the module's current state. If the batch assumed another trigger or state, all its remaining
+        outputs are discarded. After using an output, the caller must pass the resulting module state to ``advance``.
+        Otherwise the next output of a stateful module is discarded.
         """
         if self._next_index == len(self._outputs):
             return None
@@ -54,14 +59,18 @@ class BatchWindow:
         return self._take(index)
 
     def advance(self, state: bytes) -> None:
-        """Record the module state that resulted from the last output, on which the next stored output builds."""
+        """Record the module's state after the last output was applied.
+
+        A stateful module's next stored output is used only if the module still has this state then.
+        """
         self._state = state
 
     def plan(self, trigger: Trigger, upcoming: Iterable[Trigger]) -> list[Trigger]:
-        """Return the triggers for the next call: ``trigger``, followed by as many from ``upcoming`` as fit.
+        """Choose the actions or events for the next module call: ``trigger``, then as many of ``upcoming`` as fit.
 
-        A list of one trigger means a single call. The first call of a step is always single, because it measures the
-        fuel and the output size of a call.
+        The batch is limited by the current batch size, and by the expected fuel and bytes. A list of one trigger means
+        an unbatched call. The first call in a block is always unbatched, because it measures the fuel and the output
+        size of a call.
         """
         planned = [trigger]
         if self._disabled or self._size < 2 or not self._fuel_per_call:

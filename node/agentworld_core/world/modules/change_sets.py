@@ -119,9 +119,10 @@ class ChangeSet:
 
 
 def administrators(content: Content) -> list[Value]:
-    """Return the administrator parties that the content of a world's manifest names.
+    """Return the parties that the world's manifest names as administrators.
 
-    The list is empty if the key holds any other value, which is possible in a world that was not always shared.
+    In a shared world, only these parties may take the governance actions that need no proposal. The result is empty if
+    the manifest's entry is missing or is not a list. A world that was not always shared may have any value there.
     """
     parties = content.get(_ADMINISTRATORS)
     return parties if isinstance(parties, list) else []

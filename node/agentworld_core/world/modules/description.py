@@ -81,10 +81,10 @@ def _check_field(value: Value, field: str) -> None:
 
 
 def _all_fit(schema: Mapping[str, Any], values: list[Any]) -> bool:
-    """Return whether all values fit a schema that has been checked.
+    """Return whether all ``values`` match ``schema``, which must be a valid payload schema.
 
-    ``fits`` reads an enum again for each item of a list, which is quadratic in the size of a description. This checks
-    one level of nesting at a time, and so reads each enum once.
+    Validating each value separately would scan an ``enum`` once per list item, which takes quadratic time. This
+    function checks all values of one nesting level together, and so reads each ``enum`` once.
     """
     if "enum" in schema:
         return set(map(encode_value, values)) <= set(map(encode_value, schema["enum"]))

@@ -219,7 +219,12 @@ class GovernanceContext:
         return self.governance.parties if self.draft.rules >= ADMINISTRATORS else {}
 
     def is_administrator(self, key_id: str) -> bool:
-        """Return whether a key may grant, set policies and sign any effect receipt without a proposal."""
+        """Return whether a key may take the governance actions that need no proposal.
+
+        These are granting capabilities, setting policies and signing the receipt of any effect. Every governance key
+        may do so, except in a shared world from protocol version 3 on. There, the world's manifest must name the key's
+        party as an administrator.
+        """
         if key_id not in self.governance.key_ids:
             return False
         manifest = self.draft.record(ManifestRecord) or ManifestRecord()
@@ -363,7 +368,10 @@ def _grant_resource(context: GovernanceContext, _action: ActionEnvelope, payload
 
 
 def _require_base_manifest(context: GovernanceContext, base: str) -> ManifestRecord:
-    """Return the world's manifest. Raises ActionRefused if its hash is not ``base``, the base of a proposal."""
+    """Return the world's manifest, or raise ActionRefused if it has changed since a proposal was written.
+
+    ``base`` is the manifest hash that the proposal was written against.
+    """
     manifest = context.draft.record(ManifestRecord) or ManifestRecord()
     if base != manifest.hash:
         raise ActionRefused(
@@ -473,9 +481,9 @@ def _settle_effect(context: GovernanceContext, action: ActionEnvelope, payload: 
 
 
 def _closed_effect_error(receipt: EffectReceipt, tick: int) -> ActionRefused:
-    """Return the refusal for a receipt whose effect is not pending.
+    """Return the error for a receipt that arrives after its effect (an external operation) was settled or expired.
 
-    The state keeps no record of closed effects, so the reason is inferred from the receipt's expiry tick.
+    The state keeps no record of such effects, so the reason is inferred from the receipt's expiry tick.
     """
     if receipt.expires_tick and tick > receipt.expires_tick:
         message = f"receipt.expires_tick: effect {receipt.intent} has expired, or was settled before"

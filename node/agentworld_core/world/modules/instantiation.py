@@ -27,7 +27,11 @@ def element_bytes(code: bytes) -> int:
 
 
 def instantiation_fuel(table: ModuleTable, tree: Tree, artifact: str) -> int:
-    """Return the extra fuel that each call of an active module costs its block, for copying its element segments."""
+    """Return the extra fuel that is charged to the block for each call of the module with the code hash ``artifact``.
+
+    Each call instantiates the module and copies its WebAssembly element segments (table initializers), which the engine
+    does not meter. Small element sections are free.
+    """
     fuel_by_artifact = _cache_of(table)
     if artifact not in fuel_by_artifact:
         code = read_artifact(StateDraft(tree), artifact)

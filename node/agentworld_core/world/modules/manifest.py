@@ -53,8 +53,9 @@ _MAX_INT64 = 2**63 - 1
 class ModuleLimits:
     """The resource limits that a module declares. Each defaults to 0, which allows nothing.
 
-    ``max_call_rate`` is the number of calls in a step, ``max_batch`` the number of triggers in one batch call, and
-    ``max_rows`` the total number of stored rows. The other limits apply to each call; ``max_gas`` is its fuel.
+    ``max_call_rate`` is the number of calls per block. ``max_batch`` is the number of actions or events in one batch
+    call. ``max_rows`` is the total number of table rows that the module may store. The other limits apply to each call;
+    ``max_gas`` is its WebAssembly fuel.
     """
 
     max_mem_bytes: int = 0

@@ -35,8 +35,8 @@ _EXCLUDED_FROM_CATCH_ALL = (
 )
 """Event kinds that a subscription to ``*`` does not match.
 
-A subscription to beats makes an idle world produce blocks, which the author of a catch-all does not expect. The other
-kinds report on module calls, so two catch-all modules would keep triggering each other.
+A subscription to beats (periodic timer events) makes an idle world produce blocks, which the author of a catch-all does
+not expect. The other kinds report on module calls, so two catch-all modules would keep triggering each other.
 """
 
 # Modules, each with the filters of its matching subscriptions.
@@ -94,7 +94,10 @@ def open_table(tree: Tree) -> ModuleTable | None:
 
 
 def last_beat(tree: Tree) -> BeatRecord | None:
-    """Return the record of the last beat, or None if the world has no beats or no active module subscribes to them."""
+    """Return the record of the last beat (periodic timer event), which tells when the next one is due.
+
+    Returns None if the world has no beats, or if no active module subscribes to them.
+    """
     table = open_table(tree)
     return BeatRecord.read(tree) if table is not None and table.subscribers_of(POST_EVENT, (STEP_BEAT,)) else None
 

@@ -28,7 +28,10 @@ class Route:
     globs: tuple[Rule, ...]
 
     def fuel(self, trigger: Trigger) -> int:
-        """Return the fuel for routing a trigger, as if every filter rule had to be evaluated."""
+        """Return the fuel that is charged for deciding which of these modules receive an action or event.
+
+        It is the worst-case cost, in which every condition of every subscription filter is evaluated.
+        """
         fuel = SUBSCRIBER_FUEL * len(self.modules) + FILTER_RULE_FUEL * self.rule_count
         for rule in self.globs:
             fuel += glob_fuel(rule, trigger.document)
@@ -81,12 +84,13 @@ class _Search:
 
 
 class Lookahead:
-    """Finds the actions after the current one that a module will probably be called for.
+    """Finds the later actions of a block that a module will probably be called for, so that it can be called ahead.
 
-    Each search continues where it stopped. If it started again at the current action, a block of actions that find
-    no match, such as overridden ones, would cost time quadratic in its size.
+    ``count`` is the number of actions, and ``current`` returns the position of the one being executed. ``trigger_at``
+    returns the action at a position, or None if modules will not see it.
 
-    ``trigger_at`` returns None for an action that modules will not see.
+    Each search continues where it stopped. Restarting at the current action could take time quadratic in the size of
+    the block, for example if modules replace every action and no later one matches.
     """
 
     def __init__(self, count: int, *, current: Callable[[], int], trigger_at: Callable[[int], Trigger | None]):
@@ -95,7 +99,10 @@ class Lookahead:
         self._searches: dict[Hashable, _Search] = {}
 
     def following(self, key: Hashable, matches: Callable[[Trigger], bool]) -> Iterator[Trigger]:
-        """Yield the matching actions after the current one. Pass the same condition whenever the key is the same."""
+        """Yield the actions after the current one for which ``matches`` is true.
+
+        The progress of the search is cached under ``key``, so the same key must always come with the same condition.
+        """
         search, current = self._searches.setdefault(key, _Search()), self._current()
         for index in range(bisect_right(search.positions, current), len(search.positions)):
             trigger = self._triggers[search.positions[index]]

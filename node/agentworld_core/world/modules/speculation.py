@@ -33,7 +33,10 @@ class SpeculativeCalls:
         self._results: list[tuple[Trigger, SpeculativeResult]] = []
         self._size, self._used = 8, 0
         self._excluded_kinds: set[tuple[str, ...]] = set()
-        """Action kinds that are not speculated on in this step, because a call failed or a scan was outdated."""
+        """The action kinds that get no more speculative calls in this block.
+
+        A kind is excluded after its call has failed, or after a key range that its call scanned has changed.
+        """
 
     def take(self, action: Trigger, state: bytes) -> SpeculativeResult | None:
         """Return the speculative result for an action and module state, or None if there is no valid one.
@@ -70,9 +73,10 @@ class SpeculativeCalls:
         following: Iterable[Trigger],
         call: Callable[[Sequence[Trigger]], Sequence[SpeculativeResult]],
     ) -> SpeculativeResult | None:
-        """Call the module for an action and for some that follow, and return the first result.
+        """Call the module ahead of time for ``action`` and some ``following`` actions, and return the first result.
 
-        Returns None if the action needs a call of its own. ``call`` may stop before the last action.
+        The other results are stored for ``take``. ``call`` runs the module for a list of actions, and may return fewer
+        results than actions. Returns None if ``action`` needs a regular call instead.
         """
         if action.kinds in self._excluded_kinds:
             return None

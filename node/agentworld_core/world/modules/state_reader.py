@@ -27,7 +27,11 @@ _ENTRY_HEADER_BYTES = 9  # upper bound for the CBOR headers of one key and its v
 
 
 class StateReader:
-    """The view of a state draft that modules may read. Every read or scan sets ``used`` to true."""
+    """A read-only view of the world state for running modules, including the changes of the current block.
+
+    Every read or scan sets ``used`` to true, so that the caller can tell whether a module call depended on the world
+    state.
+    """
 
     __slots__ = ("_draft", "_objects", "used")
 
@@ -37,7 +41,10 @@ class StateReader:
         self.used = False
 
     def native_root(self) -> native.TreeNode | None:
-        """Return a tree in Rust in which all readable records are current, or None if the state is not in Rust."""
+        """Return the root of a state tree that the Rust extension can read directly, with all readable records current.
+
+        Returns None if the extension is not installed or does not store this state.
+        """
         if native.library is None:
             return None
         return self._draft.tree_with(READABLE.values()).native_root
@@ -59,7 +66,11 @@ class StateReader:
         return self._draft.encoded(kind, name, rest[0] if rest else "", key=key)
 
     def _encode_object(self, name: str, record: Record) -> bytes:
-        """Encode each version of a changed object once: 16 KiB of small items take far longer than a read pays for."""
+        """Return the encoding of an agent-owned object that changed in this block, cached until it changes again.
+
+        An object can hold 16 KiB of small items. Encoding it for every read would cost far more than the fuel that a
+        read is charged.
+        """
         cached = self._objects.get(name)
         if cached is None or cached[0] is not record:
             cached = self._objects[name] = record, record.encode()
