@@ -72,7 +72,10 @@ def _required_patterns(check: Check, marks: tuple[Any, ...]) -> dict[str, str]:
 
 
 def _passthrough_violations(spec: type[Any], value: object, path: str) -> Iterator[InvalidField]:
-    """Parse a passthrough value as ``spec``, and yield the first error if it is invalid."""
+    """Validate an embedded Kubernetes value, such as an affinity, against the class ``spec``.
+
+    The manifest parser leaves such values unparsed. Yields the first error if the value is invalid.
+    """
     try:
         read_spec(spec, value)
     except InvalidField as error:

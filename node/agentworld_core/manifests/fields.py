@@ -80,8 +80,10 @@ class Check:
     """The validation of one field: a ``parse`` function for this code, and an OpenAPI ``schema`` for the API server.
 
     ``nested`` describes the content of a compound value. It is the spec class of an object, or the check for each item
-    of a list or a mapping. ``format_rule`` replaces the schema's ``pattern`` in the CRD of a spec, because the API
-    server reports a mismatch by printing the pattern.
+    of a list or a mapping.
+
+    ``format_rule`` is a CEL rule that the CRD uses for spec fields in place of the schema's ``pattern``. It has a
+    readable message, whereas a ``pattern`` mismatch only prints the regular expression.
     """
 
     parse: Parser
@@ -165,7 +167,10 @@ def camel_case(attribute: str) -> str:
 
 
 def fields_of(spec: Any, spelling: Callable[[str], str] = camel_case) -> Mapping[str, Field]:
-    """Return the field declarations of a spec class, keyed by the names that ``spelling`` gives its attributes."""
+    """Return the field declarations of a spec class, keyed by their names in a manifest.
+
+    ``spelling`` converts an attribute name to that name, by default to camelCase.
+    """
     return _fields_of(spec, spelling)
 
 

@@ -304,7 +304,10 @@ class MembershipKeySpec:
             self._check_offline_key()
 
     def _check_offline_key(self) -> None:
-        """Raise InvalidField if ``public_key`` is combined with a setting that needs the private key."""
+        """Validate a key that is given only as ``public_key``, because its private key is kept elsewhere.
+
+        Raises InvalidField unless it is a governance key without a ``secret_ref`` and without scheduled rotation.
+        """
         if self.purpose != "Governance":
             message = "is for purpose Governance alone: a validator signs with a private key of its own"
             raise InvalidField(message, field="publicKey", value=self.public_key, remedy="remove it")
@@ -320,9 +323,9 @@ class MembershipKeySpec:
     ) -> Iterator[InvalidField]:
         """Yield an error for each forbidden change from ``old`` to this spec.
 
-        ``settled`` is true if the key of the old generation has been created, after which ``secret_ref`` can change
-        only together with the generation. ``unknown_key_ids`` are the entries of ``revoked`` that match no key, and may
-        therefore be removed.
+        ``settled`` is true once the key for ``old.generation`` has been created. From then on, ``secret_ref`` can
+        change only together with the generation. Entries of ``revoked`` are normally permanent. ``unknown_key_ids``
+        lists the entries that match no key, and may therefore be removed.
         """
         if self.generation < old.generation:
             yield InvalidField(
@@ -342,7 +345,11 @@ class MembershipKeySpec:
         yield from self._revoked_list_violations(old, unknown_key_ids)
 
     def _key_source_violations(self, old: MembershipKeySpec, *, settled: bool) -> Iterator[InvalidField]:
-        """Yield an error if the key source changes within a generation, or a new generation reuses the public key."""
+        """Yield an error if ``secret_ref`` or ``public_key`` changes although the generation stays the same.
+
+        ``secret_ref`` may still change while ``settled`` is false, which means that the key has not been created yet. A
+        new generation that reuses the old public key is an error too.
+        """
         public_key = self.public_key or None
         same_public_key = self.public_key == old.public_key
         if self.generation != old.generation:

@@ -124,7 +124,7 @@ class PodTemplate:
 
 @dataclass(frozen=True, kw_only=True)
 class FollowerTemplate(PodTemplate):
-    """The pod template of gateways and observers. Its default CPU limit is 1, which small namespaces still allow."""
+    """The pod template of gateways and observers. The default CPU limit is one core, to fit small namespaces."""
 
     #: Resource requests and limits of the node's container.
     resources: Annotated[Mapping[str, Any], passthrough(Resources)] = dataclasses.field(

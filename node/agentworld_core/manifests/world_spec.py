@@ -160,9 +160,10 @@ class GenesisSpec:
             )
 
     def _is_protocol_version_allowed(self) -> bool:
-        """Return whether the protocol version in ``rules`` is allowed, depending on whether the world is a fork.
+        """Return whether the protocol version in ``rules`` is allowed for this genesis.
 
-        A fork needs ``FORK_VERSION`` or later. Any other world may use every version except ``FORK_VERSION``.
+        Version 2 is reserved for forks, which are worlds that start from the state of another world. A fork needs
+        version 2 or later. Any other world may use every version except 2.
         """
         if self.rules is None:
             return True
@@ -519,7 +520,11 @@ class NetworkSpec:
     libp2p: bool | None = None
 
     def is_libp2p_enabled(self, genesis_protocol_version: int) -> bool:
-        """Return whether libp2p is enabled. Unless ``libp2p`` is set, the protocol version of the genesis decides."""
+        """Return whether nodes enable the libp2p transport.
+
+        Unless the field ``libp2p`` is set, it is enabled only if the genesis has an old protocol version. Such a world
+        may still have nodes of the older releases that need libp2p.
+        """
         # The releases that need libp2p cannot run a world whose genesis has a later protocol version. This default
         # therefore never partitions a world during an upgrade.
         return genesis_protocol_version <= LAST_LIBP2P_PROTOCOL_VERSION if self.libp2p is None else self.libp2p
