@@ -59,10 +59,11 @@ def is_loopback(address: str) -> bool:
 
 
 def scope_problem(address: str, addresses: Collection[str]) -> str:
-    """Return a description of the address if the other members probably cannot dial it, or an empty string.
+    """Return a warning if ``address`` is more local than the other members' ``addresses``, or else an empty string.
 
-    This applies to a loopback address among non-loopback ``addresses``, and to a private address among public ones.
-    Such an address is not a mistake by itself, because a world may run on one machine or in one private network.
+    The other members probably cannot dial a loopback address if theirs are not loopback, or a private address if theirs
+    are public. Such an address is not a mistake by itself, because a world may run on one machine or in one private
+    network.
     """
     if is_loopback(address):
         is_mixed = not all(map(is_loopback, addresses))

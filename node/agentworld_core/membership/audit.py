@@ -17,7 +17,10 @@ from agentworld_core.hashing import content_id
 DIRECTORY, REVOCATION, RESTORE, COMPARISON, LOG = "directory", "revocation", "restore", "comparison", "log"
 """The kinds of entries. ``LOG`` is for events that concern the audit log itself."""
 APPLIED, REFUSED = "applied", "refused"
-"""The outcomes of an entry. A comparison entry has the state of the comparison as its outcome instead."""
+"""The outcomes of an audit entry: the membership change was applied or refused.
+
+An entry about a comparison of the nodes' revoked keys has the result of that comparison as its outcome instead.
+"""
 
 _FIELDS = {
     "sequence": int, "time_ms": int, "node_id": str, "kind": str, "about": dict, "asked_by": str, "outcome": str,

@@ -1,14 +1,15 @@
 """The policy by which a party of a shared world co-signs governance documents automatically.
 
-The party's control plane signs three kinds of documents without asking its administrator:
+A governance document is a new membership directory or a key revocation. The party's control plane signs three kinds of
+them without asking its administrator:
 
 1. A *self-service change*, once the party concerned has signed it. This is a change to that party's own keys, peer ids
    or addresses, or the revocation of a key that only this party has ever listed. It leaves the voting weights and the
    threshold unchanged.
 2. The directory that admits this party, once its nodes are in sync. Admitting an unreachable party could cost the
    quorum.
-3. A change that this party's administrator has already signed, rebased onto the active directory after self-service
-   changes took its epoch.
+3. A change that this party's administrator has already signed, but that a self-service change has overtaken. It is
+   rebased onto the directory that is now active, and signed again.
 
 Everything else needs manual approval. Any peer can send documents, so each is validated against the active membership
 directory, and not against one that its sender supplies.
@@ -54,7 +55,8 @@ class MembershipHistory:
     """Facts accumulated over all membership directories of a world.
 
     ``owners`` maps each key id that was ever trusted to its party, or to an empty string if several parties have listed
-    it. ``seats_since`` is the last epoch that changed the voting configuration (see ``voting_config``).
+    it. ``seats_since`` is the last epoch that changed the members, their weights, the governance threshold, the fault
+    model or the protocol version.
     """
 
     owners: Mapping[str, str] = field(default_factory=dict)
@@ -92,7 +94,10 @@ class Cosigner:
     now_ms: int
 
     def build_draft(self, document: Directory | Revocation, copies: Sequence[Draft] = ()) -> Draft:
-        """Build the draft of a document against the active directory, with the signatures from matching ``copies``."""
+        """Wrap a document in a ``Draft``, which tracks its signatures against the active membership directory.
+
+        The valid signatures from any ``copies`` of the same document are merged in.
+        """
         proposed_names = key_names(document) if isinstance(document, Directory) else {}
         revoked_key_id = _revoked_key_id(document)
         owner_names = {key_id: party for key_id, party in self.history.owners.items() if key_id == revoked_key_id}
@@ -135,9 +140,9 @@ class Cosigner:
     def approved_changes(self, drafts: Sequence[Draft]) -> list[Draft]:
         """Return the newest draft of each change that our administrator has signed and that may still take effect.
 
-        The caller stores these even if they are not waiting for signatures, because they may have to be rebased. A
-        complete directory can still lose its epoch to another one. A directory that trusts a revoked key becomes
-        acceptable again after an epoch has removed that key.
+        The caller stores these drafts even if they need no more signatures, because they may have to be rebased onto a
+        later directory. This happens in two cases. Another directory may be committed first for the same epoch. Or the
+        draft trusts a key that has since been revoked, and must wait for an epoch that removes that key.
         """
         newest: dict[object, Draft] = {}
         for draft in sorted(drafts, key=lambda draft: -draft.current.epoch if draft.current else 0):
@@ -181,7 +186,8 @@ class Cosigner:
         """Return whether this party should gossip the draft now.
 
         We gossip only drafts that we have signed, and resend them on every reconcile. The exception is another party's
-        self-service change: that party resends it, so we send our version only if the nodes do not have it yet.
+        change to its own keys or addresses. That party resends it, so we send our version only if it is not among the
+        documents that our nodes already have (``gossiped``).
         """
         owners = self.self_service_parties(draft)
         if not self._is_signed_by_us(draft):
@@ -191,10 +197,11 @@ class Cosigner:
         return True
 
     def is_acceptable(self, document: Directory | Revocation | Genesis) -> bool:
-        """Return whether a document can still take effect, and gives no party too much power.
+        """Return whether a document can still take effect, and would not let one party decide alone.
 
         A revocation must be new and unexpired. A directory must be a valid successor of the active one, have an
-        activation delay, expire within the draft lifetime, and trust no revoked key. A genesis is never acceptable.
+        activation delay, and trust no revoked key. It must also expire within the time allowed for collecting
+        signatures. A genesis is never acceptable.
         """
         if isinstance(document, Revocation):
             is_new = document.key_id not in self.revoked and self.now_ms < document.revoked_at_ms + DRAFT_LIFETIME_MS
@@ -212,9 +219,10 @@ class Cosigner:
         return trusted_key_ids(document).isdisjoint(self.revoked)
 
     def self_service_parties(self, draft: Draft) -> list[str]:
-        """Return the parties that have signed the draft and for which it is a self-service change.
+        """Return the parties that have signed the draft and whose own keys, peer ids or addresses are all it changes.
 
-        An empty result means that the draft needs manual approval.
+        The other parties co-sign such a *self-service change* automatically. An empty result means that the draft needs
+        manual approval.
         """
         document = draft.document
         signer_ids = [item.key_id for item in document.signatures]
@@ -229,7 +237,10 @@ class Cosigner:
         return [party for party in signers if is_routine and self.history.owners.get(key_id) == party]
 
     def _changes_only(self, party: str, proposed: Directory) -> bool:
-        """Return whether ``proposed`` changes only the members and key of ``party``, and adds verified revocations."""
+        """Return whether the directory ``proposed`` changes nothing but the keys and member entries of ``party``.
+
+        It may also list revocations that we have verified. It must not add or remove members, or change any weight.
+        """
         # ``self.revoked`` includes the revocations that the active directory already lists.
         if any(item.key_id not in self.revoked for item in proposed.revoked):
             return False
@@ -296,7 +307,10 @@ class Cosigner:
         return any(item.key_id in self.key_ids for item in draft.document.signatures)
 
     def _is_manually_approved(self, draft: Draft) -> bool:
-        """Return whether we have signed the draft although it is not a self-service change."""
+        """Return whether this party has signed a draft that needs manual approval.
+
+        Every draft needs it, except for a party's change to its own keys, peer ids or addresses.
+        """
         return self._is_signed_by_us(draft) and not self.self_service_parties(draft)
 
     def _removed_parties(self, draft: Draft) -> list[str]:
@@ -329,8 +343,11 @@ def _rebase(document: Directory, old_base: Directory, new_base: Directory) -> Di
     """Rebase ``document``, a successor of ``old_base``, so that it makes the same change on top of ``new_base``.
 
     The result is unsigned and deterministic, so all parties sign the same bytes and their signatures add up again.
-    Returns None if the document needs no manual approval, if the two bases differ in their voting configuration, or if
-    rebasing would lose a part of the change.
+    Returns None in three cases:
+
+    - The document is a routine change that needs no manual approval.
+    - The bases differ in their members, weights, governance threshold, fault model or protocol version.
+    - Rebasing would lose a part of the change.
     """
 
     def rebase_onto(base: Directory) -> Directory:

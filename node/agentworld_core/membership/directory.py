@@ -24,7 +24,10 @@ CRASH = "Crash"
 FIRST_EPOCH = 1
 MAX_ACTIVATION_DELAY = 1024
 GOVERNANCE_PREFIX = "governance="
-"""The prefix of the role that holds the governance key id of a member's party in a shared world (see ``parties``)."""
+"""The prefix of the entry ``governance=<key id>`` in a member's list of roles.
+
+In a shared world, this entry names the governance key of the party that owns the member.
+"""
 _MAX_TOTAL_WEIGHT = 2**63 - 1
 _FAULT_MODEL_REMEDY = f"use {BYZANTINE} or {CRASH}"
 
@@ -71,10 +74,11 @@ def is_shared(directory: Directory) -> bool:
 
 
 def missing_voters(directory: Directory, key_ids: Collection[str]) -> list[str]:
-    """Return the members that have no key in ``key_ids``, if the remaining members do not form a quorum.
+    """Return the members whose keys are lost, if so many are lost that the other members have no quorum.
 
-    Such a world cannot commit a directory with replacement keys. The result is empty if a quorum remains. It is always
-    empty for a shared world, where the other parties hold their own keys and we must not create any for them.
+    ``key_ids`` are the keys that are still available, for example after a restore. Without a quorum, the world cannot
+    commit a directory with replacement keys. The result is empty if a quorum remains. It is always empty for a shared
+    world, where the other parties hold their own keys and we must not create any for them.
     """
     missing = [item.member_id for item in directory.members if not any(key.key_id in key_ids for key in item.keys)]
     others = [item.member_id for item in directory.members if item.member_id not in missing]
@@ -239,7 +243,7 @@ def check_threshold(document: Any, directory: Directory, *, revoked_key_ids: Col
 
 
 def is_expired(directory: Directory, now_ms: int) -> bool:
-    """Return whether the directory has expired at ``now_ms``, so that no new block may carry it."""
+    """Return whether the directory has expired at ``now_ms``. An expired one cannot be included in a new block."""
     return directory.expires_at_ms is not None and now_ms >= directory.expires_at_ms
 
 
@@ -347,7 +351,10 @@ def _check_governance(document: Any, directory: Directory, revoked_key_ids: Coll
 # Building the directory of the next epoch, which governance then signs.
 
 ACTIVATION_DELAY = 2
-"""A new directory becomes active two heights after the block that carries it. The old one governs that block's vote."""
+"""The number of heights from the block that contains a new membership directory until that directory is active.
+
+The vote on that block still uses the old directory.
+"""
 
 
 @dataclass(frozen=True, kw_only=True)

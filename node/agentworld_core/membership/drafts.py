@@ -103,9 +103,10 @@ class Draft:
         return key_id
 
     def lacks(self) -> tuple[Shortfall, ...]:
-        """Return the missing signatures of each signer group that is below its threshold.
+        """Return the signatures that the document still needs, or an empty tuple if it is fully signed.
 
-        The result is empty if the document is fully signed.
+        A document may have to meet several thresholds, such as those of the old and of the new governance keys. There
+        is one ``Shortfall`` for each threshold that is not met.
         """
         if isinstance(self.document, Genesis):
             # A genesis is signed in two rounds, because its signatures cover those of its embedded directory.
@@ -153,7 +154,8 @@ class Draft:
     def merged(self, copy: Draft) -> Draft:
         """Return this draft with the signatures of another copy added. Invalid signatures are dropped.
 
-        A complete genesis stays unchanged, and an incomplete one adopts a complete copy exactly as it is.
+        A genesis is a special case, because its hash covers its signatures. A fully signed genesis stays unchanged. If
+        only ``copy`` is fully signed, its document is adopted exactly as it is.
         """
         if self.is_final:
             return self
@@ -229,7 +231,11 @@ class Draft:
         return "; ".join(filter(None, [", and ".join(demands), *newcomers]))
 
     def _signer_groups(self) -> list[_SignerGroup]:
-        """Return the signer groups of the document. It is complete when every group has met its threshold."""
+        """Return the groups of keys that must sign the document, each with its required number of signatures.
+
+        The governance keys are always one group. A change of governance adds the new keys as a second group, and each
+        new party key of a shared world as a group of its own.
+        """
         document, current = self.document, self.current
         if isinstance(document, Genesis):
             return [(document.directory.governance, document.directory.governance_threshold)]
@@ -290,7 +296,10 @@ def _simplify_shortfalls(shortfalls: Sequence[Shortfall]) -> list[Shortfall]:
 
 
 def _signed_names(draft: Draft) -> dict[str, str]:
-    """Return the party names that follow from the signed content. A revocation does not name its key's owner."""
+    """Return the party name for each governance key id, taken only from the signed directories in the draft.
+
+    The result is empty for a revocation, because it does not name the owner of its key.
+    """
     if isinstance(draft.document, Genesis):
         return key_names(draft.document.directory)
     if isinstance(draft.document, Directory) and draft.current is not None:

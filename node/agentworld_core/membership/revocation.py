@@ -28,12 +28,12 @@ def check_revocation(
 ) -> None:
     """Verify a revocation against the latest membership directory. Raises an AgentWorldError if it is invalid.
 
-    The statement must either be listed in the directory, or be signed by its governance threshold. Keys in
+    The directory must already list the revocation, or enough of its governance keys must have signed it. Signatures by
     ``revoked_key_ids`` do not count, except that a key may sign its own revocation.
 
-    Unless ``forced`` is set, we also check that enough usable governance keys remain, and that a directory has room for
-    the entry. Only the node that first receives a statement should make these checks. Statements from other nodes must
-    be ``forced``, because the sets of two nodes could otherwise differ forever.
+    ``forced`` skips two safety checks: that enough usable governance keys remain, and that a directory has room for the
+    entry. Only the node that first receives a revocation should make them. One that comes from another node must be
+    ``forced``. Otherwise two nodes could disagree forever about which keys are revoked.
     """
     if statement.world_id != directory.world_id:
         raise WrongWorld("is another world", field="world_id", value=statement.world_id)

@@ -24,7 +24,10 @@ from agentworld_core.membership.directory import DirectoryChanges, find_member, 
 from agentworld_core.messages import MAX_MEMBER_KEYS, Directory, KeyEntry, RevokedKey
 
 CONFIRM_TIMEOUT_MS = 60_000
-"""After this time, confirmation of a new key by a quorum of the validators is enough. Before it, all must confirm."""
+"""The time for which a key rotation waits for all validators to confirm that they trust the new key.
+
+After that, confirmation by a quorum is enough.
+"""
 
 _MAY_NOT_LEAVE = "may not leave"
 _WAIT_MESSAGES = {
@@ -69,9 +72,10 @@ class NodeReport:
 
 @dataclass(frozen=True, kw_only=True)
 class RotationProgress:
-    """Since when the new key has been trusted and has been signing, as stored by the control plane between reconciles.
+    """The timestamps of a key rotation: since when the new key has been trusted, and since when it has been signing.
 
-    Losing this state only makes the rotation slower.
+    The control plane stores them between reconciles. Losing them only restarts the waits, which makes the rotation
+    slower.
     """
 
     trusted_key_id: str | None = None
@@ -85,8 +89,9 @@ class RotationProgress:
 class KeyRing:
     """All generations of one MembershipKey in ascending order, with the signing key and the rotation progress.
 
-    ``asked`` maps each generation to the ``spec.generation`` for which it was created. Scheduled rotations and
-    revocations create generations that no manifest requested, so a generation can be ahead of the spec.
+    Each rotation creates a key with the next generation number. ``asked`` maps each generation to the value that
+    ``spec.generation`` had when it was created. The two can differ, because scheduled rotations and revocations create
+    generations without an edit of the spec.
     """
 
     generations: tuple[KeyEntry, ...] = ()
@@ -191,9 +196,10 @@ class _RotationPlan:
         return target
 
     def _is_unusable(self, generation: int) -> bool:
-        """Return whether a generation is revoked, replaced or lost. Neither its key nor its number may be reused.
+        """Return whether a key generation is revoked, replaced or lost. Neither its key nor its number may be reused.
 
-        A replaced generation can be requested if the control plane was restored to a state from before the replacement.
+        A generation counts as replaced if it was once trusted, and the directory has since dropped it. The control
+        plane may still ask for it after being restored from an older backup.
         """
         key, member_id = self.by_generation.get(generation), self.inputs.member_id
         if key is not None and key.key_id in self.revoked:
@@ -241,7 +247,10 @@ class _RotationPlan:
         return self._publish([*(key for key in unrevoked if key not in retired), new_key], reason)
 
     def _confirm(self, new_key: KeyEntry) -> Step | None:
-        """Return a wait until the validators have activated the directory with the new key, or None to proceed."""
+        """Return a ``Wait`` step until the validators have activated the directory that trusts the new key.
+
+        Returns None if the rotation can proceed. After a timeout, a quorum of the validators is enough.
+        """
         # Do not wait if signing has already switched, or if the old key is lost or revoked.
         active = self.inputs.ring.active_key_id
         if active in ("", new_key.key_id) or active in self.revoked:
@@ -279,7 +288,11 @@ class _RotationPlan:
         return Wait("SignerToSwitch", (self.inputs.member_id,))
 
     def _retire(self, new_key: KeyEntry) -> Step | None:
-        """Return the step that waits for the overlap or drops the old keys, or None if none are left."""
+        """Return the step that removes the old keys from the directory, or None if none are left.
+
+        The step is a ``Wait`` during the overlap period, in which the old and the new key are both trusted, and while
+        another directory is pending. A revoked key gets no overlap period.
+        """
         old_keys = self._old_keys(new_key)
         if not old_keys:
             return None
@@ -427,5 +440,9 @@ Step = MakeKey | DirectoryChanges | SwitchSigning | Wait | RefusedChange | Done
 
 
 def is_idle(step: Step) -> bool:
-    """Return whether a rotation is finished, or only waits for the overlap to end or for its validator to join."""
+    """Return whether a key rotation with this next step counts as not in progress.
+
+    This is the case if it is done, if it only waits for the old key's overlap period to end, or if the key's validator
+    is not a member yet.
+    """
     return isinstance(step, Done) or (isinstance(step, Wait) and step.reason in ("Overlap", "NotAMember"))
