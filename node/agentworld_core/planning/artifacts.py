@@ -31,7 +31,7 @@ from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_core.world.tree import Tree
 
 ARTIFACT_LABEL = "agentworld.dev/artifact"
-"""The label that is set to ``true`` on the ConfigMaps that are searched for ``blob`` artifacts."""
+"""The label, set to ``true``, of the ConfigMaps that are searched for files that a World refers to by hash."""
 
 MANIFEST_KEY = "manifest.json"
 MAX_MANIFEST_BYTES = 64 * 1024
@@ -123,9 +123,10 @@ def resolve_modules(
 def _load_initial_state(
     genesis: GenesisSpec, config_maps: Mapping[str, ArtifactSource], sources: Sequence[ArtifactSource]
 ) -> tuple[bytes, Tree | None]:
-    """Return a fork's encoded initial state and the state tree that it inherits, or ``(b"", None)`` without a state.
+    """Load the initial state of a fork, which is a world that starts from the state of another world.
 
-    Raises InvalidField if the file is missing or invalid.
+    Returns the content of the state file and the state tree built from it, or ``(b"", None)`` if the world is not a
+    fork. Raises InvalidField if the file is missing or invalid.
     """
     if not genesis.state:
         return b"", None

@@ -30,10 +30,12 @@ def build_genesis(
     created_at_ms: int,
     modules: Sequence[GenesisModule] = (),
 ) -> Genesis:
-    """Build the unsigned genesis of a world that is not shared.
+    """Build the unsigned genesis of a world that is not shared between parties.
 
     ``peer_ids`` is keyed by Validator name and ``keys`` by MembershipKey name. ``modules`` holds the entries that
-    ``resolve_modules`` returned. Raises InvalidField if the topology has problems or is that of a party, if an
+    ``resolve_modules`` returned.
+
+    Raises InvalidField if the topology has problems, or if the World joins a shared world. It also does so if an
     identity, a key or a module is missing, or if the initial state is not valid for this world.
     """
     if topology.problems:
@@ -77,9 +79,9 @@ def build_shared_genesis(
 ) -> Genesis:
     """Build the unsigned genesis of a shared world from the cards of its founding parties.
 
-    The cards supply the validators and the governance keys, and ``world`` supplies all other settings. ``threshold``
-    defaults to a majority of the parties. Raises InvalidField if two cards have the same name, or if one party could
-    decide alone.
+    A card is a party's signed list of its validators and its governance key. ``world`` supplies all other settings.
+    ``threshold`` is the number of parties that must sign a change, and defaults to a majority. Raises InvalidField if
+    two cards have the same name, or if one party could decide alone.
     """
     names = [card.party for card in cards]
     for name in names:

@@ -30,7 +30,10 @@ from agentworld_core.membership.rotation import (
 from agentworld_core.messages import Directory, Member, RevokedKey
 
 TOO_MANY_LEAVING = "TooManyLeaving"
-"""The reason for refusing a removal when the quorum cannot spare a leaving member. Forcing overrides it."""
+"""The reason code for refusing to remove a member because no quorum could be formed without it.
+
+The force-remove annotation overrides this refusal.
+"""
 
 
 @dataclass(frozen=True)
@@ -111,8 +114,8 @@ def _update_member(member: Member, wanted: Member) -> Member:
 def _next_to_leave(current: Directory, unwanted: Collection[str], present: Collection[str] = ()) -> tuple[str, ...]:
     """Return the ids of the ``unwanted`` members that can leave together in the next epoch.
 
-    Their total weight does not exceed the weight that the quorum can spare. Members that are not ``present`` are chosen
-    first.
+    The members that stay must still have the weight of the current quorum. ``present`` holds the ids of the nodes that
+    are in sync; other members are chosen first.
     """
     spare_weight = total_weight(current) - quorum_weight(current)
     weights = {member.member_id: member.weight for member in current.members if member.member_id in unwanted}

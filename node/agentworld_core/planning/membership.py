@@ -84,7 +84,10 @@ class MembershipInputs:
     lost: Collection[str] = ()
     """The names of the MembershipKeys for which the control plane has lost every private key that the nodes trust."""
     remote_members: Collection[str] = ()
-    """The ids of the members that another control plane runs. ``reports`` has those that local nodes see in sync."""
+    """The ids of the members that another control plane runs.
+
+    Such a member has an entry in ``reports`` only while the local nodes see that it is in sync.
+    """
     now_ms: int
 
 
@@ -150,11 +153,11 @@ def _first_change(steps: Iterable[Step]) -> DirectoryChanges | None:
 def _select_change_as_owner(
     inputs: MembershipInputs, publish: DirectoryChanges | None, members: Step
 ) -> tuple[DirectoryChanges | None, Step]:
-    """Return the directory change to publish and the step to report for members, in a world that is not shared.
+    """Return the directory change to publish, and the membership step to show in the status.
 
-    The World's manifest determines the governance keys, the threshold, the fault model and the protocol version here.
-    ``publish`` is the change that a rotation or a member change needs. If there is none, changed settings are
-    published, or else revocations that no directory lists yet.
+    This applies to a world that is not shared. Its manifest alone determines the governance keys, the threshold, the
+    fault model and the protocol version. ``publish`` is the change that a key rotation or a member change needs, and
+    has priority. Without one, changes to these settings are published, or else revocations that no directory lists yet.
     """
     fault_model_blocker = _fault_model_blocker(inputs)
     upgrade_blocker = _protocol_upgrade_blocker(inputs)
@@ -175,10 +178,11 @@ def _select_change_as_owner(
 def _select_change_as_party(
     inputs: MembershipInputs, rotation: DirectoryChanges | None, members: Step
 ) -> tuple[DirectoryChanges | None, Step]:
-    """Return the directory change to propose and the step to report for members, for one party of a shared world.
+    """Return the directory change that this party proposes, and the membership step to show in the status.
 
-    A party proposes only changes that concern itself, and none before it has been admitted. A key ``rotation`` goes
-    first, then revocations that no directory lists yet, then the change of ``members``.
+    This applies to a shared world. A party proposes only changes that concern itself, and none before it has been
+    admitted. A key ``rotation`` goes first, then revocations that no directory lists yet, then the change of
+    ``members``.
     """
     current, party = inputs.current, inputs.topology.party
     if not _is_admitted(inputs):
@@ -317,7 +321,10 @@ def _plan_member_step(inputs: MembershipInputs, rotations: Mapping[str, Rotation
 
 
 def is_removal_forced(topology: Topology) -> bool:
-    """Return whether the ``FORCE_REMOVE`` annotation is set on the World, or on every Validator that is leaving."""
+    """Return whether validators may leave even if that endangers the quorum.
+
+    This requires the annotation ``agentworld.dev/force-remove`` on the World, or on every Validator that is leaving.
+    """
     leaving = [topology.validator(node.name).metadata for node in topology.nodes if node.leaving]
     all_annotated = bool(leaving) and all(metadata.annotations.get(FORCE_REMOVE) == "true" for metadata in leaving)
     return all_annotated or topology.world.metadata.annotations.get(FORCE_REMOVE) == "true"
@@ -362,7 +369,8 @@ def _destroyable_key_ids(inputs: MembershipInputs, name: str, rotation: Rotation
 def _fault_model_blocker(inputs: MembershipInputs) -> RefusedChange | None:
     """Return a refusal if the members in sync would have no quorum under the World's new fault model.
 
-    Returns None if the fault model is unchanged, can be activated, or is forced.
+    Returns None if they would have one, if the fault model is unchanged, or if the force-remove annotation overrides
+    the check.
     """
     wanted = inputs.topology.world.spec.consensus.fault_model
     if wanted == inputs.current.fault_model or is_removal_forced(inputs.topology):
@@ -464,8 +472,9 @@ def wanted_generation(
 ) -> int:
     """Return the key generation that a MembershipKey should have now. ``now_ms`` is Unix time.
 
-    A new generation is needed if the user has increased ``spec.generation``, if a scheduled rotation is due, or if the
-    newest key is in ``replace_first`` because its revocation waits for a replacement.
+    ``ring`` holds the existing generations. A new one is needed if the user has increased ``spec.generation``, or if a
+    scheduled rotation is due. It is also needed if the newest key is in ``replace_first``, the ids of the keys that
+    must be replaced before they can be revoked.
     """
     newest = ring.newest
     if newest is None:

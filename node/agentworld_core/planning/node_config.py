@@ -62,8 +62,8 @@ def host_port(host: str, port: int) -> str:
 class LeaseConfig:
     """The storage and the timings of a lease, such as the one that elects the sequencer.
 
-    ``kind`` selects a Kubernetes Lease (``namespace`` and ``name``), a file on one machine (``path``), or ``none``,
-    with which validators propose in turn.
+    ``kind`` is ``kubernetes`` for a Lease object (``namespace`` and ``name``), or ``file`` for a file on one machine
+    (``path``). With ``none`` there is no lease, and the validators take turns proposing blocks.
     """
 
     kind: Annotated[str, choice("none", "file", "kubernetes")] = "none"
@@ -108,7 +108,7 @@ class SealedKeys:
 
 @dataclass(frozen=True, kw_only=True)
 class Renewal:
-    """The rekeying of a world that was restored without its validators' keys.
+    """The replacement keys for a world that was restored from a backup without its validators' keys.
 
     ``directory`` is the signed membership directory with the new keys, in base64. It applies to the blocks after
     ``height``.

@@ -28,9 +28,10 @@ FORCE_REVOKE = "agentworld.dev/force-revoke"
 
 @dataclass(frozen=True)
 class RevocationRequest:
-    """One pending entry of ``spec.revoked``.
+    """A request to revoke a key: an entry of a MembershipKey's ``spec.revoked`` that has not been executed yet.
 
-    ``key`` names its MembershipKey, and ``forced`` reflects ``FORCE_REVOKE``.
+    ``key`` is the name of that MembershipKey. ``forced`` is true if it has the annotation
+    ``agentworld.dev/force-revoke``, which revokes the key even if the world would lose its quorum or its governance.
     """
 
     key: str
@@ -135,10 +136,11 @@ def _explain_governance_loss(directory: Directory, key_id: str, revoked: Collect
 
 
 def _breaks_quorum(directory: Directory, revoked: Collection[str], key_id: str, present: Collection[str]) -> bool:
-    """Return whether revoking the key now would leave the ``present`` members without a quorum to replace it.
+    """Return whether revoking the key now would leave too few voting members to commit its replacement.
 
-    Returns False if the members have no quorum even with this key, because waiting would not help then. In a shared
-    world, every revocation of a member's last key is assumed to endanger the quorum.
+    ``present`` holds the ids of the members that can vote now. Returns False if too few members have valid keys for a
+    quorum even with this key, because waiting would not help then. In a shared world, every revocation of a member's
+    last key is assumed to endanger the quorum.
     """
     before, after = _members_with_valid_key(directory, revoked), _members_with_valid_key(directory, {*revoked, key_id})
     if after == before or explain_missing_quorum(directory, present=before) is not None:

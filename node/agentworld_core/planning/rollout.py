@@ -21,13 +21,19 @@ MAX_CONCURRENT_ROLLOUTS = 3
 """The maximum number of Worlds that roll out a new default image at the same time."""
 
 _TURN_EXPIRY_MS = 600_000
-"""A turn that has not been renewed for this long expires. Its World was deleted, or another operator manages it."""
+"""The time after which a World loses its turn (its slot among the concurrent rollouts) unless it renews it.
+
+This frees the turn of a World that was deleted, or that another operator has taken over.
+"""
 
 _STUCK_MS = 600_000
 """A rollout that has replaced no pod for this long is stuck."""
 
 PARTY_TURN_MS = 120_000
-"""The parties of a shared world replace validators in turns of this length, which follow from the wall clock."""
+"""The length of the time slot in which one party of a shared world may replace a validator.
+
+The slots rotate among the parties by wall-clock time, so the parties need no coordination.
+"""
 
 _PARTY_START_WINDOW_MS = 30_000
 """A party starts a replacement only within this time from the start of its turn.
@@ -72,7 +78,7 @@ class RolloutStep:
 
 
 def rollout_hold(strategy: UpdateStrategySpec, *, now_ms: int) -> RolloutStep | None:
-    """Return a held step if the rollout is paused or its maintenance window is closed, and None otherwise.
+    """Return a step that puts the rollout on hold if it is paused or outside its maintenance window, or else None.
 
     Such a hold applies to all pods, including gateways and observers.
     """
@@ -91,9 +97,9 @@ def rollout_hold(strategy: UpdateStrategySpec, *, now_ms: int) -> RolloutStep | 
 
 
 def validator_rollout_hold(strategy: UpdateStrategySpec, *, now_ms: int) -> RolloutStep | None:
-    """Return a held step if the update strategy forbids replacing validators now, and None otherwise.
+    """Return a step that puts the rollout on hold if validators must not be replaced now, or else None.
 
-    In addition to a pause and a closed window, the strategy ``OnDelete`` holds validators.
+    This is the case if the rollout is paused, its maintenance window is closed, or the strategy is ``OnDelete``.
     """
     held = rollout_hold(strategy, now_ms=now_ms)
     if held is None and strategy.type == "OnDelete":
@@ -157,8 +163,9 @@ def wait_for_other_parties(
 ) -> RolloutStep | None:
     """Return a waiting step if a validator of a shared world must not be replaced now, and None if it may be.
 
-    The validator waits while the quorum depends on it because other members are down, and until its party's turn
-    starts. ``present`` holds the ids of the members that can vote. A validator that cannot vote never waits.
+    The validator waits while other members are down and the quorum depends on it. It also waits for its party's time
+    slot, because the parties take turns by the wall clock. ``present`` holds the ids of the members that can vote. A
+    validator that cannot vote never waits.
     """
     party_order, members = list(members_by_party(directory)), [member.member_id for member in directory.members]
     if not party_order or member_id not in present or member_id not in members:
@@ -192,9 +199,9 @@ def _describe_missing_connection(nodes: Sequence[RolloutNode], candidate: Rollou
 
 @dataclass(kw_only=True)
 class _Turn:
-    """The rollout state of a World that has a turn.
+    """The progress of a World that holds a turn: one of the limited slots for rolling out a new default image.
 
-    ``seen_ms`` is when the turn was last renewed. The list of ``outdated`` pods has not changed since ``progress_ms``.
+    ``seen_ms`` is when the turn was last renewed. ``progress_ms`` is when the list of ``outdated`` pods last changed.
     ``image_failed_ms`` is when a pod with the new image was last seen failing.
     """
 
@@ -207,7 +214,11 @@ class _Turn:
         return now_ms - self.progress_ms >= _STUCK_MS
 
     def is_released(self, now_ms: int) -> bool:
-        """Return whether the turn no longer counts toward the limit, because it is stuck without an image failure."""
+        """Return whether this rollout has stopped counting toward the limit on concurrent rollouts.
+
+        This is the case if it has made no progress for ten minutes, and no pod has failed with the new image in that
+        time.
+        """
         # A failure is remembered for a while, because a pod that is being restarted briefly shows no error.
         image_fails = self.image_failed_ms is not None and now_ms - self.image_failed_ms < _STUCK_MS
         return self.is_stuck(now_ms) and not image_fails
@@ -216,9 +227,9 @@ class _Turn:
 class RolloutTurns:
     """Limits how many Worlds roll out a new default image at the same time. Worlds are named ``namespace/name``.
 
-    A World must hold a turn to replace pods. A stuck rollout counts toward the limit only if its pods fail with the new
-    image. That keeps a broken image from reaching every World, while a quota or a missing machine in one World does not
-    block the others. Turns are kept in memory only.
+    Each of the limited slots is called a turn, and a World must hold one to replace pods. A stuck rollout counts toward
+    the limit only if its pods fail with the new image. That keeps a broken image from reaching every World, while a
+    quota or a missing machine in one World does not block the others. Turns are kept in memory only.
     """
 
     def __init__(self) -> None:
@@ -226,15 +237,18 @@ class RolloutTurns:
 
     @property
     def taken(self) -> list[str]:
-        """The sorted names of the Worlds that hold a turn."""
+        """The sorted names of the Worlds that hold a turn (a rollout slot)."""
         return sorted(self._taken)
 
     def has(self, world: str) -> bool:
-        """Return whether the World holds a turn."""
+        """Return whether the World holds a turn (a rollout slot)."""
         return world in self._taken
 
     def take(self, world: str, *, now_ms: int) -> bool:
-        """Acquire or renew a turn for the World, and return whether it holds one. Expired turns are dropped first."""
+        """Acquire or renew a turn (a rollout slot) for the World, and return whether it holds one.
+
+        Turns that have not been renewed for ten minutes are dropped first.
+        """
         self._taken = {name: turn for name, turn in self._taken.items() if now_ms - turn.seen_ms < _TURN_EXPIRY_MS}
         if world not in self._taken and len(self.ahead_of(world, now_ms=now_ms)) >= MAX_CONCURRENT_ROLLOUTS:
             return False
@@ -264,7 +278,10 @@ class RolloutTurns:
         return world in self._taken and self._taken[world].is_stuck(now_ms)
 
     def observe(self, world: str, *, outdated: tuple[str, ...], image_fails: bool, now_ms: int) -> None:
-        """Record which pods of a World are outdated, and whether the new image fails. Does nothing without a turn."""
+        """Record the progress of a World's rollout: which pods are outdated, and whether the new image fails.
+
+        Does nothing if the World holds no turn (rollout slot).
+        """
         turn = self._taken.get(world)
         if turn is None:
             return
@@ -275,11 +292,15 @@ class RolloutTurns:
             turn.image_failed_ms = turn.seen_ms = now_ms
 
     def resume(self, world: str, *, now_ms: int) -> bool:
-        """Return whether the World may replace a validator now. If its turn was released, it must acquire a new one."""
+        """Acquire or renew the World's turn (rollout slot), and return whether it may replace a validator now.
+
+        Unlike ``take``, this makes a World compete for a new turn if its rollout was stuck and had stopped counting
+        toward the limit. Other Worlds may have filled its slot in the meantime.
+        """
         if world in self._taken and self._taken[world].is_released(now_ms):
             self.end(world)
         return self.take(world, now_ms=now_ms)
 
     def end(self, world: str) -> None:
-        """Give up the World's turn, if it holds one."""
+        """Give up the World's turn (rollout slot), if it holds one."""
         self._taken.pop(world, None)

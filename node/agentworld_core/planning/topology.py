@@ -324,10 +324,11 @@ def _collect_validators(world: World, candidates: Iterable[Validator]) -> tuple[
 def _collect_keys(
     world: World, validators: list[Validator], candidates: Iterable[MembershipKey]
 ) -> tuple[list[MembershipKey], list[MembershipKey], dict[str, str]]:
-    """Return the world's MembershipKeys, the implied ones that do not exist yet, and each Validator's key name.
+    """Collect the MembershipKeys of a world, and add a default key wherever the user has not created one.
 
-    A user-created key takes precedence over an implied one. The key name is empty if a Validator has no key, because
-    another MembershipKey has its name.
+    Returns all keys, the default (implied) keys that still have to be created, and the key name for each Validator
+    name. A user-created key takes precedence over an implied one. A Validator's key name is empty if its default key
+    cannot be created, because an unrelated MembershipKey already has that name.
     """
     existing = {key.name: key for key in candidates if key.spec.world == world.name}
     keys = dict(existing)
@@ -418,7 +419,11 @@ def _validator_node(world: World, validator: Validator, key_names: dict[str, str
 
 
 def _party_problems(world: World, nodes: list[NodePlan], keys: list[MembershipKey]) -> Iterator[InvalidField]:
-    """Yield errors if a party of a shared world has validator ids of another party, or unsuitable governance keys."""
+    """Yield the errors in the manifests of a party that joins a shared world.
+
+    The ids of its voting validators must be ``<party>-<number>``. It must have a single governance key, whose private
+    key its control plane holds.
+    """
     if world.spec.join is None:
         return
     for node in nodes:
@@ -474,7 +479,7 @@ def _implied_metadata(world: World, name: str) -> Metadata:
 
 
 def _implied_key(world: World, name: str, *, validator: str) -> MembershipKey:
-    """Build the implied MembershipKey of a validator, or the implied governance key if ``validator`` is empty."""
+    """Build the default MembershipKey for a validator that has none, or for governance if ``validator`` is empty."""
     purpose = "Validator" if validator else "Governance"
     spec = MembershipKeySpec(world=world.name, purpose=purpose, validator=validator)
     return MembershipKey(metadata=_implied_metadata(world, name), spec=spec)
