@@ -144,7 +144,10 @@ class ActionVerifier:
         return errors
 
     def committed(self, *, waiting: int) -> None:
-        """Shrink the cache after a commit to the ``waiting`` actions in the mempool plus a margin, oldest out first."""
+        """Shrink the cache of verified action ids after a block is committed, dropping the oldest first.
+
+        ``waiting`` is the number of actions that are still in the mempool. The cache keeps that many ids plus a margin.
+        """
         self._trim_cache(waiting + CACHED_COMMITTED_ACTIONS)
 
     def _trim_cache(self, max_size: int) -> None:

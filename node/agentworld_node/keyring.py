@@ -43,10 +43,13 @@ class NodeKeyring:
         return self.folder.choose(self._trusted_at(height), self.revocations.key_ids)
 
     def is_replaced_by(self, rekey_directory: Directory, height: int) -> bool:
-        """Return whether a rekey directory would replace this node although it still has a valid key at ``height``.
+        """Return whether a rekey would replace this validator although it still has a valid key at ``height``.
 
-        The result is False if the node holds a key that only the new directory lists. That key was issued for the
-        rekey, so the node is one of the replacement validators.
+        A rekey is a membership directory that governance signs to replace validators whose keys are lost. A validator
+        that can still sign must refuse it, or governance could create a second history of the world.
+
+        The result is False if the node holds a key that only ``rekey_directory`` lists, because the node is then one of
+        the replacements.
         """
         current_keys, member = self._trusted_at(height), find_member(rekey_directory, self.node_id)
         new_keys = [entry for entry in (() if member is None else member.keys) if entry not in current_keys]
@@ -116,9 +119,9 @@ class KeyFolder:
         return None if newest is None else self.keys.signers[newest]
 
     def _retain_missing(self, loaded: KeySet, keep: Collection[str]) -> KeySet:
-        """Return the loaded keys plus the keys in ``keep`` whose files have disappeared.
+        """Return the freshly loaded keys, plus the keys in ``keep`` that are still in memory but have no file.
 
-        A problem is added if no loaded key can replace the missing ones.
+        If no key on disk can replace them, the result's ``problems`` also tells the user to restore the file.
         """
         lost = {key_id: generation for key_id, generation in self.keys.generations.items() if key_id in keep}
         lost = {key_id: generation for key_id, generation in lost.items() if key_id not in loaded.signers}

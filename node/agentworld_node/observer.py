@@ -61,10 +61,11 @@ POLL_SECONDS = 0.05
 
 @dataclass(frozen=True, kw_only=True)
 class SyncReport:
-    """Counts of the head announcements since the previous report, and the observer's current head.
+    """An observer's latest block, and the gossip that it has received since the previous report.
 
-    ``drained`` is the number of announcements received. ``ignored`` counts the outdated or already known ones. ``head``
-    is the field of the same name in the node's status.
+    Peers announce their latest block (their head) by gossip. ``drained`` counts all such announcements. Of these,
+    ``applied`` named a new height, ``ignored`` were outdated or already known, and ``rejected`` were invalid or came
+    from a banned peer. ``head`` describes the observer's latest block, as in the node's status.
     """
 
     drained: int

@@ -27,11 +27,14 @@ PAUSED_TIMEOUT_SECONDS = 5.0
 
 @dataclass(frozen=True, kw_only=True)
 class TimeState:
-    """The content of ``time.json``: whether the world is paused, and how fast its beats occur.
+    """The content of ``time.json``: whether the world is paused, and how fast it runs.
 
-    During a single step, actions are accepted until ``open_ms`` on this machine's monotonic clock, and then the beats
-    up to number ``beat`` occur. ``control`` is the address of the supervisor endpoint that changes this state.
-    ``recording`` is true if the node only plays back recorded blocks.
+    ``speed`` multiplies the rate of beats, the periodic timer events of the modules. A paused world can advance by a
+    single step. It then accepts actions until ``open_ms`` on this machine's monotonic clock, and runs the beats up to
+    number ``beat``.
+
+    ``control`` is the address of the supervisor endpoint that changes this state. ``recording`` is true if the node
+    only plays back recorded blocks.
     """
 
     paused: bool = False
