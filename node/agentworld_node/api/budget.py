@@ -36,7 +36,10 @@ LARGE_BYTES = 1024 * 1024
 
 @dataclass(eq=False, kw_only=True)
 class _Buffer:
-    """Response data that one or more connections have yet to send. It is charged once, to the first address."""
+    """Response data that one or more connections have yet to send.
+
+    Its size counts only once toward the memory budget, against the client address that retained it first.
+    """
 
     data: bytes
     address: str
@@ -67,7 +70,11 @@ class Account:
         return self.waits_for_client and now - self.progress_at >= STALL_SECONDS
 
     def charge(self, purpose: str, size: int) -> None:
-        """Set the number of bytes held for a purpose. This may close connections, including this one."""
+        """Set the number of bytes that this connection holds for one purpose, replacing the previous number.
+
+        ``purpose`` is a label that distinguishes the connection's charges. If the server's total becomes too large,
+        connections are closed, possibly including this one.
+        """
         if self._is_closed or self._sizes.get(purpose, 0) == size:
             return
         self._sizes[purpose] = size
@@ -85,7 +92,10 @@ class Account:
             self._update()
 
     def try_retain(self, data: bytes) -> bool:
-        """Retain response data if it is small, already held, or fits in the budget. Return whether it was retained."""
+        """Charge response data to this connection if the memory budget allows it, and return whether it did.
+
+        Small data is always allowed, and so is data that a connection has been charged for already.
+        """
         fits = len(data) <= FREE_BYTES or self._budget.holds(data) or self._budget.has_room()
         if fits:
             self.retain(data)
@@ -111,7 +121,10 @@ class Account:
         self.release(len(self._buffers))
 
     def _update(self) -> None:
-        """Update this account's membership in the budget's ``holders``, and enforce the hard limit."""
+        """Track this account in the budget's ``holders`` for as long as it holds any memory.
+
+        If it holds some, also close connections when the server's total is too far above the budget.
+        """
         holders = self._budget.holders
         if not self.charged_bytes and not self._buffers:
             holders.discard(self)
@@ -166,7 +179,11 @@ class MemoryBudget:
                 self._large_sizes.remove(len(data))
 
     def has_room(self, address: str | None = None) -> bool:
-        """Return whether the budget has room or, given an address, whether that client uses less than half of it."""
+        """Return whether the server's connections together hold less memory than the budget allows.
+
+        With an ``address``, return instead whether that client holds less than half of the budget. The largest single
+        response is not counted, so that a response that exceeds the whole budget can still be sent.
+        """
         if address is None:
             return self._without_largest(self.total_bytes) < BUDGET_BYTES
         return self._without_largest(self._bytes_by_address[address]) < BUDGET_BYTES // 2

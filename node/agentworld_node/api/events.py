@@ -44,7 +44,10 @@ READ_BATCH_BYTES = 1024 * 1024
 SEARCH_BATCH_BLOCKS = 16 * 1024
 """The number of index entries that are searched in one step. Other readers wait during that step."""
 KINDS_PER_STEP = 8
-"""A filter with N times this many kinds searches 1/N as many blocks in one step."""
+"""Scales down the search steps of a filter with many event kinds, because each kind needs its own lookup.
+
+A filter with N times this many kinds searches only 1/N of SEARCH_BATCH_BLOCKS in one step.
+"""
 MAX_SEARCHED_BLOCKS = 1024 * 1024
 """The number of blocks that are searched for one list, so that the client does not wait indefinitely."""
 # Other large responses wait while a list is built. After this time it ends early, and names the height to resume at.
@@ -212,10 +215,12 @@ class _Stream:
         self._last_write_at = asyncio.get_running_loop().time()
 
     async def send(self, blocks: list[tuple[int, bytes]], *, scanned_height: int) -> None:
-        """Send blocks to the client, or a keep-alive if there are none and one is due.
+        """Send ``(height, JSON)`` blocks to the client, or a keep-alive if there are none and one is due.
 
-        ``scanned_height`` is the height up to which no other block matches. The blocks must be retained in the
-        connection's memory account. They are released and removed from the list once they are sent.
+        ``scanned_height`` is the height up to which the caller has searched for blocks that match the client's filter.
+
+        The caller must have charged the blocks to the connection's memory account. This method releases that charge and
+        empties the list.
         """
         self._scanned_height = max(self._scanned_height, scanned_height, *(height for height, _ in blocks))
         if not blocks:
@@ -253,7 +258,8 @@ class _Stream:
     async def keep_alive(self, *, quiet_seconds: float = KEEPALIVE_INTERVAL_SECONDS) -> None:
         """Send a keep-alive comment if nothing was sent for ``quiet_seconds``.
 
-        It includes the scanned height as the event id, so that a reconnecting client resumes after it.
+        Its event id is the height up to which blocks have been searched for this client. A client that reconnects
+        resumes after that height, so the blocks that did not match its filter are not searched again.
         """
         id_line = b"id: %d\n" % self._scanned_height if self._scanned_height else b""
         if asyncio.get_running_loop().time() - self._last_write_at >= quiet_seconds:

@@ -84,7 +84,11 @@ def _identity_fields(names: dict[str, tuple[str, tuple[str, ...]]], peer_id: str
 
 
 def _score_fields(node: Node, peer_id: str, now: int) -> dict[str, Any]:
-    """Return a peer's reputation as JSON fields: latency, strikes, active bans and the reason for a backoff."""
+    """Return this node's assessment of a peer as JSON fields.
+
+    They are the peer's latency, the number of its recent bans (``strikes``), its active bans, and the reason why this
+    node is backing off from it (``pause``), if it is.
+    """
     score = node.scores.score(peer_id)
     return {
         "latency_ms": min((pace.mean_ms for pace in score.latencies.values()), default=None),

@@ -124,7 +124,10 @@ def decode_message(cls: type[_T], body: bytes) -> _T:
 
 
 def attribute_to_body(error: AgentWorldError, remedy: str) -> AgentWorldError:
-    """Return a decoding error. If it names no field, set its field to "body" and give it a default remedy first."""
+    """Attribute a decoding error to the request body as a whole, unless it names a specific field.
+
+    Such an error gets the field "body", and ``remedy`` if it has no remedy yet. It is modified in place and returned.
+    """
     if error.field is None:
         error.field, error.remedy = "body", error.remedy or remedy
     return error

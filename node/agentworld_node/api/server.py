@@ -216,11 +216,14 @@ def _are_governance_actions(node: Node, actions: list[ActionEnvelope]) -> bool:
 
 
 async def _resolve_used_nonce(node: Node, action: ActionEnvelope, result: SubmitResult) -> SubmitResult:
-    """Check whether an action refused with NonceUsed is in an old block that this node does not have.
+    """Check whether an action that was refused for a used nonce was in fact committed long ago.
 
-    If it is, return its receipt as a duplicate. The client would otherwise assume that another program used the nonce,
-    and would repeat the action. If the check is impossible, return ReceiptPruned or Busy. All other results are
-    returned unchanged.
+    The action may be in an old block that this node does not have. If it is found there, return its receipt as a
+    duplicate. The client would otherwise assume that another program used the nonce, and would repeat the action under
+    a new one.
+
+    Return Busy if the lookup cannot run now, and ReceiptPruned if the action may be in a pruned block. Otherwise return
+    ``result`` unchanged.
     """
     try:
         old_receipt = await node.history.receipt(action.action_id) if isinstance(result, NonceUsed) else None

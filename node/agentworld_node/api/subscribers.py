@@ -162,9 +162,10 @@ class Subscribers:
 
     @contextmanager
     def subscribe(self, subscriber: Subscriber) -> Iterator[None]:
-        """Deliver the blocks after ``height`` to a subscriber for the duration of the context.
+        """Deliver new blocks to a subscriber for the duration of the context.
 
-        Its stream must already have handled all blocks up to ``height``.
+        Delivery starts after the block ``self.height``. The subscriber's stream must already have handled all blocks up
+        to that one.
         """
         names, agents = subscriber.event_filter.keys
         keys: Collection[str]
