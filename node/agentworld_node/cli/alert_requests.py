@@ -25,8 +25,10 @@ POD_KEY_DIR = Path("/etc/agentworld/keys")
 async def validator_urls(node: str | None, gateway: str, *, include_unresponsive: bool = False) -> list[str]:
     """Return the URLs of the validators that a command applies to.
 
-    This is the URL of ``node`` if it is set, else those of the validators of the local world behind ``gateway``, else
-    ``gateway`` itself. Unresponsive validators are omitted unless ``include_unresponsive`` is set.
+    If ``node`` names a node, return only its URL. If ``gateway`` belongs to a world on this machine, return the URLs of
+    that world's validators. Otherwise return ``gateway`` itself.
+
+    The unresponsive validators of a local world are omitted unless ``include_unresponsive`` is set.
     """
     if node is not None:
         return [await node_url(node)]
@@ -49,10 +51,11 @@ async def fetch_validator_status(url: str) -> NodeStatus:
 async def send_alerts_command(
     url: str, key: Path | None, *, action: int, letters: tuple[int, ...] = ()
 ) -> dict[str, Any]:
-    """Send an alerts command (test, replay or drop) to a validator, and return its response.
+    """Tell a validator to test its alert destinations, or to resend or drop undelivered alerts.
 
-    The command is signed with the validator's own key, which is read from ``key`` or found on this machine. ``letters``
-    are the numbers of the dead letters that it applies to.
+    ``action`` selects the operation, and ``letters`` are the numbers of the undelivered alerts (dead letters). The
+    command is signed with the validator's own key, which is read from ``key`` or found on this machine. Returns the
+    validator's response.
     """
     status = await fetch_validator_status(url)
     async with GatewayClient(url) as client:

@@ -110,7 +110,11 @@ async def open_restore_job(
     region: str,
     genesis_hash: str | None,
 ) -> AsyncIterator[RestoreJob]:
-    """Open a world's bucket, plan its restore, and yield the job. The parameters are the options of ``restore``."""
+    """Open a world's backup bucket, plan its restore, and yield the job.
+
+    ``bucket`` is the bucket's URL, and ``filename`` lists the user's manifest files. ``identity`` is the file with the
+    age key that decrypts the backup of the world's keys. ``height`` is the block to restore to, or None for the newest.
+    """
     documents = documents_in(filename or [])
     identity_text = (
         None if identity is None else decode_text(read_file(identity, field="--identity"), field="--identity")

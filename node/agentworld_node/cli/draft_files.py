@@ -26,10 +26,10 @@ SAME_GENESIS_NOTE = "All parties must use exactly this genesis. A copy that othe
 
 
 def write_draft(path: Path, draft: Draft) -> Draft:
-    """Write a draft to a file, and return the draft that the file then contains.
+    """Write a governance document that is collecting signatures to a file, and return the file's draft.
 
-    If the file contains a complete copy of the same genesis, it is left unchanged. Other signers may have completed
-    that copy while this user was reading the prompt, and parties may already be using its hash.
+    If the file already has a fully signed copy of the same genesis, that copy is kept and returned. Other signers may
+    have completed it while this user was deciding whether to sign, and parties may already be using its hash.
     """
     try:
         path.parent.mkdir(mode=0o700, exist_ok=True)

@@ -138,9 +138,10 @@ def writer(
 
 
 def _wait_for_transfer(kubectl: Kubectl, name: str) -> dict[str, Any]:
-    """Wait until the operator removes the transfer annotation from a World, and return the World.
+    """Wait until the operator has handled a request to move the sequencer role, and return the World.
 
-    Raises TimedOut if the transfer is still pending after ``TRANSFER_TIMEOUT_SECONDS``.
+    The request is an annotation on the World, which the operator then removes. Raises TimedOut if it is still there
+    after ``TRANSFER_TIMEOUT_SECONDS``.
     """
     deadline = time.monotonic() + TRANSFER_TIMEOUT_SECONDS
     while True:
@@ -236,7 +237,10 @@ def sign(
 
 
 def _load_governance_key(kubectl: Kubectl, world: str, draft: Draft) -> Ed25519Signer:
-    """Load a key from the World's Secrets whose signature the draft still needs, or raise Unauthorized."""
+    """Load a private governance key from the World's Secrets, to add a signature that ``draft`` still needs.
+
+    Raises Unauthorized if the Secrets have no such key.
+    """
     needed_key_ids = [key.key_id for shortfall in draft.lacks() for key in shortfall.keys]
     selector = f"--selector={WORLD_LABEL}={world},app.kubernetes.io/component=membership-key"
     for secret in kubectl.read("secrets", selector)["items"]:
@@ -319,7 +323,10 @@ def logs(
 
 
 def _node_selector(world: str) -> str:
-    """Return the kubectl option that selects a World's node pods, excluding the short-lived canary pods."""
+    """Return the kubectl option that selects a World's node pods.
+
+    It excludes the canary pods, which the operator runs briefly to test a new image.
+    """
     return f"--selector={WORLD_LABEL}={world},app.kubernetes.io/component!=canary"
 
 

@@ -47,7 +47,10 @@ class Party:
         return self.declared.topology()
 
     def card(self) -> Card:
-        """Build the party's card. Raises InvalidField if one of its keys is missing."""
+        """Build the party's card: its signed name, public keys and addresses.
+
+        Raises InvalidField if one of its keys is missing.
+        """
         identities = {node.name: self.world_files.identity(node.node_id) for node in self.topology.members}
         card = build_card(self.world_files, self.topology, identities)
         if card is None:
@@ -57,9 +60,10 @@ class Party:
         return card
 
     def adopt_genesis(self, genesis: Genesis, peers: Sequence[str]) -> None:
-        """Store the agreed genesis in the party's directory, and discard its drafts.
+        """Store the fully signed genesis in the party's directory, and delete the partly signed documents.
 
-        The manifests are pinned to the genesis first, so an interruption cannot leave a genesis that they do not name.
+        The genesis hash is written to the manifests first, so an interruption cannot leave a genesis that they do not
+        name.
         """
         self.pin(genesis, peers)
         self.world_files.save_genesis(genesis)
@@ -79,10 +83,13 @@ class Party:
 
 @contextmanager
 def open_party(name: str | None, data: Path | None, addresses: list[str], *, new: bool = False) -> Iterator[Party]:
-    """Yield the party that ``name`` or ``data`` selects, creating its manifests and keys if needed.
+    """Yield the party with this name or in the directory ``data``, creating its manifests and keys if needed.
 
-    A party without a genesis is locked while the context is open. Raises InvalidField if the directory contains a world
-    that is not shared, or if the party already has a genesis and ``new`` or ``addresses`` is set.
+    ``addresses`` are those at which other parties reach its validators. ``new`` requires a party that has no genesis
+    yet. The directory of a party without a genesis is locked while the context is open.
+
+    Raises InvalidField if the directory contains a world that is not shared. It also does so if the party has a genesis
+    and ``new`` or ``addresses`` is set.
     """
     name = name and check_id(name, field="NAME")
     for address in addresses:
@@ -120,10 +127,13 @@ def open_party(name: str | None, data: Path | None, addresses: list[str], *, new
 
 
 def find_party_dir(*, new: bool, invited_to: str = "") -> Path:
-    """Return the directory of the only party on this machine, or a default named after the host if there is none.
+    """Return the directory of the party to use when the user has not named one.
 
-    With ``new``, only parties without a genesis are considered; failing that, a party that already joined the genesis
-    with the hash ``invited_to``. Raises InvalidField if several parties qualify.
+    This is the only party on this machine. With ``new``, parties that already have a genesis are ignored. If that
+    leaves none, a party whose genesis has the hash ``invited_to`` is used. The last resort is a default directory that
+    is named after the host.
+
+    Raises InvalidField if several parties qualify.
     """
     world_dirs = [WorldDir(world.folder) for world in local_worlds()]
     worlds = [

@@ -59,9 +59,10 @@ def describe_clocks(status: NodeStatus) -> list[str]:
 
 
 def _proposer_problems(status: NodeStatus, world: WorldState | None) -> list[tuple[str, str]]:
-    """Return table rows for a postponed beat and for an action that the proposer has set aside.
+    """Return (label, reason) rows that explain why the sequencer has left work out of its blocks.
 
-    The beat is omitted if ``world`` is given, because the world's problems already include it.
+    It postpones the beat (the modules' periodic timer event), or sets an action aside, if the execution crashes or
+    times out. The beat's row is omitted if ``world`` is given, because the world's problems already include it.
     """
     rows = [("beat", status.beat_problem if world is None else ""), ("set aside", status.action_problem)]
     return [(label, problem) for label, problem in rows if problem]

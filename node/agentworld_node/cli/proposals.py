@@ -21,10 +21,11 @@ from agentworld_node.cli.suggestions import format_command
 async def open_governor(
     gateway: str, key: Path | None, agent: str | None, *, approves: int | None = None
 ) -> AsyncIterator[Governor]:
-    """Connect as an agent that signs with a governance key, register the agent if it is new, and yield its Governor.
+    """Connect to a world with a governance key, and yield a Governor, which submits governance actions.
 
-    ``approves`` is the number of a proposal that is about to be approved. If several keys are available, one that has
-    not signed that proposal yet is preferred.
+    The actions are sent as the agent ``agent``, which is registered if it is new. ``approves`` is the number of a
+    proposal that is about to be approved. If several keys are available, one that has not signed that proposal yet is
+    preferred.
     """
     async with GatewayClient(gateway) as client:
         signers = governance_signers([key] if key else [], gateway, await client.directory())
@@ -42,7 +43,7 @@ def signer_key_ids(record: ProposalRecord) -> list[object]:
 
 
 def proposed_answer(document: dict[str, Any], key: Path | None, gateway: str) -> Answer:
-    """Return the command result for a new proposal, with its warnings and the command that shadows it."""
+    """Return the command result for a new proposal, with its warnings and the command for its dry run."""
 
     def print_text() -> None:
         print_pairs("Done", [item for item in document.items() if item[0] != "warnings"])

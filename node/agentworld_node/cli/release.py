@@ -15,7 +15,11 @@ from agentworld_node.cli.formats import print_line
 
 
 def checked_version() -> str:
-    """Return the version of the installed release, after running the canary's data format check."""
+    """Return the version of the installed release.
+
+    Raises NewerFormat if the environment names a data directory format that this release cannot read. The operator uses
+    this to test an image before an upgrade.
+    """
     from importlib import metadata
 
     _check_data_format()
@@ -28,7 +32,10 @@ def print_version(number: str) -> None:
 
 
 def _check_data_format() -> None:
-    """Raise NewerFormat if this release cannot read the data format named in the canary pod's environment."""
+    """Raise NewerFormat if this release cannot read the data directory format named in the environment.
+
+    The operator sets the variable in the pod that tests a new image. Without it, nothing is checked.
+    """
     required = os.environ.get(REQUIRED_FORMAT_VARIABLE, "")
     if not required:
         return

@@ -33,8 +33,8 @@ from agentworld_node.supervisor.world_dir import WorldDir
 def own_directory(world_id: str, signer_key_ids: Collection[str] = ()) -> Directory | None:
     """Return the newest membership directory that this machine has stored for a world, or None.
 
-    Two worlds can have the same ID. We therefore skip a world that none of the signer's keys governs, and return None
-    if the remaining ones have different geneses.
+    Two local worlds can have the same ID. If ``signer_key_ids`` is given, we therefore consider only worlds that have
+    one of them as a governance key. If the remaining worlds still differ in their genesis, the result is None.
     """
     directories: list[Directory] = []
     genesis_hashes: set[str] = set()
@@ -56,9 +56,10 @@ def own_directory(world_id: str, signer_key_ids: Collection[str] = ()) -> Direct
 
 
 def with_own_names(draft: Draft, own: Directory | None) -> Draft:
-    """Label the keys in a revocation draft with the names from ``own``, the signer's own membership directory.
+    """Return a draft revocation with its keys labeled from ``own``, the signer's stored membership directory.
 
-    Other drafts are returned unchanged, because their signature covers the names.
+    The names in the draft's file could be forged, because the signature of a revocation does not cover them. Other
+    kinds of draft are returned unchanged, because their signature does.
     """
     if own is None or not isinstance(draft.document, Revocation):
         return draft
@@ -89,7 +90,10 @@ def confirm(draft: Draft, output: Output, own: Directory | None) -> None:
 
 
 def print_risks(directory: Directory) -> None:
-    """Print the risks of running a world with this membership directory."""
+    """Print a warning for each availability or safety risk of a membership directory.
+
+    Examples are a party whose absence would halt the world, and an address that other members cannot dial.
+    """
     for risk in (*risk_warnings(directory), *address_scope_warnings(directory)):
         _print(f"warning: then {risk}")
 

@@ -127,9 +127,9 @@ def conflicting_project(choice: WorldChoice) -> str:
 
 
 def check_project(choice: WorldChoice, *, ask: bool) -> None:
-    """Warn if the selected world belongs to another project.
+    """Warn if the selected world was last run with the manifests of another project directory.
 
-    With ``ask``, on a terminal, exit unless the user confirms.
+    This happens if two projects use the same world name. With ``ask``, on a terminal, exit unless the user confirms.
     """
     other = conflicting_project(choice)
     if not other:
@@ -177,7 +177,10 @@ def default_manifest_files() -> list[Path]:
 
 
 def _refuse_node_data(directory: Path) -> None:
-    """Raise InvalidField if ``directory`` is the data directory of one node, in either format, instead of a world."""
+    """Raise InvalidField if ``directory`` is the data directory of a single node instead of a world's directory.
+
+    Data directories of both the current and the older storage format are recognized.
+    """
     if (directory / "world.sqlite").exists() or (directory / "log").is_dir():
         raise InvalidField(
             "holds the blocks of a world, and not the keys that could add one",

@@ -220,7 +220,10 @@ def observe_command(state: WorldState) -> str:
 
 
 def key_rows(state: WorldState) -> list[tuple[object, ...]]:
-    """Return a row for each generation of each key: name, owner, generation, key ID, state and rotation blocker."""
+    """Return a table row for each generation of each of the world's keys.
+
+    The columns are name, owner, generation, key ID, state, and the reason why a key rotation is waiting, if it is.
+    """
     return [
         (
             key.name,

@@ -139,9 +139,10 @@ async def _fetch_entries(client: GatewayClient, chain: AuditChain, *, after: int
 
 @contextmanager
 def _as_verification_failure(chain: AuditChain | None) -> Iterator[None]:
-    """Convert errors in the block to VerificationFailed, naming the next entry of ``chain``.
+    """Convert an AgentWorldError inside the ``with`` statement to VerificationFailed.
 
-    If ``chain`` is None, the error names the ``--known`` option instead.
+    The new error names the audit log entry that was being verified, which is the next one of ``chain``. If ``chain`` is
+    None, it names the ``--known`` option instead.
     """
     try:
         yield

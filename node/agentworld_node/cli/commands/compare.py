@@ -140,7 +140,7 @@ _PART_TITLES = {
 def _choose_titles(worlds: tuple[str, str], sources: tuple[str, str]) -> tuple[str, str]:
     """Return distinct column titles for two worlds, adding their sources if the worlds have the same ID.
 
-    The runs of a paired study share one world ID, so that they draw the same random numbers.
+    Two runs of an experiment may deliberately share one world ID, so that they draw the same random numbers.
     """
     if worlds[0] != worlds[1]:
         return worlds

@@ -410,7 +410,10 @@ class _DevSession:
                     _print_message(self._output, event, line)
 
     def _passes_throttle(self, event: Mapping[str, Any], line: Text) -> bool:
-        """Count an event in the throttle, and return whether to print it now. Agent moves are never printed."""
+        """Return whether to print an event now, or to suppress it because similar ones were just printed.
+
+        The event is counted for the periodic summary of repeats. Agent moves are neither printed nor counted.
+        """
         if event["kind"] == AGENT_MOVED:
             return False
         action_label = event["kind"] == ACTION_TAKEN and f"did {event['payload']['kind']}"
@@ -478,7 +481,11 @@ class _DevSession:
             console.print(f"try it: {format_command('submit', *example_action, gateway=self._gateway)}", markup=False)
 
     async def _report_kept_state(self, source: _WatchedFile, module: ModuleFile) -> None:
-        """Tell the user that a changed ``start`` does not replace the state that the module already has."""
+        """Tell the user that editing a script's initial state has no effect on the running world.
+
+        A script declares its initial state with ``start(...)``, but a reloaded module keeps the state that it has. The
+        hint is printed only if the declaration has changed and differs from that state.
+        """
         start = initial_state_fingerprint(module.script)
         if self._output is Output.json or start == source.start:
             return

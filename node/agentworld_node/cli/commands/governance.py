@@ -156,10 +156,11 @@ async def remove(
 
 
 def _with_threshold(latest: Directory, changes: DirectoryChanges, requested: int | None) -> DirectoryChanges:
-    """Return ``changes`` with the governance threshold set to ``requested``, or else to a default.
+    """Return ``changes`` with the number of required governance signatures (the threshold) filled in.
 
-    In a shared world, a threshold that was a majority stays a majority of the new set of keys. Any other threshold is
-    kept, but capped at the number of keys.
+    The threshold is ``requested`` if that is set. Otherwise it is that of the ``latest`` membership directory, capped
+    at the new number of keys. In a shared world, a threshold that was a majority instead becomes a majority of the new
+    keys.
     """
     key_count, old_threshold = len(list(changes.governance or ())), latest.governance_threshold
     is_majority = is_shared(latest) and old_threshold == majority(len(latest.governance))

@@ -251,7 +251,10 @@ def _format_value(value: Any) -> str:
 
 
 def _answer_with_proof(document: dict[str, Any], show: Callable[[], None]) -> Answer:
-    """Return a result that calls ``show`` and then lists the checks that prove ``document``."""
+    """Return a command result for ``document`` that also tells the user how its data was verified.
+
+    The text output calls ``show``, and then lists the checks in ``document["proof"]``, or warns that there are none.
+    """
 
     def print_text() -> None:
         show()

@@ -97,9 +97,10 @@ def join(
 
 
 def _replace_genesis(party: Party, invitation: Invitation) -> None:
-    """Replace a party's genesis with the invitation's copy, which differs only in its signatures.
+    """Replace a party's genesis with the copy that an invitation names, which has other signatures.
 
-    The replaced files are moved to a backup directory.
+    The hash of a genesis covers its signatures, so parties with differently signed copies are in different worlds. The
+    replaced files are moved to a backup directory.
     """
     world_files, old = party.world_files, party.world_files.genesis()
     if old is None:

@@ -203,9 +203,10 @@ def _create_caller(code: bytes, fuel: int, world: Readable | None = None) -> _Ca
 
 
 def _compare_batch(call: _Call, entry: str, *, call_input: bytes, items: int) -> dict[str, Any]:
-    """Call the batch entry point with ``items`` copies of an input, and compare its outputs with single calls.
+    """Verify that a module gives the same outputs for one batch of inputs as for separate calls.
 
-    Returns the number of outputs and the fuel used by each approach. Raises ModuleRunFailed if an output differs.
+    The batch entry point, ``<entry>_batch``, is called with ``items`` copies of the input. Returns the number of
+    outputs and the WebAssembly fuel used by each approach. Raises ModuleRunFailed if an output differs.
     """
     value = decode_value(call_input)
     kind = next((name for name in ("action", "event") if isinstance(value, dict) and name in value), None)

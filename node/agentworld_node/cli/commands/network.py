@@ -20,7 +20,7 @@ from agentworld_node.cli.output import console, print_rows
 
 REQUEST_TIMEOUT_SECONDS = 5.0
 MAX_DROPPED_PERCENT = 1
-"""Gossip compensates for a lower percentage of dropped messages without a delay, so ``doctor`` ignores it."""
+"""``network doctor`` reports dropped messages only above this percentage. Gossip makes up for fewer without delay."""
 
 network_app = command_group("network", "See who is connected, who has what, and what is wrong.")
 

@@ -29,10 +29,11 @@ async def records(
 ) -> Answer:
     """Verify the transcripts that `agentworld mcp --record` wrote against the ledger.
 
-    The command checks the hashes and every action of each transcript. It reads the ledger from --gateway, or from the
-    archive or data directory given with --source. Lines after the last hash in the ledger are reported as unsealed.
+    While it is recorded, an agent periodically seals its transcript: it stores the hash of the lines so far in the
+    ledger. Lines that were written after the last seal are reported as unsealed.
 
-    Exits with code 4 if a transcript differs from the one that its agent sealed.
+    The command checks the hashes and every action of each transcript. It reads the ledger from --gateway, or from the
+    archive or data directory given with --source. Exits with code 4 if a sealed line was changed or is missing.
     """
     results: list[dict[str, Any]] = []
     files = [file for path in files for file in sorted(path.glob("*.jsonl")) or [path]]

@@ -190,8 +190,10 @@ async def _convert_and_validate(
 ) -> list[tuple[str, Any]]:
     """Convert the ``NAME=VALUE`` fields of actions to their declared types, and validate the payloads.
 
-    Raises ActionNotTaken if a module would refuse a payload. With ``may_be_repeated`` the validation is skipped,
-    because the first attempt may already have been accepted under earlier rules.
+    Raises ActionNotTaken if a module would refuse a payload.
+
+    Set ``may_be_repeated`` if the user may be retrying an earlier submission. The validation is then skipped, because
+    the first attempt may already have been accepted under earlier rules.
     """
     description = await client.known_description() if any(kind not in PAYLOADS for kind, _ in requested) else None
     schemas = actions_of(description) if description else PAYLOADS
