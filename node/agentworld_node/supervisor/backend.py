@@ -50,7 +50,10 @@ class LocalBackend:
         raise InvalidField(f"{lost_path} is gone", remedy=remedy)
 
     async def make_key(self, key: MembershipKey, generation: int) -> None:
-        """Create the private key of a generation, or only record the public key if the private key is held offline."""
+        """Create the key of one generation of a MembershipKey. Each key rotation adds a generation.
+
+        If the manifest gives a public key, the private key is held offline, and only the public key is recorded.
+        """
         if key.spec.public_key:
             self._world_dir.record_public_key(key.name, generation, key.spec.public_key, asked=key.spec.generation)
         else:
@@ -77,7 +80,10 @@ class LocalBackend:
         return self._unsigned
 
     async def save_unsigned(self, files: Mapping[str, bytes]) -> None:
-        """Replace the stored drafts with ``files``, except for files that have changed since this reconcile started."""
+        """Store ``files``, by name, as the governance documents that are waiting for signatures.
+
+        A file that has changed since this reconcile started is left alone, because a user may have just signed it.
+        """
         self._world_dir.save_unsigned(files, before=self._unsigned)
 
     def client(self, node: str) -> GatewayClient:

@@ -94,10 +94,11 @@ class ControlServer:
         return await handler(request)
 
     def _is_page_request(self, request: web.Request) -> bool:
-        """Return whether this is a time control request from the world's own web page, in a browser on this machine.
+        """Return whether this is a request to pause, step or speed up the world from its own web page.
 
-        No other site can make a browser send the gateway's origin. A remote user who reaches the gateway through a
-        share link or a proxy cannot reach this loopback port.
+        Such a request needs no token, and is recognized by the gateway's URL in its Origin header. No other site can
+        make a browser send that origin. Remote viewers of the page cannot send the request, because this server listens
+        only on loopback.
         """
         if request.path != "/v1/time":
             return False

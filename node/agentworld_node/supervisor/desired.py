@@ -50,7 +50,7 @@ class DesiredState:
 
     @property
     def keys(self) -> tuple[MembershipKey, ...]:
-        """The MembershipKeys that the user has declared, without the implied ones."""
+        """The MembershipKeys in the user's manifests, without the default keys that are planned automatically."""
         return tuple(item.resource for item in self.items if isinstance(item.resource, MembershipKey))
 
     def topology(self, existing: Iterable[str] = ()) -> Topology:
@@ -235,9 +235,10 @@ def _check_plan(declared: DesiredState, signing_keys: Mapping[str, str]) -> list
 
 
 def _check_leaving(before: DesiredState | None, after: DesiredState, directory: Directory) -> list[Complaint]:
-    """Return a complaint if the change removes more validators than the quorum can lose, unless it is forced.
+    """Return a complaint if the new manifests remove so many validators that the quorum is endangered.
 
-    This is the same rule that the membership planner applies later.
+    The force-remove annotation on the World overrides this check. The reconcile applies the same rule later, but
+    checking it here rejects the manifests before they are stored.
     """
     if after.world.spec.join is not None:
         return []  # in a shared world, the other parties decide
@@ -267,7 +268,10 @@ def _leaving_members(members: Iterable[str], topology: Topology) -> list[str]:
 
 
 def _surplus_validator(world: World, name: str) -> Validator:
-    """Build the implied Validator for a former replica, so that the planner treats it as leaving."""
+    """Build a Validator resource for a node that is left over after the replica count was lowered.
+
+    It is labeled as generated from the replica count, so the planner sees that it is surplus and plans its removal.
+    """
     metadata = Metadata(name=name, labels={IMPLIED_LABEL: "true", WORLD_LABEL: world.name})
     return Validator(metadata=metadata, spec=ValidatorSpec(world=world.name, validator_id=name))
 

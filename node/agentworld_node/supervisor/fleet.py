@@ -206,9 +206,9 @@ class Fleet:
         )
 
     def _prepare(self, node_id: str) -> None:
-        """Replace any port that another program has taken, and record the configuration.
+        """Prepare a node for a start: give it new ports if another program has taken its previous ones.
 
-        This runs before each start.
+        The configuration that it starts with is remembered, so that ``is_outdated`` can detect later changes.
         """
         config = self._assign_ports(self._configs[node_id])
         if config != self._configs[node_id]:

@@ -71,5 +71,8 @@ def _state_file(state: FirstState) -> str:
 
 
 def _artifact(file: str) -> dict[str, Any]:
-    """Build the reference to a file in the ``origin`` directory, which stands in for a ConfigMap of that name."""
+    """Build a ``configMapKeyRef`` to a file in the fork's ``origin`` directory.
+
+    On one machine, a directory next to the World's manifest is read as a ConfigMap of the same name.
+    """
     return {"configMapKeyRef": {"name": ORIGIN_DIR, "key": file}}

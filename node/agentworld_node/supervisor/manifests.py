@@ -84,7 +84,8 @@ class LoadedManifest:
 class ConfigMap:
     """A ConfigMap among the manifests, which may contain modules for a genesis.
 
-    ``has_label`` is whether it has the artifact label, which means that it is also searched for blobs by content ID.
+    ``has_label`` is whether it has the label ``agentworld.dev/artifact``. Such a ConfigMap is also searched for files
+    that the World refers to by content hash and not by name.
     """
 
     name: str
@@ -186,9 +187,10 @@ def parse_documents(documents: Iterable[tuple[str, object]], complaints: Iterabl
 def _extract_secrets(
     foreign: list[tuple[str, Any]], worlds: list[World], complaints: list[Complaint]
 ) -> tuple[dict[str, bytes], list[tuple[str, Any]]]:
-    """Return the entries of Secrets that the Worlds need, by file name, and the remaining foreign objects.
+    """Extract the Secret entries that the Worlds need from ``foreign``, the objects of other Kubernetes APIs.
 
-    Errors are appended to ``complaints``.
+    Return the entries, keyed by the name of the file from which nodes read each, and the remaining objects. Errors are
+    appended to ``complaints``.
     """
     needed = [secret for world in worlds for secret in world.spec.secrets]
     contents, others = {}, []
@@ -209,9 +211,9 @@ def _extract_secrets(
 def _extract_config_maps(
     foreign: list[tuple[str, Any]], worlds: list[World], complaints: list[Complaint]
 ) -> tuple[list[ConfigMap], list[str]]:
-    """Return the ConfigMaps that may contain the Worlds' genesis modules, and a notice for every other foreign object.
+    """Extract the ConfigMaps that may hold genesis modules from ``foreign``, the objects of other Kubernetes APIs.
 
-    Errors are appended to ``complaints``.
+    Return them, and a notice for every other object that it is ignored. Errors are appended to ``complaints``.
     """
     specs = [world.spec.genesis for world in worlds]
     config_maps, notices = [], []

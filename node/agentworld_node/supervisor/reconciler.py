@@ -172,7 +172,11 @@ class WorldReconciler:
     def _assemble(
         self, observation: Observation, membership: MembershipResult, *, missing_secrets: tuple[str, ...], reached: int
     ) -> ObservedLocalWorld:
-        """Combine the observation and the results of the steps into the input of the health checks."""
+        """Combine the data that one reconcile has gathered into the input of the health checks.
+
+        ``observation`` has the polled statuses of the nodes, and ``membership`` is the result of reconciling keys and
+        members. ``reached`` is the highest block height that the world is known to have reached.
+        """
         topology, statuses = observation.topology, observation.statuses
         comparer = max(statuses.values(), key=lambda status: status.reconciliation.compared_ms, default=None)
         gateway_statuses = [statuses.get(node.name) for node in topology.followers("gateway")]
@@ -219,7 +223,8 @@ class WorldReconciler:
     ) -> int:
         """Return the highest block height that the world is known to have reached, and store it from time to time.
 
-        The result is lower than the stored height only if the user has accepted a loss of blocks with an annotation.
+        The height normally never decreases. If the latest blocks are lost, the user can annotate the World to continue
+        at the highest remaining block, and that height is returned.
         """
         stored_height = self._world_dir.reached()
         known_height = max(stored_height, reached_height(statuses, directory))

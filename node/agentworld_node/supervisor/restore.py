@@ -53,7 +53,11 @@ It survives a failed restore; everything else is quick to recreate.
 
 @dataclass(frozen=True, kw_only=True)
 class RestorePlan:
-    """The input of a restore: the verified restore point in the bucket, and the manifests to resume with."""
+    """The input of a restore from a bucket.
+
+    ``restore_point`` has the height to restore to, with its verified membership and keys. ``manifest_set`` has the
+    manifests with which the world resumes.
+    """
 
     restore_point: RestorePoint
     manifest_set: ManifestSet
@@ -93,9 +97,10 @@ async def plan_restore(
 def _manifests_from_membership(
     restore_point: RestorePoint, documents: Sequence[tuple[str, object]]
 ) -> Sequence[Mapping[str, Any]]:
-    """Build manifests from the membership directory, for a bucket in which governance has signed no key backup.
+    """Reconstruct a world's manifests from its membership directory, when the bucket has no trusted copy.
 
-    Only the manifests that are missing from the user's ``documents`` are built. Return nothing if no backup could be
+    Manifests normally come from the bucket's key backup, but only if governance has signed that backup. Only the
+    manifests that are missing from the user's ``documents`` are built. Return nothing if no key backup could be
     decrypted.
     """
     if not restore_point.opened:

@@ -71,7 +71,10 @@ async def verify_resumably(
 
 
 async def _resume(verifier: Verifier, source: WorldSource, position: _Position) -> bool:
-    """Move the verifier to the position. Return False if the source has another history of the same genesis."""
+    """Make the verifier continue after the last block that an interrupted run has verified.
+
+    Return False, and change nothing, if the source now has a different block at that height.
+    """
     bundle = await source.block(position.height)
     block = bundle.block
     if block_hash_of(block) != position.block_hash:

@@ -50,7 +50,10 @@ def public_pem(folder: Path, host: str) -> str:
 
 
 def _file_for(folder: Path, host: str) -> Path:
-    """Return an address's certificate file: ``share.pem`` for the first address, else ``share.HOST.pem``."""
+    """Return the path of the TLS certificate with which the world is shared at the IP address ``host``.
+
+    The first address that was ever used has ``share.pem``, and each later one has ``share.HOST.pem``.
+    """
     default_file, host_file = folder / "share.pem", folder / f"share.{host}.pem"
     if host_file.exists():
         return host_file

@@ -50,7 +50,11 @@ class ShareLinks:
         self._proxy: ShareProxy | None = None
         self._active_settings: dict[str, str] = {}
         self.links: dict[str, str] = {}
-        """The URLs ``look`` and ``play``, and the certificate's ``fingerprint`` or a reverse proxy's target ``to``."""
+        """The current share links: ``look`` for viewing, and ``play`` for acting too.
+
+        A third entry is either ``fingerprint``, that of our TLS certificate, or ``to``, the address to which the user's
+        own reverse proxy must forward.
+        """
 
     async def apply(self, request: ShareRequest) -> None:
         """Start, restart or stop the share proxy as requested, and store its settings.

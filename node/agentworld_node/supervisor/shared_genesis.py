@@ -40,7 +40,10 @@ MAX_DRAFT_BYTES = 4 * MIB
 """The size limit of a genesis draft, which must fit into a single network request."""
 RESPONSE_TIMEOUT_SECONDS = 30.0
 SIGNING_TIMEOUT_SECONDS = 120.0
-"""The timeout when sending signatures. After the last one, the collector is unreachable until its node has started."""
+"""The timeout for sending this party's signatures of a genesis to the party that collects them.
+
+It is long because that party goes offline after the last signature, until its node has started.
+"""
 POLL_SECONDS = 0.25
 PEERS_ASKED_FOR_VOTES, VOTES_TIMEOUT_SECONDS = 3, 5.0
 
@@ -75,10 +78,10 @@ class GenesisExchange:
         return cast("Genesis", draft.document)
 
     def _store(self, draft: Draft, received: Draft | None) -> Draft:
-        """Merge the stored file and a received copy into the draft, then store and return the result.
+        """Merge the signatures from the draft's file and from a ``received`` copy, then store and return the draft.
 
-        No party sees a complete genesis before it is on disk. Otherwise a founder that crashed would complete another
-        one, with other signatures, after its restart.
+        A fully signed genesis must be on disk before any other party sees it. Otherwise this party could crash and then
+        complete the genesis again with other signatures, which would give a different hash and so a second world.
         """
         name, files = draft.file_name, self._world_dir.unsigned()
         merged = draft.merged(read_draft(files[name], file=name)) if name in files else draft
@@ -88,10 +91,12 @@ class GenesisExchange:
         return merged if self._world_dir.unsigned().get(name) == merged.encode() else draft
 
     def _signed_by_founder(self, draft: Draft) -> Draft:
-        """Sign the draft's membership directory immediately, but the genesis itself only as its last signer.
+        """Add this party's signatures to a genesis draft, but sign the genesis itself only if that completes it.
 
-        The draft that others see is then missing at least two signatures. So a party that signs a copy of the file
-        cannot complete a second genesis while the others complete one here.
+        The membership directory inside the genesis is signed immediately.
+
+        Because the collecting party signs last, the draft that others see always lacks at least two signatures. No
+        other party can then complete a copy by itself, which would create a second genesis with a different hash.
         """
         signed = self._signed(draft)
         if signed.is_final:
@@ -133,7 +138,11 @@ class GenesisExchange:
         raise NotAvailable(f"nobody answers at {addresses or 'the address of this party'}", remedy=remedy)
 
     async def early_votes(self, genesis: Genesis) -> EarlyVotes:
-        """Fetch the first blocks from a peer, and return the members that have provably voted for them."""
+        """Fetch the world's first blocks from a peer, and return the members that have provably voted for them.
+
+        A genesis can list a party that never agreed to it, but a vote proves that the party takes part. The result is
+        empty if no peer provides the blocks.
+        """
         request = encode(GetBlocks(genesis.world_id, 1, BLOCKS_PER_REQUEST))
         for peer_id in self._network.connected()[:PEERS_ASKED_FOR_VOTES]:
             try:
@@ -202,9 +211,10 @@ async def open_genesis_exchange(
 
 
 async def fetch_pinned_genesis(world_dir: WorldDir, topology: Topology) -> Genesis:
-    """Fetch the genesis that ``spec.join.genesisHash`` pins from ``spec.join.peers``, without validating it.
+    """Fetch a shared world's genesis from the peers in the World's ``spec.join.peers``.
 
-    Raise InvalidField if either field is not set.
+    It must match ``spec.join.genesisHash``, but its content is not validated here. Raise InvalidField if either field
+    is not set.
     """
     spec = topology.world.spec
     if spec.join is None or not spec.join.genesis_hash or not spec.join.peers:

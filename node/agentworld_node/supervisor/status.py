@@ -15,7 +15,7 @@ from agentworld_control import conditions as reasons
 from agentworld_core.dataclass import dataclass
 
 UNSIGNED_PHASE = "Unsigned"
-"""The phase of a world that cannot start until its genesis or its rekey draft has enough signatures."""
+"""The phase of a world that cannot start until governance has signed its genesis or, after a restore, its new keys."""
 RESPONSIVE_PHASES = ("Voting", "Serving", "Lagging", "Waiting", "Syncing", "Draining")
 """The phases of a node that is running and responds to requests."""
 
@@ -120,7 +120,7 @@ class WorldState:
     notes: tuple[str, ...] = ()
     conditions: tuple[Mapping[str, Any], ...] = ()
     waits: tuple[Mapping[str, Any], ...] = ()
-    """The deadline of each wait in ``conditions``, like ``status.waits`` on Kubernetes."""
+    """The deadline of each operation that ``conditions`` reports as pending, like a World's ``status.waits``."""
     settled: bool = False
     stalled: bool = False
     progress: str = ""
@@ -131,10 +131,11 @@ class WorldState:
 
     @property
     def is_up(self) -> bool:
-        """Whether startup is complete: the world serves clients and has a quorum or is paused, or is hibernated.
+        """Whether startup is complete.
 
-        A party of a shared world only needs its own nodes to be running, because it cannot control when the other
-        parties start.
+        It is once the gateways serve clients and the world has a quorum or is paused. A hibernated world, whose nodes
+        are deliberately stopped, also counts. A party of a shared world only needs its own nodes to be running, because
+        it cannot control when the other parties start.
         """
         if self.party and self.nodes and not any(node.phase in ("Starting", "Failed") for node in self.nodes):
             return True
@@ -216,7 +217,7 @@ def describe_changes(before: WorldState, after: WorldState) -> list[str]:
 
 
 def _has_advanced(before: NodeState, after: NodeState) -> bool:
-    """Return whether a node that is loading its data has advanced enough to change its rounded progress."""
+    """Return whether a node that is loading its data has made enough progress to print a new line about it."""
     return after.is_loading and round_progress(before.message) != round_progress(after.message)
 
 

@@ -37,7 +37,10 @@ _REASONS_WITHOUT_NOTE = (
     reasons.NODES_PENDING,
     reasons.ROTATION,
 )
-"""These reasons change constantly during a start or a key rotation, and the node and key rows show them."""
+"""The condition reasons that are not shown to the user as notes.
+
+They change constantly during a start or a key rotation, and the tables of nodes and keys already show them.
+"""
 
 # These reasons of the Degraded condition become notes and not problems, because commands that wait for the world to
 # settle fail on a problem. Unreachable or slow validators may recover by themselves. A world with a wrong clock, a
@@ -104,9 +107,10 @@ def build_status(
 
 
 def with_findings(base: WorldState, observed: ObservedLocalWorld, *, faults: Sequence[Fault] = ()) -> WorldState:
-    """Run the health checks, and return ``base`` with new conditions, deadlines, problems and notes.
+    """Run the health checks, and return the status ``base`` updated with their findings.
 
-    ``faults`` are additional reasons for the Degraded condition.
+    This replaces its conditions, its deadlines for pending operations, and its problems and notes for the user.
+    ``faults`` are additional (reason, message) pairs for the Degraded condition.
     """
     previous = {row["type"]: row for row in base.conditions}
     findings = evaluate_health(observed, previous, found=[true(reasons.DEGRADED, *fault) for fault in faults])

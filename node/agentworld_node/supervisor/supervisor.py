@@ -75,9 +75,11 @@ OUTPUT_FILE = "supervisor.out"
 class Supervisor:
     """Runs one world on this machine: starts its nodes, reconciles them with the manifests, and publishes its status.
 
-    ``folder`` is the world directory. ``port`` is the port for clients. With None, it is the port of the previous run,
-    or else that of the World's gateway service; with 0, it is the previous port if that is free, or else any free one.
-    ``on_state`` is called with the status after each reconcile.
+    ``folder`` is the world directory. ``on_state`` is called with the status after each reconcile. ``port`` is the port
+    for clients, and has two special values:
+
+    - None selects the port of the previous run, or else that of the World's gateway service.
+    - 0 selects the port of the previous run if it is free, or else any free port.
     """
 
     def __init__(
@@ -174,10 +176,12 @@ class Supervisor:
     async def _wait_for_signatures(
         self, reconciler: WorldReconciler, fleet: Fleet, modules: Sequence[GenesisModule], control: ControlServer
     ) -> Genesis | None:
-        """Wait until the genesis or rekey draft has enough signatures, and return the genesis.
+        """Wait until the holders of offline governance keys have signed the document that the world needs to start.
 
-        The control endpoint runs meanwhile, and the status names the missing signatures. Return None if the supervisor
-        is asked to stop first.
+        That is its genesis or, for a restored world, the membership directory with new validator keys. The control
+        endpoint runs meanwhile, and the status names the missing signatures.
+
+        Return the genesis, or None if the supervisor is asked to stop first.
         """
         initial_state = dataclasses.replace(self.state, world=self._declared.world.name, gateway=fleet.gateway_url)
         self.state = initial_state
@@ -350,7 +354,11 @@ class Supervisor:
         return [warnings[node_id] for node_id in own if node_id in warnings]
 
     def _create_fleet(self, declared: DesiredState) -> Fleet:
-        """Create the fleet of node processes, with the port for clients chosen as the class docstring describes."""
+        """Create the manager of the node processes, and choose the port for clients.
+
+        If no port was requested, use that of the previous run, or else that of the World's gateway service. For port 0,
+        prefer that of the previous run if it is free.
+        """
         port, previous_port = self._port, last_port(self._world_dir.folder, declared.world.name)
         if port is None:
             port = previous_port or declared.world.spec.gateway.service.port

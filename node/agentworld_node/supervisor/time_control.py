@@ -20,14 +20,14 @@ from agentworld_node.time_control import PAUSED_POLL_SECONDS, TIME_FILE, TimeSta
 
 COMMANDS = ("pause", "step", "run")
 SPEEDS = (1, 2, 5, 10)
-"""The allowed speed factors.
+"""The allowed speed factors, which multiply the rate of beats (the modules' periodic timer events).
 
-A block has at most one beat, and by default there are ten blocks and one beat per second.
+By default there are ten blocks and one beat per second. A block has at most one beat, so 10 is the limit.
 """
 STEP_WINDOW_MS = 300
-"""How long a step admits actions before its beat.
+"""The time for which a single step of a paused world accepts actions, before the modules' timer event runs.
 
-This covers all waiting actions, even from clients that are retrying.
+It is long enough for all waiting actions, even from clients that are retrying.
 """
 STEP_TIMEOUT_SECONDS = 20.0
 
@@ -78,7 +78,11 @@ class TimeController:
             return await client.time()
 
     async def _step(self, client: GatewayClient) -> None:
-        """Admit the waiting actions to a paused world, and wait for one more beat if the world has beats."""
+        """Advance a paused world by one step, and wait until the step is complete.
+
+        A step admits the waiting actions, and then runs one beat (the modules' periodic timer event) if the world has
+        beats. Raise TimedOut if that beat does not occur.
+        """
         beat = (await client.time())["beat"]
         self._update(open_ms=monotonic_ms() + STEP_WINDOW_MS, beat=0 if beat is None else beat + 1)
         await asyncio.sleep(STEP_WINDOW_MS / 1000)

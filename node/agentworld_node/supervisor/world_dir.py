@@ -264,10 +264,10 @@ class WorldDir:
         return {name: data for name, data in contents.items() if data is not None}
 
     def save_unsigned(self, files: Mapping[str, bytes], *, before: Mapping[str, bytes]) -> None:
-        """Replace the stored drafts with exactly ``files``, except for files that have changed concurrently.
+        """Store ``files``, by name, as the documents that are waiting for signatures, and delete all others.
 
-        ``before`` is the result of an earlier call of ``unsigned``. A file that differs from it, for example because a
-        user has just signed it, is preserved for the next reconcile.
+        ``before`` is the result of an earlier call of ``unsigned``. A file that has changed since then, for example
+        because a user has just signed it, is preserved for the next reconcile.
         """
         folder = self.folder / UNSIGNED_DIR
         if files == before or (before and not folder.exists()):
@@ -313,7 +313,8 @@ class WorldDir:
     def make_key(self, key: str, generation: int, *, asked: int) -> Ed25519Signer:
         """Return the private key of one generation of a MembershipKey, creating it first if it does not exist.
 
-        ``asked`` is the ``spec.generation`` of the manifest at this time, which is recorded with a new key.
+        ``asked`` is the manifest's current ``spec.generation``, and is recorded with a new key. It can be lower than
+        ``generation``, because scheduled rotations and revocations also create generations.
         """
         path = self.folder / "keys" / key / f"g{generation}.pem"
         if not path.exists():
@@ -396,7 +397,8 @@ class WorldDir:
     def lost_key_path(self, key: str, generation: int) -> Path:
         """Return the path of a MembershipKey's lost private key file, for use in an error message.
 
-        This is the newest generation that was created here if its file is missing, and otherwise ``generation``.
+        If the file of the newest generation that was created here is missing, return its path. Otherwise return the
+        path for ``generation``.
         """
         generations = [int(number) for number in self._ring_metadata(key)["asked"]]
         folder = self.folder / "keys" / key
@@ -406,8 +408,8 @@ class WorldDir:
     def ring(self, key: str) -> KeyRing:
         """Return a MembershipKey's key ring: its public keys by generation, active key and rotation progress.
 
-        If the metadata in ``ring.json`` is lost, the newest key becomes the active one, and the waits of a rotation
-        start again.
+        If the metadata in ``ring.json`` is lost, the newest key becomes the active one. A key rotation that was in
+        progress then starts its waiting periods again.
         """
         metadata = self._ring_metadata(key)
         public_keys = {int(number): bytes.fromhex(text) for number, text in metadata["ended"].items()}
@@ -483,7 +485,8 @@ class WorldDir:
     def save_settings(self, settings: NodeSettings) -> None:
         """Write the settings that all nodes reload while they run, with the local paths filled in.
 
-        The stored height, key backup and rekey directory are in the same file, and are preserved.
+        Three entries of the file do not come from the manifests and are preserved: the highest known block height, the
+        encrypted key backup, and the membership directory that gives a restored world new validator keys.
         """
         lease, secrets_folder = str(self.folder / "reconcile.json"), str(self.secrets_folder)
         stored = self._settings()
@@ -504,8 +507,8 @@ class WorldDir:
     def members_known_at(self) -> int:
         """Return the block height that a node must have reached before its view of the membership can be relied on.
 
-        This is the stored height, or, in a rekeyed world, at least that of the block that introduces the new validator
-        keys.
+        This is the highest height that the world is known to have reached. If the world was restored with new validator
+        keys, it is at least the height of the block that introduces those keys.
         """
         settings = self._settings()
         rekey_height = settings.renewal.height + 1 if settings.renewal.directory else 0
