@@ -34,7 +34,7 @@ class NodeKeyring:
     """Selects a node's signing key from its key files, the membership directory and the known revocations."""
 
     node_id: str
-    folder: KeyFolder
+    folder: KeyDir
     revocations: RevocationSet
     directory_at: Callable[[int], Directory]
 
@@ -84,7 +84,7 @@ class KeySet:
     problems: tuple[str, ...] = ()
 
 
-class KeyFolder:
+class KeyDir:
     """Loads the private keys from a node's key directory. With a path of None it has no keys."""
 
     def __init__(self, folder: Path | None):

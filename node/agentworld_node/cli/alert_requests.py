@@ -15,7 +15,7 @@ from agentworld_core.membership.directory import find_member
 from agentworld_core.messages import Directory
 from agentworld_core.signing import Ed25519Signer, sign
 from agentworld_node.cli.local_worlds import local_worlds, node_url, world_state_for_gateway
-from agentworld_node.keyring import KeyFolder
+from agentworld_node.keyring import KeyDir
 from agentworld_node.supervisor.status import RESPONSIVE_PHASES
 
 POD_KEY_DIR = Path("/etc/agentworld/keys")
@@ -82,7 +82,7 @@ def _load_node_signer(node_id: str, directory: Directory, key: Path | None) -> E
     member = find_member(directory, node_id)
     key_dirs = [world.folder / "nodes" / node_id / "keys" for world in local_worlds()]
     for key_dir in (*key_dirs, POD_KEY_DIR):
-        signer = KeyFolder(key_dir).choose(member.keys) if member is not None and key_dir.is_dir() else None
+        signer = KeyDir(key_dir).choose(member.keys) if member is not None and key_dir.is_dir() else None
         if signer is not None:
             return signer
     remedy = f"run this in the pod of {node_id}, or give --key with one of its signing keys"

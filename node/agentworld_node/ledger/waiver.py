@@ -13,7 +13,7 @@ from pathlib import Path
 
 from agentworld_core.errors import StateMismatch
 from agentworld_node.ledger.data_dir import read_stopped_world
-from agentworld_node.storage.errors import FolderLocked, typed_errors
+from agentworld_node.storage.errors import DataDirLocked, typed_errors
 
 WAIVER = "resume-voting"
 
@@ -45,5 +45,5 @@ def _is_node_running(data_dir: Path) -> bool:
     try:
         with read_stopped_world(data_dir):
             return False
-    except FolderLocked:
+    except DataDirLocked:
         return True

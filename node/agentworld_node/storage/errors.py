@@ -41,7 +41,7 @@ class StorageFull(StorageFailed):
     http_status = 507
 
 
-class FolderLocked(StorageFailed):
+class DataDirLocked(StorageFailed):
     """Another process holds the lock on this directory."""
 
     code = "folder_locked"

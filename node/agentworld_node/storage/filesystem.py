@@ -14,7 +14,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from agentworld_client.util.files import sync_directory, sync_file
-from agentworld_node.storage.errors import FolderLocked, StorageFailed
+from agentworld_node.storage.errors import DataDirLocked, StorageFailed
 
 
 class File:
@@ -226,7 +226,7 @@ def take_lock(lock: Callable[[Path], File], path: Path, *, activity: str) -> Fil
         return lock(path)
     except BlockingIOError as error:
         remedy = f"stop it first (`fuser {path}` names it)"
-        raise FolderLocked(f"another process {activity}", field="path", value=path.parent, remedy=remedy) from error
+        raise DataDirLocked(f"another process {activity}", field="path", value=path.parent, remedy=remedy) from error
 
 
 def unused_path(files: FileSystem, path: Path, label: str) -> Path:

@@ -41,7 +41,7 @@ class AlreadyRuns(AgentWorldError):
     http_status: ClassVar[int] = 409
 
 
-class FolderGone(AgentWorldError):
+class WorldDirDeleted(AgentWorldError):
     """The directory of a running world was deleted, moved or replaced."""
 
     code: ClassVar[str] = "folder_gone"
@@ -100,7 +100,7 @@ class SupervisorLock:
             self.release()
             self.acquire()
             return
-        raise FolderGone(
+        raise WorldDirDeleted(
             "was deleted, moved or replaced while its world ran, so the world has been stopped",
             field="--data",
             value=self._folder,

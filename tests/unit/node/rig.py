@@ -15,7 +15,7 @@ from agentworld_node.action_verifier import ActionVerifier
 from agentworld_node.consensus.executor import WaitingDirectory
 from agentworld_node.consensus.priority import ExecutionPriority
 from agentworld_node.gateway.gateway import GatewayRole
-from agentworld_node.keyring import KeyFolder, NodeKeyring
+from agentworld_node.keyring import KeyDir, NodeKeyring
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.membership.service import MembershipRole
 from agentworld_node.metrics import Metrics
@@ -61,7 +61,7 @@ class Rig:
         self.deferred = DeferredActions()
         self.keyring = NodeKeyring(
             node_id="me",
-            folder=KeyFolder(None),
+            folder=KeyDir(None),
             revocations=self.ledger.revocations,
             directory_at=self.ledger.directory_at,
         )

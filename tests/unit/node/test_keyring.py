@@ -10,7 +10,7 @@ from agentworld_core.membership.directory import with_keys
 from agentworld_core.membership.revocation import RevocationSet
 from agentworld_core.messages import Directory, KeyEntry
 from agentworld_core.signing import Ed25519Signer
-from agentworld_node.keyring import KeyFolder, NodeKeyring
+from agentworld_node.keyring import KeyDir, NodeKeyring
 from tests.unit.core.membership.worlds import first_directory, statement
 
 ONE, TWO = Ed25519Signer(b"\x01" * 32), Ed25519Signer(b"\x02" * 32)
@@ -27,7 +27,7 @@ def keyring_of(folder: Path, trusted: list[KeyEntry]) -> NodeKeyring:
         current = first_directory({"a": 1})
         return dataclasses.replace(current, members=with_keys(current, "a", trusted))
 
-    return NodeKeyring(node_id="a", folder=KeyFolder(folder), revocations=RevocationSet(), directory_at=directory_at)
+    return NodeKeyring(node_id="a", folder=KeyDir(folder), revocations=RevocationSet(), directory_at=directory_at)
 
 
 def signs(keyring: NodeKeyring) -> str | None:
@@ -38,7 +38,7 @@ def signs(keyring: NodeKeyring) -> str | None:
 def test_active_key_is_chosen_and_a_new_key_is_loaded_on_reload(tmp_path: Path):
     (tmp_path / "g1.pem").write_bytes(ONE.pem())
     (tmp_path / "active").write_text(ONE.key_id + "\n")
-    folder = KeyFolder(tmp_path)
+    folder = KeyDir(tmp_path)
     both = [entry(ONE, 1), entry(TWO, 2)]
     chosen = folder.choose(both)
     assert chosen is not None
@@ -58,7 +58,7 @@ def test_untrusted_or_revoked_active_key_falls_back_to_a_valid_key(tmp_path: Pat
     (tmp_path / "g1.pem").write_bytes(ONE.pem())
     (tmp_path / "g2.pem").write_bytes(TWO.pem())
     (tmp_path / "active").write_text(TWO.key_id)
-    folder = KeyFolder(tmp_path)
+    folder = KeyDir(tmp_path)
     only_old = folder.choose([entry(ONE, 1)])
     assert only_old is not None
     assert only_old.key_id == ONE.key_id
@@ -87,7 +87,7 @@ def test_invalid_key_file_is_reported_and_other_keys_stay_usable(tmp_path: Path)
     (tmp_path / "g1.pem").write_bytes(ONE.pem())
     (tmp_path / "g2.pem").write_bytes(b"not a key")
     (tmp_path / "active").write_text("f" * 32)
-    folder = KeyFolder(tmp_path)
+    folder = KeyDir(tmp_path)
     assert list(folder.keys.signers) == [ONE.key_id]
     assert any("g2.pem" in problem for problem in folder.keys.problems)
     assert any("active" in problem for problem in folder.keys.problems)
@@ -97,7 +97,7 @@ def test_invalid_key_file_is_reported_and_other_keys_stay_usable(tmp_path: Path)
 def test_loaded_keys_survive_a_transient_read_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, method: str):
     (tmp_path / "g1.pem").write_bytes(ONE.pem())
     (tmp_path / "active").write_text(ONE.key_id)
-    folder = KeyFolder(tmp_path)
+    folder = KeyDir(tmp_path)
 
     def refuse(*_: object, **__: object) -> None:
         raise OSError(errno.EMFILE, "Too many open files")
@@ -151,7 +151,7 @@ def test_key_deleted_by_a_rotation_is_kept_without_warning_until_revoked(tmp_pat
 
 @pytest.mark.slow
 def test_missing_key_directory_gives_no_keys_and_reports_a_problem(tmp_path: Path):
-    folder = KeyFolder(tmp_path / "absent")
+    folder = KeyDir(tmp_path / "absent")
     assert folder.keys.signers == {}
     assert folder.keys.problems
-    assert KeyFolder(None).choose([entry(ONE, 1)]) is None
+    assert KeyDir(None).choose([entry(ONE, 1)]) is None

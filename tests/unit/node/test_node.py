@@ -24,7 +24,7 @@ from agentworld_node.api.server import http_server
 from agentworld_node.config_files import WatchedFile, read_peers, read_settings
 from agentworld_node.lease.file import FileLeaseStore
 from agentworld_node.node import Node, NodeFailed
-from agentworld_node.storage.errors import FolderLocked, StorageFailed, StorageFull, VotesMissing
+from agentworld_node.storage.errors import DataDirLocked, StorageFailed, StorageFull, VotesMissing
 from agentworld_node.storage.filesystem import FileSystem
 from agentworld_node.storage.world_file import WorldFile
 from tests.unit.node.ledger.test_ledger import fail
@@ -86,7 +86,7 @@ class TestStartup:
         material = Material(tmp_path, validators=("v0",))
         async with memory_world(material) as world:
             await world.commit("v0", registrations(2)[1])
-            with pytest.raises(FolderLocked) as caught:
+            with pytest.raises(DataDirLocked) as caught:
                 self.node(material)
             assert caught.value.remedy
         (material.node_folder("v0") / "data" / "votes.sqlite").unlink()

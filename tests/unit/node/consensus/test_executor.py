@@ -26,7 +26,7 @@ from agentworld_core.world.state import MAX_PROTOCOL_VERSION, read_rules
 from agentworld_node.consensus import builder as builder_module
 from agentworld_node.consensus import executor as executor_module
 from agentworld_node.consensus.executor import Executor
-from agentworld_node.keyring import KeyFolder, NodeKeyring
+from agentworld_node.keyring import KeyDir, NodeKeyring
 from agentworld_node.util import aio
 from tests.unit.core.ledger.chains import PARAMETERS, Chain, make_certificate, make_genesis
 from tests.unit.core.membership.worlds import signed, signer, statement, successor
@@ -35,12 +35,12 @@ from tests.unit.node.rig import Rig, rig
 from tests.unit.node.running import PATIENCE, eventually
 
 
-def keys_of(folder: Path, *names: str, active: str) -> KeyFolder:
+def keys_of(folder: Path, *names: str, active: str) -> KeyDir:
     folder.mkdir(exist_ok=True)
     for number, name in enumerate(names, 1):
         (folder / f"g{number}.pem").write_bytes(signer(name).pem())
     (folder / "active").write_text(signer(active).key_id)
-    return KeyFolder(folder)
+    return KeyDir(folder)
 
 
 def keyring(it: Rig, folder: Path, *, name: str = "a") -> NodeKeyring:

@@ -24,7 +24,7 @@ from agentworld_node.ledger import archive_import
 from agentworld_node.ledger.archive_import import import_archive
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.offline import DataDirSource
-from agentworld_node.storage.errors import FolderLocked, StorageFailed, StorageFull
+from agentworld_node.storage.errors import DataDirLocked, StorageFailed, StorageFull
 from agentworld_node.storage.filesystem import LOCAL_FILES, create_dirs, sync_tree
 from agentworld_node.storage.world_file import WorldFile
 from tests.unit.client.chain_source import ChainSource, a_chain
@@ -168,7 +168,7 @@ class TestFailedImport:
     async def test_a_concurrent_import_into_the_same_directory_is_refused(self, archive: Path, tmp_path: Path) -> None:
         create_dirs(LOCAL_FILES, tmp_path / ".data.import")
         lock = LOCAL_FILES.lock(tmp_path / ".data.import" / "lock")
-        with pytest.raises(FolderLocked):
+        with pytest.raises(DataDirLocked):
             await import_archive(archive, tmp_path / "data")
         assert names_in(tmp_path) == [".data.import", "world.tar"]
         lock.close()

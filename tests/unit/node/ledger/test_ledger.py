@@ -34,7 +34,7 @@ from agentworld_node.ledger.state_view import StateView
 from agentworld_node.storage.errors import (
     BlobCorrupt,
     BlobNotFound,
-    FolderLocked,
+    DataDirLocked,
     StorageFailed,
     StorageFull,
     VotesMissing,
@@ -345,7 +345,7 @@ class TestRestart:
 
     async def test_a_second_process_and_another_world_are_refused(self, tmp_path: Path, chain: Chain) -> None:
         ledger = await filled(tmp_path, chain, upto=1)
-        with pytest.raises(FolderLocked):
+        with pytest.raises(DataDirLocked):
             Ledger.open(tmp_path, chain.genesis)
         ledger.close()
         other = make_genesis(first_directory({"a": 1, "b": 1}))

@@ -11,7 +11,7 @@ from agentworld_core.errors import NewerFormat
 from agentworld_node.ledger.data_dir import DataDir
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.maintenance.check import check
-from agentworld_node.storage.errors import FolderLocked, VotesMissing
+from agentworld_node.storage.errors import DataDirLocked, VotesMissing
 from agentworld_node.storage.votes_file import VOTE, SignedMessage, VotesFile
 from agentworld_node.storage.world_file import WorldFile
 from tests.unit.core.ledger.chains import Chain
@@ -23,7 +23,7 @@ def test_a_copy_of_a_running_node_is_intact_and_check_changes_no_file(
     folder: Path, tmp_path: Path, chain: Chain
 ) -> None:
     ledger = Ledger.open(folder, chain.genesis)
-    with pytest.raises(FolderLocked):
+    with pytest.raises(DataDirLocked):
         check(folder)
     copy = shutil.copytree(folder, tmp_path / "copy", ignore=shutil.ignore_patterns("*-shm"))
     ledger.close()

@@ -18,7 +18,7 @@ from agentworld_core.membership.directory import check_next_directory, directory
 from agentworld_core.membership.revocation import check_revocation
 from agentworld_core.messages import Directory, Revocation, Revocations
 from agentworld_core.planning.node_config import NodeConfig
-from agentworld_node.keyring import KeyFolder
+from agentworld_node.keyring import KeyDir
 from agentworld_node.supervisor.desired import DesiredState, merge_manifests
 from agentworld_node.supervisor.fleet import Fleet
 from agentworld_node.supervisor.manifests import parse_documents
@@ -166,7 +166,7 @@ class FakePoller(StatusPoller):
         chain, announced = self._chain, self._chain.announced
         revoked = chain.revoked.get(config.node_id, {})
         member = find_member(chain.current, config.node_id)
-        folder = KeyFolder(Path(config.key_folder) if config.key_folder else None)
+        folder = KeyDir(Path(config.key_folder) if config.key_folder else None)
         signer = None if member is None else folder.choose(member.keys, list(revoked))
         in_sync = config.node_id not in chain.behind
         return NodeStatus(

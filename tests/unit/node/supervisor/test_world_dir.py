@@ -19,9 +19,9 @@ from agentworld_core.errors import InvalidField, NewerFormat, NotAvailable
 from agentworld_node.supervisor.files import write_file
 from agentworld_node.supervisor.lockfile import (
     AlreadyRuns,
-    FolderGone,
     SupervisorLock,
     SupervisorRecord,
+    WorldDirDeleted,
     find_supervisor,
     is_running,
     orphaned_supervisors,
@@ -194,11 +194,11 @@ def test_the_lock_is_lost_if_its_directory_is_deleted_or_replaced(tmp_path: Path
     assert lock.is_held(), "a lock file that alone was deleted is made again"
 
     shutil.rmtree(folder)
-    with pytest.raises(FolderGone, match="was deleted, moved or replaced"):
+    with pytest.raises(WorldDirDeleted, match="was deleted, moved or replaced"):
         lock.check(folder / "genesis.cbor")
     write_file(folder / "genesis.cbor", b"")
     other.acquire()
-    with pytest.raises(FolderGone):
+    with pytest.raises(WorldDirDeleted):
         lock.check(folder / "genesis.cbor")
     lock.release()
     other.release()
