@@ -46,10 +46,10 @@ T = TypeVar("T")
 
 @dataclass(kw_only=True, eq=False)
 class AlertDelivery:
-    """Polls for problems, queues the resulting alerts and delivers them to the sinks.
+    """Polls for problems, queues the resulting alerts and delivers them to the sinks, such as webhooks.
 
-    ``counters`` is a copy of the queue's counters as of its last update. ``open`` holds the unresolved alerts by
-    subject.
+    ``counters`` is a copy of the queue's counters as of its last update. ``open`` holds the unresolved alerts, keyed by
+    node id and alert code.
     """
 
     world_id: str
@@ -82,7 +82,7 @@ class AlertDelivery:
         tasks.create_task(self._refresh_forever(), name="alerts-reminder")
 
     def sinks(self) -> dict[str, Sink]:
-        """Return the currently configured sinks by their stable names."""
+        """Return the configured alert sinks by name. A sink keeps its name when the list of sinks changes."""
         by_position = self._sinks_by_position()
         return {
             name: by_position[position] for name, (position, _) in self._assign_slots(by_position).items() if position
@@ -96,7 +96,10 @@ class AlertDelivery:
         return assign_sink_names({position: sink.address for position, sink in by_position.items()}, self._sink_slots)
 
     def state(self) -> AlertsState:
-        """Return the alert status for the node's status report, without the redelivery section."""
+        """Return the delivery counters, unresolved alerts and sink errors for the node's status report.
+
+        The caller adds the section about the redelivery of dead letters.
+        """
         counters = self.counters
         alerts = [item.alert for item in self.open.values()]
         return AlertsState(
@@ -143,9 +146,10 @@ class AlertDelivery:
             await sleep_aligned(POLL_INTERVAL_SECONDS)
 
     async def _update_with_retry(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Update the queue, retrying until the write succeeds.
+        """Run a function that modifies the alert queue, and retry it until the write succeeds.
 
-        This blocks the sink's task, so a letter is not resent while its outcome cannot be recorded.
+        The calling task sends nothing in the meantime. An alert is thus not resent while its outcome cannot be
+        recorded.
         """
         while True:
             try:
@@ -161,7 +165,7 @@ class AlertDelivery:
             log.warning("alerts cannot be stored: %s", error)
 
     async def _save_sink_names(self) -> None:
-        """Persist the sinks' names, so that queued letters still reach the right sink after the sink list changes."""
+        """Persist the sinks' names, so that queued alerts still reach the right sink after the sink list changes."""
         slots = self._assign_slots(self._sinks_by_position())
         if slots != self._sink_slots:
             try:
@@ -218,14 +222,20 @@ class AlertDelivery:
         return self._sink_failures.get(name, _SinkFailure()).paused_until > asyncio.get_running_loop().time()
 
     async def _send_due(self) -> None:
-        """Start a sending task for each sink that has due letters, unless it is paused or already has a task."""
+        """Start a sending task for each sink that has queued alerts whose send time has come.
+
+        Skip a sink that already has such a task, or that is paused after an outage.
+        """
         for name in await asyncio.to_thread(self.queue.due_sinks, now_ms=unix_ms()):
             if name not in self._sending and not self._is_paused(name):
                 self._sending.add(name)
                 self._spawner.spawn(self._send_all(name), name=f"alerts-{name}")
 
     async def _send_all(self, name: str) -> None:
-        """Send a sink's due letters, earliest first, until none is left or the sink becomes unavailable."""
+        """Send the queued alerts that are due for the named sink, earliest first.
+
+        Stop when none is left, or when the sink becomes unavailable.
+        """
         try:
             while letters := await asyncio.to_thread(self.queue.due, name, now_ms=unix_ms()):
                 if not await self._send(name, letters[0]):
@@ -236,7 +246,10 @@ class AlertDelivery:
             self._sending.discard(name)
 
     async def _send(self, name: str, letter: Letter) -> bool:
-        """Send one letter and record the outcome. Return False if the sink is unavailable for other letters too."""
+        """Send one queued alert (``letter``) to the named sink, and record the outcome in the queue.
+
+        Return False if the sink as a whole is unavailable, so that its other alerts would fail too.
+        """
         sink = self.sinks().get(name)
         if sink is None:
             reason = "the World has no such sink any more"
@@ -254,9 +267,10 @@ class AlertDelivery:
     # 3. Retries
 
     async def _handle_failure(self, name: str, letter: Letter, error: SinkFailed) -> bool:
-        """Schedule a failed letter's next attempt, or make it a dead letter if that was the last one.
+        """Schedule a retry for a queued alert that a sink did not accept. Return whether the sink is still usable.
 
-        If the sink as a whole is unavailable, pause it and return False.
+        An alert that has no attempts left becomes a dead letter. If the sink as a whole is unavailable, it is paused
+        with backoff.
         """
         previous, spec = self._sink_failures.get(name, _SinkFailure()), self.settings.content.revocation.delivery
         if previous.error != error.message:
@@ -285,5 +299,5 @@ class _SinkFailure:
 
 
 def _restore_open_alert(stored: dict[str, Any], now_ms: int) -> OpenAlert:
-    """Restore an open alert from its stored form, marking it as last seen at ``now_ms``."""
+    """Rebuild an unresolved alert from its stored JSON, and record its problem as last seen at ``now_ms``."""
     return OpenAlert(**{**stored, "alert": Alert(**stored["alert"]), "seen_ms": now_ms})

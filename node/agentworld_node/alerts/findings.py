@@ -1,7 +1,8 @@
-"""Detect the problems that raise alerts.
+"""Detect the problems that raise alerts. A detected problem is called a *finding*.
 
-Every node reports its own storage problems. To avoid duplicate alerts, world-wide problems such as a stall are reported
-only by one *reporting node* (one per party in a shared world), which is normally the holder of the reconcile lease.
+Every node reports its own storage problems. To avoid duplicate alerts, only one node reports world-wide problems such
+as a stall. This is normally the node that a lease (the "reconcile" lease) has elected. If several parties run the world
+together, each party has one such node.
 """
 
 from __future__ import annotations
@@ -30,14 +31,17 @@ MINUTE_MS = 60_000
 # Extra time, beyond two intervals, before a comparison of revoked keys counts as overdue.
 COMPARISON_GRACE_MS = 10_000
 AT_RISK_SECONDS = 120
-"""How long a shared world's quorum must be at risk before we alert. A party may just be replacing a validator."""
+"""The time for which the quorum of a multi-party world must be at risk before we alert.
+
+The delay avoids an alert while a party is just replacing a validator.
+"""
 _COMPARISON_CODE_PREFIX, _SILENT_CODE, _OVERDUE_CODE = "reconcile_", "reconcile_silent", "reconcile_overdue"
 _QUORUM_CODE = "quorum_at_risk"
 
 
 @dataclass(kw_only=True, eq=False)
 class FaultFinder:
-    """Inspects a node's components and returns its current problems as findings."""
+    """Inspects a node's components and returns the current problems (findings), from which alerts are raised."""
 
     node_id: str
     ledger: Ledger
@@ -49,18 +53,20 @@ class FaultFinder:
     """Returns the ids of the validators that are currently able to vote."""
     _at_risk_since: float | None = None
     _comparison_wait: tuple[int, float] = (0, 0)
-    """The interval (ms) at which this node expects comparisons of revoked keys, and the loop time when it began to.
+    """The state for detecting that the periodic comparison of the validators' revoked keys is overdue.
 
-    The interval is reset to 0 when this node is not the one that reports world-wide problems.
+    It holds the configured comparison interval in ms, and the loop time since which this node has been expecting that
+    interval. Both are reset to 0 while another node reports the world-wide problems.
     """
 
     def find(
         self, spec: RevocationSpec, open_alerts: Mapping[Subject, OpenAlert] = MappingProxyType({})
     ) -> list[Finding]:
-        """Return the current problems, given the unresolved alerts that this node has raised.
+        """Return the problems that this node currently observes. ``open_alerts`` are its unresolved alerts.
 
-        If another node reports the world-wide problems but this one still has open alerts, those problems are returned
-        as quiet findings. They raise no new alerts, but let this node resolve its earlier ones when the problems end.
+        Only one node reports world-wide problems, such as a stall. Any other node includes them only while it has
+        unresolved alerts, and marks them as ``quiet``. A quiet finding raises no new alert, but lets the node resolve
+        an earlier one when the problem ends.
         """
         findings = []
         if problem := self.ledger.write_problem:
@@ -77,7 +83,11 @@ class FaultFinder:
         return [*findings, *(dataclasses.replace(finding, quiet=True) for finding in world_findings)]
 
     def _world_findings(self, spec: RevocationSpec, open_alerts: Mapping[Subject, OpenAlert]) -> Iterator[Finding]:
-        """Yield world-wide problems: a stall, deferred beats or actions, a nearly full state, failed comparisons."""
+        """Yield the problems that affect the whole world rather than one node.
+
+        These are a stall, a timer event or action that could not be executed, a nearly full world state, and problems
+        with the validators' lists of revoked keys.
+        """
         world_id, verdict = self.ledger.genesis.world_id, self.progress.verdict()
         stalled = open_alerts.get((world_id, "world_stalled"))
         # If this node cannot write, it cannot tell whether the world has stalled, because the other validators may
@@ -98,7 +108,12 @@ class FaultFinder:
         yield from self._comparison_findings(spec, open_alerts)
 
     def _comparison_findings(self, spec: RevocationSpec, open_alerts: Mapping[Subject, OpenAlert]) -> Iterator[Finding]:
-        """Yield the findings from the last comparison of the validators' revoked keys, or that it is overdue."""
+        """Yield the problems that the last periodic comparison of the validators' revoked keys has found.
+
+        A validator is reported if its keys differ, if it does not respond, or if an invalid message came in its name.
+        If the last comparison is too old, its alerts stay unchanged, and the comparison is eventually reported as
+        overdue.
+        """
         world_id = self.ledger.genesis.world_id
         now, report = asyncio.get_running_loop().time(), self.revocation_comparer.report
         interval_ms, waiting_since = self._comparison_wait
@@ -140,9 +155,10 @@ class FaultFinder:
             yield dataclasses.replace(finding, message=f"{finding.message}; tell party {party}") if party else finding
 
     def _quorum_at_risk(self, open_alerts: Mapping[Subject, OpenAlert]) -> Iterator[Finding]:
-        """Yield a finding if a shared world has lost its quorum, or would lose it with one more validator failure.
+        """Yield a finding if a multi-party world has lost its quorum, or would with one more validator failure.
 
-        This requires that at least one validator is missing, and that the condition has lasted for ``AT_RISK_SECONDS``.
+        At least one validator must be unable to vote already, and the condition must have lasted for
+        ``AT_RISK_SECONDS``.
         """
         directory, now = self.ledger.directory_at(self.ledger.height + 1), asyncio.get_running_loop().time()
         if not is_shared(directory):
@@ -169,12 +185,18 @@ class FaultFinder:
             yield self._ongoing_finding(directory.world_id, _QUORUM_CODE, severity, message)
 
     def _ongoing_finding(self, subject_id: str, code: str, severity: str, message: str) -> Finding:
-        """Create a finding for an ongoing problem of a node or world. It counts as a new detection once per minute."""
+        """Create the record (finding) of an ongoing problem. ``subject_id`` is the affected node or world.
+
+        The detection time is rounded down to the minute. Frequent polling thus counts as only one detection per minute.
+        """
         found_ms = unix_ms() // MINUTE_MS * MINUTE_MS
         return Finding(node_id=subject_id, code=code, severity=severity, message=message, found_ms=found_ms)
 
     def _double_votes(self) -> Iterator[Finding]:
-        """Yield a one-time finding for each validator against which the ledger holds evidence of double voting."""
+        """Yield a finding for each validator that has signed two conflicting votes, according to stored evidence.
+
+        The resulting alert is raised once, and is neither repeated nor resolved.
+        """
         offenders = dict.fromkeys(offender_of(item) for _, item in self.ledger.evidence.items())
         for name in offenders:
             message = f"{name} has signed two different votes; its key may be stolen, or run twice: agentworld evidence"
@@ -185,7 +207,10 @@ class FaultFinder:
 
 
 def _unchanged_finding(open_alert: OpenAlert) -> Finding:
-    """Recreate the finding of an open alert, which keeps the alert open without counting a new detection."""
+    """Recreate the problem record (finding) that caused an unresolved alert, with its last detection time.
+
+    Reporting it keeps the alert from being resolved, but does not count as a new detection.
+    """
     alert = open_alert.alert
     return Finding(
         node_id=alert.node_id,

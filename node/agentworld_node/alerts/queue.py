@@ -35,9 +35,10 @@ ALERTS_FILE = "alerts.sqlite"
 MAX_DEAD_LETTERS = 1_000_000
 """Beyond this many dead letters the oldest are dropped, because the world's data needs the disk space."""
 OPEN_ALERTS_NOTE, SINK_NAMES_NOTE, REDELIVERY_NOTE, ADVICE_NOTE = "open", "sinks", "record", "advice"
-"""Keys of the JSON notes that are stored beside the letters.
+"""The keys of the JSON values that the queue's database stores in addition to the queued alerts.
 
-They hold the open alerts, the stable sink names, the last redelivery run, and the adaptive redelivery state.
+The values are the unresolved alerts, the names assigned to the sinks, the last redelivery of dead letters, and the
+state of the automatic tuning of redelivery.
 """
 _APPLICATION_ID = 0x61774131
 _TABLES = (
@@ -169,12 +170,12 @@ class AlertQueue(SqliteFile):
     def accept(
         self, alerts: Sequence[Alert], sinks: Collection[str], *, max_waiting: int, now_ms: int, open_alerts: Any = None
     ) -> None:
-        """Durably queue each alert for each sink, and store ``open_alerts`` in the same transaction.
+        """Durably queue each alert for each sink. Store the unresolved ``open_alerts`` in the same transaction.
 
-        An alert replaces any undelivered letter with the same subject. This also applies to a sink that is no longer in
-        ``sinks``, so that it gets the current state if it is configured again.
+        An alert replaces any undelivered one with the same node and alert code. This also applies to a sink that is no
+        longer in ``sinks``, so that it gets the current state if it is configured again.
 
-        If a sink already has ``max_waiting`` waiting letters, new alerts become dead letters instead of evicting older
+        If ``max_waiting`` alerts are already waiting for a sink, new ones become dead letters instead of evicting older
         ones. The limit is per sink, so a long outage of one sink does not affect the others.
         """
         accepted = 0
@@ -202,19 +203,20 @@ class AlertQueue(SqliteFile):
             self._trim_dead_letters(connection)
 
     def due(self, sink: str, *, now_ms: int, limit: int = 1) -> list[Letter]:
-        """Return up to ``limit`` waiting letters of a sink whose due time has come, earliest first."""
+        """Return up to ``limit`` queued alerts of a sink whose next delivery attempt is due, earliest first."""
         query = f"{_SELECT_LETTERS} WHERE reason = '' AND sink = ? AND due_ms <= ? ORDER BY due_ms, number LIMIT ?"
         return [_parse_letter(row) for row in self._rows(query, sink, now_ms, limit)]
 
     def due_sinks(self, *, now_ms: int) -> list[str]:
-        """Return the names of the sinks that have at least one letter due."""
+        """Return the names of the sinks that have a queued alert whose next delivery attempt is due."""
         query = "SELECT sink FROM letters WHERE reason = '' GROUP BY sink HAVING min(due_ms) <= ?"
         return [sink for (sink,) in self._rows(query, now_ms)]
 
     def clamp_due_times(self, *, now_ms: int, max_delay_ms: int) -> None:
-        """Bring forward the due times that lie too far in the future, for example after the clock was set back.
+        """Bring forward delivery attempts that are scheduled too late, for example after the clock was set back.
 
-        A letter that has failed becomes due within ``max_delay_ms``. All other waiting letters become due immediately.
+        An alert whose delivery has failed before becomes due within ``max_delay_ms``. All other waiting alerts become
+        due immediately.
         """
         latest = "iif(attempts, ?1 + ?2, ?1)"
         query = f"UPDATE letters SET due_ms = {latest} WHERE reason = '' AND due_ms > {latest}"  # noqa: S608
@@ -222,13 +224,16 @@ class AlertQueue(SqliteFile):
             connection.execute(query, (now_ms, max_delay_ms))
 
     def mark_delivered(self, letter: Letter) -> None:
-        """Delete a letter that its sink has accepted, and count it as delivered."""
+        """Delete a queued alert that its sink has accepted, and count it as delivered."""
         with self._transaction() as connection:
             deleted = connection.execute("DELETE FROM letters WHERE number = ?", (letter.number,)).rowcount
             _add_to_counters(connection, {"delivered": deleted})
 
     def mark_failed(self, letter: Letter, error: str, *, due_ms: int | None, now_ms: int) -> None:
-        """Record a failed attempt and schedule the next one for ``due_ms``. If that is None, make it a dead letter."""
+        """Record a failed delivery of a queued alert, and schedule the next attempt for ``due_ms``.
+
+        If ``due_ms`` is None, the alert gets no further attempt and becomes a dead letter.
+        """
         if due_ms is None:
             reason, died_ms = RETRY_LIMIT, now_ms
         else:
@@ -252,10 +257,13 @@ class AlertQueue(SqliteFile):
         interval_ms: int,
         now_ms: int,
     ) -> tuple[int, RedeliveryRecord]:
-        """Run one redelivery: requeue the dead letters that the policy selects. Return their count and the new record.
+        """Requeue the dead letters (alerts whose delivery was given up) that ``policy`` selects.
 
-        No sink gets more than ``max_waiting`` waiting letters. A letter that dies again after a redelivery backs off
-        exponentially: it is skipped for two intervals, then for four, and so on.
+        ``record`` describes the previous redelivery run. Return the number of requeued alerts and the record of this
+        run.
+
+        No sink ends up with more than ``max_waiting`` waiting alerts. An alert that fails again after a redelivery
+        backs off exponentially: it is skipped for twice ``interval_ms``, then for four times as long, and so on.
         """
         query = (
             "SELECT -attempts, died_ms, number FROM letters WHERE sink = ? AND reason = ? AND reason <> ''"
@@ -309,18 +317,21 @@ class AlertQueue(SqliteFile):
 
 
 def _sinks_with_letters(connection: sqlite3.Connection) -> list[str]:
-    """Return the names of the sinks that have waiting or dead letters."""
+    """Return the names of the sinks that have undelivered alerts, whether waiting or dead-lettered."""
     return [sink for (sink,) in connection.execute("SELECT DISTINCT sink FROM counters WHERE sink <> '' AND value > 0")]
 
 
 def _free_capacity(connection: sqlite3.Connection, sink: str, max_waiting: int) -> int:
-    """Return how many more waiting letters fit into a sink's queue."""
+    """Return how many more alerts can be queued for a sink before it has ``max_waiting`` waiting ones."""
     row = connection.execute("SELECT value FROM counters WHERE sink = ? AND name = ''", (sink,)).fetchone()
     return max(0, max_waiting - (row[0] if row else 0))
 
 
 def _requeue(connection: sqlite3.Connection, numbers: Sequence[int], sinks: Collection[str], now_ms: int) -> int:
-    """Turn the dead letters with these numbers and sinks into waiting letters that are due now. Return their count."""
+    """Queue the dead letters with these ids (``numbers``) for immediate delivery, and return their count.
+
+    A dead letter is skipped if its sink is not in ``sinks``.
+    """
     # Reset the attempts. Otherwise the letter would have no retries left, and would immediately die again.
     count = connection.execute(
         "UPDATE letters SET reason = '', attempts = 0, died_ms = 0, due_ms = ?, replays = replays + 1"

@@ -1,8 +1,10 @@
 """The alert service of a node: delivery, redelivery of dead letters, and signed commands.
 
-Dead letters are redelivered in periodic runs. A *coordinator*, such as the operator, normally triggers each run with a
-signed command while it holds the node's replay lease. If the coordinator misses a run, the node acquires the lease and
-runs the redelivery itself. Without a lease, it always does. A user can also trigger a run at any time.
+A dead letter is an alert whose delivery was given up. Dead letters are queued again in periodic redelivery runs, and a
+lease (the "replay" lease) elects the process that starts them. Normally a *coordinator*, such as the operator, holds
+the lease and triggers each run with a signed command. If the coordinator misses a run, the node acquires the lease and
+starts the run itself. If no lease is configured, the node starts all scheduled runs. A user can also trigger a run at
+any time.
 """
 
 from __future__ import annotations
@@ -48,7 +50,8 @@ EMPTY_RECORD = RedeliveryRecord()
 class AlertService:
     """Runs a node's alert delivery, and redelivers its dead letters on a schedule or on command.
 
-    If a replay lease is configured, only its holder (a coordinator or this node) performs scheduled redelivery runs.
+    If ``lease_config`` defines a lease, only its holder starts scheduled redeliveries. The holder is either an external
+    coordinator, such as the operator, or this node.
     """
 
     node_id: str
@@ -104,10 +107,10 @@ class AlertService:
         return dataclasses.replace(self.delivery.state(), replay=replay)
 
     def overdue(self) -> bool:
-        """Return whether this node should run a redelivery itself.
+        """Return whether this node should start the scheduled redelivery of dead letters itself.
 
-        Without a lease, that is as soon as a run is due. With a lease, the node gives the coordinator one more
-        interval.
+        If a lease is configured, an external coordinator such as the operator normally triggers the redelivery. The
+        node then steps in only when it is a full interval late. Otherwise the node starts it as soon as it is due.
         """
         spec = self.settings.content.replay
         due_ms = next_run_ms(self._latest_record(), spec, dead=self.counters.dead)
@@ -117,7 +120,10 @@ class AlertService:
         return due_ms + grace_ms <= unix_ms()
 
     def _latest_record(self, reported: RedeliveryRecord = EMPTY_RECORD) -> RedeliveryRecord:
-        """Return the newer of this node's redelivery record and a reported one, ignoring future-dated records."""
+        """Return the record of the last dead letter redelivery: this node's, or ``reported`` if that is newer.
+
+        ``reported`` comes from the sender of a command. A record that is dated in the future is ignored.
+        """
         return latest_record(self.record, reported, now_ms=unix_ms())
 
     async def _run(self) -> None:
@@ -131,9 +137,10 @@ class AlertService:
             await sleep_aligned(POLL_INTERVAL_SECONDS)
 
     async def _redeliver(self, spec: RedeliverySpec, reported: RedeliveryRecord) -> int:
-        """Run a redelivery if one is due, and return the number of requeued letters.
+        """Requeue dead letters if a scheduled redelivery is due, and return their count.
 
-        The due time follows from the more recent of this node's record and the one that the caller has ``reported``.
+        ``reported`` is the last redelivery that the caller knows of. The schedule counts from that one or from this
+        node's last one, whichever is more recent.
         """
         async with self._redelivery_lock:
             queue, max_waiting = self.delivery.queue, self.settings.content.revocation.delivery.max_pending
@@ -158,8 +165,8 @@ class AlertService:
     async def command(self, command: AlertsCommand) -> dict[str, Any]:
         """Verify and execute a signed command: redeliver dead letters, drop them, or test the sinks.
 
-        Return the number of affected letters and, for a test, the result of each sink. Raise an AgentWorldError if the
-        command is invalid, unauthorized or from an outdated lease term.
+        Return the number of affected dead letters and, for a test, the result of each sink. Raise an AgentWorldError if
+        the command is invalid or unauthorized, or if it comes from a former holder of the redelivery lease.
         """
         check_command(
             command,
@@ -187,7 +194,10 @@ class AlertService:
         return {"letters": count, "sinks": [dataclasses.asdict(result) for result in sink_results]}
 
     async def _redeliver_on_command(self, command: AlertsCommand) -> int:
-        """Redeliver the letters that a command lists, or run a redelivery if it lists none. Return the letter count."""
+        """Requeue the dead letters that a command lists, and return their count.
+
+        If it lists none, the configured redelivery policy selects them.
+        """
         if command.letters:
             redeliver = partial(self.delivery.queue.redeliver_by_number, sinks=self.delivery.sinks(), now_ms=unix_ms())
             return await self.delivery.update_queue(redeliver, command.letters)
@@ -222,7 +232,7 @@ class AlertService:
 
 
 def _restore_advice(stored: dict[str, Any] | None) -> Advice | None:
-    """Restore the adaptive redelivery state from its stored form. Return None if none was stored."""
+    """Rebuild the state that automatically tunes dead letter redelivery from its JSON, or return None for None."""
     if stored is None:
         return None
     active, stable = (RedeliveryPolicy(**stored[name]) for name in ("active", "stable"))

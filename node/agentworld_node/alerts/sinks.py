@@ -73,10 +73,13 @@ class SinkFailed(NotAvailable):
 
 
 def create_sinks(spec: DeliverySpec, *, secrets: Path, lease: LeaseConfig) -> dict[str, Sink]:
-    """Create the sinks that a World configures, or a log sink if it configures none.
+    """Create the alert sinks that a World configures, or a log sink if it configures none.
 
-    The keys are positions, made of the kind and a number within that kind: ``webhook``, ``webhook-2`` and so on. An
-    event sink needs the World's Kubernetes Lease, and writes to the log instead if ``lease`` has no namespace.
+    Each key is the sink's kind and its position within that kind: ``webhook``, ``webhook-2`` and so on. ``secrets`` is
+    the directory with the sinks' secret files.
+
+    A sink for Kubernetes Events finds the World as the owner of the Lease object in ``lease``. It writes to the log
+    instead if ``lease`` has no namespace.
     """
     sinks: dict[str, Sink] = {}
     kind_counts: Counter[str] = Counter()
