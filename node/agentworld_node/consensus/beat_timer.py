@@ -24,7 +24,10 @@ class BeatTimer:
 
     def __init__(self, time_control: TimeControl | None = None) -> None:
         self.due_ms = 0
-        """The world time of the beat that is due now, which the next block must reach; 0 while no beat is due."""
+        """The world time of the timer event (beat) that is due now, or 0 if none is due.
+
+        The next block must have at least this timestamp.
+        """
         self._time_control = time_control or TimeControl()
         self._time_control.on_change = self._on_time_control_change
         self._timer: asyncio.TimerHandle | None = None
@@ -35,18 +38,21 @@ class BeatTimer:
 
     @property
     def is_postponed(self) -> bool:
-        """Whether a proposer has postponed the next beat because it could not execute it."""
+        """Whether the next timer event (beat) is postponed because a proposer could not execute it."""
         return self._retry_at_ms is not None
 
     def postpone(self) -> None:
-        """Delay the next beat by ``BEAT_RETRY_MS``. Until the retry, new blocks get a timestamp before the beat."""
+        """Delay the next timer event (beat) by ``BEAT_RETRY_MS``, because a proposer could not execute it.
+
+        Until the retry, new blocks get a timestamp before the beat, so that they do not trigger it.
+        """
         if self._last_beat is not None:
             self._retry_at_ms = monotonic_ms() + BEAT_RETRY_MS
             self._reschedule()
             self._on_due()
 
     def start(self, chain: ChainState, on_due: Callable[[], None], *, passed_ms: int = 0) -> None:
-        """Schedule the beat that follows the newest block, unless no module subscribes to beats.
+        """Schedule the timer event (beat) that follows the newest block, unless no module subscribes to beats.
 
         ``on_due`` is called when the beat becomes due or its schedule changes. ``passed_ms`` is the age of the newest
         block.
@@ -73,8 +79,10 @@ class BeatTimer:
     def block_timestamp_ms(self, chain: ChainState) -> int:
         """Return the timestamp in milliseconds for a block that is built now.
 
-        This is normally the current world time. It is at least the time of a beat that is due, and stays before a
-        postponed beat. While the world is paused, only the beats of a single step advance it.
+        This is normally the current world time. If a timer event (beat) is due, the timestamp is at least the beat's
+        time, so that the block triggers it. If the beat is postponed, the timestamp stays before it.
+
+        In a paused world, time advances only through the beats that the user requests by single-stepping.
         """
         now_ms = chain.time_ms if self._time_control.state.paused else world_ms(chain)
         time_ms = max(now_ms, self.due_ms)
@@ -84,10 +92,10 @@ class BeatTimer:
 
     @property
     def max_accepted_ms(self) -> int:
-        """The latest beat time that a proposed block may have, even if it is far ahead of this node's clock.
+        """The timestamp up to which a proposed block is accepted even if it is far ahead of this node's clock.
 
-        This is the time of the beat that is due on this node, or 0. The nodes of a local world share one machine and
-        trust each other's timers, so they accept the next beat even before it is due.
+        This is the time of the timer event (beat) that is due on this node, or 0 if none is due. The nodes of a local
+        world share one machine and trust each other's timers, so they accept the next beat even before it is due.
         """
         if self._time_control.is_enabled and self._last_beat is not None:
             return self._last_beat.due_ms
@@ -102,7 +110,10 @@ class BeatTimer:
             self._on_due()
 
     def _reschedule(self) -> None:
-        """Clear the due beat and restart the timer. A paused world gets a timer only for the beats of a step."""
+        """Restart the timer for the next timer event (beat), and mark no beat as due until it fires.
+
+        In a paused world, the timer runs only if the user has requested that beat by single-stepping.
+        """
         if self._timer is not None:
             self._timer.cancel()
         self.due_ms = 0

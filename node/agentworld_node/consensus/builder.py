@@ -47,7 +47,11 @@ class BlockPlan:
 
 @dataclass(frozen=True, kw_only=True)
 class BuiltBlock:
-    """A signed block with its batch and execution result, and the actions or beat that had to be left out of it."""
+    """A signed block with its batch of actions and its execution result.
+
+    ``omissions`` lists the actions and the timer event (beat) that were left out because executing them crashed or
+    timed out.
+    """
 
     block: WorldBlock
     batch: ActionBatch
@@ -126,10 +130,11 @@ class BlockBuilder:
     def _skip_set_aside(
         self, actions: Sequence[ActionEnvelope], now_ms: int
     ) -> tuple[Sequence[ActionEnvelope], list[Omission]]:
-        """Split actions into the ones to execute and the omission records of the ones that were recently set aside.
+        """Filter out the actions that recently crashed or timed out in an earlier block (were *set aside*).
 
-        An action that was set aside returns to the mempool if its sender submits it again, or if its gateway has missed
-        the omission notice. It is then reported again without being executed.
+        Return the remaining actions, and an omission record for each action that was filtered out. Such an action is
+        back in the mempool if its sender has submitted it again, or if its gateway has missed the notice of the
+        failure. The failure is then reported again, without another execution.
         """
         if not self._set_aside:
             return actions, []
@@ -141,7 +146,10 @@ class BlockBuilder:
         return [action for action in actions if action.action_id not in set_aside], skipped
 
     def _record_failures(self, assembly: Assembly, now_ms: int) -> list[Omission]:
-        """Log the actions and the beat that failed during assembly, set the actions aside, and return the omissions."""
+        """Log each action or timer event that crashed or timed out during block assembly, and return their records.
+
+        The failed actions are also excluded from new blocks for ``SET_ASIDE_MS``.
+        """
         omissions = []
         for failure in assembly.failures:
             omission = omission_of(failure)
@@ -164,7 +172,11 @@ def _assemble(
     signer: Ed25519Signer,
     directory: Directory | None,
 ) -> Assembly:
-    """Assemble a block. If that fails with a membership change, retry without it, unless it is a mandatory rekey."""
+    """Assemble a block. If that fails and it includes a membership change (``directory``), retry without it.
+
+    There is no retry if the world was restored without its validators' keys, because the change that installs their new
+    keys is mandatory.
+    """
     try:
         return assemble_block(chain, actions, header, signer, directory=directory, clock=CLOCK)
     except AgentWorldError as error:

@@ -34,9 +34,9 @@ from agentworld_node.util.aio import Spawner
 log = logging.getLogger(__name__)
 
 BATCH_SUBJECT = "batch"
-"""The subject under which peers are scored for batch requests.
+"""The category under which a peer's performance is scored when this node fetches a proposal's batch from it.
 
-History is fetched with the same request type, but is slower and less urgent, so it is scored separately.
+Old blocks are fetched with the same request type, but that is slower and less urgent, so it has its own category.
 """
 BATCH_TIMEOUT_SECONDS = 30.0
 """The timeout for fetching a whole batch, long enough for a slow link.
@@ -106,7 +106,7 @@ class OfferExchange:
             self._spawner.spawn(self._fetch(fetch, len(offer.parts)), name="fetch-batch")
 
     def note_decided(self, height: int) -> None:
-        """Cancel the batch fetches for all heights up to this decided one."""
+        """Cancel the downloads of proposed action batches up to ``height``, at which a block has been decided."""
         self._batches.note_decided(height)
 
     async def _fetch(self, fetch: BatchFetch, part_count: int) -> None:

@@ -60,11 +60,11 @@ class LegacyPartExchange:
     async def request(
         self, offers: Mapping[str, ProposalOffer], peer_id: str, _subject: str, request: bytes, **timeout: float
     ) -> bytes:
-        """Request one batch from a peer, and return the encoded ``Contents`` response.
+        """Request a proposal's batch of actions from a peer, and return the encoded ``Contents`` response.
 
-        If the peer does not serve the batch as a whole but has offered it (``offers`` is keyed by peer id), fetch the
-        parts that its offer lists and join them. The list comes from that same peer, so it is to blame if the result is
-        invalid.
+        A node of release 0.1.0 cannot serve the batch as a whole. ``offers`` holds the compact proposal that each peer
+        has sent, which lists the batch's 64 KiB parts. If this peer has sent one, fetch those parts from it and join
+        them. The list and the parts come from the same peer, so that peer is to blame if the result is invalid.
         """
         try:
             response = await self.network.request(peer_id, GET_CONTENT, request, **timeout)

@@ -38,14 +38,20 @@ log = logging.getLogger(__name__)
 
 NOTICE_LIMIT = 16 * 1024
 HEIGHT_TOLERANCE = 16
-"""A notice is accepted up to this many blocks before or after its height, as gossip and blocks travel separately."""
+"""A notice of actions that a block left out is accepted only within this many blocks of the ledger's height.
+
+A tolerance is needed because the notice and its block travel separately.
+"""
 REPORT_DURATION_MS = 300_000
-"""How long the node's status and alerts report the last action that was set aside."""
+"""The time for which the node's status and alerts mention an action whose execution crashed or timed out."""
 
 
 @dataclass(kw_only=True, eq=False)
 class OmissionExchange:
-    """Publishes this proposer's omission notices, and applies all notices once their blocks are committed."""
+    """Gossips and applies omission notices, which list the actions and timer event that a proposer failed to execute.
+
+    Once the proposer's block is committed, each node drops those actions and postpones the timer event (beat).
+    """
 
     node_id: str
     ledger: Ledger
@@ -60,27 +66,34 @@ class OmissionExchange:
 
     @property
     def beat_problem(self) -> str:
-        """The reason why the beat is postponed, with a remedy, or an empty string if it is not postponed."""
+        """The reason why the periodic timer event (beat) is postponed, with a remedy, or "" if it is not postponed."""
         return self._beat_problem if self.beat.is_postponed else ""
 
     @property
     def action_problem(self) -> str:
-        """The reason why an action was set aside in the last five minutes, with a remedy, or an empty string."""
+        """The reason why a proposer last dropped an action that it could not execute, with a remedy.
+
+        It is an empty string if that has not happened in the last five minutes.
+        """
         if self._last_action_problem is None or monotonic_ms() - self._last_action_problem[0] > REPORT_DURATION_MS:
             return ""
         return self._last_action_problem[1]
 
     def start(self) -> None:
-        """Subscribe to the omission notices of other nodes."""
+        """Subscribe to the notices in which other proposers list the actions and timer events that they left out."""
         self.network.subscribe(self._topic, self._receive)
 
     async def announce(self, height: int, omissions: Sequence[Omission]) -> None:
-        """Gossip a notice of the actions and the beat that were left out of the block that this node will propose."""
+        """Gossip which actions or timer event this node failed to execute, and left out of its block at ``height``."""
         notice = self._pending[height, self.node_id] = Omissions(height, tuple(omissions))
         await publish(self.network, self._topic, encode(notice))
 
     def apply_committed(self) -> None:
-        """Apply each pending omission notice whose height is committed, if its author proposed that block."""
+        """Drop the actions and postpone the timer event that proposers have reported as left out of their blocks.
+
+        A report (omission notice) is held until its height is committed. It is applied only if its author proposed the
+        committed block.
+        """
         for height, author_id in sorted(key for key in self._pending if key[0] <= self.ledger.height):
             notice = self._pending.pop((height, author_id))
             block = self.ledger.block(height)
@@ -109,7 +122,10 @@ class OmissionExchange:
         return True
 
     def _apply(self, omission: Omission, block: WorldBlock) -> None:
-        """Postpone the beat or drop the action that a committed block has left out, and record the reason."""
+        """Drop an action, or postpone the timer event (beat), that the proposer of ``block`` failed to execute.
+
+        The reason is recorded for the node's status and alerts.
+        """
         proposer_id = block.proposer_id
         problem = f"{describe_omission(omission, proposer_id)}; {remedy_for(omission, proposer_id)}"
         if omission.action_id is None:

@@ -28,15 +28,15 @@ log = logging.getLogger(__name__)
 
 MISSING_ACTION_RETRIES = 5
 MISSING_ACTION_SECONDS = 0.01
-"""The delay between lookups of a previewed action whose gossip has not arrived yet.
+"""The delay before looking again for an action that the proposer has announced but this node has not received.
 
-The preview is ignored after ``MISSING_ACTION_RETRIES`` retries in total.
+After ``MISSING_ACTION_RETRIES`` retries in total, the block is not executed speculatively.
 """
 
 
 @dataclass(eq=False)
 class _Attempt:
-    """A block preview and the state of its speculative execution."""
+    """A proposer's advance list of a block's actions (preview), and the state of its speculative execution."""
 
     preview: BlockPreview
     outcome: PreviewOutcome = dataclasses.field(default_factory=PreviewOutcome)
@@ -47,7 +47,11 @@ class _Attempt:
 
 @dataclass(kw_only=True, eq=False)
 class PreviewRunner:
-    """Speculatively executes at most one block preview per round, and supplies the result to proposal validation."""
+    """Executes a block speculatively before its proposal arrives, so that validation can reuse the result.
+
+    The input is a *preview*: the list of actions that the proposer is about to execute. At most one preview is executed
+    per round.
+    """
 
     find_action: Callable[[str], ActionEnvelope | None]
     verifier: ActionVerifier
@@ -57,9 +61,10 @@ class PreviewRunner:
     _last_round: tuple[int, Round] | None = None
 
     def start(self, chain: ChainState, round_: Round, preview: BlockPreview, spawner: Spawner) -> None:
-        """Start to execute the proposer's block preview in the background, replacing any earlier one.
+        """Start to execute in the background the actions that the proposer has announced for its block (``preview``).
 
-        Do nothing if this round or a later one has already had a preview or a proposal.
+        This cancels any earlier speculative execution. Do nothing if this round or a later one has already had a
+        preview or a proposal.
         """
         if self._last_round is not None and (preview.height, round_) <= self._last_round:
             return
@@ -69,7 +74,7 @@ class PreviewRunner:
         spawner.spawn(self._run(chain, self._attempt), name="execute-preview")
 
     def discard(self) -> None:
-        """Cancel the execution of the current block preview, if any. Its thread stops after the current action."""
+        """Cancel the current speculative execution of a block, if any. Its thread stops after the current action."""
         if self._attempt is not None:
             self._attempt.outcome.is_cancelled = True
             self._attempt = None
@@ -78,8 +83,8 @@ class PreviewRunner:
     async def result_for(self, body: ProposalBody) -> EarlyExecution | None:
         """Wait for the speculative execution of a proposed block, and return its result.
 
-        Return None if no matching preview has started to execute, or if its execution failed. The current preview is
-        consumed either way.
+        Return None if this node has not started to execute the same actions with the same timestamp, or if that
+        execution failed. In all cases, the speculative execution is not available to later calls.
         """
         block, attempt = body.block, self._attempt
         proposed_in = block.height, Round(body.proposal.term, body.proposal.attempt)
@@ -121,7 +126,10 @@ class PreviewRunner:
             attempt.finished.set()
 
     async def _find_actions(self, attempt: _Attempt) -> list[ActionEnvelope] | None:
-        """Look up the actions that a preview lists. Return None if one does not arrive in time, or on cancellation."""
+        """Return the pending actions whose ids the proposer has announced for its next block.
+
+        Return None if one of them does not reach this node in time, or if the speculative execution was canceled.
+        """
         actions: list[ActionEnvelope] = []
         retries = MISSING_ACTION_RETRIES
         for action_id in attempt.preview.action_ids:

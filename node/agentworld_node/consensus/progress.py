@@ -88,10 +88,10 @@ class Progress:
         return None if self._committed_at is None else monotonic_ms() - self._committed_at
 
     def _view(self) -> HeightView | None:
-        """Return the engine's view of the current height, or None if the engine has not started one.
+        """Return the consensus engine's state at the current height, or None if it has not started a height yet.
 
-        While this node may not vote, the engine is not notified of new work. The view is therefore also marked as
-        active if the executor has work.
+        The ``active`` flag means that a block is needed. The engine does not learn of new actions while this node may
+        not vote, so the flag is also set if the executor has a reason to build a block.
         """
         view = self.engine.view()
         if view is None or view.active or view.decided or not self.executor.has_work():
@@ -99,7 +99,7 @@ class Progress:
         return dataclasses.replace(view, active=True)
 
     def _update_active_since(self, view: HeightView | None) -> None:
-        """Record the time at which a block became pending, or clear it if none is pending."""
+        """Record the time since which a new block has been needed, or clear it if the world is idle."""
         # A restarted node has no view until it reaches a quorum, so ask the executor instead.
         is_active = self.executor.has_work() if view is None else view.active
         if not is_active:
@@ -108,7 +108,10 @@ class Progress:
             self._active_since = monotonic_ms()
 
     def _waited_ms(self) -> int:
-        """Return how long the pending block has been waiting since the last commit, or 0 if none is pending."""
+        """Return for how many milliseconds a new block has been needed, or 0 if the world is idle.
+
+        The time starts no earlier than the last commit.
+        """
         if self._active_since is None:
             return 0
         return monotonic_ms() - max(self._active_since, self._committed_at or 0)

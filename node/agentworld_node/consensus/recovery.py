@@ -36,7 +36,10 @@ GET_VOTES = protocol("get_votes")
 MAX_REQUEST_BYTES = 1024
 REQUEST_TIMEOUT_SECONDS = 5.0
 GRACE_MS = 2000
-"""How long a connected but unresponsive peer can delay a validator whose vote record is complete."""
+"""The longest time that a starting validator waits for an unresponsive peer to report its earlier votes.
+
+The limit applies only if the validator's own vote database has lost no votes.
+"""
 MIN_POLL_SECONDS, MAX_POLL_SECONDS = 0.01, 0.5
 CATCH_UP_TIMEOUT_SECONDS = 30.0
 # The maximum number of members that a status message lists by name.
@@ -45,7 +48,10 @@ MAX_NAMES = 4
 
 @dataclass(kw_only=True, eq=False)
 class VoteReportExchange:
-    """Serves vote reports to peers, and requests this validator's own until its vote recovery has finished."""
+    """Asks peers at startup which votes this validator has already cast, and answers the same question for them.
+
+    The answers are called *vote reports*. They keep a validator that has lost stored votes from contradicting them.
+    """
 
     engine: ConsensusEngine
     ledger: Ledger
@@ -70,13 +76,14 @@ class VoteReportExchange:
             self.network.serve(GET_VOTES, self._serve)
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
-        """Start to request vote reports from peers, if this node is a validator."""
+        """Start asking peers which votes this node has cast before its restart, if it is a validator."""
         self._spawner.open(tasks)
         if self.engine.recovery is not None:
             tasks.create_task(self._recover(), name="recover-votes")
 
     def blocker(self) -> str | None:
-        """Return the reason why vote recovery keeps this validator from voting at all, or None if it does not.
+        """Return why this validator cannot vote until peers have reported its earlier votes, or None if it need not
+        wait.
 
         The few milliseconds in which a validator queries its peers after an ordinary restart are not reported.
         """
@@ -99,9 +106,10 @@ class VoteReportExchange:
         )
 
     def abstention(self) -> str | None:
-        """Return the reason why vote recovery keeps this validator from voting at the current height, or None.
+        """Return why this validator withholds its vote to avoid contradicting votes that it may have lost, or None.
 
-        Unlike ``blocker``, this includes standby, in which the validator votes only if the others need it for a quorum.
+        It may still be waiting for peers to report its earlier votes (see ``blocker``). Or it may have voted at the
+        current height before the loss, and then votes only if the others need it for a quorum.
         """
         if self.engine.recovery_state is RecoveryState.STANDBY:
             return "it may have signed at this height before it lost its votes, so it votes only if the others need it"
@@ -119,10 +127,10 @@ class VoteReportExchange:
         return encode(report)
 
     async def _recover(self) -> None:
-        """Request vote reports from the connected peers until the engine has finished its vote recovery.
+        """Ask the connected peers for this validator's earlier votes, until the engine has finished recovering them.
 
-        Also notify the engine when all reachable peers have been asked, and when an administrator waives the missing
-        reports.
+        Also notify the engine when all reachable peers have been asked, and when an administrator allows voting without
+        the missing answers.
         """
         started_ms = monotonic_ms()
         deadline_ms: int | None = None
@@ -155,7 +163,10 @@ class VoteReportExchange:
                 continue
 
     async def _request(self, peer_id: str, started_ms: int) -> None:
-        """Request a vote report from one peer, and pass it to the engine. ``_recover`` retries after a failure."""
+        """Ask one peer which votes it has received from this validator, and pass the answer to the engine.
+
+        ``_recover`` retries after a failure.
+        """
         try:
             event = await self._fetch_report(peer_id)
         except AgentWorldError as error:
@@ -173,7 +184,10 @@ class VoteReportExchange:
             self._wake.set()
 
     async def _fetch_report(self, peer_id: str) -> VoteReportReceived | None:
-        """Fetch and verify a peer's vote report. Return None if this node does not reach the peer's height in time."""
+        """Fetch and verify a peer's report of the votes that it has received from this validator.
+
+        Verification needs the blocks up to the peer's height. Return None if this node does not get them in time.
+        """
         own_id = self.engine.settings.validator_id or ""
         request = encode(GetVotes(self.ledger.genesis.world_id, own_id))
         try:
@@ -205,7 +219,7 @@ class VoteReportExchange:
         return chain.directory_at(chain.horizon if height == chain.next_height + 1 else height)
 
     def _is_pending(self, peer_id: str) -> bool:
-        """Return whether a peer still has to be asked for its vote report."""
+        """Return whether a peer still has to be asked which votes it has received from this validator."""
         return peer_id not in self._answered and (peer_id not in self._skipped or self._is_member(peer_id))
 
     def _is_member(self, peer_id: str) -> bool:
