@@ -39,10 +39,11 @@ class Deduplicator:
         ``since`` is a height at which the caller has already filtered these actions. If the ledger is still at that
         height, only the mempool is checked.
 
-        A committed action has used up its nonce, unless it was refused and its key has no nonce record (an unregistered
-        actor, from protocol version 4 on). The ledger's index is therefore queried only if the nonce is unusable or
-        there is no record. An action that falsely claims the id of a committed one may pass as new here, and is caught
-        by verification.
+        Committing an action normally uses up its nonce, so an action with a usable nonce needs no query of the ledger's
+        index. The exception is a key for which the state records no nonces. From protocol version 4 on, a refused
+        action of an unregistered actor is committed without such a record, so these keys always need the query.
+
+        An action that falsely claims the id of a committed one may pass as new here, and is caught by verification.
         """
         not_pending = [action for action in actions if action.action_id not in self.mempool]
         if since == self.ledger.height:

@@ -86,16 +86,16 @@ MAX_REPEAT_BYTES = 1024 * 1024
 # The number of dropped actions whose reason is remembered for receipt queries.
 MAX_DROP_REASONS = 4096
 LATE_COPY_MS = 2000
-"""How long gossip is kept from bringing back an action that was set aside.
+"""After the proposer has failed to execute an action, gossiped copies of it are ignored for this long.
 
-This is shorter than ``REPEAT_SECONDS``, so an action that its sender submits again is accepted when it is next
-gossiped.
+This is shorter than the rebroadcast interval (``REPEAT_SECONDS``), so an action that its sender submits again is
+accepted when it is next gossiped.
 """
 # The maximum number of actions for which clients may be waiting at the same time.
 MAX_AWAITED_ACTIONS = 50_000
 MESSAGE_LIMIT = 1024 * 1024
 DEFERRED_CHUNK = 256
-"""Deferred actions are admitted in chunks of about this size, so that they do not block the event loop."""
+"""A backlog of unverified gossiped actions is verified in chunks of about this size, to keep the loop responsive."""
 DEFERRED_POLL_SECONDS = 0.25
 
 PUBLIC_KEY_BYTES = 32
@@ -170,7 +170,7 @@ class GatewayRole:
     def start(self, tasks: asyncio.TaskGroup) -> None:
         """Subscribe to action gossip, and start the tasks that admit and rebroadcast actions.
 
-        An observer skips this.
+        Do nothing on a node that only observes the world, because it accepts no actions.
         """
         if self.only_observes:
             return
@@ -186,9 +186,10 @@ class GatewayRole:
         A result is ``Accepted`` or the error with which the action was refused. A duplicate gets the receipt or mempool
         entry of the original.
 
-        ``source`` is the client's address, which has a limit on its pending actions. All actions of one call count as
-        one sender. They therefore keep their order, and a request with many keys gets no more scheduling turns than a
-        request with one key.
+        ``source`` is the client's address. The number of pending actions per address is limited.
+
+        The mempool schedules actions round-robin among senders, and all actions of one call count as one sender. They
+        therefore keep their order, and a client cannot gain turns by signing with many keys.
         """
         await self.priority.wait_for_starved_executions()
         async with self._submit_order:  # keeps an agent's later request from overtaking one that is waiting here
@@ -236,16 +237,16 @@ class GatewayRole:
         return results
 
     def _has_room(self, count: int) -> bool:
-        """Return whether the mempool would still be far from full with all deferred actions and ``count`` more.
+        """Return whether the mempool would be far from full with ``count`` more actions and all deferred ones.
 
-        If not, the deferred actions must be admitted, so that they count toward its limits. Otherwise this node would
-        keep accepting actions for which the sequencer has no room, and later actions of the same agents could overtake
-        them.
+        Deferred actions are gossiped actions that this node holds unverified, outside the mempool. If room is short,
+        they must be moved to the mempool, so that they count toward its limits. Otherwise this node would keep
+        accepting actions for which the sequencer has no room, and later actions of the same agents could overtake them.
         """
         return self.mempool.has_ample_room(len(self.deferred) + count, self.deferred.bytes)
 
     def _depends_on_deferred(self, action: ActionEnvelope) -> bool:
-        """Return whether the deferred actions must be admitted before this action can be checked.
+        """Return whether checking this action requires verifying the backlog of gossiped (deferred) actions first.
 
         That is the case if one of them has the same nonce, or if the action's agent is unknown, because its
         registration may be among them.
@@ -436,12 +437,13 @@ class GatewayRole:
     ) -> PendingAction:
         """Add a verified action to the mempool and return its entry, or raise the error with which it is refused.
 
-        ``error`` is the result of the verification. If there is no room for the action, its actor is added to
-        ``blocked_actors``. The actor's later actions in the same batch are then refused too, because they would
-        overtake it.
+        ``error`` is the result of the verification. ``origin`` identifies the action's queue for fair scheduling.
 
-        The acceptance time is when this node first received the action, by its own clock. An action that was deferred
-        or saved over a restart keeps its original times through ``waited_ms`` and ``accepted_at_ms``.
+        If there is no room for the action, its actor is added to ``blocked_actors``. The actor's later actions in the
+        same batch are then refused too, because they would overtake it.
+
+        An action may have arrived earlier, if it was held unverified or saved over a restart. ``waited_ms`` is then how
+        long it has been waiting, and ``accepted_at_ms`` is the Unix time at which this node first received it.
         """
         if error is not None:
             raise error
@@ -467,15 +469,21 @@ class GatewayRole:
     # Gossip
 
     async def _announce_origins(self, entries: Sequence[PendingAction], *, again: bool = False) -> None:
-        """Gossip the client and the sender of each action's signing key, so that peers can queue actions fairly."""
+        """Gossip which of this node's clients submitted these actions, so that peers can schedule the clients fairly.
+
+        Otherwise peers would see all of the actions as coming from this node. Each signing key is announced with an
+        anonymous client number and with its sender number, which identifies a queue within that client. ``again`` marks
+        a rebroadcast.
+        """
         keys = [(entry.action.public_key, self._client_of(entry), entry.sender) for entry in entries]
         for origins in self._announcer.announce(keys, now_ms=monotonic_ms(), again=again):
             await self.network.publish(self._origins_topic, encode(origins))
 
     def _client_of(self, entry: PendingAction) -> str:
-        """Return the client that an own action is queued under: its source address, or "governance".
+        """Return the name under which an action submitted to this node is scheduled: its source, or "governance".
 
-        Governance counts as a separate client, so that other traffic from the same address cannot delay it.
+        Actions signed with a governance key count as a separate client, so that other traffic from the same address
+        cannot delay them.
         """
         return "governance" if entry.action.public_key in self.mempool.governance_keys else entry.source
 
@@ -524,7 +532,11 @@ class GatewayRole:
             await self._process_gossip(messages)
 
     async def _process_gossip(self, messages: Sequence[tuple[str, bytes]]) -> None:
-        """Decode a batch of gossip messages, and defer or admit their actions."""
+        """Decode a batch of gossip messages, verify their actions, and add the valid ones to the mempool.
+
+        A node that will not propose soon may defer this and hold the actions unverified, because most of them will be
+        committed before it needs them.
+        """
         entries = await self._decode_gossip(messages)
         if self.validator.is_follower and self._has_room(len(entries)):
             entries = self.deferred.defer(entries, monotonic_ms())
@@ -538,7 +550,8 @@ class GatewayRole:
     async def _decode_gossip(self, messages: Sequence[tuple[str, bytes]]) -> Sequence[GossipedAction]:
         """Decode gossip messages, given as (peer id, payload), and ban the peers that sent malformed ones.
 
-        Return their actions, except any that are in the mempool, in a recent block, or were just set aside.
+        Return their actions. Leave out any that are in the mempool or in a recent block, or that a proposer has just
+        failed to execute.
         """
         payloads = [payload for _, payload in messages]
         decoded = await offload(sum(map(len, payloads)), _decode_each, payloads)
@@ -560,7 +573,9 @@ class GatewayRole:
         return entries
 
     async def admit_deferred(self) -> None:
-        """Verify all gossiped actions that have been deferred so far, and add the valid ones to the mempool."""
+        """Verify the gossiped actions that this node has so far held unverified, and add the valid ones to the
+        mempool.
+        """
         last_message = self._last_message_number
         while self.deferred.oldest(1, last_message=last_message):
             async with self._admitting_deferred:
@@ -633,11 +648,12 @@ class GatewayRole:
                 await self._publish(group)
 
     def _select_for_repeat(self, now: float) -> list[PendingAction]:
-        """Return the node's own uncommitted actions to gossip again in this round, and record ``now`` as their time.
+        """Choose which uncommitted actions of this node's clients to gossip again, and mark them as gossiped at
+        ``now``.
 
-        The size of a round is limited, so clients and their senders are served round-robin, each starting with the
-        action that was gossiped longest ago. Otherwise a lost action of a light client would wait until the whole
-        backlog of another client had been repeated.
+        One rebroadcast is limited in size. The clients therefore take turns, and so do the senders within a client,
+        each starting with the action that was gossiped longest ago. Otherwise one lost action would have to wait until
+        the whole backlog of another client had been repeated.
         """
         due: dict[str, dict[int, list[PendingAction]]] = {}
         for action_id, gossiped_at in list(self._own_actions.items()):
@@ -667,7 +683,8 @@ class GatewayRole:
     def _split_by_client(self, entries: Sequence[PendingAction]) -> list[list[PendingAction]]:
         """Group actions for gossip: one shared group for all clients with few actions, then one per other client.
 
-        A peer queues each message under a single client, so a light client must not share a message with a flood.
+        A receiving peer puts a whole message into the queue of a single client. A client with few actions would be
+        delayed if it shared a message with a client that floods the node.
         """
         by_client: dict[str, list[PendingAction]] = {}
         for entry in entries:
@@ -752,9 +769,10 @@ class GatewayRole:
             self.validator.work_changed()
 
     def _recently_set_aside(self) -> dict[str, int]:
-        """Return the ids of the actions that were set aside within ``LATE_COPY_MS``, each with the end of that period.
+        """Return the ids of the actions that a proposer has just failed to execute, whose gossip must be ignored.
 
-        Older entries are deleted. The result is the live dictionary, not a copy.
+        Each id maps to the monotonic time in ms until which that applies. Expired entries are deleted first. The result
+        is the live dictionary, not a copy.
         """
         if self._set_aside_until_ms:
             now_ms = monotonic_ms()
@@ -782,7 +800,10 @@ def _decode_each(payloads: Sequence[bytes]) -> list[tuple[ActionEnvelope, ...] |
 
 
 def _original_dropped_error() -> Busy:
-    """Return the error for a duplicate that skipped verification, and whose original has been dropped since."""
+    """Return the retryable error for a resubmitted action whose first copy was dropped from the mempool meanwhile.
+
+    The action was not verified, because it looked like a duplicate. It therefore cannot take the first copy's place.
+    """
     return Busy("a copy of the action waited here until just now", field="action_id", remedy="submit it again")
 
 
