@@ -37,7 +37,10 @@ REPEAT_MS = 10_000
 DRAFTS_PER_KEY = 8
 BYTES_PER_KEY = 1024 * 1024
 MAX_FUTURE_MS = 3_600_000
-"""How far in the future a revocation may be dated. Without a limit, its draft would never expire."""
+"""The furthest into the future that a partially signed key revocation may be dated.
+
+Its expiry counts from that date, so without a limit it could stay valid forever.
+"""
 
 
 @dataclass(eq=False, kw_only=True)
@@ -72,12 +75,12 @@ class DraftExchange:
         self._verified_state = (0, 0)  # the latest epoch and the revocation count at the last full check
 
     def start(self) -> None:
-        """Subscribe to draft gossip, and serve the genesis to any peer that requests it."""
+        """Subscribe to the gossip of partially signed documents, and serve the genesis to any peer that requests it."""
         self.network.subscribe(self._topic, self._on_gossip)
         self.network.serve(FOUNDING, self._serve_founding)
 
     def drafts(self) -> list[tuple[Directory | Revocation, bytes]]:
-        """Return the current drafts in arrival order, each as the document and its encoding."""
+        """Return the governance documents that are collecting signatures, in arrival order, each with its encoding."""
         self._prune()
         return [(entry.document, entry.data) for entry in self._entries.values()]
 
@@ -186,9 +189,10 @@ class DraftExchange:
                 del self._entries[draft_id]
 
     def _enforce_quotas(self) -> None:
-        """Charge each draft to the quota of one of its signers, and delete the drafts for which no signer has room.
+        """Limit the partially signed documents that are stored per governance key, and delete the excess.
 
-        Drafts with the fewest signatures are charged first, and among those the newest. Documents that a key has only
+        Each document counts toward the quota of one of its signers, and is deleted if none of them has room. Documents
+        with the fewest signatures get a place first, and among those the newest. Documents that a key has only
         co-signed therefore do not evict its own.
         """
         counts, sizes = Counter[str](), Counter[str]()
@@ -209,15 +213,19 @@ class DraftExchange:
         return Draft(document=self.ledger.genesis).encode()
 
     async def _serve_founding(self, _peer_id: str, _payload: bytes) -> bytes:
-        """Serve the genesis as a fully signed draft, like a founding party that is still collecting signatures.
+        """Return the fully signed genesis to a peer that asks for the draft from which the world is being founded.
 
-        A party that asks only after the world has started thus gets the genesis too.
+        Before a world starts, its parties exchange the genesis through this request to collect signatures. Running
+        nodes answer it too, so that a party that asks late still gets the genesis.
         """
         return self._encoded_genesis
 
 
 def _check_applicable(document: Directory | Revocation, latest: Directory) -> None:
-    """Raise an AgentWorldError if a draft could not follow the latest directory even with enough signatures."""
+    """Raise an AgentWorldError if a partially signed document would be invalid even with enough signatures.
+
+    ``latest`` is the latest membership directory, against which the document is checked.
+    """
     if isinstance(document, Directory):
         check_proposal(latest, document)
         if document.activation_delay == 0:

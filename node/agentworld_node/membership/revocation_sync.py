@@ -5,8 +5,8 @@
 2. Each member periodically signs and gossips a checkpoint, which contains the hash of its revocations. A node that
    receives a checkpoint with a different hash syncs with that member. Every revocation carries its own signatures and
    is verified, so no member has to be trusted.
-3. At a longer interval, the holder of the reconcile lease compares its revocations with those of all members, and
-   reports which members are in sync.
+3. At a longer interval, one node compares its revocations with those of all members, and reports which members are in
+   sync. A lease, the "reconcile" lease, elects that node.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ log = logging.getLogger(__name__)
 
 POLL_SECONDS = 1.0
 MIN_POLL_SECONDS = 0.05
-"""The initial poll interval of a node that may not vote yet.
+"""The initial interval at which a node that may not vote yet retries syncing key revocations with its peers.
 
 The interval grows to a twentieth of the time that the node has waited, up to ``POLL_SECONDS``.
 """
@@ -57,9 +57,10 @@ CHECKPOINT_LIMIT = 1024
 
 @dataclass(eq=False, kw_only=True)
 class SharedCheckpoints(SignedSet[RevocationCheckpoint]):
-    """The newest revocation checkpoint of each member, as a signed set that nodes synchronize by anti-entropy.
+    """Each member's newest checkpoint: a signed hash of the key revocations that the member knows.
 
-    ``refused`` collects the ids of the members in whose name an invalid checkpoint was received.
+    Nodes synchronize this set by anti-entropy. ``refused`` collects the ids of the members in whose name an invalid
+    checkpoint was received.
     """
 
     gossip = "membership.reconcile"
@@ -125,9 +126,10 @@ class RevocationComparer:
     is_caught_up: Callable[[], bool] = lambda: True
     """Returns False while this node is behind, and so may be missing membership directories."""
     has_open_alert: bool = False
-    """True while this node has an open alert about a member's revocations.
+    """True while this node has an unresolved alert about a member's key revocations.
 
-    It then keeps comparing, even without the reconcile lease, so that it can resolve the alert.
+    It then keeps comparing the members' revocations, even if another node is elected for that task, so that it can
+    resolve the alert.
     """
 
     def __post_init__(self) -> None:
@@ -150,7 +152,7 @@ class RevocationComparer:
         self._announced_at = float("-inf")
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
-        """Start the tasks that sync revocations, gossip checkpoints, and compare all members."""
+        """Start the tasks that sync key revocations, gossip their hash, and periodically compare all members."""
         self._spawner.open(tasks)
         self._exchange.start(tasks)
         tasks.create_task(self._run(), name="reconcile")
@@ -160,7 +162,7 @@ class RevocationComparer:
         return self.ledger.chain.directories[-1].directory
 
     async def _run(self) -> None:
-        """Sync with the members and gossip this node's checkpoints until canceled."""
+        """Sync key revocations with the members, and periodically gossip their signed hash, until canceled."""
         polled_at = synced_at = time.monotonic()
         while True:
             now, spec = time.monotonic(), self.settings.content.revocation
@@ -178,18 +180,20 @@ class RevocationComparer:
                 await asyncio.sleep(min(max(MIN_POLL_SECONDS, (now - synced_at) / 20), POLL_SECONDS))
 
     def _should_compare_all(self) -> bool:
-        """Return whether this node should run the periodic comparison of all members.
+        """Return whether this node should periodically compare its key revocations with those of all members.
 
-        Its own revocations must be in sync, and it must hold the reconcile lease or have an open alert. If there is no
-        lease, every node runs its own comparison.
+        Its own revocations must be in sync with a quorum. It must also hold the lease that elects a node for this task,
+        or have an unresolved alert from an earlier comparison. If no lease is configured, every node runs its own
+        comparison.
         """
         return self.revocations_synced.is_set() and (self.lease is None or self.lease.is_held or self.has_open_alert)
 
     def raises_world_alerts(self) -> bool:
-        """Return whether this node is the one that raises world-wide alerts.
+        """Return whether this node is the one that raises alerts about the whole world, such as a stall.
 
-        That is the holder of the reconcile lease or, if there is none, the connected member with the lowest id. In a
-        shared world, each party has such a node, because each party has its own alert sinks.
+        That is the node that holds the lease for comparing key revocations. If there is no holder, it is the connected
+        member with the lowest id. If several parties run the world, each party has such a node, because each has its
+        own alert sinks.
         """
         own_id = self.keyring.node_id
         members = [member for member in self._latest_directory().members if not self.other_party(member.member_id)]
@@ -204,7 +208,10 @@ class RevocationComparer:
         return own_id in reachable and own_id == min(reachable)
 
     def other_party(self, member_id: str) -> str:
-        """Return the name of the party that runs a validator, or "" if it is this node's or the world is not shared."""
+        """Return the name of the party that runs a validator, if that differs from this node's party.
+
+        Return an empty string for this node's own party, and in a world that is not run by several parties.
+        """
         party = party_of_id(member_id) if is_shared(self._latest_directory()) else ""
         return "" if party == party_of_id(self.keyring.node_id) else party
 
@@ -266,7 +273,7 @@ class RevocationComparer:
     # 2. Checkpoints
 
     def _announce_checkpoint(self) -> None:
-        """Sign and gossip a checkpoint of this node's revocations, if it has a valid signing key."""
+        """Sign and gossip the hash of this node's key revocations (a checkpoint), if it has a valid signing key."""
         signer = self.keyring.signer_at(self.ledger.chain.next_height)
         if signer is None:
             return
@@ -283,7 +290,7 @@ class RevocationComparer:
         self._exchange.store_in_background(sign(checkpoint, signer))
 
     def _on_checkpoint(self, checkpoint: RevocationCheckpoint) -> None:
-        """Sync with a connected member if its new checkpoint differs from this node's revocations."""
+        """Sync key revocations with a connected member if the hash in its ``checkpoint`` differs from this node's."""
         member = next((member for member in self._other_members() if member.member_id == checkpoint.node_id), None)
         if member is None or member.peer_id not in self._last_connected_at:
             return
@@ -346,7 +353,10 @@ class RevocationComparer:
         self.reported_at = time.monotonic()
 
     async def _compare_member(self, member: Member, spec: RevocationSpec) -> tuple[str, int]:
-        """Return a member's state ("in_sync", "diverged" or "silent") and the number of revocations fetched from it."""
+        """Compare a member's key revocations with this node's. Return the outcome and the number fetched from it.
+
+        The outcome is "in_sync", "diverged", or "silent" if the member does not respond.
+        """
         checkpoint = self._checkpoints.newest.get(member.member_id)
         if (
             checkpoint is None

@@ -60,7 +60,7 @@ MAX_REPEATED_REVOCATIONS = 64
 """The maximum number of revocations that are gossiped repeatedly. Any others spread through anti-entropy."""
 MESSAGE_LIMIT = 1024 * 1024
 AUDITED_EPOCHS = 64
-"""At startup, this many of the newest epochs are added to the audit log if it is missing them."""
+"""At startup, the audit log is backfilled with up to this many of the newest membership directories."""
 CONTROL_REQUESTER = "control"
 """The requester that the audit log names for documents that were submitted through the control API."""
 
@@ -180,7 +180,8 @@ class MembershipRole:
         """Verify a key revocation, store it durably, and gossip it. Return a summary for the API response.
 
         Raises an AgentWorldError if it is not properly signed. Unless ``force`` is set, also raises one if too few
-        governance keys would remain, or if no directory could list another revocation.
+        governance keys would remain, or if the number of revoked keys has reached the maximum that a membership
+        directory can hold.
         """
         with audited_refusal(self.audit, statement, CONTROL_REQUESTER):
             check_revocation(
