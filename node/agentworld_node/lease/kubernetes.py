@@ -235,7 +235,11 @@ async def post_event(leases: KubernetesLeases, lease: str, **event: Any) -> None
 
 
 def lease_body(body: dict[str, Any], update: LeaseWrite, *, now: str) -> dict[str, Any]:
-    """Return a copy of a Lease object with a write applied. ``now`` is a timestamp that is only informational."""
+    """Return a copy of a Kubernetes Lease object with ``update`` applied, ready for a compare-and-swap.
+
+    ``now`` is the timestamp to record in it. It is only informational, because nodes measure expiry on their own
+    clocks.
+    """
     metadata = {**body["metadata"], "resourceVersion": update.expected_version}
     metadata.pop("managedFields", None)
     return {**body, "metadata": metadata, "spec": lease_spec(body.get("spec") or {}, update, now=now)}
