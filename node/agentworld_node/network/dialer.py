@@ -23,7 +23,8 @@ logger = logging.getLogger(__name__)
 _INITIAL_BACKOFF_SECONDS = 0.2
 _MAX_BACKOFF_SECONDS = 5.0
 _STABLE_SECONDS = 5.0  # a connection that lasts this long resets the backoff
-# The node with the larger peer id delays its dials by this long, so that two nodes rarely dial each other at once.
+# The node with the larger peer id delays its dials by this long, so that two nodes rarely dial each other
+# simultaneously.
 _HEAD_START_SECONDS = 0.5
 _RESOLVE_TIMEOUT_SECONDS = 5.0
 _DIAL_TIMEOUT_SECONDS = 8.0

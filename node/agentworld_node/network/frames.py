@@ -203,7 +203,10 @@ class FrameWriter:
         return _HEADER.pack(len(fragment), message.kind | (_MORE if remaining else 0), message.number) + fragment
 
     def _advance_lane(self, lane: str) -> None:
-        """Move the next message of a lane into the heap, after the previous one has been sent completely."""
+        """Make the next message of a lane eligible for sending, after the previous one has been sent completely.
+
+        A lane is a named group of messages that must be sent in order.
+        """
         if self._lane_backlogs.get(lane):
             arrival, message = self._lane_backlogs[lane].popleft()
             heapq.heappush(self._queue, (len(message.body), arrival, message, lane))

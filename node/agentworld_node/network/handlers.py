@@ -1,7 +1,8 @@
 """Dispatch of incoming traffic: request handlers with bounded concurrency, and bounded queues for gossip.
 
-A reply consists of a status and a body. The body of an error reply holds three short strings (wire code, stable error
-code, message), each prefixed with a two-byte length. This format is unambiguous and needs no codec.
+A reply consists of a status and a body. The body of an error reply holds three short strings, each prefixed with a
+two-byte length: the error's category (wire code, such as ``ERR_BAD_REQUEST``), its specific code, and its message. This
+format is unambiguous and needs no codec.
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ def error_reply(error: AgentWorldError) -> Reply:
 
 
 def _decode_error(body: bytes) -> tuple[str, str, str] | None:
-    """Decode the wire code, error code and message of an error reply. Return None if the body is malformed."""
+    """Decode an error reply into its category (wire code), specific code and message, or None if it is malformed."""
     texts = []
     position = 0
     for limit in _ERROR_FIELD_BYTES:

@@ -93,12 +93,20 @@ class Handshake:
         return consumed
 
     def _prove(self, domain: bytes) -> bytes:
-        """Add our public key to the transcript, and return that key followed by our signature over the transcript."""
+        """Return this node's proof of identity: its public key, followed by its signature over the handshake so far.
+
+        The signature covers the certificate's hash, both nonces, and the public keys up to and including this one.
+        ``domain`` is a prefix that tells the dialer's signature from the listener's.
+        """
         self._transcript += self._identity.public_key
         return self._identity.public_key + self._identity.sign(domain + self._transcript)
 
     def _verify(self, domain: bytes, proof: bytes) -> None:
-        """Verify the peer's key and its signature over the transcript, and set ``peer_id``, or raise HandshakeError."""
+        """Verify the peer's proof of identity and set ``peer_id``, or raise HandshakeError.
+
+        ``proof`` is the peer's public key, followed by its signature over ``domain`` and the handshake so far. A valid
+        proof is still refused if it is from this node itself, or from a peer other than the expected one.
+        """
         key, signature = proof[:_KEY_BYTES], proof[_KEY_BYTES:]
         self._transcript += key
         if not verify_bytes(key, signature, domain + self._transcript):

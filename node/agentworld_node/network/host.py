@@ -31,9 +31,10 @@ class Host(Network, Protocol):
         """Return the ``host:port`` addresses at which peers can dial this node, or none if they are not known."""
 
     def has_remote_peers(self) -> bool:
-        """Return whether any connected peer has an unknown address, or one that is not loopback or link-local.
+        """Return whether any connected peer may be on another machine or link.
 
-        If there is no such peer, a local address means the same to all peers, so it is safe to dial.
+        That is the case if its address is unknown, or is neither loopback nor link-local. If there is no such peer, a
+        local address means the same to all peers, so it is safe to dial.
         """
 
     def rejects_peer(self, peer_id: str, *, is_outbound: bool) -> bool:

@@ -35,7 +35,11 @@ class PeerUnavailable(NotAvailable):
 
 
 class RequestFailed(AgentWorldError):
-    """The peer responded with an error. This exception carries the peer's message, error code and coarse wire code."""
+    """The peer responded to a request with an error, whose message this exception carries.
+
+    ``remote_code`` is the peer's specific error code. ``remote_wire`` is the error's category, such as
+    ``ERR_BAD_REQUEST``.
+    """
 
     code = "request_failed"
     http_status = 502
@@ -47,7 +51,7 @@ class RequestFailed(AgentWorldError):
 
     @property
     def retryable(self) -> bool:
-        """Whether a retry may succeed. This is derived locally from the wire code, so the peer cannot set it."""
+        """Whether a retry may succeed. This node derives it from the error's category, not from a flag of the peer."""
         return self.remote_wire in RETRYABLE_WIRE_CODES
 
     def as_dict(self) -> dict[str, object]:
@@ -183,9 +187,10 @@ class Discovery(Protocol):
     """
 
     heard_by: int | None
-    """The number of nodes that accepted this node's last announcement, or None if it is not known yet.
+    """The number of nodes that accepted this node's last ``provide`` or ``put``, or None if it is not known yet.
 
-    A value that all nodes reject leaves the number unchanged.
+    It serves to diagnose connectivity. A ``put`` that no node accepts leaves it unchanged, because the value may just
+    be outdated.
     """
 
     def register_key(self, key: str, validator: ValueValidator) -> None:

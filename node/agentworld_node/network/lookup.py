@@ -169,9 +169,10 @@ class Lookup:
         return peer_id in self._network.known_peers or len(self._forwarding_for) < _MAX_FORWARDS_FOR_UNKNOWN_PEERS
 
     async def _query_peers(self, protocol_id: str, key: str, *, requester: str = "") -> list[bytes]:
-        """Send a query to the peers and return the distinct items of their responses, interleaved.
+        """Ask the peers for the values or providers of a key, and return their distinct results, interleaved.
 
-        ``requester`` is the peer for which we forward the query. If it is empty, the peers are asked to forward it.
+        ``requester`` is the peer on whose behalf this node forwards the query. It is empty for this node's own query,
+        which the peers are asked to forward one more hop.
         """
         responses = await self._request_all(
             protocol_id, encode_request(key, b"" if requester else _FORWARD_FLAG), requester=requester

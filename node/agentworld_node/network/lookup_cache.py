@@ -25,7 +25,11 @@ class CachedLookups:
         self._values: _Cache[bytes] = {}
 
     async def providers(self, key: str, *, useless: Collection[str] = ()) -> Sequence[Peer]:
-        """Return the providers of a key, bypassing the cache if the ids of all cached providers are in ``useless``."""
+        """Return the peers that provide the data for a key, from the cache if possible.
+
+        ``useless`` holds the ids of the peers that the caller has already tried in vain. If it includes all cached
+        providers, the key is looked up again.
+        """
         if key in self._providers:
             _, cached_peers = self._providers[key]
             if all(peer.peer_id in useless for peer in cached_peers):

@@ -99,7 +99,10 @@ class Stream(asyncio.Protocol):
                 self._send(Message(Kind.CANCEL, number))
 
     def send_gossip(self, kind: Kind, body: bytes, *, lane: str) -> bool:
-        """Queue a gossip message behind the earlier messages of its lane. Return False if the send queue is full."""
+        """Queue a gossip message, and return False if the send queue is full.
+
+        Messages with the same ``lane`` name are sent in order. Others may overtake each other.
+        """
         self._flush_soon()
         return self._gossip_queue.put(Message(kind, next(self._numbers), body), lane)
 

@@ -86,7 +86,7 @@ class NetworkConfig:
 
 
 class TlsStream(Stream):
-    """A Stream over TLS, which first authenticates the peer and becomes usable once the peer has sent its topics.
+    """A Stream over TLS. It is usable once the peer is authenticated and has listed its gossip subscriptions.
 
     For an outbound stream, ``expected_peer_id`` is the id that was dialed, or empty to accept any peer. For an inbound
     stream it is None.
@@ -174,7 +174,7 @@ class TlsStream(Stream):
             super().handle_message(message)
 
     def send_names(self, kind: Kind, names: Collection[str]) -> None:
-        """Send the peer this node's current list of topics (Kind.TOPICS) or neighbors (Kind.NEIGHBORS)."""
+        """Send the peer this node's subscribed topics (Kind.TOPICS) or its connected peers (Kind.NEIGHBORS)."""
         # Each list replaces the previous one. The lane keeps the lists in order, and if one cannot be queued we close
         # the stream, because the peer would otherwise keep a stale list.
         if not self.send_gossip(kind, "\n".join(sorted(names)).encode(), lane=kind.name):
@@ -406,7 +406,10 @@ class TlsNetwork:
         self._announce_neighbors()
 
     def _update_dialers(self) -> None:
-        """Pass the listed peers that are not banned to the dialers, if the network is running."""
+        """Tell the TLS and libp2p dialers to stay connected to the peers from ``set_peers``, except banned ones.
+
+        They are updated only while the network is running.
+        """
         if self._listeners:
             peers = [peer for peer in self._peers if peer.peer_id not in self._banned]
             self._dialer.set_peers(peers)
@@ -415,7 +418,11 @@ class TlsNetwork:
         self._announce_neighbors()
 
     def _announce_neighbors(self) -> None:
-        """Send the list of connected known or listed peers on all TLS streams, if it has changed."""
+        """Tell all TLS peers to which peers this node is connected, if that has changed.
+
+        They use the list to avoid relaying this node's gossip to peers that get it directly. Only peers that were
+        passed to ``set_peers``, or to ``admit`` as known, are included.
+        """
         # Omit unknown peers. Otherwise each one that connects or disconnects would cause an update to all peers.
         known_or_listed = self.known_peers.union(peer.peer_id for peer in self._peers)
         neighbors = [peer_id for peer_id in self._connected if peer_id in known_or_listed][:_MAX_NEIGHBORS]

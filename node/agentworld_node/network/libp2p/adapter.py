@@ -184,9 +184,10 @@ class Libp2pAdapter:
             self._connections[peer_id], self._hosts[peer_id] = muxed_conn, host
 
     def attach_stream(self, pipe: Pipe, muxed_conn: IMuxedConn) -> None:
-        """Connect a request stream to its pipe, and close it if its connection was rejected or has been replaced.
+        """Connect a peer's request Stream to ``pipe``, the transport that carries its bytes over libp2p.
 
-        The peer counts as connected once its stream for outgoing requests is attached.
+        The Stream is closed if its connection (``muxed_conn``) was rejected or has been replaced. The peer counts as
+        connected once its stream for outgoing requests is attached.
         """
         stream = pipe.stream
         stream.connection_made(pipe)
@@ -217,7 +218,7 @@ class Libp2pAdapter:
     # The trio thread
 
     def _post(self, function: Callable[[Session], object]) -> bool:
-        """Schedule ``function(session)`` in the trio thread. Return False if no session is running."""
+        """Schedule ``function(session)`` in libp2p's trio thread. Return False if the libp2p host is not running."""
         session = self._session
         return session is not None and self.bridge.to_trio(function, session)
 
@@ -245,7 +246,10 @@ class Libp2pAdapter:
         return future.result() if future.done() else default
 
     def _run_thread(self) -> None:
-        """Run sessions until the adapter stops, restarting after a crash. A failure to start is passed to ``start``."""
+        """Run the libp2p host in this thread until the adapter stops, and restart the host after a crash.
+
+        If the host fails to start, the error is passed to the caller of ``start``.
+        """
         try:
             while not self._stopping.is_set():
                 try:

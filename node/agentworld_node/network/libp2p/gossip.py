@@ -351,7 +351,10 @@ class LazyRelay:
         self._pending: dict[ID, dict[bytes, str]] = defaultdict(dict)
 
     def needs_push(self, author: bytes, peer: ID) -> bool:
-        """Return whether the peer has recently requested this author's messages often enough to get them pushed."""
+        """Return whether a peer should get this author's gossip in full, rather than only the message ids.
+
+        That is the case if the peer has recently had to request several of that author's messages.
+        """
         pair = (author, peer)
         return self._requests.get(pair, 0) + self._previous_requests.get(pair, 0) >= PUSH_AFTER_REQUESTS
 

@@ -120,7 +120,8 @@ class Kademlia:
     async def put(self, key: str, value: bytes) -> int:
         """Send a value to the nodes closest to the key, and return how many accepted it.
 
-        The value is also stored locally if the key is registered, and the value is valid and not outdated.
+        This node also stores the value if it has a validator for the key (see ``Discovery.register_key``), and the
+        value is valid and not outdated.
         """
         store, dht_key = self._dht.value_store, key.encode()
         stored = store.get(dht_key)
